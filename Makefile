@@ -59,6 +59,12 @@ long: toxiproxy programs ## the slow tests: partitions, most real clusters, brow
 floods: $(READY) ## hostile clients beside a tenant with a short lease, and other tests at full load; CI runs them too
 	@$(BIN)/python -m pytest -m floods tests/integration $(ARGS)
 
+DRIVER ?= $(BIN)/python clients/conformance/python_driver.py
+
+.PHONY: conformance
+conformance: $(TESTING) ## test a client against the rules for clients (DRIVER="command" ARGS="--only S1")
+	@$(BIN)/python clients/conformance $(ARGS) -- $(DRIVER)
+
 .PHONY: unit
 unit: $(READY) ## all tests except tests/integration (ARGS="-k locks" selects)
 	@$(TESTS) --ignore=tests/integration $(ARGS)
@@ -173,6 +179,8 @@ generate: $(TESTING) ## update all generated files after a change of the API, th
 	@$(BIN)/python -m tests.gateway.record_answers
 	@$(BIN)/python -m tests.wire.record_levels
 	@$(BIN)/python docs/reference.py
+	@$(BIN)/python clients/go/generate.py
+	@$(BIN)/python clients/typescript/generate_api.py
 
 .PHONY: dashboard
 dashboard: $(READY) ## format the dashboard, update its libraries and check its types (needs npm)

@@ -38,8 +38,9 @@ DECODED = """
     SessionOpened SessionRenewed SessionsRenewed SessionView RevokeStatus TokenChecked LockGranted LocksGranted
     LockView SemaphoreSet SemaphoreView UnitsGranted TicketIssued TicketClaimed TicketView ResourceView
     FifoCreated FifoJoined TurnAccepted FifoTicketView FifoView RoomSet RoomJoined PlaceView RoomView JobPut
-    Reserved Touched Cancelled TubeKicked TubePurged TubeView TasksPut Worked TasksFinished TasksReleased TaskRan
-    TaskView PoolView BarrierEntered BarrierLeft BarrierView ClusterView LeaderView Explained BatchDone
+    AdmissionKey Reserved Touched Cancelled TubeKicked TubePurged TubeView TasksPut Worked TasksFinished
+    TasksReleased TaskRan JobView JobsRetried TaskView PoolView BarrierEntered BarrierLeft BarrierView
+    ClusterView LeaderView Explained BatchDone TicketDrained
 """.split()  # noqa: SIM905 - shorter than a list
 
 Method = ast.FunctionDef | ast.AsyncFunctionDef
@@ -420,7 +421,8 @@ def _field(struct: Any, field: msgspec.structs.FieldInfo, name_of: Callable[[Any
     """Return the declaration of a member of a response, with a default if a node may leave it out."""
     kind = _type_of(field.type, name_of)
     declared = getattr(sys.modules[struct.__module__], struct.__name__)
-    is_newer = field.name in getattr(declared, "newer", ())
+    # The labels of a claim are computed from a newer field.
+    is_newer = field.name in getattr(declared, "newer", ()) or field.name == "labels"
     if field.required and not is_newer and not kind.endswith("| None"):
         return f"{field.name}: {kind}"
     if kind.startswith(("list[", "dict[")):

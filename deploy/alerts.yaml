@@ -179,3 +179,79 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is close to its limit of open files; raise LimitNOFILE."
+
+  # Alerts on your own work. Adapt the thresholds, and select objects by their labels.
+  # All nodes report the same objects. The median ignores a node that lags.
+  - name: coterie-work
+    rules:
+      - alert: CoterieTubeBehind
+        expr: quantile by (job, tube) (0.5, coterie_tube_oldest_ready_seconds) > 600
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Tube {{ $labels.tube }} is {{ $value | humanizeDuration }} behind.
+          description: >-
+            It has too few workers, is paused, is at its rate, or has dead letters. See `coterie jobs tube`.
+
+      - alert: CoterieJobsDying
+        # increase() would miss the first job of a new series.
+        expr: >-
+          time() - max by (job, tube) (max_over_time(coterie_tube_last_given_up_timestamp_seconds[15m]))
+          < 900
+        labels: {severity: warning}
+        annotations:
+          summary: Jobs of tube {{ $labels.tube }} were buried, or moved to a dead letter tube.
+          description: The dashboard shows their errors. `coterie jobs retry` runs them again.
+
+      - alert: CoterieScheduleLate
+        expr: quantile by (job, pool) (0.5, coterie_pool_late_seconds) > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: A scheduled run of pool {{ $labels.pool }} has had no worker for {{ $value | humanizeDuration }}.
+
+      - alert: CoterieRunsMissed
+        expr: >-
+          time() - max by (job, pool) (max_over_time(coterie_pool_last_missed_timestamp_seconds[1h]))
+          < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: Scheduled runs of pool {{ $labels.pool }} were left out, because they were too late.
+
+      - alert: CoterieRunsFailed
+        expr: quantile by (job, pool) (0.5, coterie_pool_runs{state="failed"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Runs of pool {{ $labels.pool }} have failed too often, and were given up.
+
+      - alert: CoterieRoomWaitLong
+        expr: >-
+          quantile by (job, room) (0.5, coterie_room_estimated_wait_seconds) > 3600
+          and on (job, room) max by (job, room) (coterie_room_admitted) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: New visitors of room {{ $labels.room }} have to wait for {{ $value | humanizeDuration }}.
+
+      - alert: CoterieSemaphoreBusy
+        expr: quantile by (job, semaphore) (0.5, coterie_semaphore_waiting) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Semaphore {{ $labels.semaphore }} has had waiters for half an hour.
+
+      - alert: CoterieResourceBusy
+        expr: quantile by (job, resource) (0.5, coterie_resource_waiting) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Claims have waited for tickets of {{ $labels.resource }} for half an hour.
+
+      - alert: CoterieMetricsIncomplete
+        expr: max by (job, kind) (coterie_objects_without_metrics) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} objects of the kind {{ $labels.kind }} have no metrics, and so no alerts."
+          description: Raise the setting metrics_objects_max.

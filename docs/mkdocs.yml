@@ -107,6 +107,9 @@ nav:
       - dashboard.md
       - choosing.md
       - tutorial.md
+      - tutorials/lab.md
+      - tutorials/sale.md
+      - tutorials/django.md
       - troubleshooting.md
       - proof.md
   - Concepts:
@@ -146,15 +149,20 @@ nav:
           - Exceptions: reference/python/errors.md
           - Fencing: reference/python/fencing.md
           - Test clusters: reference/python/testing.md
+  - Go: go.md
+  - TypeScript: typescript.md
   - Recipes:
       - recipes/index.md
       - recipes/scheduler.md
       - recipes/celery-beat.md
       - recipes/django.md
       - recipes/fastapi.md
+      - recipes/gate.md
       - recipes/cron.md
-      - recipes/javascript.md
+      - recipes/gocron.md
+      - recipes/node-cron.md
       - recipes/dramatiq.md
+      - recipes/shedlock.md
       - recipes/kubernetes.md
       - recipes/deployments.md
   - Operations:
@@ -189,6 +197,7 @@ nav:
           - coterie locks: reference/cli/locks.md
           - coterie members: reference/cli/members.md
           - coterie quotas: reference/cli/quotas.md
+          - coterie provide: reference/cli/provide.md
           - coterie recover: reference/cli/recover.md
           - coterie resources: reference/cli/resources.md
           - coterie roles: reference/cli/roles.md
@@ -204,11 +213,13 @@ nav:
           - coterie transfer: reference/cli/transfer.md
           - coterie upgrade: reference/cli/upgrade.md
           - coterie watch: reference/cli/watch.md
+          - coterie worker: reference/cli/worker.md
           - coterie whoami: reference/cli/whoami.md
           - coterie usage: reference/cli/usage.md
       - HTTP API: reference/http.md
       - openapi.md
       - Channel protocol: reference/channel.md
+      - reference/clients.md
   - Migration:
       - migration/index.md
       - coming-from.md

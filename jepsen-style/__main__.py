@@ -47,7 +47,7 @@ def main() -> int:
     """Run the selected tests and print their results."""
     options = _options()
     if options.list:
-        print("workloads:", ", ".join(["all", *workloads.WORKLOADS]))
+        print("workloads:", ", ".join(["all", *workloads.WORKLOADS, *workloads.BY_NAME_ONLY]))
         print("nemeses:  ", ", ".join(nemeses.names()))
         return 0
     try:
@@ -274,14 +274,14 @@ def _system(options: argparse.Namespace) -> System:
 
 
 def _makers(plan: Plan) -> dict[str, Callable[[], Workload]]:
-    return STOCK if plan.system is stock.SYSTEM else workloads.WORKLOADS
+    return STOCK if plan.system is stock.SYSTEM else workloads.WORKLOADS | workloads.BY_NAME_ONLY
 
 
 def _workloads(text: str, *, is_stock: bool = False) -> list[str]:
     known = STOCK if is_stock else workloads.WORKLOADS
     names = list(known) if text == "all" else text.split(",")
     for name in names:
-        if name not in known:
+        if name not in known and (is_stock or name not in workloads.BY_NAME_ONLY):
             raise KeyError(f'workload "{name}"')
     return names
 

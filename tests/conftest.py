@@ -30,15 +30,16 @@ LONG = re.compile(
         integration/(?!test_kills\.py)(?=.*test_)
         | cli/run/test_work
         | client/workers/test_stopping
-        | dashboard/test_(browser|files)
+        | dashboard/test_(browser|files|overview)
         | deploy/test_(cut|dockerfile|kubernetes)
+        | django/
         | docs/test_site
         | fronts/test_(beanstalkd_differential|goyaad_go)
         | gateway/openapi/test_openapi_fuzz
         | jepsen/test_(checkers_reference|go_programs|porcupine|runner|smoke|spin|stock|testbed|workloads|zoo)
         | launcher/test_guard
         | replication/test_starved
-        | simulation/test_multilocks_workload
+        | simulation/test_(multilocks_workload|sale)
         | test_installing
         | testing/test_plugin
     )""",

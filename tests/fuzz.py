@@ -37,6 +37,7 @@ from coterie.gateway.operations.route import Read, ReadContext, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.usage import Usage
 from coterie.gateway.server import NATIVE_ROUTES, GatewaySettings
+from coterie.gateway.trends import TrendStore
 from coterie.machine.machine import Machine
 from coterie.net.websocket import BadMessage, FrameReader, handshake
 from coterie.node import schedules
@@ -74,7 +75,12 @@ def api(data: bytes) -> None:
                 command = route.seal(command, "")
             assert type(commands.decode(commands.encode(command))) is type(command)
         elif isinstance(route, Read):
-            replies.encode(route.view(ReadContext(MACHINE, 0, PASSES, Usage()), request), is_cbor)
+            replies.encode(
+                route.view(
+                    ReadContext(MACHINE, 0, PASSES, Usage(), TrendStore(1), lambda _: None), request
+                ),
+                is_cbor,
+            )
     except replies.Problem as problem:
         problem.response(is_cbor)
 

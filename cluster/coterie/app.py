@@ -14,6 +14,7 @@ import socket
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -30,8 +31,10 @@ from coterie.fronts.shared.node_client import NodeClient
 from coterie.gateway.auth.fronts import FrontAccess
 from coterie.gateway.auth.passes import derived_key
 from coterie.gateway.auth.principals import Principals
+from coterie.gateway.gate.page import read_template
 from coterie.gateway.routes import metrics
 from coterie.gateway.server import Gateway, GatewaySettings
+from coterie.gateway.trends import SAMPLE_MS
 from coterie.host.clock import SKEW_MS_MAX, monotonic, wall_ms
 from coterie.host.memory import available_bytes, used_bytes
 from coterie.node.capacity import measure_storage
@@ -185,6 +188,9 @@ class App:
                 hosts=_hosts(config),
                 trusted_proxies=config.trusted_proxies,
                 room_keys=_room_keys(config, self._secrets),
+                metrics_objects_max=config.metrics_objects_max,
+                room_joins_per_minute=config.room_joins_per_minute,
+                room_page=room_page(config.room_page),
                 principals=principals,
                 otel=self._otel,
             ),
@@ -243,6 +249,7 @@ class App:
                 CLOCKS_S, lambda: log_round_trips(self._node.status().nodes, misfits), stopping
             ),
             _repeat(1.0, self._collector.collect_young, stopping),
+            _repeat(SAMPLE_MS / 1_000, lambda: self._gateway.sample(wall_ms()), stopping),
             _repeat(15.0, self._collect_old, stopping),
         )
         renewing.cancel()
@@ -423,13 +430,22 @@ def _room_keys(config: Config, known: Secrets) -> tuple[bytes, ...]:
     return tuple(map(derived_key, known.keys))
 
 
+def room_page(file: Path | None) -> str | None:
+    """Return the template of the waiting page; raise ConfigError if it cannot be used."""
+    try:
+        return None if file is None else read_template(file)
+    except (OSError, ValueError) as error:
+        why = reason_of(error) if isinstance(error, OSError) else error
+        raise ConfigError([f'room_page: "{file}": {why}']) from None
+
+
 def _jwt_issuers(config: Config) -> JwtIssuers | None:
     if config.jwt_keys is None:
         return None
     try:
         from coterie.gateway.auth.jwts import JwtIssuers
     except ImportError as error:
-        hint = "install them with: pip install 'coterie[jwt]'"
+        hint = "in the checkout, run: pip install '.[jwt]'"
         raise ConfigError([f"jwt_issuers: needs PyJWT and cryptography; {hint}"]) from error
     return JwtIssuers(config.jwt_issuers, config.jwt_audience, config.jwt_keys)
 
@@ -440,7 +456,7 @@ def _otel_exporter(config: Config) -> Exporter | None:
     try:
         from coterie.telemetry.otel import Exporter
     except ImportError as error:
-        hint = "install it with: pip install 'coterie[otel]'"
+        hint = "in the checkout, run: pip install '.[otel]'"
         raise ConfigError([f"otel_endpoint: needs the OpenTelemetry SDK; {hint}"]) from error
     service = {
         "service.name": "coterie",

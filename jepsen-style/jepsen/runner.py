@@ -16,6 +16,7 @@ import platform
 import random
 import shutil
 import time
+import traceback
 from collections.abc import AsyncIterator, Callable, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -549,13 +550,15 @@ def _healing(healed_s: float | None) -> str:
 
 
 def _describe(error: BaseException) -> str:
-    """Return an exception and its cause in one line."""
+    """Return an exception and its cause in one line, with the fault that has raised it."""
     parts: list[str] = []
     seen: BaseException | None = error
     while seen is not None and len(parts) < 4:
         if isinstance(seen, BaseExceptionGroup):
             seen = seen.exceptions[0]
             continue
-        parts.append(f"{type(seen).__name__}: {seen}")
+        own = [one for one in traceback.extract_tb(seen.__traceback__) if "nemeses" in one.filename]
+        where = f" (in {own[-1].name}, line {own[-1].lineno})" if own else ""
+        parts.append(f"{type(seen).__name__}: {seen}{where}")
         seen = seen.__cause__
     return "; because ".join(parts)

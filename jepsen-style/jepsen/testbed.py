@@ -318,7 +318,8 @@ class Testbed(LocalCluster):
         """Delete the data of a stopped node."""
         # A later power loss would apply the old undo log to the new files.
         self.disks[name].lose_power()
-        super().wipe(name)
+        if (self.folder / name).exists():
+            super().wipe(name)
 
     # Faults of processes.
 

@@ -51,8 +51,8 @@ class GrantedLock(""",
     ),
     (
         "machine/primitives/locks/locks.py",
-        "return LockReleased(name)",
-        "return LockReleased(name, command.reason)",
+        "return LockReleased(command.name)",
+        "return LockReleased(command.name, command.reason)",
     ),
     # A lower limit.
     (

@@ -81,7 +81,8 @@ def test_the_examples_of_wrapper_commands_work(name: str, shell: Shell, tmp_path
     lines = main.get_command(click.Context(main), name).epilog.splitlines()
     shell.line("SESSION=$(coterie sessions open -o name)")
     shell.line("coterie resources issue gpus gpu-1 --data /dev/gpu1 --session $SESSION")
-    shell.line("coterie resources issue phones pixel-7 --session $SESSION")
+    for phone in ("pixel-7", "pixel-8"):
+        shell.line(f"coterie resources issue phones {phone} --permanent --label os=android")
     for line in (line for line in lines if line.startswith("  coterie ")):
         ran = shell.line(line)
         assert ran.code == 0, f"{line}\n{ran.out}{ran.err}"

@@ -173,6 +173,25 @@ async def test_a_session_can_claim_several_tickets(client: Any) -> None:
             assert {one.ticket, other.ticket} == {"x", "y"}
 
 
+async def test_a_claim_for_several_tickets_is_lost_with_any_of_them(client: Any) -> None:
+    """The other tickets are released too."""
+    boards = client.resource("boards")
+    await boards.add("x86")
+    for name in "abc":
+        await boards.add(name, {"port": name}, labels={"cpu": "arm"})
+    await boards.drain("a")
+    async with client.claim("boards", labels={"cpu": "arm"}, count=2) as claim:
+        assert [(one.name, one.data) for one in claim.tickets] == [
+            (name, {"port": name}) for name in "bc"
+        ]
+    await boards.resume("a")
+    claim = client.claim("boards", labels={"cpu": "arm"}, count=3)
+    with pytest.raises(LockLost, match="the ticket has ended"):
+        await hold_until_lost(claim, lambda: boards.remove("c"))
+    async with client.claim("boards", count=3) as rest:
+        assert {one.name for one in rest.tickets} == {"x86", "a", "b"}
+
+
 async def test_turns_of_a_fifo(client: Any) -> None:
     """One after the other."""
     fifo = client.fifo("checkout")

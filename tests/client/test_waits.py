@@ -46,6 +46,12 @@ def test_a_fault_at_every_point_of_a_poll(fault: Any, wait_s: int) -> None:
         assert 0 <= ended_ms - wait_s * 1_000 <= late_ms, fault_ms
 
 
+def test_a_wait_with_a_ttl_is_one_request() -> None:
+    """A second one would lose the position in the queue."""
+    request = operations.acquire_lock("orders", ttl="10s", wait_ms=600_000)
+    assert next(polls.polls_of(request, lambda: 0)).wait_ms == 600_000
+
+
 def _wait(wait_ms: int, fault: Any, fault_ms: int) -> tuple[Exception, int]:
     """Wait in simulated time; return the error, and its time."""
     now_ms, endpoints = 0, Endpoints(["a", "b", "c"])

@@ -7,14 +7,18 @@ import contextlib
 import hashlib
 import io
 import tempfile
+import time
 from pathlib import Path
 
 import aiohttp
 from PIL import Image
-from playwright.async_api import Page
+from playwright.async_api import Page, Route
 
+from coterie.gateway.server import Gateway
+from coterie.testing.local_node import LocalNode
 from coterie.testing.processes import ProcessCluster
 from tests.browser import open_page
+from tests.dashboard import traffic
 from tests.dashboard.shop import PAGES, Shop, sign_in, visit
 from tests.gateway.conftest import Api
 
@@ -32,6 +36,25 @@ async def save(page: Page, name: str, part: str | None = "body") -> None:
     image.save(FOLDER / f"{name}.png", optimize=True)
 
 
+async def use_earlier_work(page: Page, stack: contextlib.AsyncExitStack) -> None:
+    """Serve the charts from a node that has had the same shop for an hour, which takes seconds."""
+    node = LocalNode(wall_ms=int(time.time() - 3_600) * 1_000)
+    gateway = Gateway(node)
+    await gateway.start("127.0.0.1", 0)
+    stack.push_async_callback(gateway.stop, 0.1)
+    api = Api(gateway, node, aiohttp.ClientSession())
+    stack.push_async_callback(api.close)
+    await traffic.work(api, minutes=59)
+    await Shop(api).fill()
+    traffic.send_urgent_mails(api, samples=6)
+
+    async def forward(route: Route) -> None:
+        query = route.request.url.partition("?")[2]
+        await route.fulfill(json=(await api.get(f"/v1/trends?{query}")).body)
+
+    await page.route("**/v1/trends?*", forward)
+
+
 async def take(cluster: ProcessCluster) -> None:
     """Take a picture of every page, of a phone, and of a cluster with a failed node."""
     url = cluster.url_of("leader")
@@ -45,6 +68,7 @@ async def take(cluster: ProcessCluster) -> None:
         session.headers["Authorization"] = "Bearer ct_shop_s"
         shop = await Shop(api, pace_s=1.0).fill()
         await api.get("/v1/cluster/backup")
+        await use_earlier_work(page, stack)
         await page.set_viewport_size({"width": 1200, "height": 600})
         await page.goto(url)
         await sign_in(page, "ct_ada_s")

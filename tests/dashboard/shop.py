@@ -11,10 +11,12 @@ from playwright.async_api import Page, expect
 from tests.gateway.conftest import Api
 
 PAGES = {
+    "overview": "Overview",
     "locks": "Locks",
     "lock?name=nightly-report": "nightly-report",
     "semaphores": "Semaphores",
     "resources": "Tickets",
+    "resource?name=gpus": "gpus",
     "barriers": "Barriers",
     "sessions": "Sessions",
     "session?id={billing-1}": "billing-1",
@@ -23,7 +25,10 @@ PAGES = {
     "job?id=1": "Job #1",
     "schedules": "Schedules",
     "pool?name=reports": "reports",
+    "task?pool=reports&id=clean-up": "clean-up",
+    "workers": "Workers",
     "rooms": "Waiting rooms",
+    "room?name=winter-sale": "winter-sale",
     "fifos": "FIFO queues",
     "fifo?name=deployments": "deployments",
     "history": "Lock history",
@@ -36,6 +41,12 @@ PAGES = {
 """The address of every page, with its heading."""
 
 DEAD_BODY = {"event": "order.paid", "order": 2**63 - 25, "total": 80.0}
+TRACEBACK = """Traceback (most recent call last):
+  File "/srv/shop/workers.py", line 41, in handle
+    await deliver(job.body)
+  File "/srv/shop/delivery.py", line 87, in deliver
+    await connection.send(message)
+"""
 
 
 async def sign_in(page: Page, token: str) -> None:
@@ -73,6 +84,7 @@ class Shop:
             self.sessions[name] = await self.api.open("15m", name=name, meta=meta)
         for step in (self._locks, self._jobs, self._tasks, self._queues, self._history, self._rest):
             await step()
+        await self._workers()
         return self
 
     async def _call(self, call: str, client: str | None = None, /, **body: Any) -> Any:
@@ -126,7 +138,8 @@ class Shop:
         ):
             [job] = (await self._call(f"POST tubes/{tube}/reserve", "worker-1"))["jobs"]
             error = {"type": kind, "message": message}
-            await self._call(f"POST jobs/{job['job']}/{verb}", token=job["token"], error=error)
+            failure = {"error": error, "traceback": f"{TRACEBACK}{kind}: {message}"}
+            await self._call(f"POST jobs/{job['job']}/{verb}", token=job["token"], **failure)
         for number in range(9):
             await self._call("POST tubes/thumbnails/jobs", body=f"photo-{number}.jpg", ttr="15m")
         await self._call("POST tubes/thumbnails/reserve", "worker-1")
@@ -164,10 +177,34 @@ class Shop:
         await asyncio.sleep(2 * self._pace_s)
         await self._call(f"POST {first}/done", token=turn["token"])
 
+    async def _workers(self) -> None:
+        """Add earlier runs of a schedule, a busy worker, and an idle one."""
+        for length, error in (
+            (2, None),
+            (4, {"type": "TimeoutError", "message": "the database is busy"}),
+            (1, None),
+            (2, None),
+        ):
+            await self._call("POST pools/reports/tasks/clean-up/run")
+            run = (await self._call("POST pools/reports/work", "worker-1"))["tasks"][-1]
+            await asyncio.sleep(length * self._pace_s / 2)
+            held = [{"id": run["id"], "token": run["token"]}]
+            if error:
+                await self._call(
+                    "POST pools/reports/release", "worker-1", tasks=held, error=error, final=True
+                )
+            else:
+                await self._call("POST pools/reports/finish", "worker-1", tasks=held)
+        await self._call("POST tubes/thumbnails/reserve", worker="resize.py@app-2:5120", limit=3)
+        idle = {"tubes": ["invoices", "refunds"], "worker": "billing.py@app-1:4822", "wait": "10m"}
+        self.api.start(self.api.post("/v1/reserve", idle))
+
     async def _rest(self) -> None:
         await self._call("PUT semaphores/database", limit=5)
         await self._call("POST semaphores/database/acquire", "report-1", units=3)
-        await self._call("POST resources/gpus/tickets", "worker-1", ticket="gpu-0")
+        for ticket, client in (("gpu-0", "worker-1"), ("gpu-1", "worker-1"), ("gpu-2", None)):
+            labels = {"model": "a100" if client else "t4"}
+            await self._call("POST resources/gpus/tickets", client, ticket=ticket, labels=labels)
         await self._call("POST resources/gpus/claim", "report-3")
         await self._call("POST barriers/import/enter", "report-2", size=1)
         await self._call("PUT roles/mailer", rights=["use jobs/mail", "read cluster"])

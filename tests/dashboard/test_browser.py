@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import hashlib
 import json
 import subprocess
 import sys
@@ -17,14 +18,17 @@ import aiohttp
 import pytest
 import yarl
 from aiohttp import web
-from playwright.async_api import Error, Locator, Page, expect
+from playwright.async_api import Error, Locator, Page, Route, expect
 
+from coterie.api.jobs import PutJob
 from coterie.api.locks import AcquireLocks
 from coterie.client.rpc.requests import Request
+from coterie.gateway.auth.principals import Principals, root_token
 from coterie.testing.local_node import LocalNode
 from coterie.testing.processes import ProcessCluster
 from tests.dashboard import tools
 from tests.dashboard.shop import DEAD_BODY, PAGES, Shop, sign_in, visit
+from tests.dashboard.traffic import pass_time
 from tests.gateway.conftest import Api, MakeApi
 from tests.polling import until
 
@@ -37,7 +41,7 @@ PHONE = {"width": 360, "height": 720}
 async def shop(make_api: MakeApi, page: Page) -> Shop:
     """Open the dashboard of a node whose clock stands still."""
     shop = await Shop(await make_api(LocalNode(wall_ms=int(time.time() * 1_000)))).fill()
-    await page.goto(_url(shop.api))
+    await page.goto(f"{_url(shop.api)}#/locks")
     return shop
 
 
@@ -49,8 +53,8 @@ def _row(page: Page, name: str) -> Locator:
     return page.get_by_role("row").filter(has=page.locator("td:first-child", has_text=name))
 
 
-async def _act(scope: Locator, label: str, message: str) -> None:
-    """Press a button, confirm, and wait for a message.
+async def _act(scope: Locator, label: str, message: str, **fields: str) -> None:
+    """Press a button, fill in fields by their names, confirm, and wait for a message.
 
     After another error, confirm again when the node is ready: a cluster on a busy machine can be
     without a leader for a moment.
@@ -61,6 +65,8 @@ async def _act(scope: Locator, label: str, message: str) -> None:
         return bool(await page.evaluate("fetch('readyz').then(response => response.ok)"))
 
     await scope.get_by_role("button", name=label).click()
+    for name, value in fields.items():
+        await dialog.locator(f"[name={name}]").fill(value)
     for _ in range(30):
         await dialog.get_by_role("button", name=label).click()
         await expect(page.locator("dialog[open] button:disabled")).to_have_count(0)
@@ -70,7 +76,7 @@ async def _act(scope: Locator, label: str, message: str) -> None:
         text = await result.text_content() or ""
         if message in text or not await dialog.is_visible():
             break
-        await until(is_ready, within_s=60)
+        await until(is_ready)
     assert message in text
 
 
@@ -87,6 +93,7 @@ async def _check_accessibility(page: Page) -> None:
 
 
 async def test_every_page_is_accessible_and_fits_a_phone(shop: Shop, page: Page) -> None:
+    pass_time(shop.api, 6)
     for address, heading in PAGES.items():
         await visit(page, address.format_map(shop.sessions), heading)
         await _check_accessibility(page)
@@ -101,10 +108,44 @@ async def test_every_page_is_accessible_and_fits_a_phone(shop: Shop, page: Page)
         )
 
 
+async def test_names_are_not_broken_beside_sentences(shop: Shop, page: Page) -> None:
+    api, name = shop.api, "synchronize_customer_accounts_with_crm"
+    await api.acquire(name, await api.open(name=name), note="one of several long notes " * 7)
+    await api.call("PUT", "/v1/pools/reports/tasks", {"tasks": [{"id": name}]})
+    await page.set_viewport_size({"width": 1280, "height": 720})
+    script = """element => {
+        const range = document.createRange();
+        range.selectNode(element.firstChild);
+        return range.getClientRects().length;
+    }"""
+    for address, heading in (
+        ("sessions", "Sessions"),
+        ("locks", "Locks"),
+        ("schedules", "Schedules"),
+    ):
+        await visit(page, address, heading)
+        assert await page.locator("td:first-child").get_by_text(name).evaluate(script) == 1, address
+
+
+async def test_a_long_name_does_not_hide_buttons(shop: Shop, page: Page) -> None:
+    settings = {"window_size": 5, "window_interval": "30s", "active_windows": 2}
+    await shop.api.call("PUT", f"/v1/rooms/{'winter-sale-' * 6}", settings)
+    await page.set_viewport_size({"width": 1120, "height": 720})  # The narrowest one with tables.
+    await visit(page, "rooms", "Waiting rooms")
+    assert await page.locator(".card").evaluate("card => card.scrollWidth - card.clientWidth") == 0
+
+
+async def test_the_menu_has_two_rows_on_a_phone(shop: Shop, page: Page) -> None:
+    await page.set_viewport_size({"width": 390, "height": 720})
+    await visit(page, "locks", "Locks")
+    script = "links => new Set(links.map(link => link.offsetTop)).size"
+    assert await page.locator(".bar nav a").evaluate_all(script) == 2
+
+
 async def test_free_a_lock_with_the_keyboard_and_find_it_in_the_history(
     shop: Shop, page: Page
 ) -> None:
-    await expect(page.locator("tbody tr").first).to_contain_text('"report-1" must release it')
+    await expect(page.locator("tbody tr").first).to_contain_text("report-2")
     await expect(page.get_by_role("img", name="deadlock")).to_contain_text("billing-2")
     await shop.api.advance(180_000)
     await page.keyboard.type("/REPORT-3")
@@ -123,6 +164,8 @@ async def test_free_a_lock_with_the_keyboard_and_find_it_in_the_history(
         await expect(dialog).to_be_hidden()
     holders = page.locator("td[data-label=Holder]")
     await expect(holders).to_have_text(["report-2"])
+    await visit(page, "lock?name=nightly-report", "nightly-report")
+    await expect(_row(page, "report-3")).to_contain_text('"report-2" must release it')
 
     await visit(page, "history?name=nightly-report", "Lock history")
     await expect(holders).to_have_count(3)
@@ -166,6 +209,22 @@ async def test_revoke_shows_what_it_waits_for(shop: Shop, page: Page) -> None:
     await expect(_row(page, "nightly-report")).not_to_contain_text("Revoked")
 
 
+async def test_groups_and_results(shop: Shop, page: Page) -> None:
+    api, main = shop.api, page.get_by_role("main")
+    settings = {"group_limit": 1, "rate": {"limit": 1, "per": "1m"}, "keep": "1h"}
+    await api.call("PUT", "/v1/tubes/sums", settings)
+    for _ in range(2):
+        await api.post("/v1/tubes/sums/jobs", {"body": [1, 2], "group": "ann"})
+    (job,) = (await api.post("/v1/tubes/sums/reserve", {})).body["jobs"]
+    await api.post(f"/v1/jobs/{job['job']}/delete", {"token": job["token"], "result": {"sum": 3}})
+    await visit(page, "tube?name=sums", "sums")
+    for text in ("group ann", "1 per 1", "next job in"):
+        await expect(main).to_contain_text(text)
+    await visit(page, f"job?id={job['job']}", f"Job #{job['job']}")
+    await expect(page.locator("pre").first).to_contain_text('"sum": 3')
+    await expect(main.get_by_role("button")).to_have_count(0)
+
+
 async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
     api, main = shop.api, page.get_by_role("main")
     for link in ("Jobs", "mail", "#1"):
@@ -175,7 +234,7 @@ async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
     assert (await api.get("/v1/jobs/1")).body["state"] == "ready"
     await _act(main, "Cancel job", "was cancelled")
     assert (await api.get("/v1/jobs/1")).status == 404
-    await _act(main, "Kick buried jobs", "Kicked 1 job")
+    await _act(main, "Retry all buried", "Retried 1 job")
 
     # A worker is faster than the user.
     await visit(page, "job?id=3", "Job #3")
@@ -184,11 +243,12 @@ async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
     await _act(main, "Cancel job", "already reserved")
     await page.keyboard.press("Escape")
 
+    await visit(page, "job?id=5", "Job #5")
+    await expect(page.locator("pre").last).to_contain_text(str(DEAD_BODY["order"]))
     await visit(page, "tube?name=webhooks-dead", "webhooks-dead")
-    await _act(main, "Retry", "ready in “webhooks”")
+    await _act(main, "Retry all from webhooks", "Retried 1 job")
     job = (await api.get("/v1/tubes/webhooks/peek")).body["job"]
-    assert repr(job["body"]) == repr(DEAD_BODY)
-    assert job["dead_letter"] == {"tube": "webhooks-dead", "after": 1}
+    assert job["job"] == 5
     assert (await api.get("/v1/tubes/webhooks-dead")).body["dead"] == 0
 
     await visit(page, "schedules", "Schedules")
@@ -196,6 +256,160 @@ async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
     for label, state in (("Pause", "paused"), ("Resume", "scheduled"), ("Run now", "due")):
         await _act(_row(page, "clean-up"), label, "clean-up")
         await expect(_row(page, "clean-up").locator(".badge")).to_have_text(state)
+
+
+async def test_pause_and_purge_a_tube(shop: Shop, page: Page) -> None:
+    api, main, dialog = shop.api, page.get_by_role("main"), page.get_by_role("dialog")
+
+    async def tube() -> Any:
+        return (await api.get("/v1/tubes/mail")).body
+
+    await visit(page, "tube?name=mail", "mail")
+    await _act(main, "Pause", "is paused for 15m", **{"for": "15m"})
+    assert (await tube())["resumes_in_ms"] == 900_000
+    await _act(main, "Resume", "was resumed")
+    assert not (await tube())["paused"]
+
+    await _act(main, "Purge", "Purged 2 jobs.")
+    assert [(await tube())[state] for state in ("buried", "ready", "delayed")] == [0, 2, 1]
+
+    # This takes three requests. The response to the second one is lost.
+    for _ in range(4_000):
+        api.node.carry_out(PutJob(tube="mail", body=b"", is_text=True))
+
+    async def lose_second(route: Route) -> None:
+        response = await route.fetch()
+        is_second = (await response.json())["left"] == 3
+        await (route.abort() if is_second else route.fulfill(response=response))
+
+    await page.route("**/purge", lose_second, times=2)
+    await main.get_by_role("button", name="Purge").click()
+    await dialog.get_by_label("Jobs to delete").select_option("all jobs")
+    await _check_accessibility(page)
+    await dialog.get_by_role("button", name="Purge").click()
+    await expect(dialog.get_by_role("alert")).to_contain_text("Purged 2,000 jobs, with 2,003 left;")
+    await dialog.get_by_role("button", name="Purge").click()
+    await expect(page.locator("#toast")).to_have_text("Purged 4,003 jobs.")
+
+
+async def test_actions_affect_only_the_selected_jobs(api: Api, page: Page) -> None:
+    main, dialog = page.get_by_role("main"), page.get_by_role("dialog")
+    boxes, checked = page.get_by_role("checkbox"), page.get_by_role("checkbox", checked=True)
+
+    async def put(delay: str) -> None:
+        await api.post("/v1/tubes/mail/jobs", {"body": "hello", "delay": delay})
+
+    async def ids(state: str) -> list[int]:
+        jobs = (await api.get(f"/v1/tubes/mail/jobs?state={state}")).body["jobs"]
+        return sorted(job["job"] for job in jobs)
+
+    for _ in range(5):
+        await put("2h")
+    await page.goto(f"{_url(api)}#/tube?name=mail")
+    await main.get_by_role("button", name="Select all").click()
+    await page.get_by_label("Select job #5").uncheck()
+    # A new job takes the first row, and a selected one leaves.
+    await put("1h")
+    await api.post("/v1/jobs/1/kick")
+    await expect(boxes.first).to_have_value("6")
+    await expect(page.get_by_label("Select job #1")).to_have_count(0)
+    await expect(checked).to_have_count(3)
+
+    await main.get_by_role("button", name="Cancel selected").click()
+    await expect(dialog).to_contain_text("3 jobs: #2, #3, #4")
+    await api.post("/v1/jobs/3/reserve", {})
+    await dialog.get_by_role("button", name="Cancel selected").click()
+    await expect(dialog.get_by_role("alert")).to_have_text(
+        "Cancelled 2 of 3 jobs: job 3 is already reserved."
+    )
+    assert (await ids("ready"), await ids("delayed")) == ([1], [5, 6])
+    await page.keyboard.press("Escape")
+
+    await expect(boxes).to_have_count(2)
+    await page.get_by_role("button", name="Live").click()
+    await main.get_by_role("button", name="Select all").click()
+    await api.delete("/v1/jobs/5")
+    await put("1h")
+    await _act(main, "Retry selected", "Retried 1 of 2 jobs: there is no job 5")
+    assert (await ids("ready"), await ids("delayed")) == ([1, 6], [7])
+
+
+async def test_retry_some_dead_jobs(api: Api, page: Page) -> None:
+    for job in range(1, 5):
+        rule, error = {"tube": "dead", "after": 1}, {"type": "Error", "message": "no"}
+        await api.post("/v1/tubes/mail/jobs", {"body": "hello", "dead_letter": rule})
+        [reserved] = (await api.post("/v1/tubes/mail/reserve", {})).body["jobs"]
+        await api.post(f"/v1/jobs/{job}/release", {"token": reserved["token"], "error": error})
+    await page.goto(f"{_url(api)}#/tube?name=dead")
+    await _act(_row(page, "#1"), "Retry", "Job #1 is ready in “mail”")
+    await expect(page.get_by_role("checkbox")).to_have_count(3)
+    await page.get_by_role("button", name="Live").click()
+    for job in (2, 3):
+        await page.get_by_label(f"Select job #{job}").check()
+    await api.delete("/v1/jobs/2")
+    await _act(page.get_by_role("main"), "Retry selected", "Retried 1 of 2 jobs: job 2 is already")
+    jobs = (await api.get("/v1/tubes/mail/jobs?state=ready")).body["jobs"]
+    assert [job["job"] for job in jobs] == [1, 3]
+
+
+async def test_settings_that_others_have_changed_are_kept(shop: Shop, page: Page) -> None:
+    api, main = shop.api, page.get_by_role("main")
+    path, names = (
+        "/v1/rooms/winter-sale",
+        ("window_size", "window_interval_ms", "active_windows", "paused"),
+    )
+
+    async def room() -> list[Any]:
+        view = (await api.get(path)).body
+        return [view[name] for name in names]
+
+    await page.get_by_role("button", name="Live").click()
+    await page.get_by_role("link", name="Rooms").click()
+    await expect(main).to_contain_text("50 every 30s")
+    await api.call(
+        "PUT", path, {"window_size": 60, "window_interval": "1500ms", "active_windows": 3}
+    )
+    await _act(main, "Pause", "was paused")
+    assert await room() == [60, 1_500, 3, True]
+    await api.call("PUT", path, {"window_size": 60, "window_interval": "20s", "active_windows": 4})
+    await _act(main, "Change rate", "admits 70 every 20s", size="70")
+    assert await room() == [70, 20_000, 4, True]
+    await _act(main, "Change rate", "admits 70 every 1m", interval="1m")
+    await _act(main, "Resume", "was resumed")
+    assert await room() == [70, 60_000, 4, False]
+
+    await api.call("PUT", "/v1/semaphores/printers", {"limit": 1})
+    await visit(page, "semaphores", "Semaphores")
+    await _act(_row(page, "database"), "Change limit", "is 2", limit="2")
+    await expect(_row(page, "database")).to_contain_text("3 of 2")
+    await api.delete("/v1/semaphores/printers")
+    await _act(_row(page, "printers"), "Change limit", "no semaphore", limit="2")
+    # An empty field must not count as 0, which closes a semaphore.
+    await page.keyboard.press("Escape")
+    await _row(page, "database").get_by_role("button", name="Change limit").click()
+    await page.get_by_role("dialog").get_by_role("button", name="Change limit").click()
+    await expect(page.get_by_label("New limit")).to_be_focused()
+
+
+async def test_list_and_drain_tickets(shop: Shop, page: Page) -> None:
+    for link in ("Tickets", "gpus"):
+        await page.get_by_role("link", name=link, exact=True).click()
+    await expect(page.locator("td[data-label=Provider]")).to_have_text(
+        ["worker-1", "worker-1", "permanent"]
+    )
+    await expect(_row(page, "gpu-2")).to_contain_text("model=t4")
+    for ticket, label, state in (
+        ("gpu-0", "Drain", "draining"),
+        ("gpu-0", "Resume", "claimed"),
+        ("gpu-2", "Drain", "drained"),
+        ("gpu-2", "Resume", "free"),
+    ):
+        await _act(_row(page, ticket), label, ticket)
+        await expect(_row(page, ticket).locator(".badge")).to_have_text(state)
+    for number in range(3, 52):
+        await shop.api.post("/v1/resources/gpus/tickets", {"ticket": f"gpu-{number}"})
+    await page.get_by_role("link", name="Next page").click()
+    await expect(page.locator("td:first-child")).to_have_text(["gpu-50", "gpu-51"])
 
 
 @contextlib.asynccontextmanager
@@ -214,7 +428,7 @@ async def _proxy(api: Api, serve: Any) -> AsyncIterator[str]:
 
     app = web.Application()
     app.router.add_route("*", "/ops/coterie/{rest:.*}", forward)
-    async with aiohttp.ClientSession() as client, await serve(app) as server:
+    async with aiohttp.ClientSession(auto_decompress=False) as client, await serve(app) as server:
         yield f"http://proxy.example:{server.port}/ops/coterie/"
 
 
@@ -249,6 +463,66 @@ async def test_hostile_names_on_a_phone_through_a_proxy(
         await expect(page.get_by_role("banner")).to_contain_text("No connection")
         await page.unroute_all(behavior="wait")
         await page.close()
+
+
+async def test_try_a_request_in_the_api_documentation(
+    make_api: MakeApi, aiohttp_server: Any, page: Page
+) -> None:
+    """With a token, through a proxy, and from a link that names another document."""
+    principals = Principals([b"secret"], is_on=True)
+    api = await make_api(principals=principals, hosts=frozenset({"proxy.example"}))
+    requested: list[str] = []
+    page.on("request", lambda request: requested.append(request.url))
+    await page.add_init_script("""window.blocked = [];
+        addEventListener("securitypolicyviolation", event => blocked.push(event.violatedDirective))""")
+    async with _proxy(api, aiohttp_server) as url:
+        response = await page.goto(f"{url}docs?url=livez&configUrl=readyz")
+        assert response is not None
+        assert "script-src 'self';" in response.headers["content-security-policy"]
+        await page.get_by_role("button", name="Authorize", exact=True).click()
+        await page.get_by_role("textbox").fill(root_token(b"secret"))
+        await page.get_by_role("button", name="Apply credentials").click()
+        await page.get_by_text("Close", exact=True).click()
+        for text in ("Sessions: they hold", "Open a session", "Try it out"):
+            await page.get_by_text(text).click()
+        await page.locator("textarea").fill('{"ttl": "1m"}')
+        await page.get_by_role("button", name="Execute").click()
+        await expect(page.locator(".live-responses-table")).to_contain_text('"ttl_ms": 60000')
+        assert await page.evaluate("blocked") == []
+    assert [one for one in requested if not one.startswith(f"{url}dashboard/")][1:] == [
+        f"{url}openapi.json",
+        f"{url}v1/sessions",
+    ]
+
+
+async def test_buttons_need_the_same_rights_as_their_requests(
+    make_api: MakeApi, page: Page
+) -> None:
+    api = await make_api(principals=Principals([b"secret"], is_on=True))
+    api.session.headers["Authorization"] = f"Bearer {root_token(b'secret')}"
+    await Shop(api).fill()
+    main = page.get_by_role("main")
+    token = {"digest": hashlib.sha256(b"s").hexdigest(), "principal": "ada", "roles": ["ada"]}
+    await api.call("PUT", "/v1/roles/ada", {"rights": ["read *"]})
+    await api.call("PUT", "/v1/tokens/ada", token)
+    await page.goto(_url(api))
+    await sign_in(page, "ct_ada_s")
+    fields = {"Change limit": {"limit": "9"}}
+    for address, heading, label, right, message in (
+        ("tube?name=mail", "mail", "Retry all buried", "use jobs/mail", "Retried"),
+        ("tube?name=mail&state=ready", "mail", "Pause", "admin jobs/mail", "paused"),
+        ("rooms", "Waiting rooms", "Change rate", "admin rooms/winter-sale", "admits"),
+        ("semaphores", "Semaphores", "Change limit", "admin semaphores/database", "is 9"),
+        ("resource?name=gpus", "gpus", "Drain", "admin tickets/gpus", "drained"),
+        ("tube?name=thumbnails", "thumbnails", "Purge", "admin jobs/thumbnails", "Purged"),
+    ):
+        await visit(page, address, heading)
+        scope = _row(page, "gpu-0") if label == "Drain" else main
+        button = scope.get_by_role("button", name=label)
+        await expect(button).to_have_attribute("title", f"Needs the right “{right}”")
+        await api.call("PUT", "/v1/roles/ada", {"rights": ["read *", right]})
+        await expect(button).not_to_have_class("locked")
+        await _act(scope, label, message, **fields.get(label, {}))
 
 
 async def test_requests_are_limited_with_many_locks_and_events(api: Api, page: Page) -> None:
@@ -305,7 +579,7 @@ async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) ->
                 client.call(Request("POST", f"/v1/locks/{name}/acquire", body={"session": session}))
         main, banner = page.get_by_role("main"), page.get_by_role("banner")
 
-        await page.goto(url)
+        await page.goto(f"{url}#/locks")
         await page.get_by_label("Access token").fill("ct_wrong_token")
         await page.keyboard.press("Enter")
         await expect(page.get_by_role("alert")).to_contain_text("unknown or has expired")

@@ -11,7 +11,7 @@ from coterie.gateway.routes.dashboard import FOLDER
 from tests.dashboard import tools
 from tests.dashboard.shop import PAGES
 from tests.docs.pages import PAGES as DOCS
-from tests.gateway.conftest import MakeApi
+from tests.gateway.conftest import Api, MakeApi
 
 
 async def test_only_its_own_files_are_served_without_a_token(make_api: MakeApi) -> None:
@@ -20,6 +20,15 @@ async def test_only_its_own_files_are_served_without_a_token(make_api: MakeApi) 
     assert (await api.get("/dashboard/pages/locks.js")).status == 200
     for path in ("../app.py", "..%2Fapp.py", "%2Fetc%2Fpasswd", "index.html", "pages", ""):
         assert (await api.get(f"/dashboard/{path}")).code == "not_found"
+
+
+async def test_no_file_is_larger_than_the_openapi_document(api: Api) -> None:
+    """Any client may request that document too, so the files add nothing to a flood."""
+    limit = len((await api.get("/openapi.json")).raw)
+    for file in (FOLDER / "vendor").glob("*.js"):
+        got = await api.get(f"/dashboard/vendor/{file.name}")
+        assert got.raw == file.read_bytes()
+        assert int(got.headers["Content-Length"]) < limit
 
 
 def test_every_page_is_tested_and_has_a_picture() -> None:

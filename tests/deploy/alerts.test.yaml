@@ -113,3 +113,46 @@ tests:
       - eval_time: 3m
         expr: *firing_by_job
         exp_samples: [{labels: '{alertname="CoterieCertificateExpired", job="coterie"}', value: 1}]
+
+  - name: the work of users is in trouble
+    interval: 1m
+    input_series:
+      - {series: 'up{job="coterie", instance="n1"}', values: "1x60"}
+      - {series: 'coterie_raft_is_leader{job="coterie", instance="n1"}', values: "1x60"}
+      - {series: 'coterie_tube_oldest_ready_seconds{job="coterie", instance="n1", tube="mail"}', values: "0+60x60"}
+      - {series: 'coterie_tube_last_given_up_timestamp_seconds{job="coterie", instance="n1", tube="mail"}', values: "_x30 1800x2 0x28"}
+      - {series: 'coterie_pool_late_seconds{job="coterie", instance="n1", pool="p"}', values: "0+60x60"}
+      - {series: 'coterie_pool_last_missed_timestamp_seconds{job="coterie", instance="n1", pool="p"}', values: "_x30 1800x30"}
+      - {series: 'coterie_pool_runs{job="coterie", instance="n1", pool="p", state="failed"}', values: "1x60"}
+      - {series: 'coterie_room_estimated_wait_seconds{job="coterie", instance="n1", room="sale"}', values: "4000x60"}
+      - {series: 'coterie_room_admitted{job="coterie", instance="n1", room="sale"}', values: "5x60"}
+      - {series: 'coterie_semaphore_waiting{job="coterie", instance="n1", semaphore="s"}', values: "1x60"}
+      - {series: 'coterie_resource_waiting{job="coterie", instance="n1", resource="r"}', values: "1x60"}
+      - {series: 'coterie_objects_without_metrics{job="coterie", instance="n1", kind="tube"}', values: "7x60"}
+    promql_expr_test:
+      - eval_time: 35m
+        expr: *firing
+        exp_samples:
+          - {labels: '{alertname="CoterieTubeBehind"}', value: 1}
+          - {labels: '{alertname="CoterieJobsDying"}', value: 1}
+          - {labels: '{alertname="CoterieScheduleLate"}', value: 1}
+          - {labels: '{alertname="CoterieRunsMissed"}', value: 1}
+          - {labels: '{alertname="CoterieRunsFailed"}', value: 1}
+          - {labels: '{alertname="CoterieRoomWaitLong"}', value: 1}
+          - {labels: '{alertname="CoterieSemaphoreBusy"}', value: 1}
+          - {labels: '{alertname="CoterieResourceBusy"}', value: 1}
+          - {labels: '{alertname="CoterieMetricsIncomplete"}', value: 1}
+
+  - name: one node lags, a job was given up long ago, and a room has not opened yet
+    interval: 1m
+    input_series:
+      - {series: 'up{job="coterie", instance="n1"}', values: "1x60"}
+      - {series: 'coterie_raft_is_leader{job="coterie", instance="n1"}', values: "1x60"}
+      - {series: 'coterie_tube_oldest_ready_seconds{job="coterie", instance="n1", tube="mail"}', values: "1x60"}
+      - {series: 'coterie_tube_oldest_ready_seconds{job="coterie", instance="n2", tube="mail"}', values: "1x60"}
+      - {series: 'coterie_tube_oldest_ready_seconds{job="coterie", instance="n3", tube="mail"}', values: "0+60x60"}
+      - {series: 'coterie_tube_last_given_up_timestamp_seconds{job="coterie", instance="n1", tube="mail"}', values: "60x60"}
+      - {series: 'coterie_room_estimated_wait_seconds{job="coterie", instance="n1", room="sale"}', values: "9000x60"}
+      - {series: 'coterie_room_admitted{job="coterie", instance="n1", room="sale"}', values: "0x60"}
+    promql_expr_test:
+      - {eval_time: 35m, expr: *firing}

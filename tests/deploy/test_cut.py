@@ -318,7 +318,7 @@ async def test_the_script_disconnects_the_leader_of_a_cluster(
 
 def unknown_metrics(page: str) -> set[str]:
     """Return metrics that the documentation, alerts or dashboard use, but a node does not have."""
-    shown = set(re.findall(r"^([a-z_]+)", page, re.MULTILINE))
+    shown = set(re.findall(r"^(?:# TYPE )?([a-z_]+)", page, re.MULTILINE))
     named = {
         metric
         for file in ("README.md", "alerts.yaml", "grafana.json")

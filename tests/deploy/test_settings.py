@@ -57,7 +57,11 @@ def known_metrics() -> set[str]:
 
     known = {f"coterie_machine_{field}" for field in Counts.__struct_fields__}
     known |= {f"coterie_node_{field}_total" for field in Counters.__dataclass_fields__}
-    for place in ("gateway/routes/metrics.py", "telemetry/metrics.py"):
+    for place in (
+        "gateway/routes/metrics.py",
+        "gateway/routes/object_metrics.py",
+        "telemetry/metrics.py",
+    ):
         tree = ast.parse((ROOT / "cluster" / "coterie" / place).read_text(encoding="utf-8"))
         names = {
             node.value
@@ -72,10 +76,12 @@ def known_metrics() -> set[str]:
 
 def test_alerts_are_complete() -> None:
     """Each has a unique name, an expression, a severity and a description."""
-    (group,) = document(DEPLOY / "alerts.yaml")["groups"]
-    names = [rule["alert"] for rule in group["rules"]]
+    rules = [
+        rule for group in document(DEPLOY / "alerts.yaml")["groups"] for rule in group["rules"]
+    ]
+    names = [rule["alert"] for rule in rules]
     assert len(set(names)) == len(names) > 5
-    for rule in group["rules"]:
+    for rule in rules:
         assert rule["expr"] and rule["annotations"]["summary"].endswith(".")
         assert rule["labels"]["severity"] in ("warning", "critical")
         assert rule["expr"].count("(") == rule["expr"].count(")")
@@ -94,6 +100,7 @@ def test_alerts_fire() -> None:
 
 def test_panels_of_the_dashboard_do_not_overlap() -> None:
     panels = json.loads((DEPLOY / "grafana.json").read_text(encoding="utf-8"))["panels"]
+    assert len({panel["id"] for panel in panels}) == len(panels)
     taken: set[tuple[int, int]] = set()
     for panel in panels:
         at = panel["gridPos"]

@@ -20,7 +20,9 @@ PAGES = ROOT / "docs" / "pages"
 
 # Pages whose examples are tested elsewhere: in tests/testing (pytest plugin),
 # tests/integration/recipes, tests/deploy, and tests/docs (generated pages).
-ELSEWHERE = re.compile(r"testing\.md|rehearsal\.md|kubernetes-restore\.md|recipes/.*|reference/.*")
+ELSEWHERE = re.compile(
+    r"testing\.md|rehearsal\.md|kubernetes-restore\.md|tutorials/sale\.md|recipes/.*|reference/.*"
+)
 
 _OPENING = re.compile(
     r"(?P<indent> *)(?P<fence>`{3,})\s*(?:\{(?P<attributes>[^}]*)\}|(?P<language>[\w-]*)(?P<rest>.*))$"

@@ -47,7 +47,6 @@ def has(kind: type, attribute: str) -> bool:
 def test_all_names_exist() -> None:
     """In the asyncio or in the blocking client."""
     pages = [ROOT / "README.md", *PAGES.rglob("*.md")]
-    pages.remove(PAGES / "recipes" / "javascript.md")
     used = {(page.name, *use) for page in pages for use in _USE.findall(page.read_text())}
     assert len(used) > 50
     missing = {use for use in used if not any(has(kind, use[2]) for kind in KINDS[use[1]])}

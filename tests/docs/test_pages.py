@@ -37,6 +37,7 @@ SHOWN = {
     "dockerfile",
     "crontab",
     "go",
+    "typescript",
 }
 
 # Number of blocks per page that are not executed, with the reason.
@@ -88,9 +89,10 @@ def test_pages_of_primitives_are_complete(page: str) -> None:
     assert [tab for tab in TABS if f'=== "{tab}"' not in text] == []
     for heading in ("## Troubleshooting", "## Limits"):
         assert heading in text, heading
-    # Each tab has an executable example.
+    # Each tab has an executable example, or includes one that the tests of its client run.
     for tab in re.split(r'(?m)^=== "', text)[1:]:
-        assert any(block.is_run for block in blocks_of(page, tab)), tab[:80]
+        blocks = blocks_of(page, tab)
+        assert any(each.is_run or '--8<-- "clients/' in each.text for each in blocks), tab[:80]
 
 
 def test_synchronous_python_comes_first() -> None:
@@ -170,6 +172,22 @@ def test_links_of_readmes_are_valid(name: str) -> None:
             lines = re.findall(r"(?m)^#+ (.*)$", target.read_text(encoding="utf-8"))
             slugs = {re.sub(r"[^\w -]", "", line).lower().replace(" ", "-") for line in lines}
             assert heading in slugs, link
+
+
+def test_the_readme_is_short() -> None:
+    assert len((ROOT / "README.md").read_text(encoding="utf-8").split()) <= 1_200
+
+
+def test_nothing_installs_the_package_by_name() -> None:
+    """It is not published, so that would fetch nothing, or the package of a stranger."""
+    files = [
+        *ROOT.glob("*.md"),
+        *DOCS.rglob("*.md"),
+        *ROOT.glob("cluster/**/*.py"),
+        *ROOT.glob("deploy/*.md"),
+    ]
+    by_name = re.compile(r"""\b(?:install|uv add|uvx)(?: -\S+)* [`'"]?coterie(?![\w/-])""")
+    assert [file.name for file in files if by_name.search(file.read_text(encoding="utf-8"))] == []
 
 
 def leaves(nav: object) -> Iterator[str]:

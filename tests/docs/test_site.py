@@ -25,6 +25,8 @@ SEARCHES = {
     "dashboard": "dashboard",
     "LockLost": "troubleshooting",
     "java": "openapi",
+    "backoff": "primitives/jobs",
+    "sidekiq": "coming-from",
 }
 
 

@@ -89,6 +89,7 @@ def test_the_right_in_the_guide_allows_every_command_of_a_front(name: str) -> No
     for kind in commands:
         values = own_values(ROWS[kind.__name__][1])
         values |= {field: object_name for field, value in values.items() if value == "own"}
+        values["jobs"] = None  # No front sets it.
         assert is_allowed(node.machine, sample(kind, values), right), kind
 
 

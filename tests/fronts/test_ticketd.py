@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from coterie.api.tickets import IssueTicket
+from coterie.api.tickets import DrainTicket, IssuePermanentTicket, IssueTicket
 from coterie.errors import NoLeader
 from coterie.fronts.ticketd.server import TicketdFront
 from coterie.fronts.ticketd.status import uptime
@@ -625,3 +625,13 @@ async def test_random_requests_get_a_response(ticketd: Ticketd) -> None:
         if got.status == 500:
             assert got.body.startswith((b"cannot ", b"unknown ticket "))
     assert (await ticketd.good("GET", f"/sessions/{id}"))["Id"] == id
+
+
+async def test_a_permanent_ticket_can_be_claimed_but_not_changed(ticketd: Ticketd) -> None:
+    for command in (*(IssuePermanentTicket("r", name) for name in "ab"), DrainTicket("r", "a")):
+        ticketd.node.carry_out(command)
+    session = await ticketd.open()
+    assert await ticketd.claim(session, "r") == "b"
+    for method in ("POST", "DELETE"):
+        status, text = await ticketd.refused(method, f"/tickets/r?sessid={session}&name=b")
+        assert (status, "is permanent" in text) == (500, True)

@@ -146,12 +146,12 @@ async def make_api() -> AsyncIterator[MakeApi]:
     """Return a function that starts servers, which are stopped after the test."""
     made: list[Api] = []
 
-    async def make(node: Any = None, clock: Any = None, **settings: Any) -> Api:
+    async def make(node: Any = None, clock: Any = None, port: int = 0, **settings: Any) -> Api:
         served = LocalNode() if node is None else node
         gateway = Gateway(
             served, GatewaySettings(**{"linger_ms": 20} | settings), clock=clock or monotonic
         )
-        await gateway.start("127.0.0.1", 0)
+        await gateway.start("127.0.0.1", port)
         session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
         made.append(Api(gateway, served, session))
         return made[-1]

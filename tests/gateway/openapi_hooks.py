@@ -43,10 +43,12 @@ BEYOND_SCHEMAS = re.compile(
     "|name each lock once|[^:] is given twice|must have either every or cron|is not a valid cron"
     "|is unknown; use \\* or one of|are unknown; expected KIND/PREFIX"
     "|is not a time with a zone|is not a known time zone|requires (?:cron|every);"
-    r"|^commands\[\d+\]"  # schemas do not describe the commands of a batch
+    r"|^commands\[\d+\]"  # the rules of a whole batch, and commands with a path
     "|is not the path of an object; use|is not a path of objects; write"
     "|is null; expected text|is not base64 with padding|base64: is not text"  # payloads have no schema
     "|requires an error: only a failed attempt can be the last one|cannot be used together with delay"
+    "|cannot be used together with session|is missing; send the id of a session, or a ttl"
+    "|requires (?:an error|a key|a schedule|the token)|cannot be used together with ticket"
     "|is missing, and required with above and keep_tokens"
     "|schedule: .* is not a duration"  # too many digits
 )
@@ -122,7 +124,8 @@ def _fit(drawn: str, values: dict[str, Any], *, is_text: bool) -> None:
     for field, value in list(values.items()):
         lot = _lot(drawn, field)
         pool = _POOLS.get(field, ())
-        known = [one for one in pool if is_text or isinstance(value, type(one))]
+        # The session of a permanent ticket is empty.
+        known = [one for one in pool if one != "" and (is_text or isinstance(value, type(one)))]
         if field == "wait" and value is not None:
             values[field] = WAITS[lot % len(WAITS)]
         elif field in _NAMING and isinstance(value, str) and lot % 8:
@@ -160,6 +163,8 @@ def filter_failure(_: Any, failure: Any, case: Any, response: Any) -> bool:
     if kind == "RejectedPositiveData":
         return False  # replaced by `valid_requests_are_accepted`
     if kind == "AcceptedNegativeData":
+        if case.operation.path == "/v1/batch" and "commands -> " in failure.message:
+            return False  # Commands have further spellings, such as numbers as names.
         # The size limit is checked first.
         return status != 413 and not _has_seconds(case.body)
     if kind == "AllowHeaderMismatch" or "Allow" in kind:

@@ -1,7 +1,7 @@
 """Earlier releases, for tests.
 
 `python -m tests.integration.releases` keeps the present version for later ones: it writes the wheel and the
-data folders of a cluster to `tests/data`. Run it before the version number changes.
+data folders of a cluster to `tests/data`. Run it on the code of the release, with its version number.
 """
 
 from __future__ import annotations
@@ -22,6 +22,19 @@ from tests.integration.cluster import NAMES, Cluster, started
 
 DATA = Path(__file__).parents[1] / "data"
 
+# These reads depend on the node, the client or the time.
+NOT_STATE = {
+    "channel",
+    "cluster",
+    "events",
+    "explain",
+    "trends",
+    "usage",
+    "warnings",
+    "watch",
+    "whoami",
+}
+
 # Requests for each of several names. "S" is the session.
 WRITES: tuple[tuple[str, str, dict[str, object]], ...] = (
     ("POST", "/v1/locks/NAME/acquire", {"session": "S"}),
@@ -38,15 +51,21 @@ WRITES: tuple[tuple[str, str, dict[str, object]], ...] = (
     ("POST", "/v1/tubes/NAME/jobs", {"body": "later", "delay": "30d", "priority": 7}),
     ("POST", "/v1/tubes/NAME/reserve", {"session": "S"}),
     ("PUT", "/v1/pools/NAME/tasks", {"tasks": [{"id": "nightly", "schedule": "0 3 * * *"}]}),
+    # Feature level 2.
+    ("POST", "/v1/locks/NAME-ttl/acquire", {"ttl": "24h", "note": "maintenance"}),
+    ("POST", "/v1/resources/NAME/tickets", {"ticket": "permanent", "labels": {"os": "linux"}}),
+    ("POST", "/v1/resources/NAME/tickets/seat/drain", {}),
+    ("PUT", "/v1/tubes/NAME", {"group_limit": 1, "keep": "24h"}),
+    ("POST", "/v1/tubes/NAME/jobs", {"body": "first", "group": "ann", "key": "k"}),
+    ("POST", "/v1/tubes/NAME/jobs", {"body": "again", "group": "ann", "key": "k", "replace": True}),
+    ("PUT", "/v1/roles/NAME", {"rights": ["use jobs/mail"]}),
+    ("PUT", "/v1/tokens/NAME", {"digest": "ab" * 32, "principal": "ann", "roles": ["reader"]}),
 )
 
 
-def install_last(folder: Path) -> Path:
-    """Unpack the last release, and return the folder, to be used as PYTHONPATH."""
-    *_, wheel = sorted(
-        DATA.glob("*.whl"), key=lambda file: [*map(int, re.findall(r"\d+", file.name))]
-    )
-    with zipfile.ZipFile(wheel) as files:
+def install_release(version: str, folder: Path) -> Path:
+    """Unpack a release, and return the folder, to be used as PYTHONPATH."""
+    with zipfile.ZipFile(DATA / f"coterie-{version}-py3-none-any.whl") as files:
         files.extractall(folder)
     return folder
 
@@ -69,7 +88,7 @@ async def contents(cluster: Cluster, node: str) -> dict[str, Any]:
     lists = [
         path
         for path, methods in described.body["paths"].items()
-        if "get" in methods and re.fullmatch(r"/v1/(?!cluster|events|explain|watch)\w+", path)
+        if "get" in methods and re.fullmatch(r"/v1/\w+", path) and path[4:] not in NOT_STATE
     ]
     found = {path: (await cluster.get(node, path)).body for path in lists}
     return {path: without_times(body) for path, body in found.items()}

@@ -171,3 +171,23 @@ async def test_a_watch_is_complete(cluster: Cluster) -> None:
     ]
     assert set(expected) - set(lost) <= set(response)
     assert set(response) <= set(granted)
+
+
+async def test_a_wait_for_a_job_and_a_rate_survive_the_death_of_the_leader(
+    cluster: Cluster,
+) -> None:
+    """The wait begins at the leader, and continues at another node."""
+    leader, followers = await cluster.roles()
+    urls = [cluster.members[name].url for name in (leader, *followers)]
+    async with Client(urls, timeout_ms=120_000) as client:
+        tube = client.tube("sdk/results")
+        await tube.configure(rate=1, per="1h", keep="1h")
+        await tube.put_many(["first", "second"], ttr="10m")
+        [job] = await tube.reserve(limit=2)
+        waiting = asyncio.create_task(tube.job(job.id, wait="5m"))
+        await tube.show()
+        await cluster.kill(leader)
+        assert await tube.reserve() == []
+        await job.done("result")
+        assert (await waiting).result == "result"
+    await cluster.start(leader)

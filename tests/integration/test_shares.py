@@ -273,6 +273,13 @@ async def idle_workers(arena: Arena) -> Sequence[Flood]:
     ]
 
 
+async def visitors_at_a_gate(arena: Arena) -> Sequence[Flood]:
+    """Without cookies, so each request joins."""
+    room = {"window_size": 100, "window_interval": "1s", "active_windows": 60}
+    await arena.must(TENANT, "PUT /v1/rooms/sale", room)
+    return [arena.flood("GET /v1/rooms/sale/gate", token=TENANT, connections=1_000)]
+
+
 async def large_sessions(arena: Arena) -> Sequence[Flood]:
     body = {"ttl": "30d", "meta": {"x": "x" * 4_000}}
     return [arena.flood("POST /v1/sessions", body, token=TENANT, how="channel", connections=4)]
@@ -333,6 +340,7 @@ async def large_responses(arena: Arena) -> Sequence[Flood]:
         long_tokens,
         heads_without_bodies,
         idle_workers,
+        visitors_at_a_gate,
         large_sessions,
         large_keepalives,
         slow_reads,
@@ -342,7 +350,7 @@ async def large_responses(arena: Arena) -> Sequence[Flood]:
     ],
 )
 async def test_attack(arena: Arena, prepare: Callable[[Arena], Awaitable[Sequence[Flood]]]) -> None:
-    """Each of these has stopped other clients, or exceeded the memory of a node."""
+    """Most of these have stopped other clients, or exceeded the memory of a node."""
     statuses = await arena.attack(8, *await prepare(arena))
     assert "500" not in statuses
 

@@ -9,7 +9,7 @@ import pytest
 
 from jepsen.progress import until
 from tests.integration.cluster import Cluster, started
-from tests.integration.releases import install_last
+from tests.integration.releases import install_release
 from tests.integration.toxiproxy import Server
 
 MB = 1_000_000
@@ -68,7 +68,7 @@ async def test_a_snapshot_arrives_during_an_upgrade(
     tmp_path: Path, toxiproxy: Server, upgraded: tuple[str, ...], mbit_per_s: int
 ) -> None:
     """A leader of 0.2.0 still repeats chunks after a timeout, so it needs a faster link."""
-    old, folder = install_last(tmp_path / "old"), tmp_path / "cluster"
+    old, folder = install_release("0.2.0", tmp_path / "old"), tmp_path / "cluster"
     settings = {"snapshot_bytes": 10 * MB, "bootstrap": True}
     async with started(folder, server=toxiproxy, source=old, **settings) as cluster:
         for name in upgraded:

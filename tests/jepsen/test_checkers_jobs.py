@@ -312,3 +312,26 @@ def test_a_schedule_that_was_touched_is_not_counted() -> None:
     history.did("task.pause", "p", {"id": "tick"}, paused=True)
     clock(history, 3, 0, 9_000)
     assert TASKS.check(history.lines).passed
+
+
+@pytest.mark.parametrize(
+    ("missed", "next_ms", "later_ms", "passes"),
+    [
+        (0, 86_000, 0, True),
+        (1_016, 201_000, 0, True),
+        (0, 201_000, 0, False),
+        (0, 86_000, 60_000, False),
+    ],
+    ids=["set back", "forward and back", "one slot is lost", "long after the fault"],
+)
+def test_a_schedule_goes_back_only_with_the_clock(
+    missed: int, next_ms: int, later_ms: int, passes: bool
+) -> None:
+    history = pool()
+    work(history, "a", ("x", 5))
+    history.fact("wall-strobe", phase="begin")
+    history.fact("wall-strobe", phase="end")
+    history.wait(later_ms)
+    clock(history, 3, 0, 200_000)
+    clock(history, 3, missed, next_ms)
+    assert TASKS.check(history.lines).passed is passes

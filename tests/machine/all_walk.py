@@ -18,6 +18,7 @@ from coterie.api.locks import ReleaseLock, RevokeLock
 from coterie.api.schema.base import Abandon, Command, Queued, SessionExpired
 from coterie.api.semaphores import ReleaseSemaphore, RevokeUnits
 from coterie.api.sessions import (
+    ChangeTtl,
     CloseSession,
     KeepAlive,
     KeepAliveMany,
@@ -27,7 +28,18 @@ from coterie.api.sessions import (
     SessionOpened,
 )
 from coterie.api.tasks import ReleaseTasks, RevokeTasks, Work
-from coterie.api.tickets import LockResource, ReleaseTicket, RevokeClaim, UnlockResource
+from coterie.api.tickets import (
+    ClaimTicket,
+    DeleteTicket,
+    DrainTicket,
+    IssuePermanentTicket,
+    IssueTicket,
+    LockResource,
+    ReleaseTicket,
+    ResumeTicket,
+    RevokeClaim,
+    UnlockResource,
+)
 from coterie.machine.kernel.entry import (
     Group,
     LogEntry,
@@ -37,14 +49,16 @@ from coterie.machine.kernel.entry import (
     RequestOutcome,
 )
 from coterie.machine.machine import Machine
+from coterie.machine.temporary import TemporaryGrant
 from coterie.wire import commands as wire
 from tests.machine.primitives.test_access import AccessWalk
 from tests.machine.primitives.test_barriers import BarrierWalk
 from tests.machine.primitives.test_fifos_model import FifoWalk
 from tests.machine.primitives.test_jobs_model import Walk as JobWalk
-from tests.machine.primitives.test_rooms_model import RoomWalk
+from tests.machine.primitives.test_rooms_gate import GateWalk
 from tests.machine.primitives.test_semaphores_model import SemaphoreWalk
 from tests.machine.primitives.test_tasks_model import Walk as TaskWalk
+from tests.machine.primitives.test_tickets_lab import random_claim, random_labels
 from tests.machine.primitives.test_tickets_model import TicketWalk
 from tests.machine.walk import LATE, NodeState
 from tests.machine.walk import Walk as LockWalk
@@ -80,7 +94,7 @@ class AllWalk:
             BarrierWalk(rng),
             TicketWalk(rng),
             FifoWalk(rng),
-            RoomWalk(rng),
+            GateWalk(rng),
             JobWalk(rng),
             AccessWalk(rng),
         )
@@ -139,6 +153,8 @@ class AllWalk:
         if draw < 0.06 or not self.sessions:
             sweep_ms = rng.choice((0, 0, 0, 100))
             command = OpenSession("s", rng.choice((60, 300, 800, 800)), sweep_ms=sweep_ms)
+        elif draw < 0.07:
+            command = ChangeTtl(rng.choice(self.sessions), rng.choice((20, 300, 2_000)))
         elif draw < 0.14:
             command = KeepAlive(rng.choice(self.sessions))
         elif draw < 0.16:
@@ -199,9 +215,33 @@ class AllWalk:
                 # Ticket ids are derived from it, and real random values never repeat.
                 self.drawn += 1
                 walk.seq = self.drawn
+                if isinstance(walk, GateWalk):
+                    walk.machine = machine
                 command = walk.command()
+            if isinstance(command, IssueTicket | ClaimTicket) and self.rng.random() < 0.4:
+                command = self.of_a_lab(command)
+            if command.may_open_session and self.rng.random() < 0.2:
+                ttl_ms = self.rng.choice((20, 300))
+                return msgspec.structs.replace(command, session="t", ttl_ms=ttl_ms)
             if not isinstance(command, NOT_ALONE):
                 return command
+
+    def of_a_lab(self, command: IssueTicket | ClaimTicket) -> Command:
+        """Return a similar command of feature level 2."""
+        rng, name, ticket = self.rng, command.name, command.ticket or "a"
+        if isinstance(command, ClaimTicket):
+            claim = random_claim(rng, command.session, name, "abc")
+            return msgspec.structs.replace(claim, wait_ms=command.wait_ms)
+        labelled = msgspec.structs.replace(command, labels=random_labels(rng))
+        return rng.choice(
+            (
+                *[labelled] * 3,
+                IssuePermanentTicket(name, ticket, command.data, labels=labelled.labels),
+                DeleteTicket(name, ticket),
+                DrainTicket(name, ticket, rng.choice((None, command.session))),
+                ResumeTicket(name, ticket),
+            )
+        )
 
     def several(self, machine: Machine) -> Batch:
         """Return a batch; each command of an atomic batch is allowed in one."""
@@ -210,7 +250,9 @@ class AllWalk:
         large = 0
         while len(commands) < self.rng.choice((1, 2, 3, 5)):
             command = self.of_a_primitive(machine)
-            is_one = type(command) in machine.checks if is_atomic else True
+            is_one = not is_atomic or (
+                type(command) in machine.checks and not command.opens_session
+            )
             large += isinstance(command, ReserveJobs | Work)
             if not is_one or (isinstance(command, ReserveJobs | Work) and large > 1):
                 continue
@@ -229,7 +271,11 @@ class AllWalk:
                     self.parked.append(seq)
                 elif seq in self.parked:
                     self.parked.remove(seq)
-            if isinstance(outcome, SessionOpened):
+            if isinstance(outcome, SessionOpened) or (
+                isinstance(outcome, TemporaryGrant)
+                and outcome.session.endswith("-t")
+                and self.rng.random() < 0.5
+            ):
                 self.sessions = [*self.sessions[-5:], outcome.session]
             elif isinstance(outcome, SessionExpired) and self.rng.random() < 0.7:
                 self.sessions = [id for id in self.sessions if id != outcome.session]
@@ -238,7 +284,7 @@ class AllWalk:
         answers = [*answers, *more]
         responses = [(answer.request.seq, answer.outcome) for answer in answers]
         for walk in self.others:
-            if not isinstance(walk, RoomWalk | AccessWalk):
+            if not isinstance(walk, GateWalk | AccessWalk):
                 walk.read(responses)
             walk.sessions = list(self.sessions)
         self.tasks.read(answers)

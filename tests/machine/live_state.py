@@ -13,7 +13,7 @@ from coterie.machine.machine import Machine
 
 NOT_REPLICATED = {
     # Of the current entry.
-    "Core": {"level", "key", "answers", "events", "end_budget"},
+    "Core": {"level", "key", "answers", "events", "end_budget", "tallies"},
     "Accounts": {"pool"},
     "EntryBudget": {"_index", "count"},
     # Of this node.
@@ -29,9 +29,7 @@ NOT_REPLICATED = {
 
 NORMALIZED: dict[str, Callable[[Any], object]] = {
     "Deadlines": lambda timers: sorted(
-        (target.deadline_ms, kind, order, target)
-        for _, kind, order, target in timers._heap
-        if target.deadline_ms >= 0
+        (entry[3].deadline_ms, *entry[1:]) for entry in timers._heap if not timers._is_dead(entry)
     ),
     "Names": lambda names: (len(names), [*names]),
     "Lock.entries": lambda lock: lock.entries or None,
@@ -46,6 +44,7 @@ NORMALIZED: dict[str, Callable[[Any], object]] = {
         for principal, keys in memory._by_principal.items()
     },
     "Resource.sweep": lambda resource: resource.is_swept and resource.sweep,
+    "Group.free": lambda group: sorted(group.free, key=attrgetter("order")),
 }
 """Removes the remains of earlier states from the objects of a class, or from an attribute."""
 

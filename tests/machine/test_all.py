@@ -9,12 +9,15 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
 import pytest
 
 from coterie.api import limits
 from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
-from coterie.api.schema.base import Queued, Refusal, Void, Withdrawn
+from coterie.api.schema.base import GrantEnded, Queued, QueueFull, Refusal, Void, Withdrawn
 from coterie.api.schema.levels import LEVEL
+from coterie.api.watch import WatchEvent
+from coterie.gateway.events.matching import event_fields
 from coterie.machine.kernel.entry import LogEntry, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
@@ -94,17 +97,19 @@ class Invariants:
         self.of_time(machine)
         self.of_answers(answers)
         records = tables(machine)
-        for kind in records.keys() & {"tickets", "jobs", "tasks"}:
+        for kind in records.keys() & {"jobs", "tasks"}:
             records[kind] = [row[:-1] for row in records[kind]]  # Without the principal.
         if "tickets" in records:
-            # The last column is the preferred session of a ticket, which can have ended.
-            records["tickets"] = [row[:-1] for row in records["tickets"]]
+            # Up to `is_orphan`. The previous issuers follow, which can have ended.
+            records["tickets"] = [row[:9] for row in records["tickets"]]
         live = {session.id for session in machine.sessions}
         self.opened |= live
         self.of_ended_sessions(records, self.opened - live)
         self.of_sessions(machine, records, live)
         self.of_ending_sessions(machine)
         self.of_revocations(machine)
+        self.of_temporary_sessions(machine)
+        self.of_events(machine)
         self.of_revisions(machine)
         self.of_counts(machine, records)
 
@@ -134,9 +139,9 @@ class Invariants:
             if kind == "tickets":
                 is_orphan = -1
                 rows = [row for row in rows if not row[is_orphan]]
-            elif kind in {"jobs", "tasks"}:
+            elif kind in {"jobs", "finished jobs", "tasks"}:
                 # The last error, and the last run of a task, can have the session id.
-                rows = [row[: -2 if kind == "tasks" else -1] for row in rows]
+                rows = [[one for one in row if not isinstance(one, list | tuple)] for row in rows]
             if kind not in MEMORY:
                 left = ended.intersection(texts(rows))
                 assert not left, f"{kind} still know of {left}"
@@ -164,6 +169,20 @@ class Invariants:
         for token in before.keys() & self.revoked.keys():
             assert self.revoked[token] <= before[token]
 
+    def of_temporary_sessions(self, machine: Machine) -> None:
+        """Check that none is left without a use, and that a holder has at most its TTL."""
+        for session in machine.sessions:
+            if session.is_temporary and not session.is_ending:
+                assert session.size or session.revoked
+                assert not session.owned or session.deadline_ms <= machine.now_ms + session.ttl_ms
+
+    def of_events(self, machine: Machine) -> None:
+        """Check that the API declares all members of events."""
+        for event in machine.core.events:
+            fields = event_fields(machine.index, 0, event)
+            assert fields.keys() <= set(WatchEvent.__struct_fields__)
+            msgspec.convert(fields, WatchEvent)
+
     def of_sessions(self, machine: Machine, records: Tables, live: set[str]) -> None:
         """Check that sessions and primitives agree on holds and waits."""
         held: Counter[str] = Counter()
@@ -177,7 +196,7 @@ class Invariants:
 
         assert held["lock"] == with_session("lock grants") == len(records.get("lock grants", []))
         assert held["semaphore"] == with_session("semaphore grants")
-        issued = sum(not is_orphan for *_, is_orphan in records.get("tickets", []))
+        issued = sum(bool(row[3]) and not row[-1] for row in records.get("tickets", []))
         assert held["ticket"] == issued + with_session("ticket claims")
         assert held["tube"] == with_session("reservations") + with_session("kept tubes")
         at_tasks = ("pool workers", "task runs", "tasks to stop")
@@ -348,7 +367,9 @@ def test_invariants_at_the_limits(
         for answer in answers:
             command, outcome = asked.get(answer.request.seq), answer.outcome
             if isinstance(command, Batch) and command.atomic and isinstance(outcome, Batched):
-                assert not any(isinstance(single, Refusal) for single in outcome.outcomes)
+                # Except in a repeat.
+                refusals = [single for single in outcome.outcomes if isinstance(single, Refusal)]
+                assert all(isinstance(single, GrantEnded) for single in refusals)
         walk.read(answers)
         invariants.look(machine, answers)
     assert encoded_state(copy) == encoded_state(machine)
@@ -362,7 +383,7 @@ def test_checks_predict_refusals(number: int, seed: int) -> None:
         walk.pass_time(machine)
         walk.read(machine.apply(machine.index + 1, walk.of([])))
         command = walk.any_command(machine)
-        check = machine.checks.get(type(command))
+        check = None if command.opens_session else machine.checks.get(type(command))
         foretold = None
         if check is not None:
             before = encoded_state(machine)
@@ -381,7 +402,9 @@ def test_checks_predict_refusals(number: int, seed: int) -> None:
                 assert is_whole, (command, outcome)
                 assert not isinstance(outcome, (Refusal, Queued)), (command, outcome)
             elif is_whole:
-                assert outcome == foretold or isinstance(outcome, Queued), (command, outcome)
+                # A wait has further limits, and an atomic batch never waits.
+                waits = getattr(command, "wait_ms", 0) and isinstance(outcome, Queued | QueueFull)
+                assert outcome == foretold or waits, (command, outcome)
         if isinstance(outcome, (BatchRefused, BatchUnfit)):
             assert objects(machine) == before_things
 

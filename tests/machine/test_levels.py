@@ -118,7 +118,7 @@ def test_idempotency_keys_survive_the_upgrade() -> None:
     assert levels.stable(RELEASE_ALL) == [23, "1-s", "pool", 7]
     assert levels.stable(RELEASE) == [23, "1-s", "pool", 7, 2]
     assert levels.stable(AcquireLock("1-s", "a")) == [5, "1-s", "a", False, 0, 0]
-    assert levels.stable(NOTED) == [5, "1-s", "a", False, 0, 0, "deploy 812"]
+    assert levels.stable(NOTED) == [5, "1-s", "a", False, 0, 0, "deploy 812", None]
     assert levels.stable(Batch((RELEASE_ALL,))) == [150, [[23, "1-s", "pool", 7]], False]
 
 

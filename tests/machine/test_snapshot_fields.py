@@ -13,10 +13,14 @@ import pytest
 from msgspec import inspect
 
 from coterie.api.contract import COMMANDS
+from coterie.api.failures import Failure
+from coterie.api.indirect import RetireWorker
+from coterie.api.jobs import DeadLetter, PutJob, ReleaseJob, Reserved, ReserveJobs, RetryJobs
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
 from coterie.api.schema.levels import RaiseLevel
 from coterie.api.sessions import OpenSession
+from coterie.api.tasks import Work
 from coterie.machine.kernel.entry import Origin
 from coterie.machine.kernel.primitive import Layout, Record
 from coterie.machine.machine import Machine
@@ -38,7 +42,7 @@ EXAMPLES: dict[str, list[Any]] = {
 }
 """Values of the fields whose types do not describe them well enough."""
 
-IDS = ("session", "token", "job", "revision", "seq")
+IDS = ("session", "token", "job", "revision", "seq", "room_token")
 """Fields whose values the state machine assigns."""
 
 MEMORY = {"machine", "origins", "answers", "keys", "end"}
@@ -102,6 +106,8 @@ class Run:
         drive.at(drive.machine.now_ms + pause_ms)
         while len(drive.machine.sessions) < 3:
             self.apply(self.value(TYPES[OpenSession], ""))
+        if kind is RetryJobs:
+            self.add_dead_job()
         before = self.objects()
         for attempts_left in reversed(range(60 if unused else 6)):
             try:
@@ -114,6 +120,13 @@ class Run:
             if not outcome.changed_nothing and (kind is RaiseLevel or self.objects() != before):
                 return command, outcome
         return None
+
+    def add_dead_job(self) -> None:
+        """Move a job to a dead letter tube, which random commands rarely do."""
+        self.apply(PutJob("a", b"", dead_letter=DeadLetter("b", 1)))
+        reserved = self.apply(ReserveJobs(("a",)))
+        for job in reserved.jobs if isinstance(reserved, Reserved) else ():
+            self.apply(ReleaseJob(job.job, job.token, error=Failure("Error", "no")))
 
     def apply(self, command: Command) -> Outcome:
         """Apply a command, and remember the ids that it has created."""
@@ -179,8 +192,10 @@ def test_all_fields_survive_a_snapshot() -> None:
         machine, rng = run.drive.machine, run.rng
         # A run has commands of one primitive, most often those with unused fields.
         module = rng.choices(COMMANDS, [0.05 + bool(unused[one]) for one in COMMANDS])[0].__module__
+        # Some indirect commands need a worker of a pool.
+        modules = {module, RetireWorker.__module__ == module and Work.__module__}
         weights = [
-            rng.choice((0.1, 1, 2)) + bool(unused[one]) if one.__module__ == module else 0.02
+            rng.choice((0.1, 1, 2)) + bool(unused[one]) if one.__module__ in modules else 0.02
             for one in COMMANDS
         ]
         for kind in rng.choices(COMMANDS, weights, k=STEPS):

@@ -15,6 +15,7 @@ from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.schema import levels
 from coterie.api.sessions import KeepAlive, OpenSession
 from coterie.errors import Refused
+from coterie.machine.kernel.core import TEMPORARY
 from coterie.machine.kernel.primitive import Primitive
 from coterie.machine.machine import Machine
 from coterie.node.recovery import (
@@ -69,6 +70,14 @@ def test_positions_follow_the_time() -> None:
     assert second - first == 2**20
     # The clock was set to another year.
     assert raised_index(second, 0) > second
+
+
+def test_no_restore_starts_near_the_limit_of_tokens() -> None:
+    """With a clock that was wrong by centuries, tokens were too large for JavaScript."""
+    backup = backup_of(busy()[0].machine)
+    assert restore(backup, above=2**52).head.index > 2**52
+    with pytest.raises(Refused, match="check the clock"):
+        restore(backup, now_ms=NOW_MS + 300 * 365 * 86_400_000)
 
 
 def test_a_backup_that_is_ahead_of_the_clock_keeps_its_lead() -> None:
@@ -142,6 +151,7 @@ def test_every_primitive_skips_its_ids() -> None:
     assert {p for p in machine.primitives if type(p).skip_ids is Primitive.skip_ids} == {
         *(machine.locks, machine.semaphores, machine.tickets, machine.fifos),
         *(machine.tasks, machine.barriers, machine.access, machine.revocations),
+        machine.core.primitives[TEMPORARY],
     }
 
 

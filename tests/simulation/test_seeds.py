@@ -184,3 +184,18 @@ def test_the_command_has_the_random_workload() -> None:
     assert Job(7).replay() == (
         f"python -m jepsen.simulation --seeds 7 --workload {workloads.draw(7)} --trace"
     )
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "job",
+    [
+        pytest.param(Job(840636, workload="locks"), id="a thread refuses a backup"),
+        pytest.param(Job(842084, workload="locks"), id="two faults choose one disk"),
+        pytest.param(Job(850028, workload="tasks"), id="a change of the members is repeated"),
+        pytest.param(Job(850270, workload="locks"), id="a node is added during its init"),
+    ],
+)
+def test_earlier_false_alarms_are_gone(job: Job) -> None:
+    result = run_job(job)
+    assert result.invariant is None, result.detail

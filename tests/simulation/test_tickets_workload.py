@@ -62,10 +62,9 @@ def test_a_valid_history_is_accepted() -> None:
 def test_a_second_claimant_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def find(self: Tickets, command: ClaimTicket) -> Any:
-        return next(iter(self.resources[command.name].tickets.values()))
+        return [*self.resources[command.name].tickets.values()]
 
     monkeypatch.setattr(Tickets, "_find", find)
-    monkeypatch.setattr(tickets, "remove", lambda *_: None)
     bench = Bench()
     provider, a, b = bench.open(), bench.open(), bench.open()
     bench.do(IssueTicket(provider, LAB, "a"))
@@ -99,8 +98,8 @@ def test_tickets_that_outlive_their_issuer_are_detected(monkeypatch: pytest.Monk
 def test_wrong_data_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     claimed = tickets._claimed
 
-    def wrong(*args: Any) -> Any:
-        return msgspec.structs.replace(claimed(*args), data=b"another")
+    def wrong(*args: Any, **options: Any) -> Any:
+        return msgspec.structs.replace(claimed(*args, **options), data=b"another")
 
     monkeypatch.setattr(tickets, "_claimed", wrong)
     bench = Bench()

@@ -30,7 +30,7 @@ from coterie.wire import batch, cbor, commands
 from coterie.wire.frames import ForwardedRequest
 from tests.machine.all_walk import AllWalk
 
-RELEASED = 1
+RELEASED = 2
 """The newest level that a release has. Its files are never written again."""
 
 ENTRIES = 3_000
@@ -43,11 +43,14 @@ WITHOUT_COMMANDS = {
 }
 
 NOT_REPLICATED = {
+    "TTL_MS_MIN",
+    "TTL_MS_MAX",
     "SHARES_SHOWN_MAX",
     "EVENTS_KEPT_MAX",
     "EVENT_BYTES_MIN",
     "EXPLAINED_MAX",
     "GRANTS_KEPT_MAX",
+    "RUNS_KEPT_MAX",
     "_CURRENT_MAX",
     "_SCANNED_MAX",
     "_SESSIONS_PER_START_MAX",
@@ -59,11 +62,25 @@ NOT_REPLICATED = {
     "LEAST",
     "_UNUSED_MAX",
     "_CORRECTED_MAX",
+    "NAMES_MAX",
 }
 """Limits that do not change the effect of a log entry."""
 
-SINCE = {"SESSIONS_REVOKED": 2}
-"""The levels that added constants other than limits."""
+SINCE = dict.fromkeys(
+    (
+        *("SESSIONS_REVOKED", "TUBE_RATE", "FINISHED_JOBS_EXPIRE", "GROUPED"),
+        *("LABELS_PER_TICKET_MAX", "TICKETS_PER_CLAIM_MAX", "CLAIM_GROUPS_PER_RESOURCE_MAX"),
+        *(
+            "ROOM_OPENS",
+            "ROOM_ROUND_MS",
+            "ROOM_GATE_PLACES_MAX",
+            "ROOM_INVITED_FACTOR_MAX",
+            "_ROUNDS",
+        ),
+    ),
+    2,
+)
+"""The levels that added constants."""
 
 
 def file_of(level: int, kind: str = "txt") -> Path:

@@ -239,6 +239,7 @@ def test_numbers_are_unique_and_stay() -> None:
         "SetRoom": 70,
         "DeleteRoom": 71,
         "JoinRoom": 72,
+        "ConfirmPlace": 73,
         "PutJob": 80,
         "ReserveJobs": 81,
         "ReserveJob": 82,

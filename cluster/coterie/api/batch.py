@@ -81,7 +81,10 @@ class Batch(Command, frozen=True, tag=150):
         """
         if any(getattr(command, "wait_ms", 0) > 0 for command in self.commands):
             raise ValueError("a command of a batch must not wait")
-        size = sum(ANSWER_BYTES_MAX.get(type(command), 0) for command in self.commands)
+        size = sum(
+            ANSWER_BYTES_MAX.get(type(one), 0) * (one.added if type(one) is ClaimTicket else 1)
+            for one in self.commands
+        )
         if size > limits.BATCH_ANSWER_BYTES_MAX:
             raise ValueError("the response to a batch may be too large")
 
@@ -150,10 +153,11 @@ class BatchUnfit(Refusal, frozen=True, tag=152):
 CallFields = Annotated[
     dict[str, Any],
     msgspec.Meta(
-        description="`call`: method and path, or operation id; further members: fields of its body",
+        description="`call`: method and path of a request; further members: fields of its body",
         extra_json_schema={
             "required": ["call"],
-            "properties": {"call": {"type": "string"}},
+            "properties": {"call": {"type": "string", "pattern": " "}},
+            "additionalProperties": True,
             "examples": [
                 {"call": "POST /v1/locks/orders/acquire", "session": "1-ab", "mode": "shared"}
             ],

@@ -5,7 +5,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
+
+import msgspec
+
+from coterie.api.schema.fields import Ms
+from coterie.api.watch import WatchEvent
 
 PATH: Final = "/v1/channel"
 
@@ -40,3 +46,24 @@ SESSIONS_MAX: Final = 10_000
 
 DRAINED: Final = 4000
 """Close code of a node that shuts down. Operations without a response were not started."""
+
+
+class SessionExpiring(msgspec.Struct, frozen=True):
+    """Less than a third of the session's TTL is left: renew it now."""
+
+    session: str
+    expires_in_ms: Ms
+
+
+class NodeDraining(msgspec.Struct, frozen=True):
+    """The node is shutting down. `nodes`: base URLs of other nodes; may be empty."""
+
+    nodes: list[str]
+
+
+PUSHES: Final[Mapping[str, type[msgspec.Struct]]] = {
+    "expiring": SessionExpiring,
+    "draining": NodeDraining,
+    **dict.fromkeys(("expired", "closed", "granted", "released", "revoked", "lost"), WatchEvent),
+}
+"""The data of the pushes with the id 0, by name."""

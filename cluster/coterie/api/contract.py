@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from coterie.api import batch, cluster, explain, indirect, revocations, watch
+from coterie.api import batch, cluster, explain, indirect, overview, revocations, watch
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.schema import base, levels
 from coterie.api.schema.base import Command, Outcome, declared
@@ -14,7 +14,7 @@ OUTCOMES: Final = declared(Outcome, base, revocations, *PRIMITIVES, batch, level
 OPERATIONS: Final = (
     *(
         operation
-        for module in (*PRIMITIVES, watch, explain, cluster)
+        for module in (*PRIMITIVES, watch, explain, overview, cluster)
         for operation in module.OPERATIONS
     ),
     batch.OPERATION,

@@ -35,6 +35,7 @@ from coterie.api.schema.fields import (
     LengthMs,
     Ms,
     Name,
+    OptionalPayload,
     Payload,
     Priority,
     SessionId,
@@ -43,7 +44,17 @@ from coterie.api.schema.fields import (
     WallMs,
     length_of,
 )
-from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, Body, Nothing, Query, read, write
+from coterie.api.schema.operations import (
+    AFTER,
+    LIMIT,
+    PREFIX,
+    WAIT,
+    Body,
+    Nothing,
+    Query,
+    read,
+    write,
+)
 
 HTTP_BODY_BYTES_MAX: Final = 64 * 1024
 """Size of a job's body in the HTTP API."""
@@ -68,6 +79,27 @@ TubeNames = Annotated[tuple[Name, ...], Meta(min_length=1, max_length=limits.TUB
 TubeList = Annotated[tuple[Name, ...], Meta(max_length=limits.TUBES_PER_KEEP_MAX)]
 JobState: TypeAlias = Literal["ready", "delayed", "reserved", "buried"]
 STATES: Final[tuple[JobState, ...]] = get_args(JobState)
+FinishedState: TypeAlias = Literal["done", "cancelled"]
+JobResult = Annotated[bytes, Meta(max_length=limits.JOB_RESULT_BYTES_MAX[2])]
+Traceback = Annotated[str, Meta(max_length=limits.TRACEBACK_LENGTH_MAX[2])]
+TracebackText = Annotated[
+    str, Meta(description="where the error occurred; the last 4,000 characters are stored")
+]
+GroupName = Annotated[
+    Name, Meta(description="such as a tenant or an account; the groups of a tube take turns")
+]
+GroupLimit = Annotated[
+    int,
+    Meta(
+        ge=1,
+        le=2**31,
+        description="maximum number of reserved jobs per group; with 1, each group runs in order",
+    ),
+]
+RateLimit = Annotated[int, Meta(ge=1, le=2**31)]
+Keep = Annotated[
+    Any, length_of("how long the job stays after it is done or cancelled; default: as its tube")
+]
 JobLimit = Annotated[
     int,
     Meta(ge=1, le=limits.JOBS_PER_RESERVE_MAX, description="maximum number of jobs; default: 1"),
@@ -98,6 +130,13 @@ class DeadLetter(NamedTuple):
     after: Annotated[int, Meta(ge=1, le=2**32)]
 
 
+class Rate(NamedTuple):
+    """At most `limit` jobs are reserved in any period of `per_ms`."""
+
+    limit: RateLimit
+    per_ms: HoldMs
+
+
 class PutJob(Command, frozen=True, tag=80):
     """Put a job into a tube, ready immediately or later.
 
@@ -107,11 +146,14 @@ class PutJob(Command, frozen=True, tag=80):
         ttr_ms: how long a reservation lasts, at least a second.
         key: refused while the tube has another job with this key.
         at_ms: the job is ready at this wall time, in ms since 1970, instead of after `delay_ms`.
+        replace: a job with the same key is cancelled; if it is reserved, it only loses its key.
+        keep_ms: how long the job stays after it is done or cancelled; None: as its tube.
     """
 
     adds: ClassVar[str] = "jobs"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     internal: ClassVar[tuple[str, ...]] = ("by_due", "overdue_ms", "is_id", "counts_downtime")
+    newer: ClassVar[Mapping[str, int]] = {"group": 2, "keep_ms": 2, "replace": 2}
 
     tube: Name
     body: JobBody
@@ -129,6 +171,9 @@ class PutJob(Command, frozen=True, tag=80):
     at_ms: WallMs | None = None
     # For clients of goyaad and beanstalkd: the delay also passes while there is no leader.
     counts_downtime: bool = False
+    group: Name | None = None
+    keep_ms: JobLengthMs | None = None
+    replace: bool | None = None
 
     def texts_inside(self) -> Iterable[str]:
         return () if self.dead_letter is None else (self.dead_letter.tube,)
@@ -167,7 +212,8 @@ class ReserveJobs(Command, frozen=True, tag=81):
 class ReserveJob(Command, frozen=True, tag=82):
     """Reserve this job if it is ready, delayed or buried.
 
-    It may be in a paused tube. With a session, the reservation ends when the session does.
+    The pause, the group limit and the rate of its tube do not prevent this. With a session, the
+    reservation ends when the session does.
     """
 
     adds: ClassVar[str] = "reservations"
@@ -179,13 +225,17 @@ class ReserveJob(Command, frozen=True, tag=82):
 class DeleteJob(Command, frozen=True, tag=83):
     """Delete a job, usually after processing it.
 
-    If the job is reserved, `token` must be that of the reservation; otherwise, leave it out.
+    Attributes:
+        is_text: the result is text; None: it is JSON.
     """
 
     is_urgent: ClassVar[bool] = True
+    newer: ClassVar[Mapping[str, int]] = {"result": 2, "is_text": 2}
 
     job: JobId
     token: Token | None = None
+    result: JobResult | None = None
+    is_text: bool | None = None
 
 
 class ReleaseJob(Command, frozen=True, tag=84):
@@ -196,6 +246,7 @@ class ReleaseJob(Command, frozen=True, tag=84):
 
     is_urgent: ClassVar[bool] = True
     internal: ClassVar[tuple[str, ...]] = ("counts_downtime",)
+    newer: ClassVar[Mapping[str, int]] = {"traceback": 2}
 
     job: JobId
     token: Token
@@ -204,17 +255,20 @@ class ReleaseJob(Command, frozen=True, tag=84):
     error: Failure | None = None
     at_ms: WallMs | None = None
     counts_downtime: bool = False
+    traceback: Traceback | None = None
 
 
 class BuryJob(Command, frozen=True, tag=85):
     """Bury a reserved job until it is kicked."""
 
     is_urgent: ClassVar[bool] = True
+    newer: ClassVar[Mapping[str, int]] = {"traceback": 2}
 
     job: JobId
     token: Token
     priority: NewPriority | None = None
     error: Failure | None = None
+    traceback: Traceback | None = None
 
 
 class TouchJob(Command, frozen=True, tag=86):
@@ -312,6 +366,45 @@ class PurgeTube(Command, frozen=True, tag=94):
         return WORK_UNKNOWN
 
 
+class SetTube(Command, frozen=True, tag=95):
+    """Replace the settings of a tube; those that are left out are removed."""
+
+    since: ClassVar[int] = 2
+    verb: ClassVar[Verb] = "admin"
+
+    tube: Name
+    group_limit: GroupLimit | None = None
+    rate: Rate | None = None
+    keep_ms: JobLengthMs = 0
+
+
+class RetryJobs(Command, frozen=True, tag=96):
+    """Make the buried or the dead jobs of a tube ready again; at most 2,000 per request."""
+
+    since: ClassVar[int] = 2
+
+    tube: Name
+    dead_letter: (
+        Annotated[
+            Name,
+            Meta(
+                description="instead of buried jobs, bring back those that were moved to this tube"
+            ),
+        ]
+        | None
+    ) = None
+    only: (
+        Annotated[JobId, Meta(description="only the job with this id, if it is among them")] | None
+    ) = None
+
+    @property
+    def work(self) -> int:
+        return WORK_UNKNOWN if self.only is None else 1
+
+    def object_names(self) -> Sequence[str]:
+        return (self.tube,) if self.dead_letter is None else (self.tube, self.dead_letter)
+
+
 # Request bodies that differ from their commands.
 
 
@@ -340,6 +433,44 @@ class PutJobBody(Body, frozen=True):
     key: Name | None = None
     dead_letter: DeadLetterRule | None = None
     at: ReadyAt | None = None
+    group: GroupName | None = None
+    keep: Keep | None = None
+    replace: Annotated[
+        bool,
+        Meta(
+            description="cancel the job that has the key; if it is reserved, it continues without "
+            "the key"
+        ),
+    ] = False
+
+
+class RateRule(Body, frozen=True):
+    """At most `limit` jobs are reserved in any period of the length `per`, by all workers together."""
+
+    limit: RateLimit
+    per: Annotated[Any, length_of("length of the period")]
+
+
+class SetTubeBody(Body, frozen=True):
+    """All settings of the tube. A tube exists while it has settings; `{}` removes them."""
+
+    group_limit: GroupLimit | None = None
+    rate: RateRule | None = None
+    keep: Annotated[
+        Any, length_of("how long new jobs stay after they are done or cancelled; default: 0s")
+    ] = "0s"
+
+
+class DeleteJobBody(Body, frozen=True):
+    """Delete a job, usually after processing it.
+
+    If the job is reserved, `token` must be that of the reservation; otherwise, leave it out. A job with
+    `keep` is then `done`, or `cancelled` without a token. `result`, of at most 16 KiB, is stored only
+    with such a job.
+    """
+
+    token: Token | None = None
+    result: OptionalPayload = None
 
 
 class ReserveJobsBody(Body, frozen=True, kw_only=True):
@@ -371,6 +502,7 @@ class ReleaseJobBody(Body, frozen=True):
     delay: Delay = "0s"
     error: AttemptError | None = None
     at: ReadyAt | None = None
+    traceback: TracebackText | None = None
 
 
 class BuryJobBody(Body, frozen=True):
@@ -379,6 +511,7 @@ class BuryJobBody(Body, frozen=True):
     token: Token
     priority: NewPriority | None = None
     error: AttemptError | None = None
+    traceback: TracebackText | None = None
 
 
 class KickJobBody(Body, frozen=True):
@@ -418,8 +551,11 @@ class Reservation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     """A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched.
 
     `attempt` counts the reservations of the job, including this one. `failures` counts its failed
-    attempts since it was put, kicked, or moved to its dead letter tube.
+    attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
+    stays with its result after it is done.
     """
+
+    newer: ClassVar[Mapping[str, int]] = {"group": 2, "keep_ms": 2}
 
     job: JobId
     tube: str
@@ -432,6 +568,8 @@ class Reservation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     key: str | None
     failures: int = 0
     dead_letter: DeadLetter | None = None
+    group: str | None = None
+    keep_ms: Ms = 0
 
 
 class Reserved(Outcome, frozen=True, tag=81):
@@ -618,21 +756,44 @@ class TubePurged(Outcome, frozen=True, tag=95):
     left: int
 
 
+class TubeSet(Outcome, frozen=True, tag=96):
+    """The tube has these settings."""
+
+    since: ClassVar[int] = 2
+
+    tube: str
+    group_limit: int | None
+    rate: Rate | None
+    keep_ms: Ms
+
+
+class JobsRetried(Outcome, frozen=True, tag=97):
+    """`retried` jobs are ready again; repeat the request if some are `left`."""
+
+    since: ClassVar[int] = 2
+
+    tube: str
+    retried: int
+    left: int
+
+
 class JobView(msgspec.Struct, frozen=True):
     """One job.
 
-    `time_left_ms`: until a delayed job is ready or a reservation ends, else 0. `attempts` counts the
-    reservations, `failures` those that failed, the last one with `last_error`. `came_from`: tube
-    before the job was moved to its dead letter tube. `token`, `session`, `worker` and `reserved_for_ms`
-    are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in
-    milliseconds since 1970.
+    `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else
+    0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error`
+    and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `token`,
+    `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
+    delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
+    `done`, with its `result`, or `cancelled`.
     """
 
     internal: ClassVar[tuple[str, ...]] = ("due_in_ms", "entry")
+    newer: ClassVar[Mapping[str, int]] = {"group": 2, "keep_ms": 2, "traceback": 2, "result": 2}
 
     job: JobId
     tube: str
-    state: JobState
+    state: Literal[JobState, FinishedState]
     body: bytes
     is_text: bool | None
     key: str | None
@@ -659,6 +820,10 @@ class JobView(msgspec.Struct, frozen=True):
     # Position among the jobs of the tube in this state; the next page starts after it.
     entry: int
     worker: str | None = None
+    group: str | None = None
+    keep_ms: Ms = 0
+    traceback: str | None = None
+    result: OptionalPayload = None
 
 
 class FirstJob(msgspec.Struct, frozen=True):
@@ -675,15 +840,24 @@ class JobPage(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class TubeView(msgspec.Struct, frozen=True):
-    """One tube. A tube without jobs, waiters and pause loses its counters.
+    """One tube. A tube without jobs, waiters, pause and settings loses its counters.
 
     `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for
     `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created.
-    `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: age of the oldest
-    ready job, among those of the eight most urgent priorities.
+    `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: the longest
+    time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs.
+    `throttled_for_ms`: time until the `rate` allows the next reservation.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"dead": 2, "oldest_ready_ms": 2}
+    newer: ClassVar[Mapping[str, int]] = {
+        "dead": 2,
+        "oldest_ready_ms": 2,
+        "group_limit": 2,
+        "rate": 2,
+        "keep_ms": 2,
+        "groups": 2,
+        "throttled_for_ms": 2,
+    }
 
     tube: str
     ready: int = 0
@@ -700,6 +874,11 @@ class TubeView(msgspec.Struct, frozen=True):
     oldest_wait_ms: Ms | None = None
     dead: int = 0
     oldest_ready_ms: Ms | None = None
+    group_limit: int | None = None
+    rate: Rate | None = None
+    keep_ms: Ms = 0
+    groups: int = 0
+    throttled_for_ms: Ms = 0
 
     @property
     def paused(self) -> bool:
@@ -763,6 +942,9 @@ KEY: Final = Query("key", _parse_key, None, NAME_SCHEMA, "key of the job")
 ENTRY: Final = AFTER._replace(
     parse=_parse_entry, schema={"type": "string", "pattern": f"^{_ENTRY.pattern}$"}
 )
+_UNTIL_FINISHED: Final = WAIT._replace(
+    meaning="wait at most this long, up to 1h, until the job is done, cancelled, buried or dead"
+)
 
 _HELD = (JobNotFound, NotReserved, StaleToken)
 OPERATIONS = (
@@ -801,7 +983,15 @@ OPERATIONS = (
         QueueFull,
         Revoked,
     ),
-    write("POST /v1/jobs/{job}/delete", DeleteJob, JobDeleted, *_HELD, JobReserved),
+    write(
+        "POST /v1/jobs/{job}/delete",
+        DeleteJob,
+        JobDeleted,
+        *_HELD,
+        JobReserved,
+        body=DeleteJobBody,
+        body_bytes_max=limits.JOB_RESULT_BYTES_MAX[2] * JSON_PER_BYTE_MAX + 4096,
+    ),
     write("POST /v1/jobs/{job}/release", ReleaseJob, JobMoved, *_HELD, body=ReleaseJobBody),
     write("POST /v1/jobs/{job}/bury", BuryJob, JobMoved, *_HELD, body=BuryJobBody),
     write("POST /v1/jobs/{job}/touch", TouchJob, Touched, *_HELD, Revoked),
@@ -813,7 +1003,8 @@ OPERATIONS = (
         "GET /v1/jobs/{job}",
         JobView,
         JobNotFound,
-        summary="Show a job: its state, its body, its history.",
+        query=(_UNTIL_FINISHED,),
+        summary="Show a job: its state, its body, its history, its result.",
     ),
     write(
         "DELETE /v1/tubes/{tube}/jobs",
@@ -836,6 +1027,8 @@ OPERATIONS = (
     ),
     write("POST /v1/tubes/{tube}/kick", KickTube, TubeKicked, body=KickTubeBody),
     write("POST /v1/tubes/{tube}/purge", PurgeTube, TubePurged),
+    write("POST /v1/tubes/{tube}/retry", RetryJobs, JobsRetried, QueueFull),
+    write("PUT /v1/tubes/{tube}", SetTube, TubeSet, QueueFull, body=SetTubeBody),
     write("PUT /v1/tubes/{tube}/pause", PauseTube, TubePaused, QueueFull),
     read(
         "GET /v1/tubes/{tube}",

@@ -68,6 +68,21 @@ JOBS_DUE_PER_ENTRY_MAX = 2_000
 """Delayed jobs that become ready in one log entry. The others follow a millisecond later, so that no
 entry takes long if a million jobs are due at the same time."""
 
+JOBS_RETRIED_PER_ENTRY_MAX = {2: 2_000}
+
+RATE_STEPS = {2: 32}
+"""A tube with a rate counts its reservations in this many steps per period."""
+
+JOB_RESULT_BYTES_MAX = {2: 16 * 1024}
+TRACEBACK_LENGTH_MAX = {2: 4_000}
+
+FINISHED_BYTES_MAX = {2: 256 * 1024 * 1024}
+FINISHED_PART = {2: 8}
+"""Memory of all finished jobs that are kept. They also use at most this part of the memory that principals
+share."""
+
+FINISHED_EXPIRED_PER_ENTRY_MAX = {2: 2_000}
+
 JOB_DATE_MARGIN_MS = 2_000
 """A job is ready this long after its date, even if its delay in cluster time has not passed. Smaller
 differences between wall clocks therefore never make a job ready too early."""
@@ -90,6 +105,10 @@ TICKETS_PER_RESOURCE_MAX = 10_000
 """The free ones are a plain list."""
 
 WAITERS_PER_RESOURCE_MAX = 10_000
+LABELS_PER_TICKET_MAX = 16
+TICKETS_PER_CLAIM_MAX = 16
+CLAIM_GROUPS_PER_RESOURCE_MAX = 32
+"""Different combinations of labels and count among the waiting claims. Each change of a ticket checks all."""
 TICKET_DATA_BYTES_MAX = 64 * 1024
 TICKET_DATA_BYTES_TOTAL_MAX = 512 * 1024 * 1024
 """Data of all tickets together: the state has to fit into memory, and into a snapshot."""
@@ -134,6 +153,15 @@ ROOM_ACTIVE_MS_MIN = 15_000
 
 ROOM_STEPS_MAX = 2_000
 """Steps that a room stores."""
+
+ROOM_ROUND_MS = 6_000
+"""Time in which an invited visitor must confirm a place at a gate; see `machine/primitives/rooms/gate.py`."""
+
+ROOM_GATE_PLACES_MAX = 65_536
+"""Places before, and places after the end of its window, for which a gate stores bits."""
+
+ROOM_INVITED_FACTOR_MAX = 4
+"""A round invites at most this many times the places that the gate wants to have confirmed."""
 
 ROOM_ETA_MS_MAX = 2**53 - 1
 """Maximum estimate: the largest integer that all JSON clients can read."""

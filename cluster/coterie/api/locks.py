@@ -26,7 +26,18 @@ from coterie.api.schema.base import (
     Withdrawn,
 )
 from coterie.api.schema.durations import roughly
-from coterie.api.schema.fields import Ms, Name, Note, Priority, SessionId, Token, Wait, WaitMs
+from coterie.api.schema.fields import (
+    Ms,
+    Name,
+    Note,
+    OwnTtl,
+    OwnTtlMs,
+    Priority,
+    SessionId,
+    Token,
+    Wait,
+    WaitMs,
+)
 from coterie.api.schema.operations import (
     AFTER,
     ENTRIES,
@@ -60,7 +71,8 @@ class AcquireLock(Command, frozen=True, tag=5):
 
     adds: ClassVar[str] = "lock"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
-    newer: ClassVar[Mapping[str, int]] = {"note": 2}
+    may_open_session: ClassVar[bool] = True
+    newer: ClassVar[Mapping[str, int]] = {"note": 2, "ttl_ms": 2}
 
     session: SessionId
     name: Name
@@ -68,16 +80,18 @@ class AcquireLock(Command, frozen=True, tag=5):
     priority: Priority = 0
     wait_ms: WaitMs = 0
     note: Note | None = None
+    ttl_ms: OwnTtlMs | None = None
 
 
 class AcquireLockBody(Body, frozen=True):
     """Acquire a lock, waiting at most `wait`."""
 
-    session: SessionId
+    session: SessionId | None = None
     wait: Wait | None = None
     mode: Mode = "exclusive"
     priority: Priority = 0
     note: Note | None = None
+    ttl: OwnTtl | None = None
 
     @property
     def shared(self) -> bool:
@@ -397,6 +411,9 @@ def _parse_position(text: str) -> str:
     AFTER.parse(re.sub("^[0-9]{1,5}:", "", text))
     return text
 
+
+ELECTION: Final = "election/"
+"""The prefix of the locks that clients use for elections."""
 
 EXPLAINED_MAX: Final = 50
 _TOKEN: Final = re.compile("[0-9]{1,19}")

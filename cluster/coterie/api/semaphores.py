@@ -28,7 +28,7 @@ from coterie.api.schema.base import (
     Verb,
 )
 from coterie.api.schema.durations import roughly
-from coterie.api.schema.fields import Ms, Name, Note, Priority, SessionId, Token, WaitMs
+from coterie.api.schema.fields import Ms, Name, Note, OwnTtlMs, Priority, SessionId, Token, WaitMs
 from coterie.api.schema.operations import (
     AFTER,
     LIMIT,
@@ -85,7 +85,8 @@ class AcquireSemaphore(Command, frozen=True, tag=22):
 
     adds: ClassVar[str] = "semaphore"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
-    newer: ClassVar[Mapping[str, int]] = {"note": 2}
+    may_open_session: ClassVar[bool] = True
+    newer: ClassVar[Mapping[str, int]] = {"note": 2, "ttl_ms": 2}
 
     session: SessionId
     name: Name
@@ -93,6 +94,7 @@ class AcquireSemaphore(Command, frozen=True, tag=22):
     priority: Priority = 0
     wait_ms: WaitMs = 0
     note: Note | None = None
+    ttl_ms: OwnTtlMs | None = None
 
 
 class ReleaseSemaphore(Command, frozen=True, tag=23):

@@ -23,7 +23,16 @@ from coterie.api.schema.base import (
     QueueFull,
     Verb,
 )
-from coterie.api.schema.fields import Duration, LengthMs, Ms, Name, SessionId, Token, WaitMs
+from coterie.api.schema.fields import (
+    Duration,
+    LengthMs,
+    Ms,
+    Name,
+    SessionId,
+    Token,
+    WaitMs,
+    length_of,
+)
 from coterie.api.schema.operations import (
     AFTER,
     ENTRIES,
@@ -96,6 +105,28 @@ class KeepAlive(Command, frozen=True, tag=2):
     is_urgent: ClassVar[bool] = True
 
     session: SessionId
+
+
+class ChangeTtl(Command, frozen=True, tag=187):
+    """Renew a session for a new TTL, which may end it sooner.
+
+    It does not declare `renews`, so that its Idempotency-Key counts: a late copy must not undo a later
+    change. A repeat is a `KeepAlive`.
+    """
+
+    since: ClassVar[int] = 2
+    is_urgent: ClassVar[bool] = True
+
+    session: SessionId
+    ttl_ms: Annotated[int, Meta(ge=1, le=limits.LENGTH_MS_MAX)]
+
+
+class KeepAliveBody(Body, frozen=True):
+    """Renew a session for its whole TTL."""
+
+    ttl: (
+        Annotated[Any, length_of("the TTL from now on; a shorter one takes effect at once")] | None
+    ) = None
 
 
 class KeepAliveMany(Command, frozen=True, tag=3):
@@ -295,7 +326,13 @@ OPERATIONS = (
         "POST /v1/sessions", OpenSession, SessionOpened, QueueFull, Revoked, body=OpenSessionBody
     ),
     write("POST /v1/sessions/keepalive", KeepAliveMany, SessionsRenewed, body=KeepAliveManyBody),
-    write("POST /v1/sessions/{session}/keepalive", KeepAlive, SessionRenewed, Revoked),
+    write(
+        "POST /v1/sessions/{session}/keepalive",
+        KeepAlive,
+        SessionRenewed,
+        Revoked,
+        body=KeepAliveBody,
+    ),
     write("POST /v1/sessions/{session}/revoke", RevokeSession, RevokeStatus),
     write("POST /v1/sessions/revoke", RevokeSessions, SessionsRevoked),
     write("DELETE /v1/sessions/{session}", CloseSession, SessionClosed),

@@ -5,7 +5,7 @@ Commands and outcomes have the numbers 120 to 149.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
@@ -13,6 +13,7 @@ from msgspec import Meta
 
 from coterie.api import limits
 from coterie.api.failures import AttemptError, Failure, LastError
+from coterie.api.jobs import DeadLetter, DeadLetterRule, GroupName, JobLengthMs, Keep, Ttr
 from coterie.api.revocations import Revoke, Revoked
 from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
@@ -32,6 +33,7 @@ from coterie.api.schema.fields import (
     Ms,
     Name,
     OptionalPayload,
+    Priority,
     SessionId,
     Token,
     WaitMs,
@@ -107,6 +109,28 @@ class NewTask(NamedTuple):
 NewTasks = Annotated[tuple[NewTask, ...], Meta(max_length=limits.TASKS_PER_COMMAND_MAX)]
 
 
+class JobTemplate(NamedTuple):
+    """The job that each slot of a schedule puts. Its body is the data of the task, or else its id."""
+
+    tube: Name
+    priority: Priority = 0
+    ttr_ms: JobLengthMs = 60_000
+    key: Name | None = None
+    group: Name | None = None
+    keep_ms: JobLengthMs | None = None
+    dead_letter: DeadLetter | None = None
+
+
+def tubes_of(job: JobTemplate) -> tuple[str, ...]:
+    """Return the tubes that the jobs of a schedule can be in."""
+    return (job.tube,) if job.dead_letter is None else (job.tube, job.dead_letter.tube)
+
+
+TaskJobs = Annotated[
+    tuple[tuple[Name, JobTemplate], ...], Meta(max_length=limits.TASKS_PER_COMMAND_MAX)
+]
+
+
 class PutTasks(Command, frozen=True, tag=120):
     """Put tasks into a pool: add new ones, update existing ones.
 
@@ -114,8 +138,10 @@ class PutTasks(Command, frozen=True, tag=120):
         replace: remove all other tasks of the pool.
         cap: maximum number of tasks per session; 0: its share; None: as before.
         give_back: take tasks away from sessions that are over their share; None: as before.
+        jobs: by the id of a task with a schedule: its slots put this job, and start no runs.
     """
 
+    newer: ClassVar[Mapping[str, int]] = {"jobs": 2}
     adds: ClassVar[str] = "tasks"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
 
@@ -124,6 +150,7 @@ class PutTasks(Command, frozen=True, tag=120):
     replace: bool = False
     cap: Count | None = None
     give_back: bool | None = None
+    jobs: TaskJobs | None = None
 
     @property
     def work(self) -> int:
@@ -132,6 +159,13 @@ class PutTasks(Command, frozen=True, tag=120):
     @property
     def added(self) -> int:
         return len(self.tasks)
+
+    def texts_inside(self) -> Iterable[str]:
+        for _, job in self.jobs or ():
+            yield from filter(None, (*tubes_of(job), job.key, job.group))
+
+    def object_names(self) -> Sequence[str]:
+        return (self.pool,)
 
 
 class RemoveTask(Command, frozen=True, tag=121):
@@ -334,6 +368,22 @@ class TaskSchedule(Body, frozen=True):
     paused: bool | None = None
 
 
+class TaskJob(Body, frozen=True):
+    """Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply.
+
+    The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while
+    the previous job exists. A slot is also skipped if a limit or a quota refuses its job.
+    """
+
+    tube: Name
+    priority: Priority = 0
+    ttr: Ttr = "60s"
+    key: Name | None = None
+    group: GroupName | None = None
+    keep: Keep | None = None
+    dead_letter: DeadLetterRule | None = None
+
+
 class TaskToPut(Body, frozen=True):
     """A task to add or update. Without a `schedule`, it runs once.
 
@@ -346,6 +396,7 @@ class TaskToPut(Body, frozen=True):
     data: OptionalPayload = None
     schedule: TaskSchedule | ScheduleText | None = None
     max_failures: Annotated[int, Meta(ge=0, le=2**31)] = 0
+    job: TaskJob | None = None
 
 
 class PutTasksBody(Body, frozen=True):
@@ -650,7 +701,7 @@ class ScheduleView(msgspec.Struct, frozen=True):
 
 
 class LastRun(NamedTuple):
-    """The last attempt of a scheduled task that has ended, at `ended_at_ms` since 1970.
+    """An attempt of a scheduled task that has ended, at `ended_at_ms` since 1970.
 
     `result`: `finished`, `failed`, or the event by which the worker lost it, such as `released`.
     `worker`: the name or id of the session.
@@ -669,7 +720,7 @@ class TaskView(msgspec.Struct, frozen=True):
     `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is
     no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits
     for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in
-    the pool that can do the task.
+    the pool that can do the task. `job`: each slot puts this job instead of starting a run.
     """
 
     id: str
@@ -693,6 +744,17 @@ class TaskView(msgspec.Struct, frozen=True):
     last_error: LastError | None
     worker_count: int
     last_run: LastRun | None
+    job: JobTemplate | None
+
+
+class TaskHistory(msgspec.Struct, frozen=True):
+    """The last attempts of a scheduled task, newest first.
+
+    A node keeps 20 for each of the 1,000 tasks that ran last, in its memory. After a restart, it has those
+    since its last snapshot, and at least the last one.
+    """
+
+    runs: list[LastRun]
 
 
 class PoolSession(msgspec.Struct, frozen=True):
@@ -799,6 +861,13 @@ OPERATIONS = (
         PoolNotFound,
         TaskNotFound,
         summary="Show a task: its workers, and when it is due next.",
+    ),
+    read(
+        "GET /v1/pools/{pool}/tasks/{task}/history",
+        TaskHistory,
+        PoolNotFound,
+        TaskNotFound,
+        summary="List the last runs of a scheduled task that this node has, newest first.",
     ),
     read(
         "GET /v1/pools/{pool}",

@@ -1,10 +1,11 @@
 """Tickets of resources: some sessions issue them, and others claim them.
 
-Commands and outcomes have the numbers 40 to 49.
+Commands and outcomes have the numbers 40 to 49, and one is among those of `revocations.py`.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, ClassVar, Final
 from urllib.parse import quote
 
@@ -25,6 +26,7 @@ from coterie.api.schema.base import (
     QueueFull,
     Refusal,
     StaleToken,
+    Verb,
 )
 from coterie.api.schema.durations import roughly
 from coterie.api.schema.fields import (
@@ -33,8 +35,13 @@ from coterie.api.schema.fields import (
     Count,
     Ms,
     Name,
+    Note,
+    OwnTtl,
+    OwnTtlMs,
+    Priority,
     SessionId,
     Token,
+    Wait,
     WaitMs,
 )
 from coterie.api.schema.operations import (
@@ -57,6 +64,21 @@ TicketData = Annotated[bytes, Meta(max_length=limits.TICKET_DATA_BYTES_MAX)]
 OneTicket = Annotated[Name, Meta(description="only this ticket")]
 Another = Annotated[bool, Meta(description="claim one more if the session already has one")]
 
+Labels = Annotated[tuple[tuple[Name, Name], ...], Meta(max_length=limits.LABELS_PER_TICKET_MAX)]
+"""Pairs of name and value, in order of name."""
+HowMany = Annotated[
+    int,
+    Meta(
+        ge=1,
+        le=limits.TICKETS_PER_CLAIM_MAX,
+        description="claim this number of tickets in one step, all or none",
+    ),
+]
+
+
+def _label_map(meaning: str) -> Meta:
+    return Meta(max_length=limits.LABELS_PER_TICKET_MAX, description=meaning)
+
 
 class IssueTicket(Command, frozen=True, tag=40):
     """Issue a ticket, or change its data; a claim on it is kept.
@@ -71,6 +93,7 @@ class IssueTicket(Command, frozen=True, tag=40):
     adds: ClassVar[str] = "tickets"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     internal: ClassVar[tuple[str, ...]] = ("refresh",)
+    newer: ClassVar[Mapping[str, int]] = {"labels": 2}
 
     session: SessionId
     name: Name
@@ -79,6 +102,22 @@ class IssueTicket(Command, frozen=True, tag=40):
     is_text: bool | None = False
     # For clients of ticketd: also renew the session.
     refresh: bool = False
+    labels: Labels | None = None
+
+
+class IssuePermanentTicket(Command, frozen=True, tag=46):
+    """Issue a ticket that needs no session, or change it; see `IssueTicket`."""
+
+    since: ClassVar[int] = 2
+    adds: ClassVar[str] = "tickets"
+    memory_max: ClassVar[float] = DATA_MEMORY_MAX
+    verb: ClassVar[Verb] = "admin"
+
+    name: Name
+    ticket: Name
+    data: TicketData | None = None
+    is_text: bool | None = False
+    labels: Labels | None = None
 
 
 class RevokeTicket(Command, frozen=True, tag=41):
@@ -93,20 +132,94 @@ class RevokeTicket(Command, frozen=True, tag=41):
     anybody: bool = False
 
 
-class ClaimTicket(Command, frozen=True, tag=42):
-    """Claim a ticket, waiting at most `wait`.
+class DeleteTicket(Command, frozen=True, tag=47):
+    """Revoke a ticket of any issuer, or a permanent one; see `RevokeTicket`."""
 
-    By default, it is the free ticket that was issued first. A session that already has a ticket gets
-    the same one again, unless it asks for `another`: then it waits, even for a `ticket` that it holds.
+    since: ClassVar[int] = 2
+    verb: ClassVar[Verb] = "admin"
+
+    name: Name
+    ticket: Name
+
+
+class DrainTicket(Command, frozen=True, tag=48):
+    """Let the holder of a ticket finish, and grant it to no other claim.
+
+    It stays drained until it is resumed, even if it is issued again.
     """
 
+    since: ClassVar[int] = 2
+
+    name: Name
+    ticket: Name
+    session: (
+        Annotated[
+            SessionId,
+            Meta(
+                description="of its issuer, which is stopping: drain it only until it is issued again"
+            ),
+        ]
+        | None
+    ) = None
+
+
+class ResumeTicket(Command, frozen=True, tag=49):
+    """Let a drained ticket be claimed again."""
+
+    since: ClassVar[int] = 2
+    verb: ClassVar[Verb] = "admin"
+
+    name: Name
+    ticket: Name
+
+
+class ClaimTicket(Command, frozen=True, tag=42):
+    """Claim a ticket, or several, waiting at most `wait`; see `ClaimBody`."""
+
     adds: ClassVar[str] = "ticket"
+    may_open_session: ClassVar[bool] = True
+    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
+        ("ttl_ms", "labels", "count", "priority", "note"), 2
+    )
 
     session: SessionId
     name: Name
     wait_ms: WaitMs = 0
     ticket: OneTicket | None = None
     another: Another = False
+    ttl_ms: OwnTtlMs | None = None
+    labels: Labels | None = None
+    count: HowMany | None = None
+    priority: Priority | None = None
+    note: Note | None = None
+
+    @property
+    def added(self) -> int:
+        return self.count or 1
+
+    def __post_init__(self) -> None:
+        if self.ticket is not None and (self.labels or self.count):
+            raise ValueError("a claim for one ticket cannot have labels or a count")
+
+
+class ClaimBody(Body, frozen=True):
+    """Claim a ticket, or several, waiting at most `wait`.
+
+    Free tickets are granted in turns: the one whose last claim is the oldest. A session that already has a
+    ticket gets the same one again, unless it asks for `another`, or has `labels` or a `count`.
+    """
+
+    session: SessionId | None = None
+    wait: Wait | None = None
+    ticket: OneTicket | None = None
+    another: Another = False
+    ttl: OwnTtl | None = None
+    labels: Annotated[dict[Name, Name], _label_map("only tickets with all these labels")] | None = (
+        None
+    )
+    count: HowMany | None = None
+    priority: Priority = 0
+    note: Note | None = None
 
 
 class ReleaseTicket(Command, frozen=True, tag=43):
@@ -163,7 +276,7 @@ class UnlockResource(Command, frozen=True, tag=45):
 
 
 class TicketIssued(Outcome, frozen=True, tag=40):
-    """The session is the issuer of the ticket under `token`.
+    """The session is the issuer of the ticket under `token`; it is empty for a permanent ticket.
 
     `taken_from` is the session that had issued it before, `claimant` the one that holds it.
     """
@@ -185,7 +298,7 @@ class TicketIssued(Outcome, frozen=True, tag=40):
         return f"/v1/resources/{quote(self.name, safe='')}/tickets/{quote(self.ticket, safe='')}"
 
     def granted(self) -> tuple[GrantId, ...]:
-        return (GrantId("ticket", self.name, self.token),)
+        return (GrantId("ticket", self.name, self.token),) if self.session else ()
 
 
 class TicketRevoked(Outcome, frozen=True, tag=41):
@@ -199,8 +312,43 @@ class TicketRevoked(Outcome, frozen=True, tag=41):
     claimant: str | None
 
 
+class TicketDrained(Outcome, frozen=True, tag=49):
+    """`drained`: no claim gets the ticket. `claimant` still holds it."""
+
+    since: ClassVar[int] = 2
+
+    name: str
+    ticket: str
+    drained: bool
+    claimant: str | None
+
+
+class ClaimedTicket(msgspec.Struct, frozen=True, array_like=True):
+    """One of several tickets. Release each with its own token."""
+
+    internal: ClassVar[tuple[str, ...]] = ("pairs",)
+
+    ticket: str
+    token: Token
+    issuer: str
+    data: bytes | None
+    is_text: bool | None
+    pairs: Labels
+
+    @property
+    def labels(self) -> dict[str, str]:
+        return dict(self.pairs)
+
+
 class TicketClaimed(Outcome, frozen=True, tag=42):
-    """The session holds the ticket under `token`; `data` is from its issuer."""
+    """The session holds the ticket under `token`; `data` and `labels` are from its issuer.
+
+    `issuer` is empty for a permanent ticket. If the claim has a `count`, `tickets` lists all of them, and the
+    other members are those of the first.
+    """
+
+    newer: ClassVar[Mapping[str, int]] = {"pairs": 2, "tickets": 2}
+    internal: ClassVar[tuple[str, ...]] = ("pairs",)
 
     name: str
     ticket: str
@@ -209,9 +357,19 @@ class TicketClaimed(Outcome, frozen=True, tag=42):
     issuer: str
     data: bytes | None
     is_text: bool | None
+    pairs: Labels = ()
+    tickets: tuple[ClaimedTicket, ...] | None = None
+
+    @property
+    def labels(self) -> dict[str, str]:
+        return dict(self.pairs)
+
+    def all(self) -> Sequence[TicketClaimed | ClaimedTicket]:
+        """Return each ticket, with or without a count."""
+        return self.tickets or (self,)
 
     def granted(self) -> tuple[GrantId, ...]:
-        return (GrantId("ticket", self.name, self.token),)
+        return tuple(GrantId("ticket", self.name, one.token) for one in self.all())
 
 
 class TicketReleased(Outcome, frozen=True, tag=43):
@@ -264,6 +422,11 @@ class NotIssuer(Refusal, frozen=True, tag=46):
     issuer: str
 
     def detail(self) -> str:
+        if not self.issuer:
+            return (
+                f'ticket "{self.ticket}" of resource "{self.name}" is permanent; an administrator '
+                "can change or revoke it, without a session"
+            )
         return (
             f'ticket "{self.ticket}" of resource "{self.name}" was issued by session '
             f"{self.issuer}, not by {self.session}; issue it to take it over, then revoke it"
@@ -275,9 +438,11 @@ class NoTicketFree(Occupied, frozen=True, tag=47):
 
     `claimed` of the `tickets` are held. `holder` has the oldest claim, or the one on the requested
     `ticket`. `queue_length` does not include this request; `position` counts from 1, among the
-    requests for the same ticket.
+    requests for the same ticket. `holder_note` is the note of that claim. `matching`: the number of tickets
+    that the request could get, if some do not have its labels or are drained, or if it needs several.
     """
 
+    newer: ClassVar[Mapping[str, int]] = {"holder_note": 2, "matching": 2}
     code: ClassVar[str] = "no_ticket_free"
 
     name: str
@@ -289,17 +454,26 @@ class NoTicketFree(Occupied, frozen=True, tag=47):
     holder_token: Token | None
     queue_length: int
     position: int
+    holder_note: str | None = None
+    matching: int | None = None
 
     def detail(self) -> str:
         what = "no free ticket" if self.ticket is None else f'no free ticket "{self.ticket}"'
         why = f"{self.claimed} of its {self.tickets} are claimed" if self.tickets else "it has none"
+        if self.matching is not None:
+            what = "too few free tickets" if self.ticket is None else what
+            why += f", {self.matching} can serve this claim (by labels, and not drained)"
         if self.holder is not None:
             which = "the oldest" if self.ticket is None else "this one"
             why = (
                 f"{why}, {which} by session {self.holder} for {roughly(self.held_for_ms)} under "
                 f"token {self.holder_token}"
             )
+            if self.holder_note is not None:
+                why += f" ({self.holder_note})"
         advice = self._advice(self.queue_length, self.position)
+        if self.matching is not None and self.holder is None and not self.queue_length:
+            advice = "check the labels, the count and the drains, or wait for more tickets"
         return f'resource "{self.name}" has {what}: {why}; {advice}'
 
 
@@ -324,7 +498,10 @@ class TicketView(msgspec.Struct, frozen=True):
 
     The members of the claim are null while the ticket is free. `data_bytes` is the length of the
     data. A response with many tickets omits `data` above a total size: request the ticket alone.
+    `issuer` is empty for a permanent ticket. `drained`: no further claim gets it.
     """
+
+    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(("note", "labels", "drained"), 2)
 
     ticket: str
     issuer: str
@@ -336,6 +513,9 @@ class TicketView(msgspec.Struct, frozen=True):
     claimant: str | None
     claim_token: Token | None
     held_for_ms: Ms | None
+    note: str | None = None
+    labels: dict[str, str] = {}
+    drained: bool = False
 
 
 class ClaimWaiter(msgspec.Struct, frozen=True):
@@ -345,15 +525,21 @@ class ClaimWaiter(msgspec.Struct, frozen=True):
     `expires_in_ms`.
     """
 
+    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(("labels", "count", "priority", "note"), 2)
+
     session: str
     ticket: str | None
     position: int
     waited_ms: Ms
     expires_in_ms: Ms
+    labels: dict[str, str] = {}
+    count: int = 1
+    priority: int = 0
+    note: str | None = None
 
 
 class ResourceView(msgspec.Struct, frozen=True):
-    """One resource: its tickets in order of their first issue, its waiters in order of arrival."""
+    """One resource: its tickets in order of their first issue, its waiters in order of the queue."""
 
     name: str
     tickets: list[TicketView]
@@ -371,11 +557,17 @@ class ResourcePage(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Issue(Body, frozen=True):
-    """Issue a ticket, change its data, or take it over from the session that issued it."""
+    """Issue a ticket, change its data and labels, or take it over from the session that issued it."""
 
-    session: SessionId
     ticket: Name
+    session: (
+        Annotated[SessionId, Meta(description="the ticket ends with it; default: it is permanent")]
+        | None
+    ) = None
     data: Annotated[Any, Meta(description="data for the client that claims the ticket")] = None
+    labels: Annotated[dict[Name, Name], _label_map("claims can select tickets by them")] | None = (
+        None
+    )
 
 
 class ReleaseClaim(Body, frozen=True):
@@ -387,7 +579,11 @@ class ReleaseClaim(Body, frozen=True):
 
 
 ISSUER: Final = Query(
-    "session", str, None, SESSION_ID_SCHEMA, "the session that issued the ticket", is_required=True
+    "session",
+    str,
+    None,
+    SESSION_ID_SCHEMA,
+    "the session that issued the ticket; administrators need none",
 )
 
 OPERATIONS = (
@@ -396,6 +592,7 @@ OPERATIONS = (
         IssueTicket,
         TicketIssued,
         WrongKind,
+        NotIssuer,
         QueueFull,
         body=Issue,
         body_bytes_max=limits.TICKET_DATA_BYTES_MAX * JSON_PER_BYTE_MAX + BODY_BYTES_MAX,
@@ -417,6 +614,8 @@ OPERATIONS = (
         NoTicketFree,
         WrongKind,
         QueueFull,
+        summary="Claim a ticket, or several, waiting at most `wait`.",
+        body=ClaimBody,
     ),
     write(
         "POST /v1/resources/{name}/release",
@@ -427,6 +626,23 @@ OPERATIONS = (
         StaleToken,
         NotHolder,
         body=ReleaseClaim,
+    ),
+    write(
+        "POST /v1/resources/{name}/tickets/{ticket}/drain",
+        DrainTicket,
+        TicketDrained,
+        ResourceNotFound,
+        TicketNotFound,
+        NotIssuer,
+        WrongKind,
+    ),
+    write(
+        "POST /v1/resources/{name}/tickets/{ticket}/resume",
+        ResumeTicket,
+        TicketDrained,
+        ResourceNotFound,
+        TicketNotFound,
+        WrongKind,
     ),
     revoke("POST /v1/resources/{name}/revoke", RevokeClaim),
     read(

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final
+from collections.abc import Mapping
+from typing import Final
 
 import msgspec
 
 from coterie.api.limits import NAME_BYTES_MAX, SESSION_ID_LENGTH_MAX
 from coterie.api.primitives import COLLECTIONS
-from coterie.api.schema.fields import SESSION_ID_SCHEMA
+from coterie.api.schema.fields import SESSION_ID_SCHEMA, Token
 from coterie.api.schema.operations import (
     CONSISTENCY,
     LIMIT,
@@ -23,12 +24,75 @@ END: Final = "\n"
 PATH_LENGTH_MAX: Final = 2 * NAME_BYTES_MAX + 40
 POSITION_DIGITS_MAX: Final = 18
 
-EventFields = Annotated[
-    dict[str, Any],
-    msgspec.Meta(
-        description="index, seq, what, path, kind, name, session, token, and members of the event type"
-    ),
-]
+
+class WatchEvent(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A change of an object. Later versions may add members, and values of `what`.
+
+    `index` is the log position, and `seq` the number of the event in that entry. `what`: such as granted,
+    released, lost, revoked, expired, closed or put. `kind`: such as session, lock, semaphore, ticket, tube or
+    task. The members after `token` depend on these two.
+    """
+
+    index: int
+    seq: int
+    what: str
+    path: str
+    kind: str
+    name: str
+    session: str | None
+    token: Token | None
+    ticket: str | None = None
+    job: int | None = None
+    task: str | None = None
+    key: str | None = None
+    reason: str | None = None
+    force: bool | None = None
+    why: str | None = None
+    by: str | None = None
+    error: str | None = None
+    came_from: str | None = None
+    units: int | None = None
+    left: int | None = None
+    limit: int | None = None
+    previous_limit: int | None = None
+    for_ms: int | None = None
+    slot_ms: int | None = None
+    slots: int | None = None
+    tasks: int | None = None
+    added: int | None = None
+    updated: int | None = None
+    removed: int | None = None
+    window_end: int | None = None
+    expired_to: int | None = None
+
+
+class WatchOpened(msgspec.Struct, frozen=True):
+    """The watch has the events after the log position `after`. The node is at `applied`."""
+
+    after: int
+    applied: int
+
+
+class WatchResync(msgspec.Struct, frozen=True, rename={"resumes_after": "from"}):
+    """The node no longer has the events after `lost_after`; it continues after the position `from`."""
+
+    lost_after: int
+    resumes_after: int
+
+
+class WatchEnded(msgspec.Struct, frozen=True):
+    """The node ends the watch; resume it at another node."""
+
+    why: str
+
+
+MESSAGES: Final[Mapping[str, type[msgspec.Struct]]] = {
+    "open": WatchOpened,
+    "resync": WatchResync,
+    "bye": WatchEnded,
+    "*": WatchEvent,
+}
+"""The data of the messages of a watch, by name. The name of an event is its `what`."""
 
 
 class EventPage(msgspec.Struct, frozen=True):
@@ -38,7 +102,7 @@ class EventPage(msgspec.Struct, frozen=True):
     `after`; read the state instead. `more`: there are more events now.
     """
 
-    events: list[EventFields]
+    events: list[WatchEvent]
     next: int
     lost: bool
     more: bool

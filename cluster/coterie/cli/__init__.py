@@ -25,6 +25,8 @@ SECTIONS: dict[str, tuple[str, ...]] = {
         "lock",
         "semaphore",
         "claim",
+        "provide",
+        "worker",
         "sessions",
         "locks",
         "semaphores",
@@ -85,7 +87,7 @@ _MODULES = {
     "demo": "dev.demo",
     "import": "importing",
     "completion": "support.completion",
-    **{name: f"run.{name}" for name in ("lock", "semaphore", "claim")},
+    **{name: f"run.{name}" for name in ("lock", "semaphore", "claim", "provide", "worker")},
     **{name: f"primitives.{name}" for name in ("watch", "explain", "deadlocks", "batch")},
 }
 

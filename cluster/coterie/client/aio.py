@@ -167,9 +167,7 @@ class Client:
         note: str | None = None,
         on_state: OnState | None = None,
     ) -> Semaphore:
-        """Return a semaphore, to set or read its limit, or to acquire units like a `lock`.
-
-        The arguments are those of `Session.semaphore`.
+        """Return a semaphore, to set or read its limit, or to acquire units; see `Session.semaphore`.
 
         Examples:
             >>> await client.semaphore("gpus").set_limit(4)
@@ -187,12 +185,14 @@ class Client:
         resource: str,
         *,
         ticket: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        count: int = 1,
         wait: Length = "30s",
+        priority: int = 0,
+        note: str | None = None,
         on_state: OnState | None = None,
     ) -> Claim:
-        """Return a claim on a ticket, to be acquired like a `lock`.
-
-        The arguments are those of `Session.claim`.
+        """Return a claim on a ticket, to be acquired like a `lock`; see `Session.claim`.
 
         Examples:
             >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
@@ -200,7 +200,7 @@ class Client:
             ...     print(claim.ticket, claim.data)
             floor-1 10.0.0.7
         """
-        return Claim(self._managed, resource, ticket, wait=wait, on_state=on_state)
+        return Claim(self._managed, resource, ticket, labels, count, wait, priority, note, on_state)
 
     def session(
         self,
@@ -222,7 +222,8 @@ class Client:
                 it. With "process", it is renewed as long as the process refers to it.
             on_state: called with "grace", "held" or "lost" when the state changes.
             resume: the `id` of a session of a process that has ended. The new session takes over what
-                it holds. If it has expired or has a revoked grant, a new session replaces it.
+                it holds. If it has expired or has a revoked grant, a new session replaces it. The session of
+                an acquire with `ttl` still ends with its last release.
 
         Examples:
             >>> async with client.session(ttl="30s", name="importer") as session:
@@ -236,7 +237,7 @@ class Client:
         )
 
     def resource(self, name: str) -> Resource:
-        """Return a resource, to read its tickets. To claim one, use `claim`.
+        """Return a resource, to read and manage its tickets. To claim one, use `claim`.
 
         Examples:
             >>> offer = await session.issue("printers", "floor-1")
@@ -291,7 +292,7 @@ class Client:
         Args:
             tubes: names of the tubes.
             handle: the function. When it returns, the job is done, unless the function has ended it.
-                When it raises an exception, `on_error` applies.
+                A kept job stores the return value. When it raises an exception, `on_error` applies.
             concurrency: number of functions at the same time. The worker reserves jobs only for these, and
                 holds at most as many finished jobs until they are deleted.
             on_error: "release" (retry later) or "bury", or a function that returns one of them.

@@ -288,6 +288,6 @@ def _checking(turn: Turn) -> Callable[[int], Awaitable[Renewal]]:
             if isinstance(error, Refused) and error.code in TURN_ENDED:
                 raise
         # It does not extend the turn.
-        return Renewal(expires_in_ms=0, sent_ms=connection.clock())
+        return Renewal(expires_in_ms=None, sent_ms=connection.clock())
 
     return check

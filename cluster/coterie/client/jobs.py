@@ -17,26 +17,41 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from datetime import datetime
 from functools import partial
 from itertools import repeat
-from typing import Any, ClassVar, Self, TypeAlias
+from typing import Any, ClassVar, Self
 
 import msgspec
 
+from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, wait_ms_of
 from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
-from coterie.client.objects import BaseObject
+from coterie.client.objects import BaseObject, Moment
 from coterie.client.refusals import BadRequest, GrantEnded, UpgradeNotFinished, Withdrawn
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.deletes import DeleteBatcher
-from coterie.client.rpc.payloads import Default, Payload, failure_of, payload_in, payload_of
+from coterie.client.rpc.payloads import (
+    Default,
+    Payload,
+    failure_of,
+    payload_in,
+    payload_of,
+    result_of,
+    traceback_of,
+)
 from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.requests import ApiRequest, Operation
-from coterie.client.rpc.responses import DeadLetter, JobPut, Reservation, Reserved, TubeView
+from coterie.client.rpc.responses import (
+    DeadLetter,
+    JobPut,
+    JobView,
+    Reservation,
+    Reserved,
+    TubeView,
+)
 from coterie.client.rpc.retry import ClientClosed
 from coterie.errors import CoterieError, Definite, Indefinite, RateLimited, Refused
 
@@ -45,10 +60,6 @@ RESERVATION_ENDED = frozenset({"stale_token", "not_reserved", "job_not_found"})
 MARGIN_MS_MAX = 5_000
 # Time limit for releasing jobs that no handler will get.
 RELEASE_TIMEOUT_MS = 5_000
-
-
-Moment: TypeAlias = datetime | str | float
-"""A point in time: a datetime or ISO 8601 text with a time zone, or seconds since 1970."""
 
 
 def _checked(letter: DeadLetter) -> DeadLetter:
@@ -105,6 +116,9 @@ class Tube(BaseObject):
         key: str | None = None,
         dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
+        group: str | None = None,
+        keep: Length | None = None,
+        replace: bool = False,
         default: Default | None = None,
     ) -> JobPut:
         """Put a job.
@@ -119,6 +133,11 @@ class Tube(BaseObject):
             dead_letter: where to move the job after too many failed attempts, such as
                 `{"tube": "failed", "after": 5}`.
             at: the time when the job is ready, instead of `delay`.
+            group: such as a tenant or an account. The groups of a tube take turns; see `configure`.
+            keep: how long the job stays after it is done or cancelled, for `job`; by default, as
+                set for the tube.
+            replace: cancel the job that has the same `key`. If that job is reserved, it continues
+                without the key.
             default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
                 `default=str`. Readers get the converted value.
 
@@ -129,8 +148,9 @@ class Tube(BaseObject):
             >>> await client.tube("mail").put({"to": "ann"}, delay="10m", key="welcome/ann")
             JobPut(job=..., tube='mail', state='delayed')
         """
-        put = self._put_request(priority, delay, ttr, dead_letter, at)
-        return await self._connection.send(put(body=payload_of(body, default), key=key))
+        put = self._put_request(priority, delay, ttr, dead_letter, at, group, keep)
+        request = put(body=payload_of(body, default), key=key, replace=replace or None)
+        return await self._connection.send(request)
 
     async def put_many(
         self,
@@ -142,6 +162,8 @@ class Tube(BaseObject):
         keys: Sequence[str | None] | None = None,
         dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
+        group: str | None = None,
+        keep: Length | None = None,
         default: Default | None = None,
     ) -> list[JobPut]:
         """Put a job for each body, with one request for up to 100 jobs, and return the jobs in order.
@@ -168,7 +190,7 @@ class Tube(BaseObject):
             raise TypeError("keys: str; pass a list with one key for each body")
         if keys is not None and len(keys) != len(bodies):
             raise ValueError(f"keys: {len(keys)} for {len(bodies)} bodies; pass one for each body")
-        put = self._put_request(priority, delay, ttr, dead_letter, at)
+        put = self._put_request(priority, delay, ttr, dead_letter, at, group, keep)
         pairs = zip(bodies, keys or repeat(None), strict=False)
         parts = []
         # All bodies are converted first, so that a TypeError means that no job was put.
@@ -187,6 +209,8 @@ class Tube(BaseObject):
         ttr: Length | None,
         dead_letter: DeadLetter | None,
         at: Moment | None,
+        group: str | None,
+        keep: Length | None,
     ) -> Callable[..., ApiRequest[JobPut]]:
         """Return a function that makes the request for a job from its `body` and `key`."""
         return partial(
@@ -197,7 +221,33 @@ class Tube(BaseObject):
             ttr_ms=None if ttr is None else ms_of(ttr, "ttr"),
             dead_letter=None if dead_letter is None else _checked(dead_letter),
             at=at,
+            group=group,
+            keep_ms=None if keep is None else ms_of(keep, "keep"),
         )
+
+    async def job(self, job: int, *, wait: Length = 0) -> JobView:
+        """Return a job by its id, with its `state` and its `result`; also after a move to another tube.
+
+        Args:
+            job: the id that `put` has returned.
+            wait: wait at most this long until the job is done, cancelled, buried or dead. After this
+                time, the job is returned in its current state.
+
+        Raises:
+            JobNotFound: it does not exist, or it has finished and is not kept.
+
+        Examples:
+            >>> put = await client.tube("sums").put([1, 2], keep="1h")
+            >>> [job] = await client.tube("sums").reserve()
+            >>> await job.done(sum(job.body))
+            >>> (await client.tube("sums").job(put.job, wait="30s")).result
+            3
+        """
+        view = await self._connection.send(
+            operations.get_job(job, wait_ms=wait_ms_of(wait) or None)
+        )
+        body, result = payload_in(view.body), payload_in(view.result)
+        return msgspec.structs.replace(view, body=body, result=result)
 
     async def cancel(self, job: int | str) -> bool:
         """Cancel a job by its id or its key.
@@ -242,6 +292,32 @@ class Tube(BaseObject):
         """
         return await self._connection.send(operations.get_tube(self.name))
 
+    async def configure(
+        self,
+        *,
+        group_limit: int | None = None,
+        rate: int | None = None,
+        per: Length = "1s",
+        keep: Length = 0,
+    ) -> None:
+        """Replace all settings of the tube; without arguments, remove them.
+
+        Args:
+            group_limit: maximum number of reserved jobs per group. With 1, each group runs in order.
+            rate: maximum number of reservations in any period of the length `per`, by all workers.
+            per: the period of `rate`.
+            keep: how long new jobs stay after they are done or cancelled.
+
+        Examples:
+            >>> await client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
+        """
+        rule = None if rate is None else {"limit": rate, "per": f"{ms_of(per, 'per')}ms"}
+        await self._connection.call(
+            operations.set_tube(
+                self.name, group_limit=group_limit, rate=rule, keep_ms=ms_of(keep, "keep")
+            )
+        )
+
     async def pause(self, length: Length) -> None:
         """Hand out no jobs for this time; 0 ends a pause.
 
@@ -268,16 +344,34 @@ class Tube(BaseObject):
             >>> await client.tube("mail").purge("ready")
             1
         """
-        purged = 0
-        total: int | None = None
-        while True:
-            # One request deletes a few thousand jobs.
-            found = await self._connection.send(operations.purge_tube(self.name, state=state))
-            purged += found.purged
-            if total is None:
-                total = purged + found.left
-            if purged >= total or not found.left:
-                return purged
+        return await self._for_all(partial(operations.purge_tube, self.name, state=state), "purged")
+
+    async def retry(self, *, dead_letter: str | None = None, only: int | None = None) -> int:
+        """Make all buried jobs ready again, and return how many.
+
+        Args:
+            dead_letter: instead, bring back the jobs that were moved from this tube to that one.
+            only: retry only the job with this id, if it is among them.
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> [job] = await client.tube("mail").reserve()
+            >>> await job.bury()
+            >>> await client.tube("mail").retry()
+            1
+        """
+        request = partial(operations.retry_jobs, self.name, dead_letter=dead_letter, only=only)
+        return await self._for_all(request, "retried")
+
+    async def _for_all(self, request: Callable[[], ApiRequest[Any]], member: str) -> int:
+        """Repeat a request for a few thousand jobs until it has covered those that exist now."""
+        found = await self._connection.send(request())
+        count: int = found[member]
+        total = count + found.left
+        while found.left and count < total:
+            found = await self._connection.send(request())
+            count += found[member]
+        return count
 
     async def kick(self, most: int = 1) -> int:
         """Make up to `most` buried jobs ready, or delayed ones if none is buried; return how many.
@@ -302,6 +396,8 @@ class Job(Attempt):
         key: unique key within the tube, or None.
         priority: jobs with smaller numbers come first.
         dead_letter: where the job is moved after too many failed attempts, or None.
+        group: its group, or None.
+        is_kept: whether the job stays with its result after it is done.
 
     Examples:
         >>> put = await client.tube("mail").put("welcome")
@@ -331,6 +427,8 @@ class Job(Attempt):
         self.attempt: int = reserved.attempt
         self.failures: int = reserved.failures
         self.dead_letter: DeadLetter | None = reserved.dead_letter
+        self.group: str | None = reserved.group
+        self.is_kept: bool = bool(reserved.keep_ms)
         self.body: Any = payload_in(reserved.body)
         self._grant = Grant(reserved.token)
         self._own_renewer = LeaseRenewer(
@@ -384,10 +482,14 @@ class Job(Attempt):
         self.ensure_held()
         await self._lost_if_refused(self._renewer.renew_now())
 
-    async def done(self) -> None:
+    async def done(self, result: Payload | None = None) -> None:
         """Delete the job, because it is done.
 
+        Args:
+            result: text, bytes or a JSON value of at most 16 KiB. It is ignored unless the job `is_kept`.
+
         Raises:
+            TypeError, ValueError: the result cannot be stored. The job is still reserved.
             LockLost: the job is not reserved any more.
 
         Examples:
@@ -395,7 +497,9 @@ class Job(Attempt):
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.done()
         """
-        if self._deletes is None:
+        if result is not None and self.is_kept:
+            await self._end_with(operations.delete_job, result=result_of(result))
+        elif self._deletes is None:
             await self._end_with(operations.delete_job)
         else:
             await self._end(partial(self._deletes.delete, self.id))
@@ -425,13 +529,7 @@ class Job(Attempt):
             >>> await job.release(delay="5m", error=TimeoutError("mail server"))
         """
         delay_ms = delay_ms_of(delay) or None
-        await self._end_with(
-            operations.release_job,
-            priority=priority,
-            delay_ms=delay_ms,
-            error=failure_of(error),
-            at=at,
-        )
+        await self._fail(operations.release_job, error, priority=priority, delay_ms=delay_ms, at=at)
 
     async def bury(
         self, *, priority: int | None = None, error: BaseException | None = None
@@ -450,7 +548,18 @@ class Job(Attempt):
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.bury(error=ValueError("invalid address"))
         """
-        await self._end_with(operations.bury_job, priority=priority, error=failure_of(error))
+        await self._fail(operations.bury_job, error, priority=priority)
+
+    async def _fail(
+        self, operation: Operation[Any], error: BaseException | None, **fields: object
+    ) -> None:
+        end = partial(self._end_with, operation, error=failure_of(error), **fields)
+        try:
+            await end(traceback=traceback_of(error))
+        except BadRequest as refusal:
+            if refusal.reason.get("field") != "traceback":
+                raise
+            await end()  # Nodes of release 0.2.0 do not know it.
 
     async def _end_with(self, operation: Operation[Any], **fields: object) -> None:
         def send(token: int, timeout_ms: int) -> Awaitable[object]:
@@ -502,7 +611,7 @@ async def _put_all(connection: Connection, parts: list[list[dict[str, object]]])
                     raise
                 response = await connection.call(batch, timeout_ms=batches.RATE_PAUSE_MS_MAX)
             results += [
-                each if isinstance(each, CoterieError) else msgspec.convert(each, JobPut)
+                each if isinstance(each, CoterieError) else convert(each, JobPut)
                 for each in batches.results_of(response, len(commands))
             ]
         except CoterieError as error:
@@ -598,7 +707,7 @@ async def _renewed(connection: Connection, reserved: Reservation) -> Lease | Non
         LOG.warning("job %s is skipped: its reservation cannot be renewed: %s", reserved.job, error)
         return None
     # Not `ttr_ms`: in the response to a repeated request, it is only the remaining time.
-    return _lease(renewal.expires_in_ms, renewal.sent_ms)
+    return _lease(renewal.expires_in_ms or 0, renewal.sent_ms)
 
 
 async def _release_unknown(connection: Connection, request: ApiRequest[Reserved]) -> None:

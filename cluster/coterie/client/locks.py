@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, ClassVar
 
+from coterie.api.locks import ELECTION
 from coterie.api.schema.durations import Length
-from coterie.client.leases.grants import RETRY_PAUSE_MS, HeldBySession
+from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.held import Grant
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
@@ -17,11 +17,9 @@ from coterie.client.leases.session import SessionLease
 from coterie.client.refusals import GrantEnded, LockHeld
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import ApiRequest, Request
-from coterie.client.rpc.responses import LocksGranted, LockView, RevokedGrant, SessionHold
+from coterie.client.rpc.responses import LocksGranted, LockView
 from coterie.errors import CoterieError, Refused
 
-# Prefix of the locks behind elections.
-ELECTION = "election/"
 # How long a refusal may be delayed to find the holder.
 HOLDER_TIMEOUT_MS = 1_000
 
@@ -195,17 +193,9 @@ class Locks(HeldBySession):
 
     async def _release_rest(self, ended: GrantEnded) -> None:
         # The refusal names only one lock, and the session may still hold the others.
-        while self._renewer.left_ms:
-            try:
-                view = await self._session.read(self._session.id)
-            except CoterieError:
-                await asyncio.sleep(RETRY_PAUSE_MS / 1_000)
-                continue
-            grants: list[SessionHold | RevokedGrant] = [*view.holds, *view.revoked]
-            for lock in grants:
-                if lock.kind == "lock" and lock.name in self._modes:
-                    await super()._send_release(Grant(lock.token, {lock.name: lock.token}))
-            return
+        for lock in await self._grants_of_session():
+            if lock.kind == "lock" and lock.name in self._modes:
+                await super()._send_release(Grant(lock.token, {lock.name: lock.token}))
 
     async def _is_valid(self, grant: Grant) -> bool:
         for name, token in grant.details.items():

@@ -2,7 +2,13 @@
 
 from __future__ import annotations
 
+from datetime import datetime
+from typing import TypeAlias
+
 from coterie.client.rpc.connection import Connection
+
+Moment: TypeAlias = datetime | str | float
+"""A point in time: a datetime or ISO 8601 text with a time zone, or seconds since 1970."""
 
 
 class BaseObject:

@@ -4,13 +4,14 @@ from coterie.api.schema.durations import Length
 from coterie.client.aio import Client
 from coterie.client.barriers import Barrier
 from coterie.client.fifos import Fifo, Turn
-from coterie.client.jobs import Job, Moment, PutIncomplete, Tube
+from coterie.client.jobs import Job, PutIncomplete, Tube
 from coterie.client.leases.held import State
 from coterie.client.leases.keepalives import RenewedSession
 from coterie.client.leases.lease import Lease, LeaseState, Renewal
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import OpenedSession
 from coterie.client.locks import Candidacy, Lock, Locks
+from coterie.client.objects import Moment
 from coterie.client.rooms import Place, Room
 from coterie.client.rpc.events import Event, Resync, WatchItem
 from coterie.client.rpc.payloads import Payload
@@ -19,7 +20,7 @@ from coterie.client.rpc.retry import ClientClosed, Policy
 from coterie.client.semaphores import Semaphore, Units
 from coterie.client.session import Session
 from coterie.client.tasks import Pool
-from coterie.client.tickets import Claim, Offer, Resource
+from coterie.client.tickets import Claim, Offer, Resource, Ticket
 from coterie.client.workers.attempts import TooManyFailures
 from coterie.client.workers.elections import Election, Leader
 from coterie.client.workers.runner import Runner, Task
@@ -66,6 +67,7 @@ __all__ = [
     "Session",
     "State",
     "Task",
+    "Ticket",
     "TooManyFailures",
     "Tube",
     "Turn",

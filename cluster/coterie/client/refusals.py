@@ -499,7 +499,8 @@ class NoTicketFree(Occupied):
 
     `claimed` of the `tickets` are held. `holder` has the oldest claim, or the one on the requested
     `ticket`. `queue_length` does not include this request; `position` counts from 1, among the
-    requests for the same ticket.
+    requests for the same ticket. `holder_note` is the note of that claim. `matching`: the number of tickets
+    that the request could get, if some do not have its labels or are drained, or if it needs several.
     """
 
     code = "no_ticket_free"
@@ -513,6 +514,8 @@ class NoTicketFree(Occupied):
         "holder_token",
         "queue_length",
         "position",
+        "holder_note",
+        "matching",
     )
     name: str
     ticket: str | None
@@ -523,6 +526,8 @@ class NoTicketFree(Occupied):
     holder_token: int | None
     queue_length: int
     position: int
+    holder_note: str | None
+    matching: int | None
 
 
 class WrongKind(KnownRefusal):
@@ -613,6 +618,14 @@ class RoomNotFound(NotFound):
     """No such waiting room."""
 
     code = "room_not_found"
+    member_names = ("name",)
+    name: str
+
+
+class RoomInUse(KnownRefusal):
+    """Visitors wait in the open room."""
+
+    code = "room_in_use"
     member_names = ("name",)
     name: str
 
@@ -848,6 +861,7 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         NotYourTurn,
         NotAccepted,
         RoomNotFound,
+        RoomInUse,
         DuplicateKey,
         NotReserved,
         JobReserved,

@@ -11,8 +11,9 @@ import asyncio
 
 import msgspec
 
+from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of, wait_ms_of
-from coterie.client.objects import BaseObject
+from coterie.client.objects import BaseObject, Moment
 from coterie.client.refusals import NotYourTurn
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
@@ -33,7 +34,13 @@ class Room(BaseObject):
     """
 
     async def set(
-        self, *, window_size: int, window_interval: Length, active_windows: int
+        self,
+        *,
+        window_size: int,
+        window_interval: Length,
+        active_windows: int,
+        opens_at: Moment | None = None,
+        paused: bool | None = None,
     ) -> RoomSet:
         """Create the room, or change its settings.
 
@@ -41,6 +48,12 @@ class Room(BaseObject):
             window_size: number of places admitted together.
             window_interval: time between two admissions.
             active_windows: number of windows for which a place stays active.
+            opens_at: no visitor is admitted before this time, and those who have joined by then get a
+                random order. None leaves it as it is.
+            paused: visitors can join, but none is admitted. None leaves it as it is.
+
+        Raises:
+            RoomInUse: `opens_at` is in the future, but visitors wait in the open room.
 
         Examples:
             >>> await client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
@@ -52,8 +65,21 @@ class Room(BaseObject):
                 window_size=window_size,
                 window_interval_ms=ms_of(window_interval, "window_interval"),
                 active_windows=active_windows,
+                opens_at=opens_at,
+                paused=paused,
             )
         )
+
+    async def admission_key(self) -> str:
+        """Return the key with which a site verifies the admission tokens of the gate (JWT, HS256).
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = await room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> len(await room.admission_key())
+            64
+        """
+        return (await self._connection.send(operations.get_admission_key(self.name))).key
 
     async def show(self) -> RoomView:
         """Return the settings and counters.
@@ -90,7 +116,7 @@ class Room(BaseObject):
             PlaceView(position=1, ...)
         """
         joined = await self._connection.send(operations.join_room(self.name))
-        standing = msgspec.convert(joined, PlaceView, from_attributes=True)
+        standing = convert(joined, PlaceView, from_attributes=True)
         return Place(self._connection, self.name, joined.token, standing)
 
     def place(self, token: str) -> Place:

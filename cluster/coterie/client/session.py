@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Mapping
 from typing import Any, Self
 
 from coterie.api.schema.durations import Length
@@ -248,15 +249,23 @@ class Session:
         resource: str,
         *,
         ticket: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        count: int = 1,
         wait: Length = "30s",
+        priority: int = 0,
+        note: str | None = None,
         on_state: OnState | None = None,
     ) -> Claim:
         """Return a claim on a ticket, to be acquired by `async with` or `acquire`.
 
         Args:
             resource: name of the resource.
-            ticket: name of the ticket; by default, the free one that was issued first.
+            ticket: name of the ticket; by default, the free one whose turn it is.
+            labels: only tickets with all these labels.
+            count: number of tickets, up to 16. They are claimed in one step, all or none.
             wait: maximum time to wait.
+            priority: in the queue; smaller numbers are served first.
+            note: what it is claimed for; other clients see it.
             on_state: called with "grace", "held" or "lost" when the state changes.
 
         Examples:
@@ -265,7 +274,7 @@ class Session:
             ...     print(claim.ticket, claim.data)
             floor-1 10.0.0.7
         """
-        return Claim(self._lease, resource, ticket, wait=wait, on_state=on_state)
+        return Claim(self._lease, resource, ticket, labels, count, wait, priority, note, on_state)
 
     async def issue(
         self,
@@ -273,14 +282,16 @@ class Session:
         ticket: str,
         data: Payload | None = None,
         *,
+        labels: Mapping[str, str] | None = None,
         on_state: OnState | None = None,
         default: Default | None = None,
     ) -> Offer:
         """Issue a ticket, which exists until this session ends or revokes it.
 
-        Issuing it again replaces the data and keeps the claim.
+        Issuing it again replaces the data and the labels, and keeps the claim.
 
         Args:
+            labels: claims can select tickets by them; up to 16.
             default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
                 `default=str`. Readers get the converted value.
 
@@ -290,7 +301,7 @@ class Session:
             'held'
         """
         value = None if data is None else payload_of(data, default)
-        return await issue(self._lease, resource, ticket, value, on_state)
+        return await issue(self._lease, resource, ticket, value, labels, on_state)
 
     def candidate(self, group: str, *, wait: Length = "1h", value: str | None = None) -> Candidacy:
         """Return a candidate for the leadership of a group; `async with` waits until it is elected.

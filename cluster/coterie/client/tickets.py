@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, ClassVar
 
@@ -14,12 +15,13 @@ from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import LeaseRenewer, OnState, call_safely
 from coterie.client.leases.session import SessionLease
 from coterie.client.objects import BaseObject
+from coterie.client.refusals import GrantEnded
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
-from coterie.client.rpc.payloads import Payload, payload_in
+from coterie.client.rpc.payloads import Default, Payload, payload_in, payload_of
 from coterie.client.rpc.requests import ApiRequest, Request
-from coterie.client.rpc.responses import ResourceView
-from coterie.errors import CoterieError
+from coterie.client.rpc.responses import ResourceView, TicketClaimed
+from coterie.errors import CoterieError, Refused
 
 # Prefix of a claimed ticket among the objects that a session holds; offered tickets do not have it.
 CLAIMED = "claimed:"
@@ -46,11 +48,81 @@ class Resource(BaseObject):
         """
         return await self._connection.send(operations.get_resource(self.name))
 
+    async def add(
+        self,
+        ticket: str,
+        data: Payload | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+        default: Default | None = None,
+    ) -> None:
+        """Issue a permanent ticket, or replace its data and labels. It needs the right `admin`.
+
+        The arguments are those of `Session.issue`.
+
+        Examples:
+            >>> await client.resource("phones").add("pixel-7", labels={"os": "android"})
+        """
+        value = None if data is None else payload_of(data, default)
+        await self._connection.send(
+            operations.issue_ticket(self.name, ticket=ticket, data=value, labels=_sent(labels))
+        )
+
+    async def remove(self, ticket: str) -> None:
+        """Revoke a ticket of any issuer; its holder must stop. It needs the right `admin`.
+
+        Examples:
+            >>> await client.resource("phones").add("pixel-7")
+            >>> await client.resource("phones").remove("pixel-7")
+        """
+        await self._connection.call(operations.revoke_ticket(self.name, ticket))
+
+    async def drain(self, ticket: str) -> None:
+        """Let the holder of a ticket finish, and grant it to no other claim. It needs the right `admin`.
+
+        Examples:
+            >>> await client.resource("phones").add("pixel-7")
+            >>> await client.resource("phones").drain("pixel-7")
+        """
+        await self._connection.send(operations.drain_ticket(self.name, ticket))
+
+    async def resume(self, ticket: str) -> None:
+        """Let a drained ticket be claimed again. It needs the right `admin`.
+
+        Examples:
+            >>> await client.resource("phones").add("pixel-7")
+            >>> await client.resource("phones").resume("pixel-7")
+        """
+        await self._connection.send(operations.resume_ticket(self.name, ticket))
+
+
+@dataclass(frozen=True, slots=True)
+class Ticket:
+    """A claimed ticket.
+
+    Attributes:
+        token: the fencing token of its claim.
+        issuer: id of the session that issued it; empty for a permanent ticket.
+        data, labels: from its issuer.
+
+    Examples:
+        >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
+        >>> async with client.claim("printers") as claim:
+        ...     claim.tickets
+        [Ticket(name='floor-1', token=..., data='10.0.0.7', labels={})]
+    """
+
+    name: str
+    token: int
+    issuer: str
+    data: Payload | None
+    labels: Mapping[str, str]
+
 
 class Claim(HeldBySession):
-    """A ticket issued by another session.
+    """A claim on a ticket, or on several. `token`, `ticket`, `issuer` and `data` are those of the first.
 
-    The claim is lost when the issuer revokes the ticket, or ends. Release it then, as `async with` does:
+    The claim is lost when an issuer revokes its ticket, or ends. Release it then, as `async with` does:
     until that, no other session gets the ticket, and this session cannot be renewed.
 
     Examples:
@@ -67,45 +139,67 @@ class Claim(HeldBySession):
         session: SessionLease | ManagedSession,
         name: str,
         ticket: str | None = None,
-        *,
+        labels: Mapping[str, str] | None = None,
+        count: int = 1,
         wait: Length = "30s",
+        priority: int = 0,
+        note: str | None = None,
         on_state: OnState | None = None,
     ):
         super().__init__(session, name, wait=wait, on_state=on_state)
         self._requested = ticket
+        self._labels = _sent(labels)
+        self._count = count
+        self._priority = priority
+        self._note = note
+
+    @property
+    def tickets(self) -> list[Ticket]:
+        """All tickets of the claim.
+
+        Raises:
+            LockLost: the claim is not held.
+        """
+        return list(self._current_grant().details)
 
     @property
     def ticket(self) -> str:
         """Name of the ticket.
 
         Raises:
-            LockLost: the ticket is not held.
+            LockLost: the claim is not held.
         """
-        name: str = self._current_grant().details.ticket
-        return name
+        return self.tickets[0].name
 
     @property
     def issuer(self) -> str:
-        """Id of the session that issued the ticket.
+        """Id of the session that issued the ticket; empty for a permanent ticket.
 
         Raises:
-            LockLost: the ticket is not held.
+            LockLost: the claim is not held.
         """
-        issuer: str = self._current_grant().details.issuer
-        return issuer
+        return self.tickets[0].issuer
 
     @property
     def data(self) -> Payload | None:
         """Data that the issuer has attached to the ticket.
 
         Raises:
-            LockLost: the ticket is not held.
+            LockLost: the claim is not held.
         """
-        data: Payload | None = payload_in(self._current_grant().details.data)
-        return data
+        return self.tickets[0].data
 
     def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
-        claim = partial(operations.claim_ticket, self.name, session=self._session.id)
+        claim = partial(
+            operations.claim_ticket,
+            self.name,
+            session=self._session.id,
+            priority=self._priority or None,
+            note=self._note,
+        )
+        if self._labels or self._count != 1:
+            count = None if self._count == 1 else self._count
+            return partial(claim, ticket=self._requested, labels=self._labels, count=count)
         if (held := self._session.take_resumed("ticket", self.name, self._is_wanted)) is not None:
             return partial(claim, ticket=held.part.removeprefix(CLAIMED))
         # A session can hold several tickets: each claim gets another one.
@@ -114,16 +208,42 @@ class Claim(HeldBySession):
     def _is_wanted(self, part: str) -> bool:
         return part.startswith(CLAIMED) and self._requested in {None, part.removeprefix(CLAIMED)}
 
+    def _grant_in(self, granted: TicketClaimed) -> Grant:
+        tickets = [
+            Ticket(one.ticket, one.token, one.issuer, payload_in(one.data), one.labels)
+            for one in granted.tickets or (granted,)
+        ]
+        return Grant(granted.token, tickets)
+
+    def _tokens(self, grant: Grant) -> set[int]:
+        return {ticket.token for ticket in grant.details}
+
+    def _parts(self, grant: Grant) -> list[Grant]:
+        return [Grant(ticket.token, [ticket]) for ticket in grant.details]
+
+    async def _send_release(self, grant: Grant) -> Refused | None:
+        refusals = await asyncio.gather(*map(super()._send_release, self._parts(grant)))
+        return next(filter(None, refusals), None)
+
     def _release_request(self, grant: Grant) -> Request:
-        # The ticket of a grant that ended before its response is unknown; only the token counts then.
-        ticket = self.name if grant.details is None else grant.details.ticket
         return operations.release_ticket(
-            self.name, session=self._session.id, ticket=ticket, token=grant.token
+            self.name, session=self._session.id, ticket=grant.details[0].name, token=grant.token
         )
 
+    async def _release_rest(self, ended: GrantEnded) -> None:
+        # The refusal has only the first token; those of the other tickets follow it.
+        tokens = range(ended.token, ended.token + self._count)
+        grants = await self._grants_of_session()
+        names = {one.token: one.part.removeprefix(CLAIMED) for one in grants}
+        rest = [Ticket(names[token], token, "", None, {}) for token in tokens if token in names]
+        await self._send_release(Grant(ended.token, rest))
+
     async def _is_valid(self, grant: Grant) -> bool:
-        request = operations.check_ticket(self.name, grant.details.ticket, token=grant.token)
-        return (await self._connection.send(request)).valid
+        for ticket in grant.details:
+            request = operations.check_ticket(self.name, ticket.name, token=ticket.token)
+            if not (await self._connection.send(request)).valid:
+                return False
+        return True
 
     def _exclusive_names(self) -> tuple[str, ...]:
         # At feature level 1, a ticket requested by name is granted again to the session that holds it.
@@ -154,6 +274,7 @@ class Offer(Held):
         resource: str,
         ticket: str,
         data: object = None,
+        labels: Mapping[str, str] | None = None,
         *,
         on_state: OnState | None = None,
     ):
@@ -162,6 +283,7 @@ class Offer(Held):
         self.resource = resource
         self.ticket = ticket
         self._data = data
+        self._labels = _sent(labels)
 
     @property
     def _renewer(self) -> LeaseRenewer:
@@ -176,7 +298,11 @@ class Offer(Held):
         self._renewer.ensure_held()
         issued = await self._session.connection.send(
             operations.issue_ticket(
-                self.resource, session=self._session.id, ticket=self.ticket, data=self._data
+                self.resource,
+                session=self._session.id,
+                ticket=self.ticket,
+                data=self._data,
+                labels=self._labels,
             )
         )
         self._grant, self._why_lost = Grant(issued.token), None
@@ -224,9 +350,15 @@ async def issue(
     resource: str,
     ticket: str,
     data: object,
+    labels: Mapping[str, str] | None,
     on_state: OnState | None,
 ) -> Offer:
     """Issue a ticket; see `Session.issue`."""
-    offer = Offer(session, resource, ticket, data, on_state=on_state)
+    offer = Offer(session, resource, ticket, data, labels, on_state=on_state)
     await offer._issue()
     return offer
+
+
+def _sent(labels: Mapping[str, str] | None) -> dict[str, str] | None:
+    """Return labels for a request; none if they are empty, so that older nodes accept it."""
+    return dict(labels) if labels else None

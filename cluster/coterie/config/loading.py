@@ -229,7 +229,7 @@ def _check_access(
             problems.append(
                 f"http: every machine that can reach {values['http']} could do everything; set access to on "
                 "(tokens are then required: see coterie tokens root --help), or insecure to on if only trusted "
-                "machines can reach it"
+                "machines can reach it, or during an upgrade from 0.2.0"
             )
         return
     if origins["secret"].kind == "derived":

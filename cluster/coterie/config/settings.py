@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
@@ -58,7 +58,7 @@ REQUIRED = dataclasses.MISSING
 class ConfigError(Exception):
     """The settings are invalid. `problems` contains one sentence per error."""
 
-    def __init__(self, problems: Iterable[str]):
+    def __init__(self, problems: list[str]):
         self.problems = tuple(problems)
         number = len(self.problems)
         head = "1 setting is wrong" if number == 1 else f"{number} settings are wrong"
@@ -195,6 +195,17 @@ class Config:
         "keys for waiting-room passes: the first one signs, all are accepted",
         is_secret=True,
     )
+    metrics_objects_max: int = setting(
+        count(0, 1_000),
+        100,
+        "tubes, pools, rooms, semaphores and resources that have their own metrics, for each kind",
+    )
+    room_joins_per_minute: int = setting(
+        count(1, 1_000_000_000),
+        60,
+        "places that one address may take at the gate of a room, per node; needs trusted_proxies",
+    )
+    room_page: Path | None = setting(FILE, None, "template of the waiting page of gates (HTML)")
     tls_cert: Path | None = setting(FILE, None, "certificate of this node for peers (PEM)")
     tls_key: Path | None = setting(FILE, None, "key of that certificate (PEM)")
     tls_ca: Path | None = setting(FILE, None, "certificate authority of the peers (PEM)")

@@ -39,12 +39,23 @@ export function button(action) {
     title=${missing ? `Needs the right “${missing}”` : action.question} onClick=${ask}>${action.label}</button>`;
 }
 
+/**
+ * Return an input for a dialog.
+ * @param {string} label
+ * @param {string} name
+ * @param {object} attributes
+ */
+export const field = (label, name, attributes) =>
+  html`<label class="field">${label}<input name=${name} autocomplete="off" ...${attributes} /></label>`;
+
 /** @param {{id: string, action: Action, missing?: string}} props `id` is for the Idempotency-Key. */
 function Confirmation({ id, action, missing }) {
   const dialog = useRef(/** @type {HTMLDialogElement | null} */ (null));
   const form = useRef(/** @type {HTMLFormElement | null} */ (null));
   // With other values, it is another request, which needs another key.
   const edits = useRef(0);
+  // Each request of an action has its own key, which is the same in the next attempt.
+  const step = useRef(0);
   const [effect, setEffect] = useState(/** @type {Content} */ (null));
   const [error, setError] = useState("");
   const [isBusy, setBusy] = useState(false);
@@ -63,16 +74,19 @@ function Confirmation({ id, action, missing }) {
   /** @type {Send} */
   async function send(call, params, body) {
     const [method, template] = call.split(" ");
-    const headers = { "Content-Type": "application/json", "Idempotency-Key": `${id}-${edits.current}` };
+    const key = `${id}-${edits.current}-${step.current++}`;
+    const headers = { "Content-Type": "application/json", "Idempotency-Key": key };
     const response = await request(pathOf(template, params), { method, headers, body: JSON.stringify(body) });
     return response.status === 204 ? null : response.json();
   }
 
   async function confirm() {
+    if (!form.current?.reportValidity()) return;
+    step.current = 0;
     setBusy(true);
     toast.replaceChildren();
     try {
-      const message = await action.run(send, new FormData(form.current ?? undefined));
+      const message = await action.run(send, new FormData(form.current));
       close();
       announce(message);
     } catch (error) {

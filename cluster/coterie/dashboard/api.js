@@ -72,7 +72,7 @@ export async function request(path, init = {}) {
  * Not yet in the types of TypeScript, nor in older browsers.
  * @type {((text: string) => unknown) | undefined}
  */
-export const rawJSON = Reflect.get(JSON, "rawJSON");
+const rawJSON = Reflect.get(JSON, "rawJSON");
 
 /**
  * Keep the numbers of a payload as they are written; JavaScript would round a 64-bit id.
@@ -105,8 +105,9 @@ export class Reader {
     const signal = AbortSignal.any([this.signal, AbortSignal.timeout(READ_TIMEOUT_MS)]);
     const response = await request(pathOf(template, { ...params, consistency: "stale" }), { signal });
     this.index = Math.min(this.index, Number(response.headers.get("Coterie-Index")));
-    // The cluster has fractions of its own, and no payloads.
-    return JSON.parse(await response.text(), template === "/v1/cluster" ? undefined : exactNumbers);
+    // These have fractions of their own, and no payloads.
+    const hasFractions = template === "/v1/cluster" || template === "/v1/trends";
+    return JSON.parse(await response.text(), hasFractions ? undefined : exactNumbers);
   }
 
   /**

@@ -12,10 +12,13 @@ import { quotas, roles, tokens, usage } from "./pages/access.js";
 import { cluster } from "./pages/cluster.js";
 import { history } from "./pages/history.js";
 import { job, tube, tubes } from "./pages/jobs.js";
-import { barriers, lock, locks, resources, semaphores } from "./pages/locks.js";
-import { fifo, fifos, rooms } from "./pages/queues.js";
+import { barriers, lock, locks, resource, resources, semaphores } from "./pages/locks.js";
+import { overview } from "./pages/overview.js";
+import { fifo, fifos, room, rooms } from "./pages/queues.js";
 import { pool, schedules } from "./pages/schedules.js";
 import { session, sessions } from "./pages/sessions.js";
+import { task } from "./pages/task.js";
+import { workers } from "./pages/workers.js";
 import { identity, isReadOnly, may } from "./rights.js";
 import { current, href } from "./route.js";
 import { statusLine } from "./status.js";
@@ -28,17 +31,21 @@ import { badge, code, empty, heading, hint, html, notice } from "./ui.js";
  * @type {Record<string, Record<string, [page: import("./route.js").Page, events?: string]>>}
  */
 const MENU = {
+  Overview: { overview: [overview] },
   Locks: {
     locks: [locks, "/locks/"],
     lock: [lock, "/locks/"],
     semaphores: [semaphores, "/semaphores/"],
     resources: [resources, "/resources/"],
+    resource: [resource, "/resources/"],
     barriers: [barriers, "/barriers/"],
   },
   Sessions: { sessions: [sessions, "/*"], session: [session, "/*"] },
   Jobs: { tubes: [tubes, "/tubes/"], tube: [tube, "/tubes/"], job: [job, "/tubes/"] },
-  Schedules: { schedules: [schedules, "/pools/"], pool: [pool, "/pools/"] },
-  Queues: { rooms: [rooms, "/rooms/"], fifos: [fifos, "/fifos/"], fifo: [fifo, "/fifos/"] },
+  Schedules: { schedules: [schedules, "/pools/"], pool: [pool, "/pools/"], task: [task, "/pools/"] },
+  Workers: { workers: [workers] },
+  Rooms: { rooms: [rooms, "/rooms/"], room: [room, "/rooms/"] },
+  FIFOs: { fifos: [fifos, "/fifos/"], fifo: [fifo, "/fifos/"] },
   History: { history: [history, "/locks/"] },
   Cluster: { cluster: [cluster] },
   Access: { tokens: [tokens], roles: [roles], quotas: [quotas], usage: [usage] },
@@ -240,7 +247,7 @@ document.documentElement.style.colorScheme = localStorage.getItem("coterie-theme
 addEventListener("hashchange", restart);
 addEventListener("refresh", restart);
 addEventListener("keydown", (event) => {
-  const search = document.querySelector("input");
+  const search = document.querySelector(/** @type {"input"} */ ("input[type=search]"));
   if (event.key !== "/" || !search || event.target instanceof HTMLInputElement) return;
   event.preventDefault();
   search.focus();

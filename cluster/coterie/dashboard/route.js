@@ -10,7 +10,7 @@ import { pathOf } from "./api.js";
 export function current() {
   const [name, search] = location.hash.slice(2).split("?");
   return {
-    name: name || "locks",
+    name: name || "overview",
     query: /** @type {Query} */ (Object.fromEntries(new URLSearchParams(search))),
   };
 }

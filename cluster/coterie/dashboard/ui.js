@@ -116,7 +116,10 @@ export function table(rows, keyOf, columns) {
   if (!rows.length) return null;
   const titles = Object.keys(columns).map((title) => html`<th scope="col" data-label=${title}>${title}</th>`);
   const cells = (/** @type {T} */ row) =>
-    Object.entries(columns).map(([title, cell]) => html`<td data-label=${title}>${cell(row) ?? NONE}</td>`);
+    Object.entries(columns).map(([title, cell], at) => {
+      const content = cell(row) ?? NONE;
+      return html`<td data-label=${title}>${at ? content : html`<div class="name">${content}</div>`}</td>`;
+    });
   return html`
     <div class="card">
       <table>
@@ -141,8 +144,8 @@ export function pager(next) {
 }
 
 /** @param {[text: Content, href: string, isCurrent: boolean][]} items */
-export const tabs = (items) => html`
-  <nav class="tabs" aria-label="Views">
+export const tabs = (items, label = "Views") => html`
+  <nav class="tabs" aria-label=${label}>
     ${items.map(([text, target, isOn]) => html`<a href=${target} aria-current=${isOn}>${text}</a>`)}
   </nav>`;
 
@@ -180,3 +183,16 @@ function Filter({ name, label, type }) {
   return html`<input ref=${input} type=${type} aria-label=${label} placeholder=${label}
     maxlength="200" onInput=${onInput} />`;
 }
+
+/**
+ * Return the section with the last error of a job or task.
+ * @param {Api.LastError} error
+ * @param {string | null} [traceback]
+ */
+export const lastError = ({ type, message, at_ms, worker }, traceback) =>
+  section(
+    "Last error",
+    html`<pre class="card bad">${[type, message].filter(Boolean).join(": ")}</pre>`,
+    traceback && html`<pre class="card">${traceback}</pre>`,
+    hint(`${time(at_ms)}, ${relative(at_ms)}`, worker && `, on ${worker}`),
+  );

@@ -10,11 +10,13 @@ import hashlib
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 import msgspec
 import structlog
+from msgspec.structs import replace
 
 from coterie.api.batch import Batch
 from coterie.api.schema import levels
@@ -164,15 +166,19 @@ class Exchange(ABC):
             request = self._parse(body, content_type)
             if isinstance(route, Write):
                 self._write(route, request, key)
-            elif isinstance(route, Read):
+            elif isinstance(route, Read) and not (route.pending and request.query["wait"]):
                 self._read(self._authorize(request))
             else:
-                self._task = context.loop.create_task(self._run(self._authorize(request)))
+                self._begin(self._authorize(request))
         except Exception as error:  # noqa: BLE001 - the client gets a response, the log the error
             if isinstance(error, NotYetKnown) and not is_current:
                 self._task = context.loop.create_task(self._catch_up(body, content_type, key))
             else:
                 self._finish(self._refusal(error))
+
+    def _begin(self, request: ParsedRequest) -> None:
+        """Start a request that is neither a write nor a read."""
+        self._task = self._context.loop.create_task(self._run(request))
 
     async def _catch_up(self, body: bytes, content_type: str | None, key: str | None) -> None:
         """Start again when this node has applied all earlier writes."""
@@ -335,7 +341,12 @@ class Exchange(ABC):
         route, context, stale_ms = self._route, self._context, self._stale_ms
         assert isinstance(route, Read)
         state = ReadContext(
-            context.node.machine, context.node.now_ms(), context.passes, context.usage
+            context.node.machine,
+            context.node.now_ms(),
+            context.passes,
+            context.usage,
+            context.trends,
+            context.gatekeeper.confirm,
         )
         body = route.view(state, request)
         fields = () if stale_ms is None else ((replies.STALE_HEADER, str(stale_ms)),)
@@ -480,8 +491,11 @@ class Exchange(ABC):
     # ---- routes that take more than one step
 
     async def _run(self, request: ParsedRequest) -> None:
-        """Respond from this node alone, or with a stream."""
+        """Respond from this node alone, after a wait, or with a stream."""
         route = self._route
+        if isinstance(route, Read):
+            await self._read_after_wait(route, request)
+            return
         if isinstance(route, Stream):
             await self._stream(route, request)
             return
@@ -494,23 +508,46 @@ class Exchange(ABC):
             response = self._refusal(error)
         self._finish(response)
 
+    async def _read_after_wait(self, route: Read, request: ParsedRequest) -> None:
+        """Respond when nothing is pending any more, or `wait` is over."""
+        context, pending = self._context, route.pending
+        assert pending is not None
+        try:
+            await self._start_watching(request)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(request.query["wait"] / 1000):
+                    while wanted := pending(context.node.machine, request):
+                        await context.hub.next_event(wanted, self.owner)
+            self._enter(Lane.WAIT)
+            if self._is_guarded and context.principals.is_on:
+                principal = context.principal_of(self._head, self.connection)
+                check(context.node.machine, route, replace(request, principal=principal), None)
+            self._stale_ms, self._read_request = self._accepted_age_ms(request), request
+        except Exception as error:  # noqa: BLE001 - as above
+            self._finish(self._refusal(error))
+        else:
+            self._on_reply(RequestAnswered(None, 0))
+
+    async def _start_watching(self, request: ParsedRequest) -> None:
+        """Wait until the local state is as new as the client needs it, and begin a wait."""
+        self._enter(self._route.lane)
+        if self._accepted_age_ms(request) is None:
+            await wait_for_reply(self._when_current, self._context.loop)
+        self._leave()
+        self._begin_wait()
+
     async def _stream(self, route: Stream, request: ParsedRequest) -> None:
         """Send events until the client, or the server, ends the stream."""
         context, connection = self._context, self.connection
         try:
             after = route.position(request, self._head.field(b"last-event-id"))
-            self._enter(route.lane)
-            is_stale = self._accepted_age_ms(request) is not None
-            if not is_stale:
-                await wait_for_reply(self._when_current, context.loop)
-            self._leave()
-            self._begin_wait()
+            await self._start_watching(request)
             watcher = context.hub.enter(route.wanted(request), after, self.owner)
         except Exception as error:  # noqa: BLE001 - as above
             self._finish(self._refusal(error))
             return
         try:
-            await self._send_events(self._events(watcher, is_stale=is_stale))
+            await self._send_events(self._events(watcher, is_stale=request.query["consistency"]))
         except ConnectionError:
             connection.force_close()
         finally:

@@ -20,17 +20,21 @@ from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.auth.workers import WorkerChecker
 from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.events.watchers import Hub
+from coterie.gateway.gate.keeper import Gatekeeper
+from coterie.gateway.gate.page import WaitingPage
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.lanes import RequestLimits
 from coterie.gateway.operations.route import Lane, Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.scheduler import Scheduler
 from coterie.gateway.operations.usage import ANONYMOUS, Usage
-from coterie.gateway.routes import batch, cluster, dashboard, explain, health, watch
+from coterie.gateway.routes import batch, cluster, dashboard, explain, health, overview, watch
 from coterie.gateway.routes import metrics as metric_values
+from coterie.gateway.routes.object_metrics import Reading, object_metrics
+from coterie.gateway.trends import TrendStore
 from coterie.gateway.web import HttpHandler
 from coterie.host import descriptors
-from coterie.host.clock import monotonic
+from coterie.host.clock import monotonic, wall_ms
 from coterie.net.http import HttpServer, HttpSettings
 from coterie.net.limits import (
     BUFFERS,
@@ -60,6 +64,7 @@ NATIVE_ROUTES: tuple[Route, ...] = (
     *batch.routes(_PRIMITIVES),
     *watch.ROUTES,
     *explain.ROUTES,
+    *overview.ROUTES,
     *cluster.ROUTES,
 )
 
@@ -98,6 +103,9 @@ class GatewaySettings:
         trusted_proxies: their header fields name the address of a client.
         room_keys: keys for the passes of waiting rooms. The first one signs, and all are accepted. By
             default, the server uses a random key, and other nodes reject its passes.
+        metrics_objects_max: objects of each kind that have their own series and trends.
+        room_joins_per_minute: at a gate, from one address that a trusted proxy names.
+        room_page: template of the waiting page; None for the default.
         principals: finds out who sends a request. By default, every client may do everything.
         otel: records the spans of requests for OpenTelemetry.
     """
@@ -119,6 +127,9 @@ class GatewaySettings:
     hosts: frozenset[str] = frozenset()
     trusted_proxies: Networks = ()
     room_keys: tuple[bytes, ...] = field(default=(), repr=False)
+    metrics_objects_max: int = 100
+    room_joins_per_minute: int = 60
+    room_page: str | None = field(default=None, repr=False)
     principals: Principals = field(default_factory=Principals, repr=False)
     otel: Exporter | None = None
 
@@ -153,6 +164,7 @@ class Gateway:
         self._metrics = metrics or Metrics()
         self._clock = clock
         self._routes = tuple(routes)
+        self._trends = TrendStore(self._settings.metrics_objects_max)
         self._context: Context | None = None
         self._channels: ChannelHandler | None = None
         self._limits: Limits | None = None
@@ -214,6 +226,7 @@ class Gateway:
                 lambda: _pools(context),
                 is_shared=settings.principals.is_on,
             ),
+            trends=self._trends,
             route_metrics={
                 (route.method, route.path): metrics.route(route.method, route.path)
                 for route in routes
@@ -231,9 +244,17 @@ class Gateway:
             audit=AuditLog(),
             otel=settings.otel,
             passes=Passes(settings.room_keys or (secrets.token_bytes(),)),
+            gatekeeper=Gatekeeper(self._node, wall_ms, settings.room_joins_per_minute),
+            waiting_page=WaitingPage(settings.room_page),
         )
         self._channels = channels = ChannelHandler(context)
         metrics.watch(lambda: metric_values.node_metrics(self._node))
+        metrics.watch(
+            lambda: object_metrics(
+                Reading(self._node.machine, self._node.now_ms(), wall_ms(), self._node.stale_ms()),
+                settings.metrics_objects_max,
+            )
+        )
         metrics.watch(
             lambda: metric_values.gateway_metrics(
                 limits, context.admission, context.hub, len(channels.channels)
@@ -249,6 +270,10 @@ class Gateway:
             trusted_proxies=settings.trusted_proxies,
         )
         return HttpServer(HttpHandler(context, channels), limits, http)
+
+    def sample(self, wall_ms: int) -> None:
+        """Add the current values to the trends; see `TrendStore.sample`."""
+        self._trends.sample(self._node, wall_ms)
 
     def use_room_keys(self, keys: Sequence[bytes]) -> None:
         """Replace the keys for the passes of waiting rooms, after `start`."""

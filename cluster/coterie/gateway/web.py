@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from http import HTTPStatus
@@ -19,10 +20,12 @@ from coterie.gateway import replies
 from coterie.gateway.auth.principals import NotYetKnown
 from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.exchange import LARGE_BYTES, Exchange, wait_for_reply
+from coterie.gateway.gate.keeper import Decision
+from coterie.gateway.gate.page import cookies_of, response_of
 from coterie.gateway.operations.context import Context
 from coterie.gateway.operations.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, wants_cbor
-from coterie.gateway.operations.route import Backup, Lane, Route
+from coterie.gateway.operations.route import Backup, Gate, Lane, Route
 from coterie.gateway.replies import Problem, Response
 from coterie.net.http import SERVER, Connection, HttpError, RequestHead
 from coterie.node.pending import Reply, RequestAnswered
@@ -32,6 +35,7 @@ from coterie.storage.backups import BackupInvalid, BackupStream
 _DEFERRED_BYTES: Final = 16 * 1024
 """Larger request bodies, such as batches, may take milliseconds to parse."""
 
+_GATE_PATH: Final = re.compile(r"/v1/rooms/[^/]+/gate")
 _FORM: Final = "application/x-www-form-urlencoded"
 _CODES: Final = {
     HTTPStatus.BAD_REQUEST: "bad_request",
@@ -65,8 +69,7 @@ class HttpHandler:
         try:
             if head.path == channel.PATH:
                 return await self._channels.serve(request, head, connection)
-            context.check_sender(head)
-            route, names = context.find_route(head.method, head.path)
+            route, names = self._route_of(head)
         except Problem as problem:
             if b"expect" not in head.fields and not is_stranger(connection.owner):
                 await connection.read_body(request, BODY_BYTES_MAX)  # To keep the connection open.
@@ -78,6 +81,12 @@ class HttpHandler:
             exchange = HttpExchange(context, connection, route, head, is_cbor, names, request)
             exchange.refuse(refused)
             return await exchange.response
+        if type(route) is Gate:
+            await connection.read_body(request, BODY_BYTES_MAX)
+            visit = GateExchange(context, connection, route, head, False, names, request)
+            # Visitors are a crowd, so they get only a part of each loop iteration.
+            context.scheduler.defer(visit, partial(visit.start, b"", None, None))
+            return await visit.response
         body = await connection.read_body(request, route.body_bytes_max)
         kind = TracedExchange if b"coterie-trace" in head.fields else HttpExchange
         exchange = kind(context, connection, route, head, is_cbor, names, request)
@@ -90,6 +99,12 @@ class HttpHandler:
         else:
             start()
         return await exchange.response
+
+    def _route_of(self, head: RequestHead) -> tuple[Route, Mapping[str, str] | None]:
+        """Check the sender, and return the route. The requests to a gate come from other sites."""
+        if not _GATE_PATH.fullmatch(head.path):
+            self._context.check_sender(head)
+        return self._context.find_route(head.method, head.path)
 
     def _identify(self, head: RequestHead, connection: Connection) -> Problem | None:
         """Count the connection for the principal of a request, before its body is read.
@@ -235,6 +250,37 @@ class HttpExchange(Exchange):
         stream = web.StreamResponse(headers=headers | {"X-Accel-Buffering": "no"})
         stream.force_close()
         return stream
+
+
+class GateExchange(HttpExchange):
+    """The request of a proxy for a visitor at the gate of a waiting room."""
+
+    __slots__ = ()
+
+    def _begin(self, request: ParsedRequest) -> None:
+        context, connection, room = self._context, self.connection, request.path["room"]
+
+        def send(decision: Decision) -> None:
+            self._finish(response_of(decision, room, self._head, context.waiting_page))
+
+        def after_join(decision: Decision) -> None:
+            context.scheduler.defer(self, partial(send, decision))
+
+        decision = context.gatekeeper.visit(
+            room,
+            cookies_of(self._head, room),
+            # Without a trusted proxy, all visitors would share the limit of the proxy's address.
+            None if connection.client == connection.peer else connection.client,
+            self.owner,
+            context.passes,
+            after_join,
+        )
+        if decision is not None:
+            send(decision)
+
+    def _audit(self, status: int, index: int | None) -> None:
+        if status != HTTPStatus.UNAUTHORIZED:  # Here, it only means that the visitor waits.
+            super()._audit(status, index)
 
 
 class TracedExchange(HttpExchange):

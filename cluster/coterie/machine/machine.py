@@ -29,6 +29,7 @@ from coterie.api.schema.base import (
 )
 from coterie.api.schema.levels import LevelNotSupported, LevelRaised, RaiseLevel
 from coterie.api.sessions import (
+    ChangeTtl,
     CloseSession,
     KeepAlive,
     KeepAliveMany,
@@ -39,6 +40,7 @@ from coterie.api.sessions import (
     SessionsRenewed,
 )
 from coterie.api.tasks import LeavePool, Work
+from coterie.api.tickets import ClaimTicket
 from coterie.machine import digest, snapshot
 from coterie.machine.batch import Batches
 from coterie.machine.kernel.core import Core
@@ -51,7 +53,7 @@ from coterie.machine.kernel.entry import (
     RequestId,
     RequestOutcome,
 )
-from coterie.machine.kernel.events import Event, EventLog
+from coterie.machine.kernel.events import EventLog
 from coterie.machine.kernel.outcomes import OriginOutcomes
 from coterie.machine.kernel.primitive import Check, Handler, Primitive, Refresh, WallTimePrimitive
 from coterie.machine.kernel.sessions import Session, next_sweep
@@ -62,12 +64,13 @@ from coterie.machine.primitives.fifos.fifos import Fifos
 from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.jobs.tubes import DELAYED, RESERVED
 from coterie.machine.primitives.locks.locks import Locks
-from coterie.machine.primitives.rooms import Rooms
+from coterie.machine.primitives.rooms.rooms import Rooms
 from coterie.machine.primitives.semaphores import Semaphores
 from coterie.machine.primitives.tasks.tasks import Tasks
 from coterie.machine.primitives.tickets.tickets import Tickets
 from coterie.machine.repeats import Repeats
 from coterie.machine.revocations import Revocations
+from coterie.machine.temporary import TemporarySessions
 
 _VOID = Void()
 _UNDECODABLE = Undecodable()
@@ -96,6 +99,7 @@ class Counts(msgspec.Struct, frozen=True):
     job_bytes: int
     jobs_delayed: int
     jobs_reserved: int
+    jobs_finished: int
     tubes: int
     tube_waiters: int
     pools: int
@@ -146,10 +150,11 @@ class Machine:
         self.fifos = Fifos(core)
         self.rooms = Rooms(core)
         self.jobs = Jobs(core)
-        self.tasks = Tasks(core)
+        self.tasks = Tasks(core, self.jobs.put_for)
         self.barriers = Barriers(core)
         self.revocations = Revocations(core)
         self.access = Access(core, self.revocations.revoke_sessions)
+        temporary = TemporarySessions(core)
         self.primitives: tuple[Primitive, ...] = (
             self.locks,
             self.semaphores,
@@ -161,6 +166,7 @@ class Machine:
             self.barriers,
             self.access,
             self.revocations,
+            temporary,
         )
         core.add(self.primitives)
         self._on_wall_time = [one for one in self.primitives if isinstance(one, WallTimePrimitive)]
@@ -172,6 +178,7 @@ class Machine:
         self._handlers: dict[type[Command], Handler] = {
             OpenSession: self._open_session,
             KeepAlive: self._keep_alive,
+            ChangeTtl: self._change_ttl,
             KeepAliveMany: self._keep_alive_many,
             CloseSession: self._close_session,
             Abandon: self._abandon,
@@ -188,6 +195,7 @@ class Machine:
             self.checks.update(primitive.checks)
             self.refreshers.update(primitive.refreshers)
         self.revocations.follow_releases(self._handlers)
+        temporary.precede_acquires(self._handlers)
         self._repeats = Repeats(core, self._handlers, self.refreshers, self.revocations)
         self._handlers[Batch] = Batches(core, self._handlers, self.checks).execute
 
@@ -291,6 +299,8 @@ class Machine:
             return sum(map(self.work_of, command.commands))
         if type(command) is Work or type(command) is LeavePool:
             return command.work + self.tasks.work_of(command)
+        if type(command) is ClaimTicket:
+            return command.work + self.tickets.work_of(command)
         return command.work
 
     def is_closing(self, outcome: Outcome) -> bool:
@@ -341,6 +351,7 @@ class Machine:
             job_bytes=self.jobs.store.bytes,
             jobs_delayed=self.jobs.store.counts[DELAYED],
             jobs_reserved=self.jobs.store.counts[RESERVED],
+            jobs_finished=len(self.jobs.store.finished.by_id),
             tubes=len(self.jobs.store.tubes),
             tube_waiters=self.jobs.store.waiters,
             pools=len(self.tasks),
@@ -358,6 +369,7 @@ class Machine:
         """The memory that the state needs at most. It is usually about twice the real size."""
         counts = self.counts()
         data = counts.job_bytes + counts.ticket_bytes + self.requests.key_bytes
+        data += self.jobs.store.finished.bytes
         return data + 1_000 * counts.objects + 4_096 * (counts.sessions + counts.tasks)
 
     def dump(self) -> Iterator[list[Any]]:
@@ -448,24 +460,15 @@ class Machine:
         known = core.sessions.taken_over(command)
         if known is not None:
             return SessionOpened(known.id, known.ttl_ms, known.token)
-        if refusal := core.too_many(
-            "sessions", "sessions", limits.SESSIONS_MAX, len(core.sessions), 1
-        ):
+        if refusal := core.refusal_to_open():
             return refusal
         session = core.sessions.open(command, core.now_ms, core.principal)
-        core.expiries.arm(SESSION_ENDS, session.token, session)
-        core.events.append(Event("opened", "session", session.id, session.id, session.token))
+        core.events.append(core.start(session))
         return SessionOpened(session.id, session.ttl_ms, session.token)
 
     def _open_again(self, opened: SessionOpened) -> Outcome | None:
-        """Renew the session of a repeated request, because its client counts the whole TTL from now."""
         session = self.sessions.get(opened.session)
-        if session is None:
-            return None
-        if session.revoked:
-            return self.core.refusal_to_renew(session)
-        session.renew(self.core.now_ms)
-        return opened
+        return None if session is None else SessionOpened(session.id, session.ttl_ms, session.token)
 
     def _keep_alive(self, command: KeepAlive, _: RequestId) -> Outcome:
         session = self.sessions.get(command.session)
@@ -474,9 +477,14 @@ class Machine:
         if session.revoked:
             return self.core.refusal_to_renew(session)
         session.renew(self.core.now_ms)
-        return SessionRenewed(
-            session.id, session.deadline_ms - self.core.now_ms, session.holds_revision
-        )
+        return SessionRenewed(session.id, session.left_ms(self.core.now_ms), session.holds_revision)
+
+    def _change_ttl(self, command: ChangeTtl, request_id: RequestId) -> Outcome:
+        session = self.sessions.get(command.session)
+        if session is not None and not session.revoked:
+            session.ttl_ms = command.ttl_ms
+            self.core.shorten(session)
+        return self._keep_alive(KeepAlive(command.session), request_id)
 
     def _keep_alive_many(self, command: KeepAliveMany, _: RequestId) -> Outcome:
         alive: list[tuple[str, int, int]] = []
@@ -492,7 +500,7 @@ class Machine:
                 revoked.append(session_id)
             else:
                 session.renew(self.core.now_ms)
-                expires_in_ms = session.deadline_ms - self.core.now_ms
+                expires_in_ms = session.left_ms(self.core.now_ms)
                 alive.append((session.id, expires_in_ms, session.holds_revision))
         return SessionsRenewed(tuple(alive), tuple(gone), tuple(revoked))
 

@@ -14,12 +14,19 @@ from msgspec.structs import replace
 from coterie.api.batch import Batch, Batched
 from coterie.api.revocations import Revoke, RevokeStatus
 from coterie.api.schema.base import Command, GrantEnded, Outcome
-from coterie.api.sessions import RevokeSession
+from coterie.api.sessions import (
+    KeepAlive,
+    OpenSession,
+    RevokeSession,
+    SessionOpened,
+    SessionRenewed,
+)
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Handler, Refresh
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.revocations import Revocations
+from coterie.machine.temporary import TemporaryGrant
 
 
 class Repeats:
@@ -57,6 +64,8 @@ class Repeats:
             pairs = zip(command.commands, first.outcomes, strict=False)
             answers = [self.answer(one, request_id, its, age_ms) for one, its in pairs]
             return Batched(cast(tuple[Outcome, ...], tuple(answers)))
+        if type(first) is SessionRenewed:
+            command = KeepAlive(first.session)  # The TTL is changed only once.
         if command.renews:
             renewed = self._handlers[type(command)](command, request_id)
             self._core.settle()
@@ -65,6 +74,12 @@ class Repeats:
             current = self._refreshers[type(first)](first)
             if current is None:
                 return GrantEnded(*grants[0])
+            if type(command) is OpenSession or command.opens_session:
+                # Its client counts the whole TTL from now.
+                session = self._core.holder(cast(SessionOpened | TemporaryGrant, current).session)
+                if session.revoked:
+                    return self._core.refusal_to_renew(session)
+                session.renew(self._core.now_ms)
             for grant in current.granted():
                 self._core.granted_again(grant.token)
             return current

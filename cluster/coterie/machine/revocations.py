@@ -28,7 +28,7 @@ from coterie.api.semaphores import ReleaseSemaphore, RevokeUnits
 from coterie.api.sessions import RevokeSession, RevokeSessions, SessionsRevoked
 from coterie.api.tasks import FinishTasks, LeavePool, ReleaseTasks, RevokeTasks
 from coterie.api.tickets import ReleaseTicket, RevokeClaim, UnlockResource
-from coterie.machine.kernel.core import REVOCATION, Core
+from coterie.machine.kernel.core import REVOCATION, TEMPORARY, Core
 from coterie.machine.kernel.deadlines import SESSIONS_REVOKED
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import (
@@ -157,7 +157,7 @@ class Revocations(Primitive):
         return 0
 
     def follow_releases(self, handlers: dict[type[Command], Handler]) -> None:
-        """Replace the handlers of releases by ones that also end the revocations of their tokens."""
+        """Replace the handlers of releases by ones that also end revocations and temporary sessions."""
         for release in get_args(Release):
             handlers[release] = partial(self._release, handlers[release])
 
@@ -223,6 +223,8 @@ class Revocations(Primitive):
                 if token in revoked and not self._is_in_use(session, revoked[token]):
                     session.remove_revocation(token)
             core.mark_dirty(REVOCATION, session.id)
+        if session is not None and session.is_temporary:
+            core.mark_dirty(TEMPORARY, session.id)
         return outcome
 
     def _is_in_use(self, session: Session, revocation: Revocation) -> bool:

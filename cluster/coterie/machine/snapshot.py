@@ -26,7 +26,7 @@ import msgspec
 
 from coterie.api import limits
 from coterie.api.contract import OUTCOMES
-from coterie.api.schema import levels
+from coterie.api.schema import converting, levels
 from coterie.api.schema.base import Outcome, Queued, Void
 from coterie.api.schema.levels import LevelNotSupported
 from coterie.machine.kernel import ksuids
@@ -63,7 +63,7 @@ class Head(Record):
 
 
 class _SessionRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2, "is_temporary": 2}
 
     token: int
     id: str
@@ -74,6 +74,7 @@ class _SessionRecord(Record):
     sweep_ms: int
     holds_revision: int
     principal: str = ""
+    is_temporary: bool = False
 
 
 class _EndingRecord(Record):
@@ -471,6 +472,11 @@ def _load_receivers(core: Core, reader: _Reader, restoring: Restoring) -> None:
             core.receivers.unknown_until = record.token
         else:
             core.receivers.further[record.token] = record.further
+
+
+def prepare_threads() -> None:
+    """Call this in the main thread before another thread loads a snapshot; see `converting.py`."""
+    converting.prepare(*Record.__subclasses__())
 
 
 def _convert(value: Any, kind: Any) -> Any:

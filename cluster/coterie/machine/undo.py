@@ -44,8 +44,11 @@ def _releases(outcome: Outcome) -> list[Undo]:
             return [Undo(one.token, ReleaseLock(session, one.name, one.token)) for one in locks]
         case UnitsGranted(name, session, token):
             return [Undo(token, ReleaseSemaphore(session, name, token))]
-        case TicketClaimed(name, ticket, session, token):
-            return [Undo(token, ReleaseTicket(session, name, ticket, token))]
+        case TicketClaimed(name, _, session):
+            return [
+                Undo(one.token, ReleaseTicket(session, name, one.ticket, one.token))
+                for one in outcome.all()
+            ]
         case BarrierEntered(name, session, token):
             return [Undo(token, LeaveBarrier(session, name, token))]
         case Worked(pool, session, _, tasks):

@@ -75,8 +75,11 @@ class Digests:
         own = self._own.get(index)
         if own == digest:
             self.differing.discard(peer)
-        elif own is not None:
+        elif own is not None and peer not in self.differing:
             self.differing.add(peer)
+            logger.warning(
+                "at entry %d, the digest is %s here, but %s on %s", index, own, digest, peer
+            )
 
     def forget_own(self) -> None:
         """The state was replaced by a snapshot: start again."""

@@ -11,20 +11,24 @@ import asyncio
 import random
 import ssl
 from collections.abc import Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import TYPE_CHECKING, Any
 
+from coterie.api.schema import converting
 from coterie.host import clock
+from coterie.machine import snapshot
 from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission, PeerHello
 from coterie.peers.transport import Transport
 from coterie.replication.engine import Engine
 from coterie.storage.background import in_thread
+from coterie.storage.backups import BackupInfo
 from coterie.storage.disk import Disk
 from coterie.storage.identity import Identity
 from coterie.storage.snapshots import Dumper, SnapshotStore
 from coterie.wire.frames import Storage
+from coterie.wire.members import Members
 
 if TYPE_CHECKING:
     import socket
@@ -106,7 +110,7 @@ class Driver:
             rng=rng,
             send=self.transport.send,
             dumper=dumper,
-            background=in_thread,
+            background=_in_thread,
             push=self.transport.flush,
             wake=self.wake,
             follow=self.transport.follow,
@@ -279,3 +283,10 @@ class Driver:
     def _fail(self, error: BaseException) -> None:
         self._is_stopped = True
         self._on_fatal(error)
+
+
+def _in_thread(work: Callable[[], Any]) -> Future[Any]:
+    """Load a snapshot or a backup in a thread."""
+    snapshot.prepare_threads()
+    converting.prepare(BackupInfo, Members)
+    return in_thread(work)

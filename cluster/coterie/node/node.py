@@ -137,6 +137,7 @@ class Node:
             rng=rng,
             settings=settings.engine,
         )
+        replica.replays_to = engine.last_index
         identity.begin(positions.position_at(engine, engine.last_index))
         admission.committed = positions.last_committed(engine)
         self._capacity = capacity = Capacity(settings.engine.snapshot_bytes, settings.segment_bytes)

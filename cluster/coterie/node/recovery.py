@@ -40,10 +40,13 @@ from coterie.wire.frames import SnapshotHead
 from coterie.wire.members import decode_members
 
 EPOCH_S: Final = 1_767_225_600
-"""2026-01-01. Positions of restored clusters count from here, and stay below 2**53 for 270 years."""
+"""2026-01-01. Positions of restored clusters count from here."""
 
 INDEXES_PER_S: Final = 1 << 20
 """More than the log entries and tokens of a cluster in one second."""
+
+FIRST_INDEX_MAX: Final = 2**53 - 2**51
+"""Tokens must stay below 2**53. A clock reaches this after 200 years, and the rest lasts for 68 more."""
 
 _RAISE_WITHOUT_CLOCK: Final = 1 << 32
 
@@ -139,12 +142,18 @@ def first_state(
     Args:
         level, newest: the newest feature levels that all founders read, and that this node reads.
     Raises:
-        Refused: see `Upload.load`; or the operator has not decided about the access tokens.
+        Refused: see `Upload.load`; the operator has not decided about the access tokens; or the fencing
+            tokens would be too large.
     """
     info, machine = upload.load(options.backup, level)
     deleted = _tokens_to_delete(machine, options.keep_tokens)
     now_ms += _lead_ms(machine, info.wall_ms)
     renew(machine, now_ms=now_ms, above=options.above, deleted_tokens=deleted)
+    if machine.index > FIRST_INDEX_MAX:
+        raise _invalid(
+            f"fencing tokens would start at {machine.index}, above the limit of {FIRST_INDEX_MAX}; "
+            "check the clock of this node"
+        )
     # Seconds: no cluster has an election in each. Terms stay unique, also for monitoring.
     term = max(info.term + 1, machine.index // INDEXES_PER_S)
     head = SnapshotHead(machine.index, term, level=machine.level)

@@ -8,6 +8,7 @@ from itertools import chain
 from coterie import errors
 from coterie.api.schema import levels
 from coterie.machine.kernel.entry import Origin, RequestOutcome
+from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.machine import Machine
 from coterie.node import digests
 from coterie.node.clock import ClusterClock
@@ -33,6 +34,7 @@ class Replica:
         codec: encodes commands at the feature level of the state.
         origin: node and start, as in the ids of this node's requests.
         is_member: the members in force name this node and its data folder.
+        replays_to: the last entry that was in the log at the start.
         applied_at: when the last entry was applied.
         backup_at_ms: wall time of the last backup that was sent completely.
         on_entry: called with the position and the outcomes of each applied entry.
@@ -53,6 +55,7 @@ class Replica:
         self.is_member = False
         self.cluster_clock = ClusterClock()
         self.digests = Digests()
+        self.replays_to = 0
         self.applied_at = clock()
         self.backup_at_ms: int | None = None
         self.on_entry: Callable[[int, Sequence[RequestOutcome]], None] = lambda index, outcomes: (
@@ -123,6 +126,9 @@ class Replica:
     def apply(self, index: int, payload: bytes) -> None:
         self.applied_at = self._clock()
         outcomes = self.machine.apply(index, batch.decode(payload, self.codec))
+        if index <= self.replays_to:
+            # The previous process has counted this entry; in the metrics, it would look like new work.
+            self.machine.core.tallies = Tallies()
         self._follow_level()
         if index % digests.EVERY == 0:
             self.digests.note(index, self.machine.digest)

@@ -58,7 +58,7 @@ class MetricValue(NamedTuple):
     Attributes:
         name: ends with the unit; counters without `_total`.
         meaning: one sentence for the page.
-        value: the current value.
+        value: the current value. None only declares the metric, which may have no series.
         labels: distinguish values with the same name.
         only_rises: the value is a counter.
         buckets: of a histogram: counts by upper bound, without lower buckets. `value` is the sum.
@@ -66,7 +66,7 @@ class MetricValue(NamedTuple):
 
     name: str
     meaning: str
-    value: float
+    value: float | None
     labels: Mapping[str, str] = {}
     only_rises: bool = False
     buckets: Mapping[float, int] | None = None
@@ -129,7 +129,7 @@ class Metrics:
         return self._routes.setdefault((method, route), RouteMetrics(method, route))
 
     def watch(self, read: Callable[[], Iterable[MetricValue]]) -> None:
-        """Call `read` for every page. It must return values with the same name in succession."""
+        """Call `read` for every page."""
         self._registry.register(_Watcher(read))
 
     def collect(self) -> Iterable[Metric]:
@@ -197,8 +197,8 @@ class _Watcher(Collector):
             family = families.get(figure.name)
             if family is None:
                 kind = CounterMetricFamily if figure.only_rises else GaugeMetricFamily
-                family = kind(figure.name, figure.meaning, labels=list(figure.labels))
-                families[figure.name] = family
-            assert isinstance(family, (CounterMetricFamily, GaugeMetricFamily))
-            family.add_metric(list(figure.labels.values()), figure.value)
+                family = families[figure.name] = kind(figure.name, figure.meaning)
+            if figure.value is not None:
+                name = family.name + ("_total" if family.type == "counter" else "")
+                family.add_sample(name, dict(figure.labels), figure.value)
         return families.values()

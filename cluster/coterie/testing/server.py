@@ -10,7 +10,7 @@ from dataclasses import replace
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Local, Route
 from coterie.gateway.replies.base import Response
-from coterie.gateway.routes import health
+from coterie.gateway.routes import dashboard, health
 from coterie.gateway.server import Gateway
 from coterie.node.api import NodeApi
 from coterie.version import __version__
@@ -25,7 +25,7 @@ class QuickGateway(Gateway):
         others = (
             self._late(row) if isinstance(row, Local) and not row.answer else row for row in rows
         )
-        return [*self._routes, *others]
+        return [*self._routes, *others, *dashboard.ROUTES]
 
     def _late(self, row: Local) -> Local:
         """Return the same route, which creates the document of all routes when it is called."""

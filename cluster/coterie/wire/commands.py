@@ -18,6 +18,7 @@ import msgspec
 from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.contract import COMMANDS
+from coterie.api.indirect import Undo
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command
 from coterie.wire import cbor
@@ -71,7 +72,7 @@ class Codec:
             for kind in changed
         }
         if changed:
-            changed.add(Batch)
+            changed |= {Batch, Undo}  # They contain other commands.
         self._heads = {
             kind: _head_of(kind, len(kind.__struct_fields__))
             for kind in COMMANDS
@@ -177,13 +178,15 @@ class Codec:
         return command
 
     def _refuse_newer(self, values: Iterable[object]) -> None:
-        """Raise an error for the first newer command, or one with newer fields, even in a batch."""
+        """Raise an error for the first newer command, or one with newer fields, even inside another."""
         for value in values:
             if type(value) is list and value and type(value[0]) is int:
                 if len(value) > self._sizes.get(value[0], len(value)):
                     raise WireError(f"command number {value[0]} is newer than the cluster's level")
                 if value[0] == _BATCH and len(value) > 1 and type(value[1]) is list:
                     self._refuse_newer(value[1])
+                elif value[0] == _number(Undo):
+                    self._refuse_newer(value[2:])
 
 
 at = cache(Codec)

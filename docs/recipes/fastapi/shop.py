@@ -7,7 +7,7 @@ background.
 import asyncio
 import os
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Annotated
 
 from fastapi import Body, Depends, FastAPI, HTTPException, Request
@@ -75,9 +75,18 @@ async def stock_up(item: str, lock: Locked, left: Annotated[int, Body(embed=True
     return {"item": item, "left": left}
 
 
-@app.post("/items/{item}", status_code=201)
+async def admitted(request: Request) -> None:
+    """Refuse a visitor whom the waiting room has not admitted."""
+    place = request.state.client.room(SALE).place(request.cookies.get("place", "-"))
+    with suppress(PassInvalid):
+        if (await place.status()).status == "active":
+            return
+    raise HTTPException(403, "wait for your turn at /sale")
+
+
+@app.post("/items/{item}", status_code=201, dependencies=[Depends(admitted)])
 async def sell(item: str, lock: Locked) -> dict:
-    """Sell one item, unless it is sold out."""
+    """Sell one item to an admitted visitor, unless it is sold out."""
     left = await asyncio.to_thread(store.stock, item)
     if left == 0:
         raise HTTPException(410, "sold out")

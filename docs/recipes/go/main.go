@@ -20,7 +20,7 @@ func main() {
 	// Closing the session releases the lock.
 	defer client.CloseSessionWithResponse(ctx, session, nil)
 
-	lock := must(client.AcquireLockWithResponse(ctx, "orders", nil, AcquireLockBody{Session: session}))
+	lock := must(client.AcquireLockWithResponse(ctx, "orders", nil, AcquireLockBody{Session: &session}))
 	if lock.JSON200 == nil {
 		fmt.Printf("refused: %s", lock.Body)
 		return

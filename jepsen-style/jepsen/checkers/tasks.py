@@ -17,16 +17,18 @@ from one process at a time. `slot_ms` is wall time of the schedule.
 
 Slots are counted between two reads: the number of started, skipped, missed and buffered slots must
 equal the number of slots from the first read's `next_slot_ms` to the second's, whatever happened to
-clocks and nodes.
+nodes. There is one exception: if the wall clock is set back by over a minute, the schedule goes back
+with it. Around a fault of wall clocks, a difference of that size is accepted, but no smaller one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 from jepsen.checkers.reading import (
     FOR_EVER_NS,
+    MS,
     Call,
     Hold,
     Lifetimes,
@@ -40,6 +42,12 @@ from jepsen.checkers.reading import (
 from jepsen.history import Line
 from jepsen.verdicts import Verdict
 
+# The least difference after a step of over a minute: some of its slots run, or are in the catch-up window.
+STEP_MS_LEAST: Final = 45_000
+
+# Nodes remember the last reports of each other's clocks, and a step takes effect only with a leader.
+STEP_LATE_NS_MOST: Final = 30_000 * MS
+
 
 class Tasks:
     """K8: one worker for each run, fair shares, and slots according to the schedule."""
@@ -52,6 +60,7 @@ class Tasks:
         lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
         pools = sorted({call.key for call in made if call.f.startswith("task.")})
+        wrong_clocks = _wrong_clocks(lines)
         holds = 0
         reads = slots = 0
         for pool in pools:
@@ -71,7 +80,7 @@ class Tasks:
             views = [call for call in some if call.f == "task.read" and call.is_ok]
             reads += len(views)
             _reads(pool, views, complaints)
-            slots += _slots(pool, some, views, complaints)
+            slots += _slots(pool, some, views, wrong_clocks, complaints)
         return complaints.verdict(
             f"{counted(holds, 'run')} of {counted(len(pools), 'pool')}, {counted(reads, 'read')}, "
             f"{counted(slots, 'slot')} counted",
@@ -255,7 +264,26 @@ def _reads(pool: str, views: Sequence[Call], complaints: Violations) -> None:
             last[id] = (call, task)
 
 
-def _slots(pool: str, some: Sequence[Call], views: Sequence[Call], complaints: Violations) -> int:
+def _wrong_clocks(lines: Sequence[Line]) -> list[tuple[int, int]]:
+    """Return the periods in which a fault of wall clocks can have an effect, in ns."""
+    periods: list[tuple[int, int]] = []
+    for line in lines:
+        if line.process < 0 and line.f.startswith("wall-"):
+            if line.value["phase"] == "begin":
+                periods.append((line.time_ns, FOR_EVER_NS))
+            else:
+                at = next(at for at, (_, end_ns) in enumerate(periods) if end_ns == FOR_EVER_NS)
+                periods[at] = periods[at][0], line.time_ns + STEP_LATE_NS_MOST
+    return periods
+
+
+def _slots(
+    pool: str,
+    some: Sequence[Call],
+    views: Sequence[Call],
+    wrong_clocks: Sequence[tuple[int, int]],
+    complaints: Violations,
+) -> int:
     """Every slot is counted exactly once. Return the number of slots."""
     changes: dict[str, list[Call]] = {}
     for call in some:
@@ -287,7 +315,11 @@ def _slots(pool: str, some: Sequence[Call], views: Sequence[Call], complaints: V
                 if not is_after:
                     continue
                 slots, rest = divmod(next_ms - next_before, every_ms)
-                if is_same:
+                is_step = abs(count - before - slots) * every_ms >= STEP_MS_LEAST and any(
+                    begin_ns < call.end_ns and earlier.start_ns < end_ns
+                    for begin_ns, end_ns in wrong_clocks
+                )
+                if is_same and not is_step:
                     counted += slots
                     if rest or count - before != slots:
                         complaints.add(

@@ -12,9 +12,10 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Collection, Iterable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 
 from coterie.client.aio import Client
+from coterie.errors import CoterieError
 from jepsen.nemeses.base import Fault, FaultContext, Make, Touched, meanwhile
 from jepsen.toxiproxy import Link, Stream
 
@@ -183,7 +184,10 @@ async def lagging_follower(context: FaultContext) -> AsyncIterator[Touched]:
 
         async def write() -> None:
             while True:
-                await tube.put("x" * 30_000)
+                try:
+                    await tube.put("x" * 30_000)
+                except CoterieError:
+                    await asyncio.sleep(0.1)  # Another fault, such as a full disk.
 
         try:
             async with meanwhile(write()):
@@ -193,7 +197,8 @@ async def lagging_follower(context: FaultContext) -> AsyncIterator[Touched]:
                 yield {"nodes": [node]}
         finally:
             await bed.network.repair(*links)
-            await tube.purge()
+            with suppress(CoterieError):
+                await tube.purge()
 
 
 def poisoned(kind: str, ranges: dict[str, tuple[int, int]], *, share: float = 1.0) -> Make:

@@ -220,7 +220,8 @@ class NodeDisk:
         names = self._undo_names(rng)
         writes: dict[str, int] = {}
         torn = 0
-        for file in sorted(self._data.iterdir()):
+        # An empty node may have been killed before it has created its folder.
+        for file in sorted(self._data.iterdir()) if self._data.exists() else ():
             if not file.is_file() or file.name == "lock":
                 continue
             count, kept = self._undo_writes(file, rng)

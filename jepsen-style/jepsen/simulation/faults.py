@@ -263,7 +263,8 @@ def flip(world: World, rng: random.Random, prefix: str = "") -> Nemesis:
     host = world.hosts[rng.choice(world.names)]
     host.kill(power=_power(world, rng))
     yield rng.randrange(10 * MS, 100 * MS)
-    if host.is_up or host.is_refused or host.flipped is not None or host.is_apart:
+    is_lost_anyway = host.is_refused or host.is_apart or host.copy is not None
+    if host.is_up or host.flipped is not None or is_lost_anyway:
         world.disks_at_risk -= 1
         return
     try:

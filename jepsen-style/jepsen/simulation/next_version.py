@@ -21,9 +21,9 @@ from coterie.machine.kernel.sessions import Session
 from coterie.wire import commands
 
 
-def _check_session_limit(core: Core, session: Session) -> QueueFull | None:
+def _check_session_limit(core: Core, session: Session, more: int = 1) -> QueueFull | None:
     limit = core.at_level({1: limits.OWNED_PER_SESSION_MAX, 2: 2})
-    if session.size + core.headroom > limit:
+    if session.size + more * core.headroom > limit:
         return QueueFull(SESSION_OBJECTS, limit)
     return None
 

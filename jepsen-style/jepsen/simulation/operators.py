@@ -67,7 +67,7 @@ def _init_beside(
         host.stop()
         host.wipe()
         host.named_peers = {other.name: other.address for other in hosts if other is not host}
-        host.is_apart = True
+        host.is_apart = host.may_be_added = True
         host.start()
     replies: list[Reply] = []
     boots = [host.boot for host in hosts]
@@ -374,7 +374,12 @@ def check_majority(world: World) -> None:
         return
     rng, committed = world.rng_for("majority"), world.committed[-1]
     engines = [h.subject.engine for h in world.up() if h.subject is not None and h.replica]
-    possible = [committed, *(e.members for e in engines if e.members not in world.committed)]
+    # A change that is not committed can have the same result as an earlier one.
+    possible = [committed] + [
+        engine.members
+        for engine in engines
+        if engine.members_index > world.raft.top or engine.members not in world.committed
+    ]
 
     def has_majority(hosts: Sequence[Host]) -> bool:
         disks = {host.identity for host in hosts if host.replica is not None}

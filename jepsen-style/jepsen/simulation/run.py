@@ -11,6 +11,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 from coterie.api import limits
+from coterie.errors import Refused
 from coterie.machine.kernel.entry import Origin
 from coterie.machine.kernel.events import EventLog
 from coterie.machine.machine import Machine
@@ -161,7 +162,10 @@ def build_node(host: Host) -> tuple[Node, GuardedReplica]:
     def later(work: Callable[[], object]) -> Future[object]:
         future: Future[object] = Future()
         delay_us = rng.randrange(rng.choice((20 * MS, 20 * MS, 1_000 * MS)))
-        world.after(delay_us, future.set_result, work(), lane=host.lane)
+        try:
+            world.after(delay_us, future.set_result, work(), lane=host.lane)
+        except Refused as error:
+            world.after(delay_us, future.set_exception, error, lane=host.lane)
         return future
 
     node = Node(

@@ -16,10 +16,12 @@ from msgspec.structs import astuple, replace
 from coterie.api.batch import Batched
 from coterie.api.indirect import Undo
 from coterie.api.jobs import OneReserved, Reserved
+from coterie.api.locks import LockGranted
 from coterie.api.revocations import Revoked, RevokeStatus
 from coterie.api.schema.base import Command, GrantEnded, KeyReused, Outcome, Queued, Void, Withdrawn
 from coterie.api.semaphores import UnitsGranted
 from coterie.api.sessions import (
+    ChangeTtl,
     RevokeSession,
     SessionClosed,
     SessionOpened,
@@ -125,6 +127,7 @@ class Timeline:
         self._waited: set[RequestId] = set()
         self._arrivals = 0  # of waits, before the current entry
         self._leases: dict[str, Lease] = {}
+        self._temporary: set[str] = set()  # not in the model: their workload checks them
         self._trusted: dict[str, Callable[[], bool]] = {}
         self._commands: dict[RequestId, Command | None] = {}
         self._token = 0
@@ -279,8 +282,8 @@ class Timeline:
 
     # ---- checks ---------------------------------------------------------------------------------
 
-    def _read(self, index: int, batch: LogEntry, answers: list[RequestOutcome]) -> None:
-        """Check an entry. Deadlines come before the commands of the same entry."""
+    def _note_requests(self, batch: LogEntry) -> None:
+        """Remember the commands of an entry, and the keys whose repeats get the first outcome."""
         for group in batch.groups:
             for request in group.requests:
                 name = RequestId(group.origin.node, group.origin.boot, request.seq)
@@ -289,8 +292,12 @@ class Timeline:
                     name, command.command if isinstance(command, Undo) else command
                 )
                 is_renewal = command is not None and command.renews and self.machine.core.level >= 2
-                if request.key is not None and not is_renewal:
+                if request.key is not None and not is_renewal and type(command) is not ChangeTtl:
                     self._keys[name] = request.key, request.applied
+
+    def _read(self, index: int, batch: LogEntry, answers: list[RequestOutcome]) -> None:
+        """Check an entry. Deadlines come before the commands of the same entry."""
+        self._note_requests(batch)
         now_ms = self.machine.now_ms
         expired = self._expire(now_ms)
         closed: set[str] = set()
@@ -300,8 +307,10 @@ class Timeline:
         for request_id, session in working:
             if session not in opened:
                 self._renew(index, session, now_ms, request_id)
-        for request_id, _, outcome in fresh:
-            if isinstance(outcome, SessionOpened):
+        for request_id, command, outcome in fresh:
+            if isinstance(outcome, LockGranted) and command is not None and command.opens_session:
+                self._temporary.add(outcome.session)
+            elif isinstance(outcome, SessionOpened):
                 tokens[outcome.token] = outcome
                 self._renew(
                     index, outcome.session, now_ms, request_id, opened_ttl_ms=outcome.ttl_ms
@@ -476,6 +485,8 @@ class Timeline:
         *,
         opened_ttl_ms: int | None = None,
     ) -> None:
+        if session in self._temporary:
+            return
         lease = self._leases.get(session)
         if opened_ttl_ms is not None:
             asked_us = self._asked[request]
@@ -550,7 +561,8 @@ class Timeline:
     def _check_sessions(self, index: int) -> None:
         """Compare the sessions of the state machine with the model."""
         machine = self.machine
-        if len(machine.sessions) != len(self._leases) + len(self._ending):
+        temporary = sum(one.is_temporary for one in machine.sessions if one.id not in self._ending)
+        if len(machine.sessions) != len(self._leases) + len(self._ending) + temporary:
             self._complain(
                 "sessions",
                 f"{len(machine.sessions)} sessions after {index}; expected {sorted(self._leases)}",

@@ -128,9 +128,10 @@ class Host:
         self.replica: Replica | None = None
         self.identity = f"unique-{name}"
         self.may_found = False  # an operator has asked it to
-        self.is_apart = (
-            False  # it may belong to a second cluster, so clients and checks leave it alone
-        )
+        # It may belong to a second cluster, so clients and checks leave it alone.
+        self.is_apart = False
+        self._unchecked: Replica | None = None  # its replica in that time
+        self.may_be_added = False  # it was set apart with an empty disk
         self.admission: Admission | None = None  # of the process
         self.greeted: set[str] = set()  # identities that have completed a handshake with this disk
         self.copy: OldCopy | None = None  # of its disk
@@ -277,7 +278,8 @@ class Host:
             return
         world.log(self.name, f"starts, boot {self.boot}")
         if self.is_copy or self.is_apart:
-            self.replica = None  # Its promises are not those of the node.
+            # Its promises are not those of the node.
+            self._unchecked, self.replica = self.replica, None
         if self.flipped is not None:
             self._check_flipped()
             if self.subject is None:
@@ -286,6 +288,14 @@ class Host:
         world.network.node_up(self.name)
         world.spawn(self._keep_probing(self.admission), lane=self.lane)
         self.wake(world.now_us + self._cost_us)
+
+    def end_apart_if_added(self) -> None:
+        """Check the node again if the cluster has added it before it could found another one."""
+        members = None if self.subject is None else self.subject.engine.members
+        if members is not None and members.cluster_id == self.world.cluster_id:
+            member = members.nodes.get(self.name)
+            if member is not None and member.identity == self.identity:
+                self.is_apart, self.replica = False, self._unchecked
 
     def _keep_probing(self, admission: Admission | None) -> Generator[int, None, None]:
         """Do what the transport does: look for old copies at the former places of members."""
@@ -331,7 +341,7 @@ class Host:
         """Replace the disk of a node that is down by an empty one."""
         assert self.subject is None
         self.identity = f"unique-{self.name}-{self.boot}"
-        self.may_found = self.is_apart = False
+        self.may_found = self.is_apart = self.may_be_added = False
         self.greeted.clear()
         self.disk = SimDisk(self.world.rng_for(f"disk {self.identity}"))
         self.disk.on_sync = self._on_sync
@@ -852,6 +862,8 @@ class World:
 
     def observe(self, host: Host) -> None:
         """Check a node after a step."""
+        if host.is_apart and host.may_be_added:
+            host.end_apart_if_added()
         replica = host.replica
         if replica is None:
             return

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Find or download programs that tests compare with or use: beanstalkd, promtool, Redis, Chromium, Spin.
+"""Find or download programs that tests compare with or use, such as beanstalkd, Chromium and nginx.
 
 They are taken from packages of Debian and Ubuntu, which needs no root. Without a program, its tests
 are skipped; with CI=true, they fail.
@@ -17,10 +17,14 @@ import pytest
 TOOLS = Path(__file__).resolve().parents[3] / ".tools"
 PACKAGES = {
     "beanstalkd": "beanstalkd",
+    "prometheus": "prometheus",
     "promtool": "prometheus",
     "chromium": "chromium-headless-shell",
     "redis-server": "redis-server",
     "spin": "spin",
+    "nginx": "nginx",
+    "caddy": "caddy",
+    "haproxy": "haproxy",
 }
 
 # Starts Chromium with the libraries and fonts that were unpacked beside it.
@@ -37,8 +41,18 @@ REDIS = """#!/bin/sh
 root=$(cd "$(dirname "$0")/../redis-server" && pwd)
 LD_LIBRARY_PATH=$(echo "$root"/usr/lib/*-linux-*) exec "$root/usr/bin/redis-server" "$@"
 """
+SERVER = """#!/bin/sh
+name=$(basename "$0")
+root=$(cd "$(dirname "$0")/../$name" && pwd)
+LD_LIBRARY_PATH=$(echo "$root"/usr/lib/*-linux-*):$root/usr/lib exec "$root/usr/sbin/$name" "$@"
+"""
 # Programs that need their dependencies: the script that starts each, and a further package.
-SCRIPTS = {"chromium": (CHROMIUM, "fonts-liberation"), "redis-server": (REDIS, "redis-tools")}
+SCRIPTS = {
+    "chromium": (CHROMIUM, "fonts-liberation"),
+    "redis-server": (REDIS, "redis-tools"),
+    "nginx": (SERVER, "nginx-common"),
+    "haproxy": (SERVER, "haproxy"),
+}
 
 
 def find(program: str) -> Path | None:

@@ -11,6 +11,7 @@ from jepsen.workloads.exactly_once import ExactlyOnce
 from jepsen.workloads.fenced import Fenced, Unfenced
 from jepsen.workloads.fifos import Fifos
 from jepsen.workloads.jobs import Jobs
+from jepsen.workloads.libraries import Libraries
 from jepsen.workloads.locks import Locks, MultiLocks, SharedLocks
 from jepsen.workloads.mixed import Mixed
 from jepsen.workloads.naive import Naive
@@ -21,7 +22,7 @@ from jepsen.workloads.tasks import Tasks
 from jepsen.workloads.tickets import Tickets
 from jepsen.workloads.watch import Watch
 
-__all__ = ["WORKLOADS", "Arena", "Workload", "make"]
+__all__ = ["BY_NAME_ONLY", "WORKLOADS", "Arena", "Workload", "make"]
 
 _SINGLE: Final[tuple[type[Workload], ...]] = (
     Locks,
@@ -62,6 +63,9 @@ WORKLOADS: Final[dict[str, Callable[..., Workload]]] = {
     Mixed.name: _mixed,
 }
 """Creates each workload, with keyword arguments of `Workload`; a workload can be used for one run."""
+
+BY_NAME_ONLY: Final[dict[str, Callable[..., Workload]]] = {Libraries.name: Libraries}
+"""These need Go and Node.js, so `all` does not include them."""
 
 
 def make(name: str, **options: Any) -> Workload:

@@ -2,7 +2,7 @@
 the last successful one.
 
 They send every request twice with its Idempotency-Key, also renewals, as if the first response was lost,
-and believe the second response. They ignore pushes. Meanwhile, an operator revokes their grants and
+and believe the second response. They ignore pushes. Some acquire with a TTL instead of a session. Meanwhile, an operator revokes their grants and
 sessions, and the ticket that they claim disappears and is issued again.
 """
 
@@ -53,7 +53,10 @@ class Naive(Workload):
     def tasks(self, links: Links) -> Iterable[Coroutine[Any, Any, None]]:
         for number in range(self.clients):
             client, kind = links.client(number, f"{self.name}/{number}"), KINDS[number % len(KINDS)]
-            yield self._work(client) if kind == "job" else self._hold(client, kind)
+            if kind == "job":
+                yield self._work(client)
+            else:
+                yield (self._hold_with_ttl if number < len(KINDS) else self._hold)(client, kind)
         yield self._issue(links.client(0, f"{self.name}/issuer"))
         yield self._operate(links.client(1, f"{self.name}/operator"))
 
@@ -68,8 +71,6 @@ class Naive(Workload):
         return await send(retry_s=TTL_MS / 1_000), sent_ns
 
     async def _hold(self, client: Client, kind: str) -> None:
-        name = self.unique(client.arena)
-        acquire = "ticket.claim" if kind == "ticket" else f"{kind}.acquire"
         while await self.pause(client):
             opened, _ = await self._twice(client, "session.open", "", ttl_ms=TTL_MS)
             if not opened.is_ok:
@@ -80,20 +81,36 @@ class Naive(Workload):
                 renewed, sent_ns = await renew()
                 if not renewed.is_ok:
                     break
-                granted, _ = await self._twice(
-                    client, acquire, name, session=session, wait_ms=WAIT_MS
-                )
-                if not granted.is_ok:
-                    continue
-                grant = {"session": session, "token": granted.body["token"]}
-                limit = UNITS if kind == "semaphore" else 1
-                await self._use(client, f"{kind} {name}", {**grant, "limit": limit}, renew, sent_ns)
-                ticket = {"ticket": "t"} if kind == "ticket" else {}
-                # It cannot know whether a release without a response has happened.
-                released, _ = await self._twice(client, f"{kind}.release", name, **grant, **ticket)
-                if not released.is_ok:
+                granted, _ = await self._acquire(client, kind, session=session)
+                if granted.is_ok and not await self._use_and_release(
+                    client, kind, granted, sent_ns
+                ):
                     break
             await self._twice(client, "session.close", session)
+
+    async def _hold_with_ttl(self, client: Client, kind: str) -> None:
+        while await self.pause(client):
+            granted, sent_ns = await self._acquire(client, kind, ttl_ms=TTL_MS)
+            if granted.is_ok:
+                await self._use_and_release(client, kind, granted, sent_ns)
+
+    async def _acquire(self, client: Client, kind: str, **fields: Any) -> Repeated:
+        acquire = "ticket.claim" if kind == "ticket" else f"{kind}.acquire"
+        name = self.unique(client.arena)
+        return await self._twice(client, acquire, name, wait_ms=WAIT_MS, **fields)
+
+    async def _use_and_release(
+        self, client: Client, kind: str, granted: Reply, renewed_ns: int
+    ) -> bool:
+        """Return whether the release had a response. Otherwise, the client cannot know if it has happened."""
+        name = self.unique(client.arena)
+        grant = {member: granted.body[member] for member in ("session", "token")}
+        renew = partial(self._twice, client, "session.keepalive", grant["session"])
+        limit = UNITS if kind == "semaphore" else 1
+        await self._use(client, f"{kind} {name}", {**grant, "limit": limit}, renew, renewed_ns)
+        ticket = {"ticket": "t"} if kind == "ticket" else {}
+        released, _ = await self._twice(client, f"{kind}.release", name, **grant, **ticket)
+        return released.is_ok
 
     async def _work(self, client: Client) -> None:
         tube = self.unique(client.arena)

@@ -16,6 +16,7 @@ from coterie.client.leases.session import SessionLease
 from coterie.machine.kernel.core import Core
 from coterie.machine.primitives.tickets.store import TicketStore
 from coterie.machine.primitives.tickets.tickets import Tickets
+from coterie.machine.repeats import Repeats
 from coterie.machine.revocations import Revocations
 from jepsen.checkers.uses import OneHolder
 from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced
@@ -28,6 +29,10 @@ _NAIVE: Final = Real(frozenset({OneHolder.name}), "naive", "none", 15.0)
 
 def _renewal_from_storage() -> Off:
     return replaced(KeepAlive, renews=False)
+
+
+def _repeat_keeps_ttl() -> Off:
+    return edited(Repeats, "answer", (" or command.opens_session", ""))
 
 
 def _revoke_takes_at_once() -> Off:
@@ -87,6 +92,13 @@ PLANTS = (
         "a repeated keepalive gets its stored response",
         "grants",
         _renewal_from_storage,
+        real=_NAIVE,
+    ),
+    Plant(
+        "grants-own-ttl",
+        "a repeated acquire with a TTL does not renew its session",
+        "grants",
+        _repeat_keeps_ttl,
         real=_NAIVE,
     ),
     Plant(

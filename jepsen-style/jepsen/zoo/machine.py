@@ -18,7 +18,7 @@ from coterie.machine.kernel.sessions import Session, Sessions
 from coterie.machine.kernel.tokens import Tokens
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.machine import Machine
-from coterie.machine.primitives.rooms import Rooms
+from coterie.machine.primitives.rooms.rooms import Rooms
 from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced, together
 
 Off = AbstractContextManager[Any]

@@ -9,34 +9,39 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from coterie.api.batch import Batch
 from coterie.api.fifos import WAITING
 from coterie.api.jobs import Cancelled
 from coterie.api.locks import GrantedLock, LocksGranted
 from coterie.api.rooms import JoinRoom
-from coterie.api.tickets import ClaimTicket
 from coterie.machine import batch
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.primitives.barriers import Barriers
 from coterie.machine.primitives.fifos.fifos import Fifos
+from coterie.machine.primitives.jobs.finished import FinishedJobs
 from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.jobs.store import JobStore
-from coterie.machine.primitives.jobs.tubes import Hold, Job, Tube
+from coterie.machine.primitives.jobs.tubes import Groups, Hold, Job, Tube
 from coterie.machine.primitives.locks import locks as locks_module
 from coterie.machine.primitives.locks import multilocks as multilocks_module
 from coterie.machine.primitives.locks import records as book_module
 from coterie.machine.primitives.locks.locks import Locks
 from coterie.machine.primitives.locks.multilocks import MultiLocks
 from coterie.machine.primitives.locks.records import Lock, LockTable, MultiLockWait, Wants
-from coterie.machine.primitives.rooms import Rooms, WindowStep, WindowTimer
+from coterie.machine.primitives.rooms import WindowStep
+from coterie.machine.primitives.rooms.gate import Gate
+from coterie.machine.primitives.rooms.room import Room, WindowTimer
+from coterie.machine.primitives.rooms.rooms import Rooms
 from coterie.machine.primitives.semaphores import Semaphore, Semaphores
 from coterie.machine.primitives.tasks import tasks as tasks_module
 from coterie.machine.primitives.tasks.pools import Pool, PoolWorker, Run, Slot, Task
 from coterie.machine.primitives.tasks.slots import Slots
 from coterie.machine.primitives.tasks.stopping import PendingStops
 from coterie.machine.primitives.tasks.tasks import Tasks
-from coterie.machine.primitives.tickets.resources import Resource
+from coterie.machine.primitives.tickets.resources import ClaimQueueEntry, Resource, Ticket
 from coterie.machine.primitives.tickets.tickets import Tickets
 from coterie.node import schedules
 from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced
@@ -169,14 +174,14 @@ def _claimed_twice() -> Off:
     """A claimed ticket is granted again."""
     find = Tickets._find
 
-    def generous(self: Tickets, command: ClaimTicket) -> Any:
-        found = find(self, command)
-        resource = self.resources.get(command.name)
+    def generous(self: Tickets, entry: ClaimQueueEntry) -> Any:
+        found = find(self, entry)
+        resource = self.resources.get(entry.name)
         if found is None and resource is not None and not resource.is_lock:
-            for ticket in resource.tickets.values():
-                if ticket.claim is not None and command.ticket in (None, ticket.name):
+            for ticket in resource.matching(entry):
+                if ticket.claim is not None:
                     self.resources.unclaim(resource, ticket)
-                    return ticket
+                    return [ticket]
         return found
 
     return replaced(Tickets, _find=generous)
@@ -253,6 +258,21 @@ def _slides_twice() -> Off:
         slide(self, clock)
 
     return replaced(Rooms, _slide=twice)
+
+
+def _confirmed_twice() -> Off:
+    """A replayed cookie counts as another visitor."""
+    return replaced(Gate, awaits=lambda gate, rank: gate.base < rank <= gate.invited_to)
+
+
+def _gate_without_rate() -> Off:
+    """Admissions between two steps are not counted."""
+    return edited(Gate, "admit", ("self.free -= ready.bit_count()", "pass"))
+
+
+def _pause_ignored() -> Off:
+    """A paused room admits visitors."""
+    return replaced(Room, is_closed=property(lambda room: room.opening is not None))
 
 
 # Jobs.
@@ -352,6 +372,55 @@ def _timed_out_dropped() -> Off:
 def _keys_of_jobs_ignored() -> Off:
     """Two jobs with the same key exist at the same time."""
     return replaced(Tube, job_of=lambda self, key: None)
+
+
+def _group_limit_exceeded() -> Off:
+    """A group can have one more reserved job than its limit."""
+    first = Groups.first
+    return replaced(Groups, first=lambda self, limit: first(self, limit and limit + 1))
+
+
+def _retries_overtaken() -> Off:
+    """A group that runs in order continues while a job waits for its retry."""
+    first_of = Groups._first_of
+
+    def careless(self: Groups, jobs: Any, name: str) -> Job | None:
+        return None if jobs is self._started else first_of(self, jobs, name)
+
+    return replaced(Groups, _first_of=careless)
+
+
+def _rate_exceeded() -> Off:
+    """A tube allows one more reservation than its rate."""
+    configure = JobStore.configure
+
+    def generous(self: JobStore, tube: Tube, settings: Any) -> None:
+        rate = settings.rate and settings.rate._replace(limit=settings.rate.limit + 1)
+        configure(self, tube, replace(settings, rate=rate))
+
+    return replaced(JobStore, configure=generous)
+
+
+def _reserved_job_replaced() -> Off:
+    """A put with `replace` cancels a job that a worker has reserved."""
+    return replaced(JobStore, take_key=JobStore.cancel)
+
+
+def _results_dropped() -> Off:
+    """A finished job is kept without its result."""
+    keep = FinishedJobs.keep
+    return replaced(FinishedJobs, keep=lambda self, job, state, *_: keep(self, job, state))
+
+
+def _revived_jobs_dropped() -> Off:
+    """A dead job that is retried is deleted."""
+    return replaced(JobStore, revive=lambda self, job, tube: self.remove(job, "deleted"))
+
+
+def _two_jobs_per_slot() -> Off:
+    """A slot of a schedule puts its job twice."""
+    put_for = Jobs.put_for
+    return replaced(Jobs, put_for=lambda *arguments: put_for(*arguments) or put_for(*arguments))
 
 
 def _dead_keep_jobs() -> Off:
@@ -593,6 +662,31 @@ PLANTS: Final = (
         Simulated(frozenset({"no barging"}), "mixed", "tickets", seconds=_SECONDS),
     ),
     Plant(
+        "tickets-drained",
+        "a drained ticket is claimed",
+        "tickets",
+        lambda: edited(Resource, "is_in_service", ("ticket.is_drained", "False")),
+        Simulated(frozenset({"drained tickets stay free"}), "mixed", "tickets", seconds=_SECONDS),
+    ),
+    Plant(
+        "tickets-labels",
+        "a claim gets a ticket without its labels",
+        "tickets",
+        lambda: replaced(Ticket, has=lambda self, labels: True),
+        Simulated(
+            frozenset({"claims get what they ask for"}), "mixed", "tickets", seconds=_SECONDS
+        ),
+    ),
+    Plant(
+        "tickets-some",
+        "a claim for several tickets gets only the free ones",
+        "tickets",
+        lambda: edited(Resource, "free_for", ("len(found) == entry.needed", "found")),
+        Simulated(
+            frozenset({"claims get what they ask for"}), "mixed", "tickets", seconds=_SECONDS
+        ),
+    ),
+    Plant(
         "fifos-skip",
         "a turn is skipped",
         "fifos",
@@ -614,6 +708,27 @@ PLANTS: Final = (
         _place_twice,
         Simulated(frozenset({"places in order", "places"}), "mixed", "rooms", seconds=_SECONDS),
         Real(frozenset({"K4 waiting room"}), "rooms", "none", 8.0),
+    ),
+    Plant(
+        "rooms-replay",
+        "a gate counts a repeated confirmation",
+        "rooms",
+        _confirmed_twice,
+        Simulated(frozenset({"a place counts once"}), "mixed", "rooms", seconds=_SECONDS),
+    ),
+    Plant(
+        "rooms-gate-rate",
+        "a gate admits more places than its step allows",
+        "rooms",
+        _gate_without_rate,
+        Simulated(frozenset({"the gate keeps its rate"}), "mixed", "rooms", seconds=_SECONDS),
+    ),
+    Plant(
+        "rooms-pause",
+        "a paused room admits visitors",
+        "rooms",
+        _pause_ignored,
+        Simulated(frozenset({"the gate keeps its rate"}), "mixed", "rooms", seconds=_SECONDS),
     ),
     Plant(
         "rooms-window",
@@ -684,6 +799,55 @@ PLANTS: Final = (
         "jobs",
         _keys_of_jobs_ignored,
         Simulated(frozenset({"one job per key"}), "mixed", "jobs", seconds=_SECONDS),
+    ),
+    Plant(
+        "jobs-group-limit",
+        "a group exceeds its limit by one job",
+        "jobs",
+        _group_limit_exceeded,
+        Simulated(frozenset({"the limit of a group"}), "mixed", "jobs", seconds=_SECONDS),
+    ),
+    Plant(
+        "jobs-group-order",
+        "a job overtakes one of its group that waits for a retry",
+        "jobs",
+        _retries_overtaken,
+        Simulated(frozenset({"a group runs in order"}), "mixed", "jobs", seconds=_SECONDS),
+    ),
+    Plant(
+        "jobs-rate",
+        "a tube exceeds its rate by one job",
+        "jobs",
+        _rate_exceeded,
+        Simulated(frozenset({"the rate of a tube"}), "mixed", "jobs", seconds=_SECONDS),
+    ),
+    Plant(
+        "jobs-replace",
+        "a put replaces a reserved job",
+        "jobs",
+        _reserved_job_replaced,
+        Simulated(frozenset({"no worker after a cancel"}), "mixed", "jobs", seconds=_SECONDS),
+    ),
+    Plant(
+        "jobs-result",
+        "a finished job loses its result",
+        "jobs",
+        _results_dropped,
+        Simulated(frozenset({"a finished job is kept"}), "mixed", "jobs", seconds=_SECONDS),
+    ),
+    Plant(
+        "jobs-retry",
+        "a dead job is deleted instead of retried",
+        "jobs",
+        _revived_jobs_dropped,
+        Simulated(frozenset({"jobs"}), "mixed", "jobs", seconds=_SECONDS),
+    ),
+    Plant(
+        "jobs-slot",
+        "a slot of a schedule puts two jobs",
+        "jobs",
+        _two_jobs_per_slot,
+        Simulated(frozenset({"one job per slot"}), "mixed", "jobs,tasks", seconds=_SECONDS),
     ),
     Plant(
         "jobs-orphan",

@@ -301,3 +301,48 @@ def test_it_waits_for_a_cluster_that_is_down(kind: str) -> None:
             return await process.wait()
 
     assert asyncio.run(waiting()) == 0
+
+
+MODULE = """
+import os, signal
+from coterie import Client, SyncClient
+
+def double(job):
+    os.kill(os.getpid(), signal.SIGTERM)
+    return 2 * job.body
+
+async def async_double(job):
+    return double(job)
+
+worker = SyncClient().worker("mail", handle=double)
+async_worker = Client().worker("mail", handle=async_double)
+"""
+
+
+@pytest.mark.parametrize(
+    "target", ["worker", "async_worker", "double --tube mail", "async_double --tube mail"]
+)
+def test_a_worker_of_a_module(
+    shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str
+) -> None:
+    """It finishes its job after SIGTERM."""
+    (tmp_path / "shop.py").write_text(MODULE)
+    monkeypatch.chdir(tmp_path)
+    shell.run("jobs", "put", "mail", "ab", "--keep", "1h")
+    code, _, errors = run("worker", *f"shop:{target}".split(), "--endpoints", shell.endpoint)
+    assert (code, "Traceback" in errors, "Unclosed" in errors) == (0, False, False), errors
+    assert '"abab"' in shell.run("jobs", "show", "1", "--wait", "1m", "-o", "json").out
+
+
+@pytest.mark.parametrize(
+    ("target", "text"),
+    [
+        ("json", "invalid name"),
+        ("no.such:worker", "there is no module"),
+        ("json:worker", "has no attribute"),
+        ("json:loads", "together with --tube"),
+    ],
+)
+def test_a_wrong_name_of_a_worker(target: str, text: str) -> None:
+    code, _, errors = run("worker", target)
+    assert (code, text in errors) == (2, True), errors

@@ -5,10 +5,12 @@ from __future__ import annotations
 import hashlib
 from typing import Any
 
+import pytest
+
 from coterie.api.channel import CBOR, UNIDENTIFIED_CBOR_BYTES_MAX
 from coterie.gateway.auth.principals import KINDS, Principal, Principals, root_token
 from coterie.gateway.openapi.example_requests import EXAMPLES
-from coterie.gateway.operations.route import Backup, Write
+from coterie.gateway.operations.route import Backup, Gate, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.wire import cbor
@@ -125,7 +127,7 @@ async def test_every_operation_needs_its_right(make_api: MakeApi) -> None:
                     same = await channel.call(
                         *request, authorization=caller.headers["Authorization"]
                     )
-                    if isinstance(route, Backup):
+                    if isinstance(route, Backup | Gate):
                         assert same.status == 400
                     else:
                         assert (same.status, same.body) == (got.status, got.body), request
@@ -167,17 +169,22 @@ async def test_watching_shows_only_what_may_be_read(make_api: MakeApi) -> None:
     assert (await ann.call("GET /v1/locks?prefix=bob")).status == 403
 
 
-async def test_a_session_belongs_to_its_principal(make_api: MakeApi) -> None:
+@pytest.mark.parametrize("is_temporary", [False, True])
+async def test_a_session_belongs_to_its_principal(make_api: MakeApi, is_temporary: bool) -> None:
     """Others cannot act for it, even with the same rights."""
     _, root = await guarded(make_api)
     ann, bob = await client(root, "ann", "use locks"), await client(root, "bob", "use locks")
-    session = (await ann.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
-    token = (await ann.call("POST /v1/locks/l/acquire", {"session": session})).body["token"]
-    held = {"session": session, "token": token}
+    wanted = {"ttl": "30s"}
+    if not is_temporary:
+        wanted = {"session": (await ann.call("POST /v1/sessions", wanted)).body["session"]}
+    grant = (await ann.call("POST /v1/locks/l/acquire", wanted)).body
+    session = grant["session"]
+    held = {"session": session, "token": grant["token"]}
     for call, body in (
         ("POST /v1/locks/l/release", held),
         (f"DELETE /v1/sessions/{session}", None),
         (f"POST /v1/sessions/{session}/keepalive", None),
+        (f"POST /v1/sessions/{session}/keepalive", {"ttl": "1s"}),
         ("POST /v1/sessions/keepalive", {"sessions": [session]}),
         (f"GET /v1/sessions/{session}", None),
         (f"GET /v1/explain?session={session}", None),
@@ -305,6 +312,60 @@ async def test_changes_take_effect_immediately(make_api: MakeApi) -> None:
     assert (await ann.call("GET /v1/locks")).status == 403
     await root.call("DELETE /v1/tokens/ann")
     assert (await ann.call("GET /v1/locks")).status == 401
+
+
+@pytest.mark.parametrize("is_taken", [False, True])
+@pytest.mark.parametrize(
+    ("path", "verb", "more"),
+    [
+        ("locks/x", "acquire", {}),
+        ("semaphores/x", "acquire", {}),
+        ("resources/x", "claim", {"ticket": "t"}),
+    ],
+)
+async def test_a_holder_can_release_after_it_has_lost_the_right(
+    make_api: MakeApi, path: str, verb: str, more: dict[str, str], is_taken: bool
+) -> None:
+    """Otherwise, its renewals would keep the grant for ever, or fail for ever."""
+    _, root = await guarded(make_api)
+    ann = await client(root, "ann", "use sessions", "use locks", "use semaphores", "use tickets")
+    issuer = (await root.call("POST /v1/sessions", {"ttl": "1m"})).body["session"]
+    await root.call("PUT /v1/semaphores/x", {"limit": 1})
+    await root.call("POST /v1/resources/x/tickets", {"session": issuer, "ticket": "t"})
+    own = {"session": (await ann.call("POST /v1/sessions", {"ttl": "1m"})).body["session"], **more}
+    release = own | {"token": (await ann.call(f"POST /v1/{path}/{verb}", own)).body["token"]}
+    await root.call("PUT /v1/roles/of-ann", {"rights": ["use sessions"]})
+    if is_taken:
+        await root.call(f"POST /v1/{path}/revoke", {"force": True})
+
+    assert (await ann.call(f"POST /v1/{path}y/release", release)).status == 403
+    assert (await ann.call(f"POST /v1/{path}/release", release)).status == (
+        409 if is_taken else 200
+    )
+    assert (await ann.call(f"POST /v1/sessions/{own['session']}/keepalive")).status == 200
+    assert (await ann.call(f"POST /v1/{path}/release", release)).status == 403
+
+
+@pytest.mark.parametrize(
+    ("call", "body"),
+    [
+        ("POST /v1/resources/x/tickets", {"ticket": "t"}),
+        ("DELETE /v1/resources/x/tickets/t", None),
+        ("POST /v1/resources/x/tickets/t/drain", None),
+        ("POST /v1/resources/x/tickets/t/resume", None),
+    ],
+)
+async def test_changing_a_ticket_without_a_session_needs_admin(
+    make_api: MakeApi, call: str, body: dict[str, str] | None
+) -> None:
+    _, root = await guarded(make_api)
+    await root.call("POST /v1/resources/x/tickets", {"ticket": "t"})
+    user = await client(root, "user", "use tickets")
+    operator = await client(root, "operator", "admin tickets/x")
+    batch = {"commands": [{"call": call, **(body or {})}]}
+    assert (await user.call(call, body)).status == 403
+    assert (await user.call("POST /v1/batch", batch)).status == 403
+    assert (await operator.call(call, body)).status == 200
 
 
 async def test_tokens_count_while_access_control_is_off(make_api: MakeApi) -> None:

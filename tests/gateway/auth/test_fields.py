@@ -12,6 +12,8 @@ import pytest
 from coterie.api.batch import SINGLE_COMMANDS, Batch
 from coterie.api.jobs import CancelJob, PutJob
 from coterie.api.schema.base import Command
+from coterie.api.tasks import PutTasks
+from coterie.api.tickets import ClaimTicket
 from coterie.gateway.auth.access import check_command
 from coterie.gateway.auth.principals import Principal
 from coterie.gateway.replies import Problem
@@ -35,20 +37,21 @@ FIELDS = {
     "use sessions": {
         "OpenSession": "nonce ttl_ms name meta sweep_ms ksuid",
         "KeepAlive": "$session",
+        "ChangeTtl": "$session ttl_ms",
         "KeepAliveMany": "$sessions",
         "CloseSession": "$session",
         "RevokeSession": "$session reason force wait_ms",
     },
     "admin sessions": {"RevokeSessions": "principal reason force"},
     "use locks": {
-        "AcquireLock": "$session @name shared priority wait_ms note",
+        "AcquireLock": "$session @name shared priority wait_ms note ttl_ms",
         "ReleaseLock": "$session @name token",
         "AcquireLocks": "$session @locks priority wait_ms",
         "ReleaseLocks": "$session @locks",
     },
     "admin locks": {"RevokeLock": _REVOKE},
     "use semaphores": {
-        "AcquireSemaphore": "$session @name units priority wait_ms note",
+        "AcquireSemaphore": "$session @name units priority wait_ms note ttl_ms",
         "ReleaseSemaphore": "$session @name token units",
     },
     "admin semaphores": {
@@ -62,15 +65,21 @@ FIELDS = {
     },
     "admin barriers": {"RevokeMember": _REVOKE},
     "use tickets": {
-        "IssueTicket": "$session @name ticket data is_text refresh",
+        "IssueTicket": "$session @name ticket data is_text refresh labels",
         # `anybody` equals issuing the ticket again, and then revoking it.
         "RevokeTicket": "$session @name ticket anybody",
-        "ClaimTicket": "$session @name wait_ms ticket another",
+        "ClaimTicket": "$session @name wait_ms ticket another ttl_ms labels count priority note",
         "ReleaseTicket": "$session @name ticket token",
+        "DrainTicket": "@name ticket $session",
         "LockResource": "$session @name",
         "UnlockResource": "$session @name",
     },
-    "admin tickets": {"RevokeClaim": f"{_REVOKE} ticket"},
+    "admin tickets": {
+        "RevokeClaim": f"{_REVOKE} ticket",
+        "IssuePermanentTicket": "@name ticket data is_text labels",
+        "DeleteTicket": "@name ticket",
+        "ResumeTicket": "@name ticket",
+    },
     "use fifos": {
         # The queue must allow these timeouts.
         "JoinFifo": "@fifo ticket wait_timeout_ms accept_timeout_ms done_timeout_ms lenient",
@@ -84,31 +93,39 @@ FIELDS = {
         "unused_destroy_timeout_ms allow_overrides drops_tickets",
         "DeleteFifo": "@fifo force",
     },
-    "use rooms": {"JoinRoom": "@room"},
+    "use rooms": {"JoinRoom": "@room at_gate", "ConfirmPlace": "@room room_token position"},
     "admin rooms": {
-        "SetRoom": "@room window_size window_interval_ms active_windows check_every_ms only_new",
+        "SetRoom": "@room window_size window_interval_ms active_windows check_every_ms only_new "
+        "opens_at_ms paused seed",
         "DeleteRoom": "@room",
     },
     "use jobs": {
         "PutJob": "@tube body is_text priority delay_ms ttr_ms key @dead_letter.tube "
-        "dead_letter.after by_due overdue_ms is_id at_ms counts_downtime",
+        "dead_letter.after by_due overdue_ms is_id at_ms counts_downtime group keep_ms replace",
         "ReserveJobs": "@tubes $session limit wait_ms hold_ms worker",
         "ReserveJob": "@job $session",
-        "DeleteJob": "@job token",
-        "ReleaseJob": "@job token priority delay_ms error at_ms counts_downtime",
-        "BuryJob": "@job token priority error",
+        "DeleteJob": "@job token result is_text",
+        "ReleaseJob": "@job token priority delay_ms error at_ms counts_downtime traceback",
+        "BuryJob": "@job token priority error traceback",
         "TouchJob": "@job token",
         "KickJob": "@job",
         "KickTube": "@tube bound",
+        "RetryJobs": "@tube @dead_letter only",
         "CancelJob": "@job",
         "CancelKey": "@tube key",
         "ReturnJob": "@job token",
         "KeepTubes": "$session @keep @drop",
     },
-    "admin jobs": {"PauseTube": "@tube for_ms", "PurgeTube": "@tube state"},
+    "admin jobs": {
+        "PauseTube": "@tube for_ms",
+        "PurgeTube": "@tube state",
+        "SetTube": "@tube group_limit rate.limit rate.per_ms keep_ms",
+    },
     "use tasks": {
         "PutTasks": "@pool tasks.id tasks.data tasks.is_text !tasks.paused tasks.max_failures !replace "
-        "!cap !give_back " + re.sub(r"(\w+)", r"tasks.schedule.\1", _SCHEDULE),
+        "!cap !give_back @jobs.tube jobs.priority jobs.ttr_ms jobs.key jobs.group jobs.keep_ms "
+        "@jobs.dead_letter.tube jobs.dead_letter.after "
+        + re.sub(r"(\w+)", r"tasks.schedule.\1", _SCHEDULE),
         "Work": "$session @pool limit wait_ms only confirm",
         "FinishTasks": "$session @pool tasks",
         "ReleaseTasks": "$session @pool tasks delay_ms error final",
@@ -146,10 +163,14 @@ def paths_of(kind: Any, path: str = "") -> Iterator[str]:
 
 def sample(kind: Any, values: Mapping[str, Any], path: str = "") -> Any:
     """Return a value in which every field is set. `values` replace the texts, numbers and switches."""
+    if path == "jobs" and path in values:
+        return values[path]
     if get_origin(kind) in {Union, UnionType}:
         kind = next(one for one in get_args(kind) if one is not NoneType)
     if fields := getattr(kind, "__struct_fields__", None) or getattr(kind, "_fields", None):
         hints = get_type_hints(kind)
+        if kind is ClaimTicket:
+            values = {**values, "ticket": None}  # It cannot have labels too.
         return kind(*(sample(hints[one], values, f"{path}.{one}".lstrip(".")) for one in fields))
     if get_origin(kind) is tuple:
         return tuple(sample(one, values, path) for one in get_args(kind) if one is not ...)
@@ -192,17 +213,18 @@ def test_each_field_needs_its_right(kind: type[Command]) -> None:
         right += "/own"
     values = own_values(fields)
     command = sample(kind, values)
-    assert is_allowed(machine, command, right)
+    also = ["use jobs/own"] if kind is PutTasks else []
+    assert is_allowed(machine, command, right, *also)
     weaker = "use *" if right.startswith("admin") else "read *"
     assert not is_allowed(machine, command, weaker)
     for field in fields:
         if field[0] in "@$":
             foreign = sample(kind, values | {field[1:]: OTHER_JOB if field == "@job" else "other"})
-            assert not is_allowed(machine, foreign, right), field
+            assert not is_allowed(machine, foreign, right, *also), field
         elif field[0] == "!":
             changed = sample(kind, values | {field[1:]: field == "!replace"})
-            assert not is_allowed(machine, changed, right), field
-            assert is_allowed(machine, changed, right.replace("use", "admin")), field
+            assert not is_allowed(machine, changed, right, *also), field
+            assert is_allowed(machine, changed, right.replace("use", "admin"), *also), field
     if "@job" in fields:
         # Also if the job is gone, or does not exist yet.
         node.carry_out(CancelJob(OWN_JOB))
@@ -231,3 +253,20 @@ async def test_only_an_administrator_overrides_a_pause(make_api: MakeApi) -> Non
         refused = await ann.call(*call)
         assert (refused.status, refused.body["verb"]) == (403, "admin"), call
         assert (await root.call(*call)).status == 200
+
+
+async def test_jobs_of_schedules_and_finished_jobs_need_the_right_for_their_tube(
+    make_api: MakeApi,
+) -> None:
+    """Only an administrator reserves a job past the limits of its tube."""
+    _, root = await guarded(make_api)
+    ann = await client(root, "ann", "use tasks", "use jobs/own")
+    tasks = [{"id": tube, "schedule": "1h", "job": {"tube": tube}} for tube in ("own", "other")]
+    assert (await root.call("PUT /v1/pools/p/tasks", {"tasks": tasks})).status == 200
+    for tube, status in (("own", 200), ("other", 403)):
+        await root.call(f"PUT /v1/tubes/{tube}", {"keep": "1h", "group_limit": 1})
+        assert (await ann.call(f"POST /v1/pools/p/tasks/{tube}/run")).status == status
+        job = (await root.call(f"POST /v1/tubes/{tube}/jobs", {"body": "x"})).body["job"]
+        assert (await ann.call(f"POST /v1/jobs/{job}/reserve", {})).status == 403
+        await root.call(f"DELETE /v1/jobs/{job}")
+        assert (await ann.call(f"GET /v1/jobs/{job}?wait=1s")).status == status

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from jsonschema import Draft202012Validator
 
 from coterie.gateway.openapi import document as openapi
 from coterie.gateway.openapi.example_requests import EXAMPLES
+from coterie.gateway.openapi.examples import ExampleRequest
 from coterie.gateway.operations.route import Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.replies import CBOR, JSON, PROBLEM_CBOR, PROBLEM_JSON
@@ -44,6 +46,14 @@ def operations(document: Any) -> list[tuple[str, str, Any]]:
         for path, methods in document["paths"].items()
         for method, operation in methods.items()
     ]
+
+
+def _examples() -> Iterator[tuple[ExampleRequest, Route]]:
+    router = Router((route.method, route.path, route) for route in ROUTES)
+    for request in EXAMPLES:
+        route = request.route(router)
+        assert route is not None, request.call
+        yield request, route
 
 
 def references(value: Any) -> list[str]:
@@ -123,17 +133,43 @@ def test_operations_are_complete(document: Any) -> None:
         "Retry-After",
     }
     body = document["components"]["schemas"]["AcquireLockBody"]
-    assert (body["required"], body["additionalProperties"]) == (["session"], False)
+    assert (body["required"], body["additionalProperties"]) == ([], False)
     revoke = document["paths"]["/v1/resources/{name}/tickets/{ticket}"]["delete"]
     (session,) = (one for one in revoke["parameters"] if one["name"] == "session")
-    assert session["required"]
+    assert not session["required"]
+
+
+def test_operations_that_wait_or_renew_are_marked(document: Any) -> None:
+    def marked(mark: str) -> set[str]:
+        return {one["operationId"] for _, _, one in operations(document) if one.get(mark)}
+
+    assert marked("x-coterie-renews") == {"renewSession", "renewSessions", "touchJob", "takeTasks"}
+    assert marked("x-coterie-waits") > {"acquireLock", "claimTicket", "reserveJobs", "revokeLock"}
+    assert "releaseLock" not in marked("x-coterie-waits")
+
+
+@pytest.mark.parametrize(
+    ("command", "is_valid"),
+    [
+        ({"call": "acquireLock", "name": "a", "ttl": "5s"}, True),
+        ({"call": "renewSession", "session": "1-a"}, True),
+        ({"call": "POST /v1/locks/a/acquire", "ttl": "5s"}, True),
+        ({"call": "acquireLock", "ttl": "5s"}, False),
+        ({"call": "releaseLock", "name": "a", "session": "1-a", "token": "x"}, False),
+        ({"call": "getLock", "name": "a"}, False),
+        ({"call": "runBatch", "commands": []}, False),
+    ],
+)
+def test_the_commands_of_a_batch_have_types(document: Any, command: Any, is_valid: bool) -> None:
+    schema = {"components": document["components"], "$ref": "#/components/schemas/BatchBody"}
+    assert Draft202012Validator(schema).is_valid({"commands": [command]}) == is_valid
 
 
 def test_header_fields_of_examples_are_parameters(document: Any) -> None:
-    for method, path, operation in operations(document):
-        named = {one["name"] for one in operation.get("parameters", ()) if one["in"] == "header"}
-        for example in operation["x-examples"]:
-            assert example.get("headers", {}).keys() <= named, f"{method} {path}"
+    for request, route in _examples():
+        parameters = document["paths"][route.path][route.method.lower()].get("parameters", ())
+        named = {one["name"] for one in parameters if one["in"] == "header"}
+        assert request.headers.keys() <= named, request.call
 
 
 def test_the_code_of_a_problem_selects_its_schema(document: Any) -> None:
@@ -173,18 +209,13 @@ def test_generated_clients_compile(document: Any) -> None:
     assert {kind["type"] for kind in acquire["anyOf"]} == {"string", "null"}
 
 
-def test_every_route_has_an_example(document: Any) -> None:
+def test_every_route_has_an_example() -> None:
     """Add the examples of new routes to cluster/coterie/gateway/openapi/example_requests.py."""
-    without = [
-        f"{method} {path}"
-        for method, path, operation in operations(document)
-        if not any(one["status"] < 400 for one in operation["x-examples"])
-    ]
+    shown = {route.operation for request, route in _examples() if request.status < 400}
+    without = [f"{route.method} {route.path}" for route in ROUTES if route.operation not in shown]
     # The examples run against a cluster, and these succeed only at empty nodes.
     assert without == ["POST /v1/cluster/init", "POST /v1/cluster/upload"]
     assert Counter(request.key for request in EXAMPLES).most_common(1)[0][1] == 1
-    router = Router((route.method, route.path, route) for route in ROUTES)
-    assert all(request.route(router) for request in EXAMPLES)
 
 
 def test_schemas_have_plain_names(document: dict[str, Any]) -> None:

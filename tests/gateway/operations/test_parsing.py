@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from coterie.api.locks import AcquireLockBody
+from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN
 from coterie.api.schema.operations import CONSISTENCY, LIMIT, PREFIX, WAIT, Nothing
 from coterie.api.sessions import OpenSessionBody
 from coterie.api.tasks import PutTasksBody
@@ -27,8 +28,6 @@ def refused(call: Any, *arguments: Any, **options: Any) -> Problem:
 @pytest.mark.parametrize(
     ("body", "field", "words"),
     [
-        (b"", "session", "is missing"),
-        (b"{}", "session", "is missing"),
         (b"{", "body", "is not JSON"),
         (b"\xff", "body", "is not JSON"),
         (b'{"session":"\xff"}', "body", "is not JSON"),
@@ -36,8 +35,8 @@ def refused(call: Any, *arguments: Any, **options: Any) -> Problem:
         (b"[]", "body", "expected object, got array"),
         (b"null", "body", "expected object, got null"),
         (b'{"session":"a"} {}', "body", "is not JSON"),
-        (b'{"session":5}', "session", "expected str, got int"),
-        (b'{"session":null}', "session", "expected str, got null"),
+        (b'{"session":5}', "session", "expected str | null, got int"),
+        (b'{"priority":null}', "priority", "expected int, got null"),
         (b'{"session":""}', "session", "length >= 1"),
         (b'{"session":"a","waits":1}', "waits", "expected one of: session, wait, mode, priority"),
         (b'{"session":"a","mode":"greedy"}', "mode", "expected one of: exclusive, shared"),
@@ -165,7 +164,7 @@ def test_invalid_names_are_refused(name: str) -> None:
 
 def test_a_duration_out_of_range_is_refused() -> None:
     """The message has the range."""
-    limits = "ttl", parsing.TTL_MS_MIN, parsing.TTL_MS_MAX
+    limits = "ttl", TTL_MS_MIN, TTL_MS_MAX
     problem = refused(parsing.length_ms, "99ms", *limits)
     assert problem.detail == 'ttl: "99ms" is out of range; use 100ms to 30d'
     assert refused(parsing.length_ms, 10**30, *limits).code == "bad_request"
@@ -240,3 +239,9 @@ def test_an_invalid_path_is_refused(raw: str) -> None:
     """Otherwise, different paths could have the same name."""
     assert refused(parsing.path_segment, raw, "name").reason == {"field": "name"}
     assert parsing.path_segment("a%2Fb%25", "name") == "a/b%"
+
+
+@pytest.mark.parametrize("body", [b"", b"{}"])
+def test_a_missing_field_is_named(body: bytes) -> None:
+    problem = refused(BodyReader(OpenSessionBody).read, body, None)
+    assert problem.detail == "ttl: is missing, and required"

@@ -114,6 +114,56 @@ async def is_free(api: Api, kind: Kind) -> bool:
     return got.status == 200 and got.body.get("jobs") != [] and got.body.get("tasks") != []
 
 
+# Grants with their own TTL.
+
+
+@pytest.mark.parametrize("name", ["lock", "semaphore", "ticket"])
+async def test_an_acquire_with_a_ttl_needs_no_session(api: Api, send: Send, name: str) -> None:
+    kind = await prepare(api, name)
+    status, grant = await send(kind.acquire, {"ttl": "10s"}, "first")
+    assert status == 200
+    await api.advance(9_000)
+    assert await send(kind.acquire, {"ttl": 10}, "first") == (200, grant)
+    await api.advance(9_000)
+    assert (await send(kind.acquire, {"ttl": "10s"}, "second"))[0] == 409
+    keepalive = f"/v1/sessions/{grant['session']}/keepalive"
+    assert (await send(keepalive, {"ttl": "1h"}, "longer"))[1]["expires_in_ms"] == 3_600_000
+    assert len((await api.get("/v1/sessions")).body["sessions"]) == 2  # With the issuer.
+    assert (await send(*kind.releasing(grant["session"], grant["token"]), "release"))[0] == 200
+    assert (await send(keepalive, {}, "again"))[0] == 410
+    assert await is_free(api, kind)
+
+
+@pytest.mark.parametrize("name", ["lock", "semaphore", "ticket"])
+@pytest.mark.parametrize(
+    ("body", "detail"),
+    [
+        ({}, 'session: is missing; send the id of a session, or a ttl such as "30s"'),
+        ({"session": "1-a", "ttl": "5s"}, "ttl: cannot be used together with session"),
+        ({"ttl": 0}, "ttl: "),
+    ],
+)
+async def test_an_acquire_needs_a_session_or_a_ttl(
+    api: Api, name: str, body: Body, detail: str
+) -> None:
+    got = await api.post(KINDS[name].acquire, body)
+    assert got.status == 400
+    assert got.body["detail"].startswith(detail)
+
+
+async def test_an_atomic_batch_cannot_open_a_temporary_session(api: Api) -> None:
+    commands = [{"call": "acquireLock", "name": "x", "ttl": "5s"}]
+    got = await api.post("/v1/batch", {"commands": commands, "atomic": True})
+    assert (got.status, got.body["field"]) == (400, "commands[0].ttl")
+
+
+async def test_the_channel_of_an_acquire_with_a_ttl_gets_the_pushes(api: Api) -> None:
+    channel = await ChannelClient.open(api)
+    await channel.call("POST /v1/locks/x/acquire", {"ttl": "10s"})
+    await api.post("/v1/locks/x/revoke", {})
+    assert [name for name, _ in await channel.pushes()] == ["revoked"]
+
+
 # Renewals.
 
 

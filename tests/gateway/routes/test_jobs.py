@@ -70,6 +70,8 @@ async def test_put_reserve_and_delete_a_job(any_api: Api) -> None:
         "key": None,
         "failures": 0,
         "dead_letter": None,
+        "group": None,
+        "keep_ms": 0,
     }
     got = await act(any_api, job, "delete", token=taken["token"])
     assert (got.status, got.body) == (200, {"job": job, "tube": "mail", "state": "deleted"})
@@ -345,6 +347,10 @@ async def test_show_a_job(any_api: Api) -> None:
     (taken,) = await reserve(any_api, session=session)
     await any_api.advance(500)
     assert (await any_api.get(f"/v1/jobs/{job}")).body == {
+        "group": None,
+        "keep_ms": 0,
+        "traceback": None,
+        "result": None,
         "worker": None,
         "job": job,
         "tube": "mail",
@@ -382,6 +388,11 @@ async def test_show_and_list_tubes(any_api: Api) -> None:
         "tube": "b",
         "dead": 0,
         "oldest_ready_ms": 0,
+        "group_limit": None,
+        "rate": None,
+        "keep_ms": 0,
+        "groups": 0,
+        "throttled_for_ms": 0,
         "ready": 1,
         "delayed": 1,
         "reserved": 0,
@@ -494,3 +505,72 @@ async def test_a_body_can_have_64_kib(api: Api) -> None:
     await put(api, "\x01" * 65_536)
     got = await api.post("/v1/tubes/mail/jobs", {"body": "x" * 65_537})
     assert (got.status, got.code) == (413, "too_large")
+
+
+async def waiting_for(api: Api, job: int) -> asyncio.Task[ApiResponse]:
+    """Start to wait for a job, and return when the node watches it."""
+    task = api.start(api.get(f"/v1/jobs/{job}?wait=1m"))
+    await until(lambda: len(api.gateway._context.hub))
+    return task
+
+
+@pytest.mark.parametrize(
+    ("what", "fields", "shown"),
+    [
+        ("delete", {"result": {"sum": 3}}, {"state": "done", "result": {"sum": 3}}),
+        ("delete", {"result": {"base64": "/w=="}}, {"result": {"base64": "/w=="}}),
+        ("bury", {}, {"state": "buried", "result": None}),
+        (
+            "release",
+            {"error": {"type": "E"}, "traceback": "first" + "x" * 4_000},
+            {"tube": "failed", "came_from": "mail", "traceback": "x" * 4_000},
+        ),
+    ],
+)
+async def test_wait_for_a_job(any_api: Api, what: str, fields: Any, shown: Any) -> None:
+    """The wait is not in the log, and other changes of the job do not end it."""
+    job = await put(any_api, keep="1h", dead_letter={"tube": "failed", "after": 1})
+    index = any_api.node.machine.index
+    waiting = await waiting_for(any_api, job)
+    assert any_api.node.machine.index == index
+    (taken,) = await reserve(any_api)
+    assert (await any_api.get(f"/v1/jobs/{job}?wait=20ms")).body["state"] == "reserved"
+    assert (await act(any_api, job, what, token=taken["token"], **fields)).status == 200
+    assert shown.items() <= (await waiting).body.items()
+    assert not len(any_api.gateway._context.hub)
+
+
+async def test_a_wait_for_a_job_that_is_not_kept_ends_with_404(api: Api) -> None:
+    job = await put(api)
+    waiting = await waiting_for(api, job)
+    await api.delete(f"/v1/jobs/{job}")
+    assert (await waiting).code == "job_not_found"
+
+
+async def test_settings_of_a_tube(api: Api) -> None:
+    """They are replaced as a whole, and keep the tube."""
+    body = {"group_limit": 2, "rate": {"limit": 5, "per": "1m"}, "keep": "1s"}
+    settings = {"group_limit": 2, "rate": {"limit": 5, "per_ms": 60_000}, "keep_ms": 1_000}
+    assert (await api.call("PUT", "/v1/tubes/mail", body=body)).body == {"tube": "mail", **settings}
+    (tube,) = (await api.get("/v1/tubes")).body["tubes"]
+    assert settings.items() <= tube.items()
+    await api.call("PUT", "/v1/tubes/mail", body={})
+    assert (await api.get("/v1/tubes")).body["tubes"] == []
+
+
+@pytest.mark.parametrize(
+    ("call", "body", "field"),
+    [
+        ("POST /v1/tubes/t/jobs", {"body": "x", "replace": True}, "replace"),
+        ("POST /v1/tubes/t/jobs", {"body": "x", "group": "a\n"}, "group"),
+        ("POST /v1/jobs/1/delete", {"result": 1}, "result"),
+        ("POST /v1/jobs/1/bury", {"token": 1, "traceback": "x"}, "traceback"),
+        ("PUT /v1/tubes/t", {"rate": {"limit": 1, "per": "0s"}}, "rate.per"),
+        ("PUT /v1/pools/p/tasks", {"tasks": [{"id": "a", "job": {"tube": "t"}}]}, "tasks[0].job"),
+    ],
+)
+async def test_fields_that_cannot_have_an_effect(
+    api: Api, call: str, body: Any, field: str
+) -> None:
+    got = await api.call(*call.split(), body=body)
+    assert (got.status, got.body["field"]) == (400, field)

@@ -15,6 +15,7 @@ from tests.gateway.solo_node import SoloNode
 KEY, OTHER = b"the first key of these tests" * 3, b"the second key of these tests" * 3
 SETTINGS = {"window_size": 2, "window_interval": "20s", "active_windows": 2}
 MADE = {"room": "r", "window_size": 2, "window_interval_ms": 20_000, "active_windows": 2}
+MADE |= {"opens_at_ms": None, "paused": False}
 
 
 async def join(api: Api, **options: Any) -> ApiResponse:
@@ -78,6 +79,7 @@ async def test_places_are_admitted_window_by_window(any_api: Api) -> None:
         "expired": 2,
         "window_end": 6,
         "next_slide_in_ms": None,
+        "gated": False,
     }
     assert (await any_api.get("/v1/rooms")).body == {"rooms": [shown]}
 

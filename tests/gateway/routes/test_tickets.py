@@ -67,6 +67,8 @@ async def test_a_claim_returns_the_data_of_the_ticket(any_api: Api) -> None:
         "ticket": "a",
         "token": got.body["token"],
         "session": claimant,
+        "labels": {},
+        "tickets": None,
         "issuer": provider,
         "data": '{"port": 7}',
     }
@@ -160,8 +162,6 @@ async def test_a_revoked_ticket_ends_with_its_claim(any_api: Api) -> None:
     refused = await any_api.delete(f"{path}?session={claimant}")
     assert (refused.status, refused.code) == (409, "not_issuer")
     assert (refused.body["session"], refused.body["issuer"]) == (claimant, provider)
-    unnamed = await any_api.delete(path)
-    assert (unnamed.status, unnamed.body["field"]) == (400, "session")
     got = await any_api.delete(f"{path}?session={provider}")
     assert (got.status, got.body) == (200, {"claimant": claimant, "revoked": True})
     await any_api.post(f"{LAB}/release", {"session": claimant, "ticket": "a", "token": token})
@@ -188,6 +188,57 @@ async def test_tickets_end_with_the_session_of_their_issuer(any_api: Api) -> Non
     assert (await any_api.get(LAB)).status == 404
 
 
+async def add(api: Api, tickets: str, **more: Any) -> None:
+    """Issue a permanent ticket for each letter."""
+    for ticket in tickets:
+        assert (await api.post(f"{LAB}/tickets", {"ticket": ticket, **more})).status == 201
+
+
+async def test_only_an_administrator_changes_a_permanent_ticket(api: Api) -> None:
+    await add(api, "a")
+    session = await api.open()
+    assert (await issue(api, session, "a")).code == "not_issuer"
+    assert (await api.delete(f"{LAB}/tickets/a?session={session}")).code == "not_issuer"
+    assert (await api.delete(f"{LAB}/tickets/a")).status == 200
+    assert (await api.get(LAB)).code == "resource_not_found"
+
+
+async def test_a_claim_gets_several_tickets_by_label_or_none(api: Api) -> None:
+    await add(api, "a")
+    await add(api, "bcd", labels={"os": "mac", "cpu": "arm"}, data="x")
+    wanted: dict[str, Any] = {"labels": {"os": "mac"}, "count": 2, "note": "build 812"}
+    got = (await claim(api, await api.open(), **wanted)).body
+    shared = {"issuer": "", "data": "x", "labels": {"os": "mac", "cpu": "arm"}}
+    assert got["tickets"] == [
+        {"ticket": "b", "token": got["token"], **shared},
+        {"ticket": "c", "token": got["token"] + 1, **shared},
+    ]
+    refused = await claim(api, await api.open(), **wanted)
+    assert refused.code == "no_ticket_free"
+    assert (refused.body["matching"], refused.body["holder_note"]) == (3, "build 812")
+    assert (await api.get(LAB)).body["free_count"] == 2
+
+
+async def test_the_session_of_a_claim_ends_with_its_last_ticket(api: Api) -> None:
+    await add(api, "ab")
+    got = (await api.post(f"{LAB}/claim", {"ttl": "30s", "count": 2})).body
+    for ticket, status in zip(got["tickets"], (200, 410), strict=True):
+        body = {"session": got["session"], "ticket": ticket["ticket"], "token": ticket["token"]}
+        assert (await api.post(f"{LAB}/release", body)).status == 200
+        assert (await api.get(f"/v1/sessions/{got['session']}")).status == status
+
+
+async def test_a_resumed_ticket_goes_to_the_waiter_with_priority(api: Api) -> None:
+    await add(api, "a")
+    assert (await api.post(f"{LAB}/tickets/a/drain")).body["drained"] is True
+    api.start(claim(api, await api.open(), wait="30s"))
+    await queued(api, 1)
+    urgent = api.start(claim(api, await api.open(), wait="30s", priority=-1))
+    await queued(api, 2)
+    assert (await api.post(f"{LAB}/tickets/a/resume")).body["drained"] is False
+    assert (await urgent).body["ticket"] == "a"
+
+
 async def test_show_a_resource(any_api: Api) -> None:
     provider, holder, other = [await any_api.open() for _ in range(3)]
     first = (await issue(any_api, provider, "b", data={"base64": "/w=="})).body["token"]
@@ -211,6 +262,9 @@ async def test_show_a_resource(any_api: Api) -> None:
                 "claimant": holder,
                 "claim_token": token,
                 "held_for_ms": 125,
+                "note": None,
+                "labels": {},
+                "drained": False,
             },
             {
                 "ticket": "a",
@@ -221,6 +275,9 @@ async def test_show_a_resource(any_api: Api) -> None:
                 "claimant": None,
                 "claim_token": None,
                 "held_for_ms": None,
+                "note": None,
+                "labels": {},
+                "drained": False,
             },
         ],
         "waiters": [
@@ -230,6 +287,10 @@ async def test_show_a_resource(any_api: Api) -> None:
                 "position": 1,
                 "waited_ms": 125,
                 "expires_in_ms": 9_875,
+                "labels": {},
+                "count": 1,
+                "priority": 0,
+                "note": None,
             }
         ],
         "ticket_count": 2,
@@ -275,7 +336,7 @@ async def test_a_resource_is_shown_without_too_much_data(api: Api) -> None:
 @pytest.mark.parametrize(
     ("path", "body", "field"),
     [
-        ("tickets", {"ticket": "a"}, "session"),
+        ("tickets", {"ticket": "a", "labels": {"os": ""}}, "labels[...]"),
         ("tickets", {"session": "1-a"}, "ticket"),
         ("tickets", {"session": "1-a", "ticket": ""}, "ticket"),
         ("tickets", {"session": "1-a", "ticket": "x\x00"}, "ticket"),
@@ -284,6 +345,11 @@ async def test_a_resource_is_shown_without_too_much_data(api: Api) -> None:
         ("claim", {}, "session"),
         ("claim", {"session": "1-a", "wait": "2h"}, "wait"),
         ("claim", {"session": "1-a", "ticket": 7}, "ticket"),
+        ("claim", {"session": "1-a", "count": 17}, "count"),
+        ("claim", {"session": "1-a", "ticket": "a", "count": 2}, "count"),
+        ("claim", {"session": "1-a", "ticket": "a", "labels": {"os": "mac"}}, "labels"),
+        ("claim", {"session": "1-a", "labels": {"os": "x\x00"}}, "labels"),
+        ("claim", {"session": "1-a", "note": "x\x00"}, "note"),
         ("release", {"session": "1-a", "token": 1}, "ticket"),
         ("release", {"session": "1-a", "ticket": "a"}, "token"),
         ("tickets/a/check", {}, "token"),

@@ -23,7 +23,8 @@ ONE_COMMAND_S_MAX = 60.0
 
 FUNCTIONS = """
 ask_forker() {
-    local at="$DESK/request.$BASHPID.$RANDOM" code
+    local at code
+    at=$(mktemp "$DESK/request.XXXXXXXX")
     mkfifo "$at.end"
     { printf '%s\\0' "$BASHPID" "$PWD" "$#" "$@"; env --null; } > "$at"
     # In a shell of its own: it is our standard output that the forker takes over.
@@ -31,7 +32,11 @@ ask_forker() {
     read -r code < "$at.end"
     return "$code"
 }
-coterie() { ask_forker coterie "$@"; }
+coterie() {
+    # A provider runs in the background, and gets the signals for its job.
+    if [ "$1" = provide ] && [ $BASHPID != $$ ]; then exec python3 -m coterie "$@"; fi
+    ask_forker coterie "$@"
+}
 python() { ask_forker python "$@"; }
 code=0
 """

@@ -18,7 +18,7 @@ import pytest_asyncio
 from coterie.client.aio import Client
 from coterie.client.rpc.requests import Request
 from tests.docs.comparing import is_shown
-from tests.docs.pages import ELSEWHERE, Block, blocks_of, pages, text_of
+from tests.docs.pages import ELSEWHERE, ROOT, Block, blocks_of, pages, text_of
 from tests.integration.cluster import NAMES, Cluster, started
 from tests.integration.docs.examples import Place, run_console
 from tests.integration.docs.shell import Forker, Shell
@@ -30,6 +30,10 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
     """Return the cluster of all pages."""
     async with started(tmp_path_factory.mktemp("docs")) as cluster:
+        # Only numbers with several digits may differ from a page, and job ids depend on earlier pages.
+        async with Client(cluster.endpoints) as client:
+            await client.tube("first-ids").put_many(range(10))
+            await client.tube("first-ids").purge()
         yield cluster
 
 
@@ -71,7 +75,10 @@ async def test_the_examples_of_a_page_work(
     variables = {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
     async with Shell(forker.pipes, folder, variables) as shell:
         before: str | None = None
-        for block in blocks_of(page, text_of(page)):
+        blocks = blocks_of(page, text_of(page))
+        for previous, block in zip([None, *blocks], blocks, strict=False):
+            if previous is not None and previous.language == "typescript" and block.is_output:
+                continue  # tests/integration/clients/test_typescript.py compares it.
             if block.is_output:
                 assert before is not None, f"{page}:{block.line}: of what is this the output?"
                 assert is_shown(block.text, before), describe(block, block.text, before)
@@ -85,6 +92,28 @@ async def test_the_examples_of_a_page_work(
                 ran = await shell.run(f"python {program.name}")
                 before = place.there(ran.printed)
                 assert ran.code == 0, describe(block, "exit code 0", f"{ran.code}\n{before}")
+
+
+async def test_the_readme_works_from_top_to_bottom(
+    cluster: Cluster, forker: Forker, tmp_path: Path
+) -> None:
+    """For one user. The cluster of this test stands for that of `make run`."""
+    await cluster.repair()
+    await end_all_sessions(cluster)
+    place = place_of(cluster)
+    text = (ROOT / "README.md").read_text(encoding="utf-8").replace(".data/dev/", ".coterie/")
+    text = re.sub(r"(?m)^\$ (make |\. \.venv/).*", "$ true", text)
+    async with Shell(
+        forker.pipes, tmp_path, {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
+    ) as shell:
+        for block in blocks_of("README.md", text):
+            if block.language == "python":
+                (tmp_path / "example.py").write_text(place.here(block.text), encoding="utf-8")
+                ran = await shell.run("python example.py")
+                assert ran.code == 0, ran.printed
+            else:
+                assert block.is_run, block
+                await run_console(block, shell, place)
 
 
 async def test_all_metrics_are_documented(cluster: Cluster) -> None:

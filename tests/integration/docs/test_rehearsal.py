@@ -13,7 +13,7 @@ from jepsen.ports import claimed_ports
 from tests.docs.pages import ROOT, blocks_of, text_of
 from tests.integration.docs.examples import Place, run_console
 from tests.integration.docs.shell import Shell
-from tests.integration.releases import install_last
+from tests.integration.releases import install_release
 
 PAGE = "rehearsal.md"
 PORTS = [str(first + number) for first in (7100, 7200) for number in range(1, 7)]
@@ -22,7 +22,7 @@ PORTS = [str(first + number) for first in (7100, 7200) for number in range(1, 7)
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 async def test_the_rehearsal_works(tmp_path: Path) -> None:
     """`old` is the release, and `new` is this version."""
-    install(tmp_path / "old", install_last(tmp_path / "release"))
+    install(tmp_path / "old", install_release("0.2.0", tmp_path / "release"))
     install(tmp_path / "new", ROOT / "cluster")
     with contextlib.ExitStack() as claims:
         ports = map(str, claimed_ports(len(PORTS), claims))

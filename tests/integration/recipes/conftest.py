@@ -10,8 +10,8 @@ import pytest_asyncio
 from tests.integration.cluster import Cluster, started
 
 
-@pytest_asyncio.fixture(scope="package", loop_scope="package")
+@pytest_asyncio.fixture(scope="module", loop_scope="package")
 async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
-    """Run three nodes for all recipes of this test process."""
+    """Run three nodes for one recipe, so that it does not see the sessions of an earlier one."""
     async with started(tmp_path_factory.mktemp("recipes")) as cluster:
         yield cluster

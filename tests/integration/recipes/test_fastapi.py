@@ -42,9 +42,11 @@ async def test_two_servers_are_one_shop(cluster: Cluster, tmp_path: Path) -> Non
     Visitors can change the server while they wait. One server dies, and its mails are sent by the
     other.
     """
-    async with running(cluster, "fastapi", tmp_path) as programs, aiohttp.ClientSession() as http:
+    async with running(cluster, "fastapi", tmp_path) as programs, _visitor() as http:
         one, two = await asyncio.gather(start(programs, "one"), start(programs, "two"))
         urls = [one[1], two[1]]
+        assert (await asked(http, "POST", f"{urls[0]}/items/shoe"))[0] == 403
+        assert "Welcome" in await _page(http, urls[0])
         assert (await asked(http, "POST", f"{urls[0]}/items/{'x' * 300}"))[0] == 400
         await _sell_out(http, urls)
         async with Client(programs.endpoints, timeout_ms=120_000) as client:
@@ -73,6 +75,7 @@ async def _sell_out(http: aiohttp.ClientSession, urls: list[str]) -> None:
 
 async def _queue(sale: Room, urls: list[str]) -> None:
     """Check that the first visitor is admitted immediately, and two others wait, at any server."""
+    await sale.delete()
     await sale.set(window_size=1, window_interval="1h", active_windows=100)
     async with contextlib.AsyncExitStack() as stack:
         visitors = [await stack.enter_async_context(_visitor()) for _ in range(3)]
@@ -80,6 +83,7 @@ async def _queue(sale: Room, urls: list[str]) -> None:
         assert "Welcome" in pages[0]
         assert "1. in the queue" in pages[1]
         assert "2. in the queue" in pages[2]
+        assert (await asked(visitors[1], "POST", f"{urls[0]}/items/shoe"))[0] == 403
         assert "2. in the queue" in await _page(visitors[2], urls[1])
         await sale.set(window_size=1, window_interval="100ms", active_windows=1_000)
 

@@ -27,6 +27,7 @@ from coterie.api.jobs import (
     ReleaseJob,
     Reserved,
     ReserveJobs,
+    SetTube,
 )
 from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted, ReleaseLock, RevokeLock
 from coterie.api.revocations import Revoked
@@ -44,7 +45,7 @@ from coterie.api.sessions import (
     SessionsRevoked,
 )
 from coterie.api.tasks import ALLOW, NewTask, PutTasks, RemovePool, RunTask, Schedule, Work
-from coterie.api.tickets import ClaimTicket, IssueTicket
+from coterie.api.tickets import ClaimTicket, DeleteTicket, IssueTicket
 from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.locks import history
@@ -127,10 +128,19 @@ def test_accounts_follow_the_objects(
     drive.ask(*(CloseSession(session.id) for session in machine.sessions), node="n2")
     drive.at(machine.now_ms + 100 * HOUR)
     drive.ask(
-        *(one for name in names["tubes"] for one in (PurgeTube(name), PauseTube(name, 0))),
+        *(
+            one
+            for name in names["tubes"]
+            for one in (PurgeTube(name), PauseTube(name, 0), SetTube(name))
+        ),
         *(DeleteFifo(name, force=True) for name in names["fifos"]),
         *map(DeleteSemaphore, names["semaphores"]),
         *map(DeleteRoom, names["rooms"]),
+        *(
+            DeleteTicket(name, one)
+            for name, its in machine.tickets.resources
+            for one in its.tickets
+        ),
         *map(RemovePool, names["pools"]),
         node="n2",
     )

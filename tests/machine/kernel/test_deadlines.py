@@ -74,6 +74,18 @@ def test_keepalives_do_not_grow_the_heap() -> None:
     assert len(deadlines._heap) == 1
 
 
+def test_alternating_long_and_short_deadlines_do_not_grow_the_heap() -> None:
+    deadlines, timer = Deadlines(), Timer(100)
+    deadlines.arm(SESSION_ENDS, 1, timer)
+    for _ in range(1000):
+        timer.deadline_ms = 9000
+        deadlines.advance(SESSION_ENDS, 1, timer, 5000)
+    assert len(deadlines._heap) < 100
+    assert deadlines.pop_due(4999) is None
+    assert deadlines.pop_due(5000) == (SESSION_ENDS, timer)
+    assert deadlines.next_ms() is None
+
+
 def test_outdated_entries_are_not_all_corrected_at_once() -> None:
     """There can be a million of them. The timers are still due in order."""
     deadlines, timers = Deadlines(), [Timer(100 + order) for order in range(1000)]
@@ -111,6 +123,12 @@ def test_agrees_with_a_sorted_list(rng: random.Random) -> None:
             timer = Timer(now_ms + rng.randrange(1, 50))
             deadlines.arm(SESSION_ENDS, order, timer)
             armed.append((order, timer))
+        elif draw < 0.55 and armed:
+            number, timer = rng.choice(armed)
+            wanted_ms = now_ms + rng.randrange(1, 30)
+            expected_ms = min(wanted_ms, timer.deadline_ms)
+            deadlines.advance(SESSION_ENDS, number, timer, wanted_ms)
+            assert timer.deadline_ms == expected_ms
         elif draw < 0.7 and armed:
             rng.choice(armed)[1].deadline_ms += rng.randrange(30)
         elif draw < 0.85 and armed:

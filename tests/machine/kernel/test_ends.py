@@ -78,6 +78,8 @@ def test_the_steps_have_the_result_of_one_step(kind: str, why: str) -> None:
         assert size(drive, session) == max(0, before - STEP)
     assert drive.machine.core.events[0].what == why
     model.machine.level = 2
+    for job in model.machine.jobs.store.jobs.values():
+        job.counters.ready_ms = model.machine.now_ms  # Level 1 does not store it.
     assert objects(drive.machine) == objects(model.machine)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from itertools import groupby
 from typing import Any
 
 from coterie.api import limits
@@ -21,6 +22,7 @@ from coterie.api.jobs import (
     JobNotFound,
     JobPut,
     JobReserved,
+    JobsRetried,
     JobView,
     KeepTubes,
     KickJob,
@@ -35,16 +37,20 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJob,
     ReserveJobs,
+    RetryJobs,
     ReturnJob,
+    SetTube,
     Touched,
     TouchJob,
     TubeKicked,
     TubePaused,
     TubePurged,
+    TubeSet,
     TubesKept,
     TubeView,
 )
 from coterie.api.schema.base import SESSION_OBJECTS, Command, Outcome, QueueFull, StaleToken
+from coterie.api.schema.fields import payload_of
 from tests.machine.naive import NaiveSession, NaiveWait, PrimitiveModel
 
 NOBODY = ""
@@ -67,6 +73,7 @@ class ModelJob:
     letter: DeadLetter | None
     state: str = "ready"
     at: int = 0
+    ready_ms: int = 0
     token: int = 0
     session: str | None = None
     since_ms: int = 0
@@ -81,6 +88,11 @@ class ModelJob:
     kicks: int = 0
     came_from: str | None = None
     date_ms: int | None = None
+    group: str | None = None
+    keep_ms: int = 0
+    traceback: str | None = None
+    former_letter: DeadLetter | None = None
+    result: bytes | None = None
 
     @property
     def rank(self) -> tuple[int, int, int]:
@@ -101,13 +113,20 @@ class ModelTube:
     paused_for_ms: int = 0
     resumes_ms: int | None = None
     keepers: list[str] = field(default_factory=list)
+    settings: SetTube = field(default_factory=lambda: SetTube("-"))
+    # By group; None stands for the jobs without one.
+    turns: dict[str | None, int] = field(default_factory=lambda: {None: 0})
+    # The time from which each reservation counts towards the rate.
+    starts: list[int] = field(default_factory=list)
+    opens_ms: int | None = None
 
 
 @dataclass
-class JobModel(PrimitiveModel):
-    """All jobs and tubes."""
+class JobTables(PrimitiveModel):
+    """All jobs and tubes, and queries about them."""
 
     jobs: list[ModelJob] = field(default_factory=list)
+    finished: list[ModelJob] = field(default_factory=list)
     tubes: dict[str, ModelTube] = field(default_factory=dict)
     last_id: int = 0
     skipped: int = 0
@@ -119,6 +138,148 @@ class JobModel(PrimitiveModel):
     kicks_left: int = 0
     purges_left: int = 0
     level: int = 1
+
+    def job(self, job_id: int) -> ModelJob | None:
+        """Return the job with this id."""
+        return next((job for job in self.jobs if job.id == job_id), None)
+
+    def job_of(self, tube: str, key: str) -> ModelJob | None:
+        """Return the job of a tube that uses this key."""
+        return next(
+            (j for j in self.jobs if (j.tube, j.key) == (tube, key) and j.came_from is None), None
+        )
+
+    def ordered(self, tube: str, state: str) -> list[ModelJob]:
+        """Return the jobs of a tube in one state, in order."""
+        found = [job for job in self.jobs if (job.tube, job.state) == (tube, state)]
+        return sorted(found, key=lambda job: (state == "ready" and bool(job.group), job.rank))
+
+    def offer(self, name: str, group: str | None) -> ModelJob | None:
+        """Return the job of a group that may run now."""
+        limit = self.tubes[name].settings.group_limit if group else None
+        mine = [job for job in self.jobs if (job.tube, job.group) == (name, group)]
+        if limit and sum(job.state == "reserved" for job in mine) >= limit:
+            return None
+        if limit == 1:
+            mine = [job for job in mine if job.attempts][:1] or mine
+        return min(
+            (job for job in mine if job.state == "ready"), key=lambda j: j.rank, default=None
+        )
+
+    def next_job(self, name: str) -> ModelJob | None:
+        """Return the job that a worker of this tube gets."""
+        tube = self.tubes.get(name)
+        if tube is None or tube.resumes_ms is not None or tube.opens_ms is not None:
+            return None
+        offers = filter(None, (self.offer(name, group) for group in tube.turns))
+        return min(offers, key=lambda job: (job.priority, tube.turns[job.group]), default=None)
+
+    def unblocked(self, job: ModelJob) -> list[str]:
+        """Return the tube in which other jobs may run if this one changes."""
+        return [job.tube] if job.group and job.state != "ready" and self.queue(job.tube) else []
+
+    def queue(self, tube: str) -> list[NaiveWait]:
+        """Return the waiters of a tube, in order."""
+        return sorted((w for w in self.waits if tube in w.wants[0]), key=lambda w: w.arrival)
+
+    def is_available(self, tube: str) -> bool:
+        """Return whether it has a job for a waiter."""
+        return self.next_job(tube) is not None
+
+    def size(self, job: ModelJob) -> int:
+        """Return the size of the body and of the texts of the last error."""
+        error = "" if job.error is None else job.error.type + job.error.message
+        return len(job.body) + len(error.encode()) + len(job.traceback or "")
+
+    def session_size(self, session: str) -> int:
+        """Return the number of objects that a session holds or waits for."""
+        jobs = sum(job.session == session for job in self.jobs)
+        waits = sum(wait.session == session for wait in self.waits)
+        return jobs + waits + sum(session in tube.keepers for tube in self.tubes.values())
+
+    def tube_info(self, name: str) -> TubeView | None:
+        """Return the view of a tube."""
+        tube = self.tubes.get(name)
+        if tube is None:
+            return None
+        queue = self.queue(name)
+        ready = self.ordered(name, "ready")
+        # Within a rank, no job can have waited longer than one that was ready when it was put.
+        times: list[int] = []
+        for _, jobs in groupby(ready, key=lambda job: (bool(job.group), job.rank[:-1])):
+            for job in jobs:
+                times.append(job.ready_ms or job.put_ms + job.delay_ms)
+                if times[-1] == job.put_ms:
+                    break
+        return TubeView(
+            tube=name,
+            ready=len(ready),
+            delayed=len(self.ordered(name, "delayed")),
+            reserved=len(self.ordered(name, "reserved")),
+            buried=len(self.ordered(name, "buried")),
+            urgent=sum(job.priority < 1024 for job in ready),
+            waiting=len(queue),
+            total_jobs=tube.total,
+            deletes=tube.deletes,
+            pauses=tube.pauses,
+            paused_for_ms=0 if tube.resumes_ms is None else tube.paused_for_ms,
+            resumes_in_ms=0 if tube.resumes_ms is None else tube.resumes_ms - self.time_ms,
+            oldest_wait_ms=self.time_ms - queue[0].since_ms if queue else None,
+            dead=sum(job.tube == name and job.came_from is not None for job in self.jobs),
+            oldest_ready_ms=max(0, self.time_ms - min(times[:16])) if times else None,
+            group_limit=tube.settings.group_limit,
+            rate=tube.settings.rate,
+            keep_ms=tube.settings.keep_ms,
+            groups=len(tube.turns) - 1,
+            throttled_for_ms=(tube.opens_ms or self.time_ms) - self.time_ms,
+        )
+
+    def job_info(self, job: ModelJob, entry: int) -> JobView:
+        """Return the view of a job, without `entry`."""
+        is_held = job.state == "reserved"
+        left_ms = (
+            job.until_ms
+            if is_held
+            else self.time_ms
+            if job.state in {"ready", "buried"}
+            else job.at
+        )
+        return JobView(
+            job=job.id,
+            tube=job.tube,
+            state=job.state,
+            body=job.body,
+            is_text=job.is_text,
+            key=job.key,
+            priority=job.priority,
+            age_ms=self.time_ms - job.put_ms,
+            delay_ms=job.delay_ms,
+            ttr_ms=job.ttr_ms,
+            time_left_ms=max(0, left_ms - self.time_ms),
+            attempts=job.attempts,
+            failures=job.failures,
+            last_error=job.error,
+            timeouts=job.timeouts,
+            releases=job.releases,
+            buries=job.buries,
+            kicks=job.kicks,
+            came_from=job.came_from,
+            dead_letter=job.letter,
+            token=job.token if is_held else None,
+            session=job.session if is_held else None,
+            reserved_for_ms=self.time_ms - job.since_ms if is_held else None,
+            due_in_ms=None if job.due_ms is None else job.due_ms - self.time_ms,
+            at_ms=job.date_ms,
+            entry=entry,
+            group=job.group,
+            keep_ms=job.keep_ms,
+            traceback=job.traceback,
+            result=payload_of(job.result, True),
+        )
+
+
+class JobModel(JobTables):
+    """The changes of jobs and tubes."""
 
     # Time.
 
@@ -135,6 +296,7 @@ class JobModel(PrimitiveModel):
         self.kicks_left = limits.JOBS_KICKED_PER_ENTRY_MAX
         self.purges_left = limits.JOBS_PURGED_PER_ENTRY_MAX
         self.time_ms = max(self.time_ms, now_ms)
+        self.finished = [job for job in self.finished if job.at > self.time_ms]
         # The others wait for the next millisecond.
         held_up = [job.id for job in self.heads() if job.at <= before_ms]
         fell = 0
@@ -186,6 +348,11 @@ class JobModel(PrimitiveModel):
                 for tube in self.tubes.values()
                 if tube.resumes_ms is not None and tube.resumes_ms <= self.time_ms
             ),
+            *(
+                (tube.opens_ms, 14, tube.number)
+                for tube in self.tubes.values()
+                if tube.opens_ms is not None and tube.opens_ms <= self.time_ms
+            ),
         ]
 
     def meet(self, kind: int, number: int) -> None:
@@ -200,6 +367,7 @@ class JobModel(PrimitiveModel):
         elif kind == 7:
             (job,) = (j for j in self.jobs if j.id == number)
             job.state, job.date_ms = "ready", None
+            self.note_ready(job)
             self.hand_out([job.tube])
         elif kind == 8:
             (job,) = (j for j in self.jobs if j.state == "reserved" and j.token == number)
@@ -207,17 +375,23 @@ class JobModel(PrimitiveModel):
             self.timeouts += 1
             lasted_ms = self.time_ms - job.since_ms
             self.fail(job, Failure("time_to_run_exceeded", f"not finished after {lasted_ms} ms"))
+            freed = self.unblocked(job)
             self.back(job, has_failed=True)
-            self.hand_out([job.tube])
+            self.hand_out([*freed, job.tube])
         else:
             ((name, tube),) = ((n, t) for n, t in self.tubes.items() if t.number == number)
-            tube.resumes_ms = None
+            if kind == 9:
+                tube.resumes_ms = None
+            else:
+                tube.opens_ms = None
             self.hand_out([name])
 
     def next_deadline_ms(self) -> int | None:
         ends = [job.until_ms for job in self.jobs if job.state == "reserved"]
         ends += [max(job.at, self.time_ms + 1) for job in self.heads()]
         ends += [tube.resumes_ms for tube in self.tubes.values() if tube.resumes_ms is not None]
+        ends += [tube.opens_ms for tube in self.tubes.values() if tube.opens_ms is not None]
+        ends += [job.at for job in self.finished]
         other = super().next_deadline_ms()
         return min(ends if other is None else [*ends, other], default=None)
 
@@ -225,101 +399,6 @@ class JobModel(PrimitiveModel):
         """Return when the first date is due."""
         dates = [job.date_ms for job in self.jobs if job.date_ms is not None]
         return min(dates) + limits.JOB_DATE_MARGIN_MS if dates else None
-
-    # Queries.
-
-    def job(self, job_id: int) -> ModelJob | None:
-        """Return the job with this id."""
-        return next((job for job in self.jobs if job.id == job_id), None)
-
-    def job_of(self, tube: str, key: str) -> ModelJob | None:
-        """Return the job of a tube that uses this key."""
-        return next(
-            (j for j in self.jobs if (j.tube, j.key) == (tube, key) and j.came_from is None), None
-        )
-
-    def ordered(self, tube: str, state: str) -> list[ModelJob]:
-        """Return the jobs of a tube in one state, in order."""
-        found = [job for job in self.jobs if (job.tube, job.state) == (tube, state)]
-        return sorted(found, key=lambda job: job.rank)
-
-    def queue(self, tube: str) -> list[NaiveWait]:
-        """Return the waiters of a tube, in order."""
-        return sorted((w for w in self.waits if tube in w.wants[0]), key=lambda w: w.arrival)
-
-    def is_available(self, tube: str) -> bool:
-        """Return whether it has a job for a waiter."""
-        known = self.tubes.get(tube)
-        return known is not None and known.resumes_ms is None and bool(self.ordered(tube, "ready"))
-
-    def size(self, job: ModelJob) -> int:
-        """Return the size of the body and of the texts of the last error."""
-        error = "" if job.error is None else job.error.type + job.error.message
-        return len(job.body) + len(error.encode())
-
-    def session_size(self, session: str) -> int:
-        """Return the number of objects that a session holds or waits for."""
-        jobs = sum(job.session == session for job in self.jobs)
-        waits = sum(wait.session == session for wait in self.waits)
-        return jobs + waits + sum(session in tube.keepers for tube in self.tubes.values())
-
-    def tube_info(self, name: str) -> TubeView | None:
-        """Return the view of a tube."""
-        tube = self.tubes.get(name)
-        if tube is None:
-            return None
-        queue = self.queue(name)
-        ready = self.ordered(name, "ready")
-        return TubeView(
-            tube=name,
-            ready=len(ready),
-            delayed=len(self.ordered(name, "delayed")),
-            reserved=len(self.ordered(name, "reserved")),
-            buried=len(self.ordered(name, "buried")),
-            urgent=sum(job.priority < 1024 for job in ready),
-            waiting=len(queue),
-            total_jobs=tube.total,
-            deletes=tube.deletes,
-            pauses=tube.pauses,
-            paused_for_ms=0 if tube.resumes_ms is None else tube.paused_for_ms,
-            resumes_in_ms=0 if tube.resumes_ms is None else tube.resumes_ms - self.time_ms,
-            oldest_wait_ms=self.time_ms - queue[0].since_ms if queue else None,
-            dead=sum(job.tube == name and job.came_from is not None for job in self.jobs),
-            oldest_ready_ms=max((self.time_ms - job.put_ms for job in ready), default=None),
-        )
-
-    def job_info(self, job: ModelJob, entry: int) -> JobView:
-        """Return the view of a job, without `entry`."""
-        is_held = job.state == "reserved"
-        left_ms = job.until_ms if is_held else job.at if job.state == "delayed" else self.time_ms
-        return JobView(
-            job=job.id,
-            tube=job.tube,
-            state=job.state,
-            body=job.body,
-            is_text=job.is_text,
-            key=job.key,
-            priority=job.priority,
-            age_ms=self.time_ms - job.put_ms,
-            delay_ms=job.delay_ms,
-            ttr_ms=job.ttr_ms,
-            time_left_ms=max(0, left_ms - self.time_ms),
-            attempts=job.attempts,
-            failures=job.failures,
-            last_error=job.error,
-            timeouts=job.timeouts,
-            releases=job.releases,
-            buries=job.buries,
-            kicks=job.kicks,
-            came_from=job.came_from,
-            dead_letter=job.letter,
-            token=job.token if is_held else None,
-            session=job.session if is_held else None,
-            reserved_for_ms=self.time_ms - job.since_ms if is_held else None,
-            due_in_ms=None if job.due_ms is None else job.due_ms - self.time_ms,
-            at_ms=job.date_ms,
-            entry=entry,
-        )
 
     # Changes.
 
@@ -330,12 +409,40 @@ class JobModel(PrimitiveModel):
             self.tubes[name] = ModelTube(self.made)
         return self.tubes[name]
 
+    def regroup(self, name: str) -> None:
+        """Remove the groups of a tube that have no jobs, and give new ones the last turn."""
+        tube = self.tubes[name]
+        groups = [None, *(job.group for job in self.jobs if job.tube == name)]
+        tube.turns = {
+            group: tube.turns[group] if group in tube.turns else self.next_token()
+            for group in dict.fromkeys(groups)
+        }
+
+    def move(self, job: ModelJob, name: str) -> None:
+        """Move a job to another tube."""
+        source, job.tube, job.recent_failures = job.tube, "", 0
+        self.regroup(source)
+        job.tube = name
+        self.tube(name).total += 1
+        self.regroup(name)
+
+    def throttle(self, tube: ModelTube) -> None:
+        """Compute when the rate allows the next reservation."""
+        rate, tube.opens_ms = tube.settings.rate, None
+        if rate is None:
+            tube.starts = []
+        elif (
+            len(tube.starts) >= rate.limit and tube.starts[-rate.limit] + rate.per_ms > self.time_ms
+        ):
+            tube.opens_ms = tube.starts[-rate.limit] + rate.per_ms
+
     def remove_unused(self) -> None:
         """Remove unused tubes."""
         for name, tube in list(self.tubes.items()):
             has_jobs = any(job.tube == name for job in self.jobs)
             is_busy = has_jobs or self.queue(name) or tube.resumes_ms is not None
-            if not is_busy and not tube.keepers:
+            has_settings = tube.settings != SetTube(tube.settings.tube)
+            if not is_busy and not tube.keepers and not has_settings:
                 del self.tubes[name]
 
     def delay_of(self, command: PutJob | ReleaseJob) -> tuple[int, int | None]:
@@ -351,13 +458,20 @@ class JobModel(PrimitiveModel):
         job.session, job.token = None, 0
         job.state = "delayed" if delay_ms > 0 else "ready"
         job.at = self.time_ms + delay_ms
+        self.note_ready(job)
 
-    def fail(self, job: ModelJob, why: Failure) -> None:
+    def note_ready(self, job: ModelJob) -> None:
+        """Store when a job with a history became ready."""
+        if job.state == "ready" and self.level >= 2 and (job.until_ms or job.kicks or job.buries):
+            job.ready_ms = self.time_ms
+
+    def fail(self, job: ModelJob, why: Failure, traceback: str | None = None) -> None:
         """Count a failed attempt of a reserved job."""
         session = None if job.session is None else self.find(job.session)
         worker = why.worker or (None if session is None else session.id)
         job.failures += 1
         job.recent_failures += 1
+        job.traceback = traceback
         job.error = LastError(why.type, why.message, worker, self.wall_ms)
 
     def counted(self, job: ModelJob) -> int:
@@ -372,9 +486,8 @@ class JobModel(PrimitiveModel):
         if letter is not None and has_failed:
             has_room = letter.tube in self.tubes or len(self.tubes) < limits.TUBES_MAX
             if self.counted(job) >= letter.after and has_room:
-                job.recent_failures = 0
-                job.came_from, job.letter, job.tube = job.tube, None, letter.tube
-                self.tube(letter.tube).total += 1
+                job.came_from, job.letter, job.former_letter = job.tube, None, letter
+                self.move(job, letter.tube)
                 delay_ms = 0
         self.enqueue(job, delay_ms, date_ms)
 
@@ -385,6 +498,14 @@ class JobModel(PrimitiveModel):
         job.state, job.token, job.session = "reserved", self.next_token(), session or None
         job.since_ms, job.until_ms = self.time_ms, self.time_ms + lasts_ms
         job.attempts += 1
+        tube = self.tubes[job.tube]
+        if len(tube.turns) > 1:
+            tube.turns[job.group] = job.token
+        if (rate := tube.settings.rate) is not None:
+            # The periods of the walks are so short that each millisecond is a step of its own.
+            tube.starts = [at for at in tube.starts if at + rate.per_ms > self.time_ms]
+            tube.starts.append(self.time_ms)
+            self.throttle(tube)
         return Reservation(
             job.id,
             job.tube,
@@ -397,6 +518,8 @@ class JobModel(PrimitiveModel):
             job.key,
             self.counted(job),
             job.letter,
+            job.group,
+            job.keep_ms,
         )
 
     def take(
@@ -407,12 +530,7 @@ class JobModel(PrimitiveModel):
             limit = min(limit, max(1, limits.OWNED_PER_SESSION_MAX - self.session_size(session)))
         taken: list[Reservation] = []
         while len(taken) < limit:
-            ready = [
-                job
-                for name in tubes
-                if self.is_available(name)
-                for job in self.ordered(name, "ready")
-            ]
+            ready = [job for name in tubes if (job := self.next_job(name))]
             if not ready:
                 break
             best = min(ready, key=lambda job: job.rank)
@@ -429,13 +547,16 @@ class JobModel(PrimitiveModel):
 
     def free(self, session: str) -> list[str]:
         mine = sorted((j for j in self.jobs if j.session == session), key=lambda job: job.token)
+        freed = []
         for job in mine:
+            freed += self.unblocked(job)
             if self.is_expiring:
                 self.fail(job, Failure("session_expired", f"session {session} expired", session))
             self.back(job, has_failed=self.is_expiring)
+            freed.append(job.tube)
         for tube in self.tubes.values():
             tube.keepers = [keeper for keeper in tube.keepers if keeper != session]
-        return [job.tube for job in mine]
+        return freed
 
     def hand_out(self, names: list[str]) -> None:
         for name in names:
@@ -458,9 +579,15 @@ class JobModel(PrimitiveModel):
     def position(self, wait: NaiveWait) -> int:
         return 1 + [w.order for w in self.queue(wait.name)].index(wait.order)
 
-    def remove(self, job: ModelJob) -> None:
-        """Remove a job."""
+    def remove(self, job: ModelJob, freed: list[str], end: str | None = None) -> None:
+        """Remove a job, and keep it in the state `end`."""
+        freed += self.unblocked(job)
         self.jobs.remove(job)
+        self.regroup(job.tube)
+        if end and job.keep_ms:
+            job.state, job.at = end, self.time_ms + job.keep_ms
+            job.letter = job.date_ms = job.due_ms = None
+            self.finished.append(job)
 
     # Commands.
 
@@ -469,6 +596,10 @@ class JobModel(PrimitiveModel):
             return self.put(command, freed)
         if isinstance(command, ReserveJobs):
             return self.reserve_some(seq, command)
+        if isinstance(command, SetTube):
+            return self.configure(command, freed)
+        if isinstance(command, RetryJobs):
+            return self.retry(command, freed)
         if isinstance(command, KickTube):
             name = command.tube
             line = self.ordered(name, "buried") or self.ordered(name, "delayed")
@@ -486,13 +617,13 @@ class JobModel(PrimitiveModel):
             purged = found[: self.purges_left]
             self.purges_left -= len(purged)
             for job in purged:
-                self.remove(job)
+                self.remove(job, freed)
             return TubePurged(command.tube, len(purged), len(found) - len(purged))
         if isinstance(command, CancelKey):
             found = self.job_of(command.tube, command.key)
-            return self.cancel(None if found is None else found.id)
+            return self.cancel(None if found is None else found.id, freed)
         if isinstance(command, CancelJob):
-            return self.cancel(command.job)
+            return self.cancel(command.job, freed)
         if isinstance(command, PauseTube):
             return self.pause(command, freed)
         if isinstance(command, KeepTubes):
@@ -506,8 +637,9 @@ class JobModel(PrimitiveModel):
         """Put a job."""
         if command.tube not in self.tubes and len(self.tubes) >= limits.TUBES_MAX:
             return QueueFull("tubes", limits.TUBES_MAX)
-        if command.key is not None and (other := self.job_of(command.tube, command.key)):
-            return DuplicateKey(command.tube, command.key, other.id, other.state)
+        old = None if command.key is None else self.job_of(command.tube, command.key)
+        if old and not command.replace:
+            return DuplicateKey(command.tube, command.key, old.id, old.state)
         if command.is_id:
             for other in self.jobs:
                 if (other.tube, other.key, str(other.id)) == (command.tube, None, command.key):
@@ -516,6 +648,10 @@ class JobModel(PrimitiveModel):
             return QueueFull("jobs", limits.JOBS_MAX)
         if sum(map(self.size, self.jobs)) + len(command.body) > limits.JOB_BYTES_MAX:
             return QueueFull("bytes of jobs", limits.JOB_BYTES_MAX)
+        if old and old.state == "reserved":
+            old.key = None
+        elif old:
+            self.remove(old, freed, "cancelled")
         self.last_id += 1
         while command.key is None and self.job_of(command.tube, str(self.last_id)):
             self.last_id += 1
@@ -537,6 +673,10 @@ class JobModel(PrimitiveModel):
         self.tube(command.tube).total += 1
         self.enqueue(job, delay_ms, date_ms)
         self.jobs.append(job)
+        job.group, job.keep_ms = command.group, self.tubes[job.tube].settings.keep_ms
+        if command.keep_ms is not None:
+            job.keep_ms = command.keep_ms
+        self.regroup(job.tube)
         freed.append(job.tube)
         return JobPut(job.id, job.tube, job.state)
 
@@ -620,15 +760,17 @@ class JobModel(PrimitiveModel):
             return StaleToken(str(job.id), command.token, job.token, "job")
         if isinstance(command, DeleteJob):
             self.tube(job.tube).deletes += 1
-            self.remove(job)
+            job.result = command.result
+            self.remove(job, freed, "cancelled" if command.token is None else "done")
             return JobDeleted(job.id, job.tube)
         if isinstance(command, TouchJob):
             job.until_ms = max(job.until_ms, self.time_ms + job.ttr_ms)
             return Touched(job.id, job.tube, job.until_ms - self.time_ms)
+        freed += self.unblocked(job)
         if isinstance(command, (ReleaseJob, BuryJob)) and command.priority is not None:
             job.priority = command.priority
         if isinstance(command, (ReleaseJob, BuryJob)) and command.error is not None:
-            self.fail(job, command.error)
+            self.fail(job, command.error, command.traceback)
         if isinstance(command, ReleaseJob):
             job.releases += 1
             job.delay_ms, date_ms = self.delay_of(command)
@@ -646,14 +788,14 @@ class JobModel(PrimitiveModel):
         freed.append(job.tube)
         return JobMoved(job.id, job.tube, job.state)
 
-    def cancel(self, job_id: int | None) -> Cancelled:
+    def cancel(self, job_id: int | None, freed: list[str]) -> Cancelled:
         """Delete or cancel a job without a reservation."""
         job = None if job_id is None else self.job(job_id)
         if job is None:
             return Cancelled(job_id, False, "gone", None)
         if job.state == "reserved":
             return Cancelled(job.id, False, "reserved", job.until_ms - self.time_ms)
-        self.remove(job)
+        self.remove(job, freed, "cancelled")
         return Cancelled(job.id, True, "gone", None)
 
     def keep(self, command: KeepTubes) -> Outcome:
@@ -675,6 +817,40 @@ class JobModel(PrimitiveModel):
                 mine.remove(name)
                 self.tubes[name].keepers.remove(session)
         return TubesKept(session)
+
+    def configure(self, command: SetTube, freed: list[str]) -> Outcome:
+        """Replace the settings of a tube."""
+        name = command.tube
+        if name in self.tubes or command != SetTube(name):
+            if name not in self.tubes and len(self.tubes) >= limits.TUBES_MAX:
+                return QueueFull("tubes", limits.TUBES_MAX)
+            self.tube(name).settings = command
+            self.throttle(self.tubes[name])
+            freed.append(name)
+        return TubeSet(name, command.group_limit, command.rate, command.keep_ms)
+
+    def retry(self, command: RetryJobs, freed: list[str]) -> Outcome:
+        """Retry buried or dead jobs. In the walks, they have the same budget as kicks."""
+        name, found = command.tube, self.ordered(command.tube, "buried")
+        if command.dead_letter is not None:
+            dead = [j for j in self.jobs if (j.came_from, j.tube) == (name, command.dead_letter)]
+            found = [job for job in dead if job.state != "reserved"]
+        found = [job for job in found if command.only in {None, job.id}]
+        retried = found[: self.kicks_left]
+        if retried and name not in self.tubes and len(self.tubes) >= limits.TUBES_MAX:
+            return QueueFull("tubes", limits.TUBES_MAX)
+        self.kicks_left -= len(retried)
+        for job in retried:
+            freed += self.unblocked(job)
+            if command.dead_letter is not None:
+                if job.key is not None and self.job_of(name, job.key):
+                    job.key = None
+                job.came_from, job.letter = None, job.former_letter
+                self.move(job, name)
+            job.kicks, job.recent_failures = job.kicks + 1, 0
+            self.enqueue(job, 0)
+            freed.append(name)
+        return JobsRetried(name, len(retried), len(found) - len(retried))
 
     def pause(self, command: PauseTube, freed: list[str]) -> Outcome:
         """Pause or resume a tube."""

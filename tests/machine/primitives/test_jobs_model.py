@@ -9,6 +9,7 @@ import random
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.failures import Failure
@@ -29,12 +30,15 @@ from coterie.api.jobs import (
     PauseTube,
     PurgeTube,
     PutJob,
+    Rate,
     ReleaseJob,
     Reservation,
     Reserved,
     ReserveJob,
     ReserveJobs,
+    RetryJobs,
     ReturnJob,
+    SetTube,
     TouchJob,
     TubePurged,
 )
@@ -62,7 +66,8 @@ WAITS_MS = (0, 0, 10, 60, 300)
 class Walk:
     """Random entries of one node, which learns ids and tokens from the answers."""
 
-    def __init__(self, rng: random.Random) -> None:
+    def __init__(self, rng: random.Random, level: int = 2) -> None:
+        self.level = level
         self.rng = rng
         self.now_ms = 0
         self.offset_ms = 10_000
@@ -91,6 +96,28 @@ class Walk:
         return made
 
     def command(self) -> Command:
+        """Return a command that the feature level has."""
+        rng, command = self.rng, self.first_level_command()
+        if self.level < 2:
+            return command
+        if (draw := rng.random()) < 0.06:
+            rate = Rate(rng.choice((1, 2, 3)), rng.choice((10, 30))) if rng.random() < 0.4 else None
+            limit, keep_ms = rng.choice((None, 1, 1, 2)), rng.choice((0, 0, 50))
+            return SetTube(rng.choice(TUBES), limit, rate, keep_ms)
+        if draw < 0.1:
+            only = rng.choice((None, rng.choice(self.jobs[-8:])))
+            return RetryJobs(rng.choice(TUBES), rng.choice((None, "dead", "dead")), only)
+        match command:
+            case PutJob():
+                group, keep_ms = rng.choice((None, "a", "a", "b")), rng.choice((None, 0, 20, 300))
+                return replace(command, group=group, keep_ms=keep_ms, replace=rng.random() < 0.5)
+            case DeleteJob():
+                return replace(command, result=rng.choice((None, b"ok")), is_text=True)
+            case ReleaseJob() | BuryJob():
+                return replace(command, traceback=rng.choice((None, "line 7")))
+        return command
+
+    def first_level_command(self) -> Command:
         rng = self.rng
         draw = rng.random()
         if draw < 0.06 or not self.sessions:
@@ -200,6 +227,7 @@ def short_ttrs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reservations that run out within a walk, and a kick that is bounded."""
     monkeypatch.setattr(limits, "JOB_TTR_MS_MIN", 10)
     monkeypatch.setattr(limits, "JOBS_KICKED_PER_ENTRY_MAX", 5)
+    monkeypatch.setattr(limits, "JOBS_RETRIED_PER_ENTRY_MAX", {2: 5})
     monkeypatch.setattr(limits, "JOBS_PURGED_PER_ENTRY_MAX", 3)
     monkeypatch.setattr(limits, "JOB_DATE_MARGIN_MS", 5)
 
@@ -236,6 +264,8 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
             ]
             seen += len(found)
     assert seen == len(machine.jobs) == len(model.jobs)
+    finished = [views.finished(id, now_ms) for id in machine.jobs.store.finished.by_id]
+    assert finished == [model.job_info(job, 0) for job in model.finished]
     totals = views.totals()
     assert (totals.put, totals.timeouts) == (model.last_id - model.skipped, model.timeouts)
     assert totals.bytes == sum(model.size(job) for job in model.jobs)
@@ -250,7 +280,7 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
 def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, their order, all views and all deadlines are equal."""
     walk, machine, model = Walk(walk_rng(seed, number)), Machine(), JobModel()
-    machine.level = model.level = 2 - number % 2
+    machine.level = model.level = walk.level = 2 if number % 3 else 1
     index = 0
     for _ in range(ENTRIES):
         index += walk.rng.choice((1, 1, 9))
@@ -267,7 +297,7 @@ def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
 def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> None:
     """Also when the machine is loaded from a snapshot after every entry."""
     walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(), JobModel()
-    machine.level = model.level = 2 - number % 2
+    machine.level = model.level = walk.level = 2 - number % 2
     for index in range(1, ENTRIES + 1):
         made = walk.entry(machine.next_deadline_ms())
         responses = applied(machine, index, walk, made)
@@ -281,7 +311,7 @@ def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> Non
 @pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
-    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(), Machine()
+    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(level=2), Machine(level=2)
     moves = set(walk.rng.sample(range(ENTRIES), 6))
     for index in range(1, ENTRIES + 1):
         made = walk.entry(steady.next_deadline_ms())
@@ -362,7 +392,7 @@ class Invariants:
 @pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_the_invariants_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
     """No job is lost, early, reserved after its cancel, or held twice; no waiter is stuck."""
-    walk, machine, invariants = Walk(walk_rng(seed, number)), Machine(), Invariants()
+    walk, machine, invariants = Walk(walk_rng(seed, number), level=1), Machine(), Invariants()
     asked: dict[int, Command] = {}
     for index in range(1, ENTRIES + 1):
         made = walk.entry(machine.next_deadline_ms())
@@ -376,7 +406,7 @@ def test_the_walks_cover_every_outcome() -> None:
     """All types of outcomes occur in the walks."""
     met: set[str] = set()
     for number in WALKS:
-        walk, machine = Walk(walk_rng(0, number)), Machine()
+        walk, machine = Walk(walk_rng(0, number)), Machine(level=2)
         for index in range(1, ENTRIES + 1):
             made = walk.entry(machine.next_deadline_ms())
             responses = applied(machine, index, walk, made)
@@ -391,6 +421,7 @@ def test_the_walks_cover_every_outcome() -> None:
         "JobNotFound",
         "JobPut",
         "JobReserved",
+        "JobsRetried",
         "NotReserved",
         "OneReserved",
         "Queued",
@@ -400,5 +431,6 @@ def test_the_walks_cover_every_outcome() -> None:
         "TubeKicked",
         "TubePaused",
         "TubePurged",
+        "TubeSet",
         "TubesKept",
     }

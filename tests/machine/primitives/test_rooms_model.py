@@ -202,12 +202,14 @@ class RoomWalk:
         return commands.decode(commands.encode(command))
 
 
-def applied(machine: Machine, index: int, now_ms: int, asked: list[Command]) -> list[Outcome]:
+def applied(
+    machine: Machine, index: int, now_ms: int, asked: list[Command], wall_ms: int = 0
+) -> list[Outcome]:
     """Apply a log entry, and return the outcomes."""
     first = index * 10
     requests = tuple(LogRequest(seq, command) for seq, command in enumerate(asked, first))
     groups = (Group(Origin("n1", 1), first, requests),) if requests else ()
-    return [answer.outcome for answer in machine.apply(index, LogEntry(now_ms, 0, groups))]
+    return [answer.outcome for answer in machine.apply(index, LogEntry(now_ms, wall_ms, groups))]
 
 
 @pytest.mark.parametrize("number", mostly_long(WALKS))

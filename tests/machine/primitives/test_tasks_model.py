@@ -44,6 +44,7 @@ from coterie.api.tasks import (
     SKIP,
     AssignedTask,
     FinishTasks,
+    JobTemplate,
     LeavePool,
     NewTask,
     PauseTask,
@@ -115,6 +116,7 @@ class MTask:
     max_failures: int = 0
     last_error: LastError | None = None
     renewed: bool = False
+    job: JobTemplate | None = None
 
 
 @dataclass
@@ -238,6 +240,8 @@ class Tasks:
     """The tasks of all pools, and their schedules."""
 
     def __init__(self, clock: Clock, runs: Runs) -> None:
+        # Keys and bodies of the jobs that schedules have put.
+        self.jobs: list[tuple[str | None, bytes]] = []
         self.clock = clock
         self.runs = runs
         self.all: list[MTask] = []
@@ -284,6 +288,15 @@ class Tasks:
 
     def fire(self, task: MTask, slot_ms: int) -> str:
         assert task.schedule is not None
+        if task.job is not None:
+            task.buffered_ms = None
+            self.runs.all = [run for run in self.runs.all if run.task is not task or run.session]
+            if task.job.key and any(key == task.job.key for key, _ in self.jobs):
+                task.counts["s"] += 1
+                return "skipped"
+            task.counts["f"] += 1
+            self.jobs.append((task.job.key, task.data or task.id.encode()))
+            return "started"
         self.runs.all = [run for run in self.runs.all if run.task is not task or not run.given_up]
         runs = self.runs.of_task(task)
         beside = task.schedule.overlap == ALLOW and len(runs) < limits.RUNS_PER_TASK_MAX
@@ -344,9 +357,10 @@ class Tasks:
             run.withheld = False
         task.counts = dict.fromkeys(("f", "s", "m"), 0)
 
-    def update(self, task: MTask, new: NewTask) -> bool:
+    def update(self, task: MTask, new: NewTask, job: JobTemplate | None) -> bool:
         was = (task.data, task.data is None or task.is_text, task.schedule, task.max_failures)
         is_new = was != (new.data, new.data is None or new.is_text, new.schedule, new.max_failures)
+        is_new, task.job = is_new or task.job != job, job
         is_held = any(run.session is not None for run in self.runs.of_task(task))
         has_new_data = was[:2] != (new.data, new.data is None or new.is_text)
         task.renewed |= has_new_data and is_held
@@ -689,13 +703,14 @@ class Model:
             task = self.tasks.find(pool.name, id)
             assert task is not None
             self.tasks.drop(task)
-        updated = 0
+        updated, jobs = 0, dict(command.jobs or ())
         for new in [n for n in named.values() if n.id in before]:
             task = self.tasks.find(pool.name, new.id)
             assert task is not None
-            updated += self.tasks.update(task, new)
+            updated += self.tasks.update(task, new, jobs.get(new.id))
         for new in [n for n in named.values() if n.id in fresh]:
             task = MTask(pool.name, new.id, new.data, new.is_text, max_failures=new.max_failures)
+            task.job = jobs.get(new.id)
             self.tasks.all.append(task)
             if new.schedule is None:
                 self.runs.all.append(MRun(task, None))
@@ -909,8 +924,9 @@ class Model:
 class Walk:
     """Random entries with ids and tokens from earlier outcomes."""
 
-    def __init__(self, rng: random.Random) -> None:
+    def __init__(self, rng: random.Random, level: int = 2) -> None:
         self.rng = rng
+        self.level = level
         self.some_are_choosy = rng.random() < 0.5
         self.now_ms = 0
         self.wall_ms = 10_000_000
@@ -933,7 +949,7 @@ class Walk:
         if due is not None and rng.random() < 0.5:
             self.wall_ms = max(0, due + rng.choice((-1, 0, 0, 1, 60)))
         elif rng.random() < 0.05:
-            self.wall_ms += rng.choice((-500, 500, -3_600_000, 3_600_000))
+            self.wall_ms = max(0, self.wall_ms + rng.choice((-500, 500, -3_600_000, 3_600_000)))
         requests = []
         for _ in range(rng.choice((0, 1, 1, 2, 3))):
             self.seq += 1
@@ -1027,7 +1043,12 @@ class Walk:
                 )
             )
         cap, give_back = rng.choice((None, None, 0, 1, 3)), rng.choice((None, None, True, False))
-        return PutTasks(pool, tuple(tasks), rng.random() < 0.15, cap, give_back)
+        jobs = tuple(
+            (new.id, JobTemplate("mail", key=rng.choice((None, "k1"))))
+            for new in tasks
+            if self.level >= 2 and new.schedule and rng.random() < 0.3
+        )
+        return PutTasks(pool, tuple(tasks), rng.random() < 0.15, cap, give_back, jobs or None)
 
     def done(self) -> Command:
         rng = self.rng
@@ -1106,6 +1127,7 @@ def assert_same_views(machine: Machine, model: Model) -> None:
                 (r.slot_ms, r.session, r.token, r.attempts, r.failures, model.runs.state(r))
                 for r in model.runs.of_task(task)
             ]
+    assert [(job.key, job.body) for job in machine.jobs.store.jobs.values()] == model.tasks.jobs
     wanted = [(w.pool, w.task, w.revision, w.after_ms) for w in tasks.slot_requests(0, 10**6)]
     assert sorted(wanted) == sorted(
         (t.pool, t.id, t.revision, t.after_ms) for t in model.tasks.all if t.wants
@@ -1179,8 +1201,12 @@ class Invariants:
 
 def walked(number: int, seed: int, entries: int = ENTRIES) -> set[str]:
     """Run a walk, and return the types of its outcomes."""
-    walk = Walk(walk_rng(seed, number))
-    machine, model, invariants = Machine(), Model(), Invariants(walk.some_are_choosy)
+    walk = Walk(walk_rng(seed, number), level=1 + number % 2)
+    machine, model, invariants = (
+        Machine(level=walk.level),
+        Model(),
+        Invariants(walk.some_are_choosy),
+    )
     met: set[str] = set()
     index = 0
     for _ in range(entries):

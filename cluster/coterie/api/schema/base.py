@@ -61,6 +61,8 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
             `api/schema/levels.py`.
         is_urgent: it keeps or ends a lease, so it comes before others in the log.
         renews: it extends a lease. A repeat is executed again, whatever its Idempotency-Key is.
+        may_open_session: if its field `ttl_ms` is set, it opens a temporary session, and `session` is only
+            the nonce; see `machine/temporary.py`.
         memory_max: it is refused while a voter uses more than this share of its memory limit, or needs
             more than this share of its free disk space; see `node/capacity.py`.
         adds: the kind of objects that it can add. It is refused while its principal has its share of the
@@ -74,6 +76,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     internal: ClassVar[tuple[str, ...]] = ()
     is_urgent: ClassVar[bool] = False
     renews: ClassVar[bool] = False
+    may_open_session: ClassVar[bool] = False
     memory_max: ClassVar[float] = math.inf
     adds: ClassVar[str] = ""
     verb: ClassVar[Verb] = "use"
@@ -87,6 +90,11 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     def added(self) -> int:
         """Maximum number of objects that it `adds`."""
         return 1
+
+    @property
+    def opens_session(self) -> bool:
+        """Whether it opens a temporary session."""
+        return self.may_open_session and getattr(self, "ttl_ms", None) is not None
 
     def texts_inside(self) -> Iterable[str]:
         """Return the names inside lists and other nested fields. They have the limits of `texts`."""

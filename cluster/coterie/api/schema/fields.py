@@ -65,6 +65,24 @@ WaitMs = Annotated[
 ]
 """A field `x_ms` of a command is the duration `x` in the HTTP body; `http_ms` are its limits there."""
 
+TTL_MS_MIN: Final = 100
+TTL_MS_MAX: Final = 30 * 86_400_000
+"""Limits of the TTL of a session in the HTTP API."""
+
+_OWN_TTL: Final = (
+    "instead of a session: open one with this TTL, which counts from the grant; it ends with the "
+    "release"
+)
+OwnTtlMs = Annotated[
+    int,
+    Meta(
+        ge=1,
+        le=limits.LENGTH_MS_MAX,
+        description=_OWN_TTL,
+        extra={"http_ms": (TTL_MS_MIN, TTL_MS_MAX)},
+    ),
+]
+
 # Numbers of seconds are accepted too. The document declares only text, because clients that are
 # generated from a union of types do not compile in several languages.
 DURATION_SCHEMA: Final = {
@@ -84,6 +102,7 @@ Duration = Annotated[
     Any, length_of('"250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds')
 ]
 Wait = Annotated[Any, length_of("maximum time to wait; default: do not wait")]
+OwnTtl = Annotated[Any, length_of(_OWN_TTL)]
 WallTime = Annotated[
     Any,
     Meta(

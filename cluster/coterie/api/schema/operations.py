@@ -19,18 +19,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Annotated, Any, Final, NamedTuple, get_type_hints
+from types import NoneType, UnionType
+from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 
 from coterie.api import limits
-from coterie.api.revocations import Revoke, RevokeStatus, TooManyGrants
+from coterie.api.revocations import Revoke, Revoked, RevokeStatus, TooManyGrants
 from coterie.api.schema import durations
 from coterie.api.schema.base import (
     SESSION_GONE,
     Command,
     GrantEnded,
     Outcome,
+    QueueFull,
     Refusal,
     StaleToken,
     Withdrawn,
@@ -122,6 +124,8 @@ def write(
         refusals = (*SESSION_GONE, *refusals)
     if outcome.granted is not Outcome.granted and not command.renews:
         refusals = (*refusals, GrantEnded)
+    if command.may_open_session:
+        refusals = (*refusals, QueueFull, Revoked)
     if "wait_ms" in command.__struct_fields__:
         query, refusals = (WAIT, *query), (*refusals, Withdrawn)
     return Operation(
@@ -173,6 +177,8 @@ def _body_of(command: type[Command], path: str) -> type[Body]:
         if name.endswith("_ms"):
             name, kind = name.removesuffix("_ms"), _duration(kind)
             fields.append((name, kind) if field.required else (name, kind | None, None))
+        elif name == "session" and command.may_open_session:
+            fields.append((name, kind | None, None))
         else:
             fields.append((name, kind) if field.required else (name, kind, field.default))
     if not fields:
@@ -184,9 +190,16 @@ def _body_of(command: type[Command], path: str) -> type[Body]:
     return made
 
 
+def without_none(kind: Any) -> Any:
+    """Return the type of an optional field if it is set."""
+    if get_origin(kind) in {Union, UnionType}:
+        return next(one for one in get_args(kind) if one is not NoneType)
+    return kind
+
+
 def _duration(kind: Any) -> Any:
     """Return the type of a duration in a body, with the description of the command's field."""
-    meta = kind.__metadata__[0]
+    meta = without_none(kind).__metadata__[0]
     if meta.description is None:
         return Duration
     return Annotated[

@@ -208,7 +208,9 @@ def cluster_health(
     findings += _lags(best) + _versions(best) + _round_trips(best)
     compared = sum(node.applied == best.applied and bool(node.digest) for node in best.nodes)
     if not diverged(best):
-        found = f"{compared} of {len(best.nodes)} nodes have the same state at index {best.applied}"
+        found = (
+            f"no state differs; {compared} of {len(best.nodes)} nodes are at index {best.applied}"
+        )
         findings.append(Finding("digests", "ok", found))
     return findings
 

@@ -90,6 +90,9 @@ def command(
     screen.cluster = running
     try:
         running.prepare()
+        for name in running.members:
+            # So that a gate behind a proxy on this machine limits the joins per address.
+            running.configure(name, trusted_proxies=local.HOST)
     except (local.CannotStart, OSError) as error:
         exit_with(1, f"coterie dev: {error}")
     exit_with(asyncio.run(_run(running, screen)))

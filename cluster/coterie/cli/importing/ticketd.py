@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final
 
+from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN
 from coterie.cli.importing.items import ImportItem, NotImportable, SourceError
 from coterie.cli.importing.writer import Importer
 from coterie.cli.support.verbs import payload
@@ -20,7 +21,6 @@ from coterie.fronts.gob.messages import Messages
 
 FILE_BYTES_MAX: Final = 1 << 30
 VALUES_MAX: Final = 10_000_000
-TTL_MS_MIN, TTL_MS_MAX = 100, 30 * 86_400_000
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -83,22 +84,42 @@ def with_workers(response: dict[str, Any]) -> list[dict[str, Any]]:
     ]
 
 
-def purge(client: BlockingClient, request: Request) -> dict[str, Any]:
-    """Delete all jobs that exist now, with as many requests as necessary."""
+def with_rate(values: dict[str, Any]) -> dict[str, Any]:
+    """Make `--rate` and `--per` the rate of the API."""
+    limit, per_ms = values["rate"], values.pop("per")
+    if limit is None and per_ms is not None:
+        raise click.UsageError("--per needs --rate")
+    per = "1s" if per_ms is None else f"{per_ms}ms"
+    return values | {"rate": None if limit is None else {"limit": limit, "per": per}}
+
+
+def with_result(values: dict[str, Any]) -> dict[str, Any]:
+    """Parse `--result` if it is JSON."""
+    if values.pop("json") and values["result"] is not None:
+        return values | {"result": parse_json(values["result"])}
+    return values
+
+
+def for_all(member: str, client: BlockingClient, request: Request) -> dict[str, Any]:
+    """Repeat a request until it has covered all jobs that exist now.
+
+    Args:
+        member: of the response, with the number of jobs that one request has changed.
+    """
 
     def some() -> dict[str, Any]:
         return client.call(replace(request, key=new_key())).body
 
     response = some()
-    purged, there = response["purged"], response["purged"] + response["left"]
+    count, there = response[member], response[member] + response["left"]
     # Jobs that are put meanwhile may stay.
-    with progress_bar("purge") as progress:
-        while response["left"] and purged < there:
-            progress(purged, there)
+    with progress_bar(request.path.rpartition("/")[2]) as progress:
+        while response["left"] and count < there:
+            progress(count, there)
             response = some()
-            purged += response["purged"]
-            progress(min(purged, there), there)
-    return {"tube": response["tube"], "purged": purged}
+            count += response[member]
+            progress(min(count, there), there)
+    return {"tube": response["tube"], member: count}
 
 
 _RESERVE = "set -- $(coterie jobs reserve mail --wait 5s)"
@@ -220,10 +241,19 @@ GROUP = PrimitiveCommand(
             examples=("coterie jobs kick-tube mail --bound 10",),
         ),
         Verb(
+            name="retry",
+            summary="Make all buried jobs of a tube ready again, or all its dead jobs.",
+            operation=operations.retry_jobs,
+            run=partial(for_all, "retried"),
+            is_repeatable=True,
+            columns=("tube", "retried"),
+            examples=("coterie jobs retry mail", "coterie jobs retry numbers --dead-letter failed"),
+        ),
+        Verb(
             name="purge",
             summary="Delete the jobs of a tube, including reserved ones: their workers lose them.",
             operation=operations.purge_tube,
-            run=purge,
+            run=partial(for_all, "purged"),
             is_repeatable=True,
             columns=("tube", "purged"),
             examples=("coterie jobs purge mail --state buried",),
@@ -231,6 +261,14 @@ GROUP = PrimitiveCommand(
         Verb(
             name="show",
             operation=operations.get_job,
+            parameters=(
+                option(
+                    "wait",
+                    "Wait at most this long until the job is done, cancelled, buried or dead.",
+                    kind="time",
+                    location="query",
+                ),
+            ),
             id_field="job",
             examples=("coterie jobs show $JOB",),
         ),
@@ -279,6 +317,21 @@ GROUP = PrimitiveCommand(
             examples=("coterie jobs tube mail",),
         ),
         Verb(
+            name="set",
+            operation=operations.set_tube,
+            parameters=(
+                option("rate", "Maximum number of reservations per period.", kind="number"),
+                option("per", "The period of --rate; default: 1s.", kind="time"),
+            ),
+            prepare=with_rate,
+            columns=("tube", "group_limit", "rate.limit", "rate.per_ms", "keep_ms"),
+            id_field="tube",
+            examples=(
+                "coterie jobs set reports --group-limit 1 --rate 100 --per 1m --keep 1h",
+                "coterie jobs set reports",
+            ),
+        ),
+        Verb(
             name="pause",
             operation=operations.pause_tube,
             parameters=(CliParameter(name="for", kind="time", is_required=True, metavar="TIME"),),
@@ -294,7 +347,13 @@ GROUP = PrimitiveCommand(
                     "Token of the reservation; required if the job is reserved.",
                     kind="number",
                 ),
+                option(
+                    "result", "Result of the job; stored only if the job is kept.", kind="payload"
+                ),
+                option("json", "--result is a JSON value, not text.", kind="switch"),
             ),
+            prepare=with_result,
+            summary="Delete a job, usually after processing it.",
             columns=_COLUMNS,
             id_field="job",
             examples=(_RESERVE, "coterie jobs delete $1 --token $2"),

@@ -72,6 +72,7 @@ GROUP = PrimitiveCommand(
             examples=(
                 "TOKEN=$(coterie locks acquire orders --wait 30s -o name)",
                 "coterie locks acquire catalogue --mode shared",
+                "coterie locks acquire nightly-report --ttl 10m  # in a session of its own",
             ),
         ),
         Verb(

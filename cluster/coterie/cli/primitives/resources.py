@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
+
+import click
 
 from coterie.api.tickets import OPERATIONS
 from coterie.cli.primitives.revoking import only_your_own, revoke_verb
@@ -15,13 +18,17 @@ from coterie.cli.support.verbs import (
     OPEN_SESSION,
     SESSION,
     CliParameter,
+    FieldValues,
     PrimitiveCommand,
     Verb,
+    option,
+    part,
     with_json_data,
 )
 from coterie.client.rpc import operations
 
 RESOURCES = NameSource(operations.list_resources.path, "resources")
+_COMMAND_LINE = click.core.ParameterSource.COMMANDLINE
 _TICKET = CliParameter(name="ticket", is_required=True)
 
 
@@ -31,37 +38,72 @@ def brief_resource(resource: dict[str, Any]) -> dict[str, Any]:
         {
             "ticket": ticket["ticket"],
             "data": ticket["data"],
-            "issuer": name_or_id(ticket, "issuer"),
+            "labels": ",".join(map("=".join, ticket.get("labels", {}).items())) or None,
+            "state": _state_of(ticket),
+            "issuer": name_or_id(ticket, "issuer") or "permanent",
             "claimant": name_or_id(ticket, "claimant"),
             "claim_token": ticket["claim_token"],
             "held_for_ms": ticket["held_for_ms"],
+            "note": ticket.get("note"),
         }
         for ticket in resource["tickets"]
     ]
     return resource | {"tickets": tickets}
 
 
+def _state_of(ticket: dict[str, Any]) -> str:
+    if ticket.get("drained"):
+        return "draining" if ticket["claimant"] else "drained"
+    return "claimed" if ticket["claimant"] else "free"
+
+
+def _session_or(flag: str) -> Callable[[FieldValues], FieldValues]:
+    """Return a function that requires a session or a switch; the switch overrides COTERIE_SESSION."""
+
+    def prepare(values: FieldValues) -> FieldValues:
+        if not values.pop(flag):
+            if values["session"] is None:
+                raise click.UsageError(f"Missing option '--session' or '--{flag}'.")
+            return values
+        if click.get_current_context().get_parameter_source("session") is _COMMAND_LINE:
+            raise click.UsageError(f"--session cannot be used together with --{flag}")
+        return values | {"session": None}
+
+    return prepare
+
+
 GROUP = PrimitiveCommand(
     name="resources",
     summary="Issue, claim and release tickets of shared resources.",
-    details="A ticket represents a resource that one client at a time can use. It exists until the "
-    "session that issued it ends, and a claim until the session that claimed it ends.",
+    details="A ticket represents a resource that one client at a time can use. It is permanent, or "
+    'exists until the session that issued it ends. "coterie provide" and "coterie claim" keep their '
+    "sessions alive while a program runs.",
     setup=(OPEN_SESSION,),
     verbs=derived(
         OPERATIONS,
         Verb(
             name="issue",
             operation=operations.issue_ticket,
-            parameters=(_TICKET, JSON_DATA),
-            prepare=with_json_data,
+            parameters=(
+                _TICKET,
+                JSON_DATA,
+                option(
+                    "permanent", "The ticket needs no session; for administrators.", kind="switch"
+                ),
+            ),
+            prepare=lambda values: with_json_data(_session_or("permanent")(values)),
             columns=("name", "ticket", "token", "session", "created", "claimant"),
             id_field="ticket",
-            examples=("coterie resources issue gpus gpu-1 --data 10.0.0.7:9000",),
+            examples=(
+                "coterie resources issue gpus gpu-1 --data 10.0.0.7:9000",
+                "coterie resources issue phones pixel-7 --permanent --label os=android",
+            ),
         ),
         Verb(
             name="claim",
             summary="Claim a ticket, waiting at most --wait; exit code 1 if none is free.",
             operation=operations.claim_ticket,
+            view=lambda claim: [claim | one for one in claim.get("tickets") or [{}]],
             columns=("name", "ticket", "token", "data", "issuer"),
             id_field="token",
             details="-o name prints the token; -o json prints all fields.",
@@ -114,12 +156,34 @@ GROUP = PrimitiveCommand(
             examples=('coterie resources revoke-claim gpus --ticket gpu-1 --reason "new driver"',),
         ),
         Verb(
+            name="drain",
+            operation=operations.drain_ticket,
+            make_body=lambda _: {},
+            parameters=(part("name", RESOURCES), part("ticket")),
+            details='It stays drained until "coterie resources resume", even if it is issued again.',
+            columns=("name", "ticket", "drained", "claimant"),
+            examples=("coterie resources drain gpus gpu-1",),
+        ),
+        Verb(
+            name="resume",
+            operation=operations.resume_ticket,
+            columns=("name", "ticket", "drained", "claimant"),
+            examples=("coterie resources resume gpus gpu-1",),
+        ),
+        Verb(
             name="revoke",
             operation=operations.revoke_ticket,
-            parameters=(replace(SESSION, location="query"),),
+            parameters=(
+                replace(SESSION, location="query", is_required=False),
+                option("admin", "Whoever issued it, or a permanent ticket.", kind="switch"),
+            ),
+            prepare=_session_or("admin"),
             details='To end only the claim, use "coterie resources revoke-claim".',
             columns=("revoked", "claimant"),
-            examples=("coterie resources revoke gpus gpu-1",),
+            examples=(
+                "coterie resources revoke gpus gpu-1",
+                "coterie resources revoke phones pixel-7 --admin",
+            ),
         ),
     ),
 )

@@ -2,10 +2,58 @@
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
 from coterie.api.rooms import OPERATIONS
+from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
-from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb, option
+from coterie.cli.support.verbs import (
+    CliParameter,
+    FieldValues,
+    PrimitiveCommand,
+    Verb,
+    option,
+    part,
+)
+from coterie.client.refusals import RoomNotFound
 from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Request
+
+if TYPE_CHECKING:
+    from coterie.client.rpc.blocking import BlockingClient
+
+
+def _change(client: BlockingClient, request: Request) -> FieldValues:
+    """Send settings. Those that are left out stay as they are."""
+    given = request.body or {}
+    try:
+        room = client.call(Request("GET", request.path)).body
+    except RoomNotFound:
+        if "window_size" not in given:
+            raise
+        current: FieldValues = {"active_windows": 2}
+    else:
+        current = {name: room[name] for name in ("window_size", "active_windows")}
+        current["window_interval"] = f"{room['window_interval_ms']}ms"
+    response: FieldValues = client.call(replace(request, body={**current, **given})).body
+    return response
+
+
+def _pause_verb(name: str, summary: str, *, paused: bool) -> Verb:
+    return Verb(
+        name=name,
+        summary=summary,
+        operation=operations.set_room,
+        parameters=(part("room", NameSource(operations.list_rooms.path, "rooms", "room")),),
+        make_body=lambda _: {"paused": paused},
+        run=_change,
+        columns=("room", "paused"),
+        id_field="room",
+        examples=(f"coterie rooms {name} sale",),
+    )
+
 
 GROUP = PrimitiveCommand(
     name="rooms",
@@ -19,11 +67,16 @@ GROUP = PrimitiveCommand(
             parameters=(
                 option(
                     "active_windows",
-                    "Number of admitted groups that are active at the same time.",
+                    "Number of admitted groups that are active at the same time; default: as before, or 2.",
                     kind="number",
-                    default=2,
+                ),
+                option(
+                    "opens_at",
+                    "Time of the opening, such as 2026-03-01T08:00:00Z. Earlier visitors get a random order.",
+                    metavar="TIME",
                 ),
             ),
+            run=_change,
             columns=("room", "window_size", "window_interval_ms", "active_windows"),
             id_field="room",
             examples=("coterie rooms set sale --window-size 100 --window-interval 30s",),
@@ -53,6 +106,16 @@ GROUP = PrimitiveCommand(
             id_field="status",
             success=lambda response: response["status"] == "active",
             examples=("coterie rooms status sale --pass $PASS",),
+        ),
+        _pause_verb(
+            "pause", "Stop admissions. Visitors can join, and keep their places.", paused=True
+        ),
+        _pause_verb("resume", "Continue admissions after a pause.", paused=False),
+        Verb(
+            name="key",
+            operation=operations.get_admission_key,
+            id_field="key",
+            examples=("coterie rooms key sale -o name",),
         ),
         Verb(
             name="show",

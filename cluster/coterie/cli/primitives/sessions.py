@@ -134,6 +134,16 @@ GROUP = PrimitiveCommand(
             examples=("coterie sessions keepalive $COTERIE_SESSION $OTHER",),
         ),
         Verb(
+            name="set-ttl",
+            summary="Renew a session with a new TTL; a shorter one takes effect at once.",
+            operation=operations.renew_session,
+            details=only_your_own("sessions revoke"),
+            parameters=(option("ttl", "Time to live from now on.", kind="time", is_required=True),),
+            columns=("session", "expires_in_ms"),
+            id_field="session",
+            examples=("coterie sessions set-ttl $COTERIE_SESSION --ttl 5m",),
+        ),
+        Verb(
             name="show",
             operation=operations.get_session,
             id_field="session",

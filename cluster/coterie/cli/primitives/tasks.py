@@ -54,6 +54,16 @@ _SCHEDULE = (
     ),
     option("jitter", "Spread the runs over this time.", kind="time"),
 )
+_JOB_FIELDS = ("key", "group", "keep", "ttr")
+_JOB = (
+    option(
+        "tube", "Put a job into this tube instead of each run; its body is --data, or else TASK."
+    ),
+    option("job_key", "Key of that job: a run is skipped while the previous job exists."),
+    option("job_group", "Group of that job."),
+    option("job_keep", "How long that job stays after it is done.", kind="time"),
+    option("job_ttr", "How long a reservation of that job lasts; default: 60s.", kind="time"),
+)
 
 
 def with_tasks(values: dict[str, Any]) -> dict[str, Any]:
@@ -93,6 +103,11 @@ def with_schedule(body: dict[str, Any]) -> dict[str, Any]:
     task: dict[str, Any] = {"id": body.pop("task")}
     if "data" in body:
         task["data"] = body.pop("data")
+    job = {name: body.pop(f"job_{name}") for name in _JOB_FIELDS if f"job_{name}" in body}
+    if "tube" in body:
+        task["job"] = job | {"tube": body.pop("tube")}
+    elif job:
+        raise click.UsageError(f"--job-{next(iter(job))} needs --tube")
     if ("every" in body) == ("cron" in body):
         raise click.UsageError("give either --every or --cron")
     return {"tasks": [task | {"schedule": body}]}
@@ -198,6 +213,7 @@ GROUP = PrimitiveCommand(
                 option("data", "Data for the worker.", kind="payload"),
                 JSON_DATA,
                 *_SCHEDULE,
+                *_JOB,
             ),
             prepare=with_json_data,
             make_body=with_schedule,

@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Any, cast
 
 import click
 
+from coterie.api import limits
 from coterie.cli.primitives.resources import RESOURCES
-from coterie.cli.run.lock import hold, holding_options
+from coterie.cli.run.lock import hold, holding_options, note_option
 from coterie.cli.support.completion import completer
-from coterie.cli.support.options import WrapperCommand
+from coterie.cli.support.options import WrapperCommand, label_option, setting
 from coterie.client.rpc.payloads import payload_of
 
 if TYPE_CHECKING:
@@ -22,24 +23,35 @@ EPILOG = """
 Examples:
   coterie claim gpus -- sh -c './train --device "$COTERIE_DATA"'
   coterie claim phones --ticket pixel-7 --wait 10m -- make test
+  coterie claim phones --label os=android --count 2 -- make test
 
 The command gets COTERIE_RESOURCE, COTERIE_TICKET, COTERIE_DATA (the ticket's data, if it has any),
-COTERIE_SESSION and COTERIE_TOKEN. The claim is revoked when the issuer revokes the ticket or ends.
+COTERIE_SESSION and COTERIE_TOKEN. With --count, these describe the first ticket; COTERIE_TICKETS has all
+names, separated by spaces, and COTERIE_TICKET_N, COTERIE_DATA_N and COTERIE_TOKEN_N describe each, from 1.
+
+The claim is revoked when an issuer revokes its ticket or ends.
 
 Deadlines, background processes and exit codes are those of a lock: coterie lock --help
 
-To issue tickets, and to claim and release by hand: coterie resources --help
+To offer tickets: coterie provide --help. To claim and release by hand: coterie resources --help
 """
 
 
 def variables(holding: HeldBySession) -> dict[str, str]:
-    """Return the environment variables for the ticket; data that is not text is JSON."""
-    claim = cast("Claim", holding)
-    environ = {"COTERIE_RESOURCE": claim.name, "COTERIE_TICKET": claim.ticket}
-    if claim.data is not None:
-        data = payload_of(claim.data)
-        is_text = isinstance(data, str) and "\0" not in data
-        environ["COTERIE_DATA"] = cast("str", data) if is_text else json.dumps(data)
+    """Return the environment variables for the tickets; data that is not text is JSON."""
+    tickets = cast("Claim", holding).tickets
+    environ = {
+        "COTERIE_RESOURCE": holding.name,
+        "COTERIE_TICKETS": " ".join(ticket.name for ticket in tickets),
+    }
+    numbered = {f"_{number}": ticket for number, ticket in enumerate(tickets, 1)}
+    for suffix, ticket in {"": tickets[0], **numbered}.items():
+        environ[f"COTERIE_TICKET{suffix}"] = ticket.name
+        environ[f"COTERIE_TOKEN{suffix}"] = str(ticket.token)
+        if ticket.data is not None:
+            data = payload_of(ticket.data)
+            is_text = isinstance(data, str) and "\0" not in data
+            environ[f"COTERIE_DATA{suffix}"] = cast("str", data) if is_text else json.dumps(data)
     return environ
 
 
@@ -51,14 +63,26 @@ def variables(holding: HeldBySession) -> dict[str, str]:
 )
 @click.argument("resource", shell_complete=completer(RESOURCES))
 @click.option("--ticket", help="Claim only this ticket.")
+@label_option("Claim only tickets with this label")
+@setting(
+    "--count",
+    click.IntRange(1, limits.TICKETS_PER_CLAIM_MAX),
+    1,
+    "Number of tickets; they are claimed in one step, all or none.",
+)
+@setting("--priority", int, 0, "Priority in the queue; smaller numbers are served first.")
+@note_option
 @holding_options
-def command(resource: str, ticket: str | None, **options: Any) -> None:
+def command(resource: str, **options: Any) -> None:
     """Run COMMAND while holding a ticket of RESOURCE; stop it before another client can claim
     the ticket.
     """
+    wanted = {name: options.pop(name) for name in ("ticket", "labels", "count", "priority", "note")}
+    if wanted["ticket"] is not None and (wanted["labels"] or wanted["count"] > 1):
+        raise click.UsageError("--ticket cannot be used together with --label or --count")
     hold(
         f"claim {resource}",
-        lambda session, on_state: session.claim(resource, ticket=ticket, on_state=on_state),
+        lambda session, on_state: session.claim(resource, on_state=on_state, **wanted),
         variables,
         **options,
     )

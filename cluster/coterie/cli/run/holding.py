@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 
-from coterie.cli.support.exits import hint_for
+from coterie.cli.support import exits
 from coterie.cli.support.waiting import showing_wait
 from coterie.client.aio import Client
 from coterie.client.leases.grants import HeldBySession
@@ -23,12 +23,6 @@ from coterie.client.refusals import Occupied
 from coterie.client.session import Session
 from coterie.errors import CoterieError, LockLost, Refused
 from coterie.launcher.processes import Deadlines, Guarded, Stopped, exit_code_of
-
-EXIT_UNREACHABLE = 69
-EXIT_NOT_ACQUIRED = 75
-EXIT_LOST = 76
-EXIT_NOT_EXECUTABLE = 126
-EXIT_NOT_FOUND = 127
 
 FORWARDED = (
     signal.SIGINT,
@@ -94,11 +88,10 @@ class HoldingRun:
             await session.open()
         except Refused as error:
             self.log(f"cannot open a session: {error.detail}")
-            return EXIT_NOT_ACQUIRED
+            return exits.NOT_ACQUIRED
         except CoterieError as error:
-            hint = f"; {text}" if (text := hint_for(error)) else ""
-            self.log(f"cannot reach the cluster: {error.detail}{hint}")
-            return EXIT_UNREACHABLE
+            self.log(exits.unreachable(error))
+            return exits.NOT_REACHED
         holding = self.create(session, self._on_state)
         try:
             is_shown = self.wait_ms and not self.is_quiet
@@ -111,14 +104,14 @@ class HoldingRun:
             await holding.release()
         except LockLost as loss:
             self.log(loss.detail)
-            return EXIT_LOST
+            return exits.LOST
         except Refused as error:
             if not (self.is_quiet and isinstance(error, Occupied)):
                 self.log(error.detail)
-            return EXIT_NOT_ACQUIRED
+            return exits.NOT_ACQUIRED
         except CoterieError as error:
             self.log(f'cannot acquire {holding.kind} "{holding.name}": {error.detail}')
-            return EXIT_UNREACHABLE
+            return exits.NOT_REACHED
         return code
 
     def _on_state(self, state: LeaseState) -> None:
@@ -148,13 +141,11 @@ class HoldingRun:
                 await self.guarded.run(command, environ, deadlines=deadlines, log=self.log)
             )
         except Stopped:
-            return EXIT_LOST
-        except FileNotFoundError:
-            self.log(f"{command[0]}: command not found")
-            return EXIT_NOT_FOUND
+            return exits.LOST
         except OSError as error:
-            self.log(f"{command[0]}: cannot run the command: {error.strerror}")
-            return EXIT_NOT_EXECUTABLE
+            code, message = exits.not_started(command[0], error)
+            self.log(message)
+            return code
 
     @contextmanager
     def _handling_signals(self) -> Iterator[None]:

@@ -5,13 +5,25 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 
+import click
 import msgspec
+from click.core import ParameterSource
 from msgspec import inspect
 
 from coterie.api.schema import durations
 from coterie.api.schema.operations import Operation
 from coterie.cli.support.completion import NameSource
-from coterie.cli.support.verbs import LIMIT, PREFIX, SEARCH, SESSION, CliParameter, Kind, Verb, part
+from coterie.cli.support.verbs import (
+    LIMIT,
+    PREFIX,
+    SEARCH,
+    SESSION,
+    CliParameter,
+    FieldValues,
+    Kind,
+    Verb,
+    part,
+)
 
 _QUERY = {"prefix": PREFIX, "search": SEARCH, "limit": LIMIT}
 
@@ -32,12 +44,26 @@ def _complete(verb: Verb, by_call: Mapping[str, Operation]) -> Verb:
         own = {parameter.name: parameter for parameter in verb.parameters}
         derived = {parameter.name: parameter for parameter in _parameters(operation, by_call)}
         verb = replace(verb, parameters=tuple((derived | own).values()))
+    if operation.command is not None and operation.command.may_open_session:
+        verb = replace(verb, prepare=_session_or_ttl)
     return replace(
         verb,
         summary=verb.summary or operation.summary.replace("`", ""),
         has_pages=verb.items is not None
         and any(query.name == "after" for query in operation.query),
     )
+
+
+def _session_or_ttl(values: FieldValues) -> FieldValues:
+    """Let --ttl take precedence over a session from the environment."""
+    if values["ttl"] is None and values["session"] is None:
+        raise click.UsageError(
+            "Missing option '--session' or '--ttl'. Use a session from \"coterie sessions open\", or "
+            "--ttl 30s for one that ends with the release."
+        )
+    source = click.get_current_context().get_parameter_source("session")
+    is_inherited = values["ttl"] is not None and source is ParameterSource.ENVIRONMENT
+    return values | {"session": None} if is_inherited else values
 
 
 def _parameters(operation: Operation, by_call: Mapping[str, Operation]) -> Iterator[CliParameter]:
@@ -50,7 +76,10 @@ def _parameters(operation: Operation, by_call: Mapping[str, Operation]) -> Itera
     info = inspect.type_info(operation.body)
     assert isinstance(info, inspect.StructType)
     for field in info.fields:
-        yield SESSION if field.name == "session" else _option(field)
+        if field.name == "session":
+            yield replace(SESSION, is_required=field.required)
+        else:
+            yield _option(field)
     for query in operation.query:
         if query.name in _QUERY:
             yield _QUERY[query.name]
@@ -64,6 +93,9 @@ def _option(field: inspect.Field) -> CliParameter:
     if isinstance(kind, inspect.Metadata):
         schema, kind = kind.extra_json_schema or {}, kind.type
         meaning = str(schema.get("description", ""))
+    if field.name == "labels":
+        text = f"{meaning[:1].upper()}{meaning[1:]}; repeat it for several."
+        return CliParameter(name="labels", flag="--label", help=text, kind="label", is_many=True)
     return CliParameter(
         name=field.name,
         flag=f"--{field.name.replace('_', '-')}",

@@ -22,6 +22,13 @@ UNAVAILABLE = 4
 UNKNOWN = 5
 INTERRUPTED = 130
 
+# Of the commands that run another one, whose own codes are usually small. From sysexits.h and the shell.
+NOT_REACHED = 69
+NOT_ACQUIRED = 75
+LOST = 76
+NOT_EXECUTABLE = 126
+NO_COMMAND = 127
+
 _CONNECTION_ERRORS = frozenset({"unreachable", "no_leader", "connection_lost"})
 
 EXITS = """
@@ -46,6 +53,19 @@ def code_of(error: CoterieError, *, is_read: bool = False) -> int:
             return USAGE
         return UNAVAILABLE if error.status == 429 else REFUSED
     return UNAVAILABLE if error.definite or is_read else UNKNOWN
+
+
+def unreachable(error: CoterieError) -> str:
+    """Return the message for the exit code NOT_REACHED."""
+    hint = f"; {text}" if (text := hint_for(error)) else ""
+    return f"cannot reach the cluster: {error.detail}{hint}"
+
+
+def not_started(program: str, error: OSError) -> tuple[int, str]:
+    """Return the exit code and the message for a command that could not be started."""
+    if isinstance(error, FileNotFoundError):
+        return NO_COMMAND, f"{program}: command not found"
+    return NOT_EXECUTABLE, f"{program}: cannot run the command: {error.strerror}"
 
 
 def hint_for(error: CoterieError) -> str | None:

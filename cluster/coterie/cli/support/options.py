@@ -57,6 +57,44 @@ class Wait(Duration):
         return MS_MAX if value == "forever" else super().convert(value, param, ctx)
 
 
+class Label(click.ParamType):  # type: ignore[type-arg]
+    """A label of a ticket; the value is a pair of its name and value."""
+
+    name = "name=value"
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> tuple[str, str]:
+        """Split at the first `=`."""
+        name, _, text = value.partition("=")
+        if not name or not text:
+            self.fail(f'"{value}" is not NAME=VALUE, such as os=android', param, ctx)
+        return name, text
+
+
+def labels_of(pairs: Sequence[tuple[str, str]]) -> dict[str, str] | None:
+    """Return the values of `--label` by name; None without any."""
+    labels = dict(pairs)
+    for name, value in pairs:
+        if labels[name] != value:
+            raise click.UsageError(
+                f'--label: "{name}" has two values; a ticket has one for each name'
+            )
+    return labels or None
+
+
+def label_option(text: str) -> Callable[[F], F]:
+    """Return a decorator that adds `--label`, with this help text."""
+    return click.option(
+        "--label",
+        "labels",
+        type=Label(),
+        multiple=True,
+        callback=lambda _context, _option, pairs: labels_of(pairs),
+        help=f"{text}; repeat it for several.",
+    )
+
+
 class EndpointList(click.ParamType):  # type: ignore[type-arg]
     """Nodes of a cluster; the value is a tuple of base URLs."""
 

@@ -27,12 +27,14 @@ from coterie.cli.support import exits, rendering
 from coterie.cli.support.completion import NameSource, completer
 from coterie.cli.support.options import (
     Duration,
+    Label,
     Wait,
     blocking_client,
     cluster_options,
     echo_err,
     exit_with,
     format_option,
+    labels_of,
     timeout_option,
 )
 from coterie.cli.support.progress import progress_bar
@@ -48,7 +50,7 @@ if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
 
 FieldValues: TypeAlias = dict[str, Any]
-Kind: TypeAlias = Literal["text", "number", "time", "switch", "payload"] | tuple[str, ...]
+Kind: TypeAlias = Literal["text", "number", "time", "switch", "payload", "label"] | tuple[str, ...]
 
 SILENCE_S = 2.0
 """Time without a response after which a message is shown on terminals."""
@@ -294,6 +296,8 @@ def _type_of(kind: Kind) -> Any:
         return click.Choice(kind)
     if kind == "number":
         return click.INT
+    if kind == "label":
+        return Label()
     return Duration() if kind == "time" else click.STRING
 
 
@@ -393,6 +397,8 @@ def _api_value(parameter: CliParameter, value: Any) -> Any:
     """Return a value in the format of the API."""
     if parameter.kind == "payload":
         return payload(value)
+    if parameter.kind == "label":
+        return labels_of(value)
     if parameter.kind == "time":
         return f"{value}ms"
     return list(value) if isinstance(value, tuple) else value

@@ -18,6 +18,7 @@ from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.refusals import GrantEnded, LockHeld
 from coterie.client.rpc.requests import ApiRequest, Request
+from coterie.client.rpc.responses import RevokedGrant, SessionHold
 from coterie.client.rpc.retry import ClientClosed
 from coterie.errors import CoterieError, Indefinite, LockLost, Refused
 
@@ -89,6 +90,10 @@ class HeldBySession(Acquirable):
 
     def _release_request(self, grant: Grant) -> Request:
         raise NotImplementedError
+
+    def _parts(self, grant: Grant) -> list[Grant]:
+        """Return the parts of a grant that need a release of their own."""
+        return [grant]
 
     async def _is_valid(self, grant: Grant) -> bool:
         """Return whether the cluster still has this grant."""
@@ -251,6 +256,17 @@ class HeldBySession(Acquirable):
         """
         await self._send_release(Grant(ended.token))
 
+    async def _grants_of_session(self) -> list[SessionHold | RevokedGrant]:
+        """Read what the session holds, including revoked grants. Retry until its lease ends."""
+        while self._renewer.left_ms:
+            try:
+                view = await self._session.read(self._session.id)
+            except CoterieError:
+                await asyncio.sleep(RETRY_PAUSE_MS / 1_000)
+            else:
+                return [*view.holds, *view.revoked]
+        return []
+
     async def _release_unused(self, request: ApiRequest[Any]) -> None:
         """Release what an abandoned request may have been granted.
 
@@ -270,7 +286,8 @@ class HeldBySession(Acquirable):
                 await self._send_release(grant)
             else:
                 # The session was lost in an outage, but the cluster may keep it for a whole TTL.
-                await self._connection.call(self._release_request(grant))
+                for part in self._parts(grant):
+                    await self._connection.call(self._release_request(part))
 
     # Release.
 

@@ -43,9 +43,9 @@ A renewal changes `grace` back to `held`. `lost` is final.
 
 
 class Renewal(NamedTuple):
-    """A successful renewal that was sent at `sent_ms`."""
+    """A successful renewal that was sent at `sent_ms`. Without `expires_in_ms`, it was only a check."""
 
-    expires_in_ms: int
+    expires_in_ms: int | None
     sent_ms: int
 
 
@@ -83,7 +83,7 @@ class Lease:
         if interval_ms is None:
             interval_ms = min((ttl_ms - 2 * self.margin_ms) // 4, RENEWAL_INTERVAL_MS_MAX)
         self.interval_ms = self.timeout_ms = max(20, interval_ms)
-        self._first_sent_ms = sent_ms
+        self._first_sent_ms = self._renewed_ms = sent_ms
         self.ends_ms = self.renew_at_ms = sent_ms
         self.lost_reason: str | None = None
         self._refusal: str | None = None
@@ -140,9 +140,10 @@ class Lease:
         self.timeout_ms = max(self.interval_ms, min(timeout_ms, self.ttl_ms))
 
     def _extend(self, renewal: Renewal) -> None:
-        # Responses may arrive out of order: an older one must not shorten the lease.
-        expires_in_ms = min(renewal.expires_in_ms, self.ttl_ms)
-        self.ends_ms = max(self.ends_ms, renewal.sent_ms + expires_in_ms)
+        # Responses may arrive out of order. The newest counts, also if the TTL was shortened.
+        if renewal.sent_ms >= self._renewed_ms and renewal.expires_in_ms is not None:
+            self._renewed_ms = renewal.sent_ms
+            self.ends_ms = renewal.sent_ms + min(renewal.expires_in_ms, self.ttl_ms)
         self.renew_at_ms = max(self.renew_at_ms, renewal.sent_ms + self.interval_ms)
 
     def renewal_failed(self, now_ms: int, refusal: str | None = None) -> None:

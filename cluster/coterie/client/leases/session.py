@@ -13,6 +13,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.held import Held, HeldObjects, State, describe
 from coterie.client.leases.keepalives import KeepaliveBatcher, renew_session
@@ -344,7 +345,7 @@ class SessionLease:
 
     def on_refusal(self, error: Revoked, timeout_ms: int) -> None:
         """Handle a renewal that was refused because of a revocation."""
-        grants = msgspec.convert(error.grants, list[RevokedGrant])
+        grants = convert(error.grants, list[RevokedGrant])
         self._on_revoked(grants)
         # A renewal of several sessions does not list grants, and a grant's response may be stuck.
         if not grants or self.acquiring:
@@ -376,7 +377,7 @@ class SessionLease:
             elif name == "granted":
                 granted.add(data["name"])
             elif name == "revoked" and "force" in data:
-                revoked.append(msgspec.convert({"part": "", **data}, RevokedGrant))
+                revoked.append(convert({"part": "", **data}, RevokedGrant))
             elif name in {"released", "revoked", "lost"}:
                 taken.add(data["token"])
         self._on_revoked(revoked)

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from coterie.api.schema.converting import convert
 from coterie.client.rpc.retry import CLUSTER
 
 MEASURE_S: Final = 1.0
@@ -50,7 +51,7 @@ def requests_in(result: object, cluster_id: str | None) -> int | None:
     if status != 200 or headers.get(CLUSTER) != cluster_id:
         return None
     try:
-        return msgspec.json.decode(body, type=_Readiness).requests
+        return convert(msgspec.json.decode(body), _Readiness).requests
     except (msgspec.MsgspecError, UnicodeDecodeError):
         return None
 

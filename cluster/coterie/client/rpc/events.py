@@ -16,6 +16,8 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from coterie.api.schema.converting import convert
+
 
 class Event(msgspec.Struct, frozen=True):
     """An event.
@@ -154,7 +156,7 @@ class EventStream:
             lost_after, self._lost_after = self._lost_after, None
             return None if lost_after is None else Resync(lost_after, self.after)
         if event == "resync":
-            resync = msgspec.convert(
+            resync = convert(
                 {"lost_after": fields["lost_after"], "resumes_after": fields["from"]}, Resync
             )
             self._resyncs += 1
@@ -165,7 +167,7 @@ class EventStream:
         if event == "bye" or "index" not in fields:
             self.is_over = True
             return None
-        item = msgspec.convert({**fields, "details": fields}, Event)
+        item = convert({**fields, "details": fields}, Event)
         number = (item.index, item.seq)
         is_new = self._last is None or number > self._last
         if is_new:

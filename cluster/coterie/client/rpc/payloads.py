@@ -9,8 +9,13 @@ import base64
 import json
 import os
 import socket
+import traceback
 from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias
+
+import msgspec
+
+from coterie.api.limits import JOB_RESULT_BYTES_MAX, TRACEBACK_LENGTH_MAX
 
 Payload: TypeAlias = str | bytes | int | float | bool | list[Any] | dict[str, Any]
 """Readers get the same value. Lists and dicts cannot contain bytes."""
@@ -19,6 +24,7 @@ Default: TypeAlias = Callable[[Any], Any]
 """Returns a JSON value for an object that JSON does not support, as `default` of `json.dumps`."""
 
 _MESSAGE_LENGTH_MAX = 1_000
+_OWN_PACKAGES = ("coterie.", "asyncio.", "concurrent.")
 
 
 def payload_of(data: Any, default: Default | None = None) -> object:
@@ -40,6 +46,20 @@ def payload_of(data: Any, default: Default | None = None) -> object:
     return _plain(data)
 
 
+def result_of(data: Any) -> object:
+    """Return the JSON value of the result of a job.
+
+    Raises:
+        TypeError, ValueError: as `payload_of`, or it is too large.
+    """
+    value, most = payload_of(data), JOB_RESULT_BYTES_MAX[2]
+    if not isinstance(data, bytes):
+        data = data.encode() if isinstance(data, str) else msgspec.json.encode(value)
+    if len(data) > most:
+        raise ValueError(f"result: {len(data)} bytes; at most {most}")
+    return value
+
+
 def command_of(command: Mapping[str, object]) -> object:
     """Return the JSON value of a batch command, whose fields may be bytes.
 
@@ -59,10 +79,13 @@ def _base64(data: bytes) -> dict[str, str]:
 
 
 def _plain(data: object) -> object:
-    """Return a value that is valid JSON; the encoder of requests would silently change others."""
-    if not isinstance(data, str):
-        json.dumps(data, allow_nan=False, default=_refuse)
-    return data
+    """Return a value of the plain types of JSON.
+
+    The encoder of requests would silently change invalid values, and refuses subclasses of `str` and `float`.
+    """
+    if type(data) is str:
+        return data
+    return json.loads(json.dumps(data, allow_nan=False, default=_refuse))
 
 
 def _refuse(value: object) -> None:
@@ -93,3 +116,16 @@ def failure_of(error: BaseException | None) -> dict[str, str] | None:
         "message": message[:_MESSAGE_LENGTH_MAX].encode(errors="replace").decode(),
         "worker": f"{socket.gethostname()}:{os.getpid()}",
     }
+
+
+def traceback_of(error: BaseException | None) -> str | None:
+    """Return the end of the traceback of an error, without the frames that have called the handler."""
+    frames = None if error is None else error.__traceback__
+    while frames and str(frames.tb_frame.f_globals.get("__name__")).startswith(_OWN_PACKAGES):
+        frames = frames.tb_next
+    if frames is None:
+        return None
+    # A long message must not displace the frames.
+    parts = traceback.format_exception(None, error, frames)
+    text = "".join(part[:_MESSAGE_LENGTH_MAX].rstrip("\n") + "\n" for part in parts)
+    return text[-TRACEBACK_LENGTH_MAX[2] :].encode(errors="replace").decode()

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from coterie.api.limits import WAIT_MS_MAX
 from coterie.client.refusals import (
     LockHeld,
     NotHolder,
@@ -52,10 +53,12 @@ def polls_of(request: Q, clock: Callable[[], int]) -> Generator[Q, Response, Res
 
 def _polls(request: Q, clock: Callable[[], int], until_ms: int) -> Generator[Q, Response, Response]:
     numbers, instant_refusals = count(1), 0
+    # Each poll with a TTL would have its own session, and begin at the end of the queue.
+    longest_ms = WAIT_MS_MAX if "ttl" in (request.body or ()) else POLL_MS_MAX
     while True:
         sent_ms = clock()
         left_ms = max(0, until_ms - sent_ms)
-        wait_ms = min(left_ms, POLL_MS_MAX)
+        wait_ms = min(left_ms, longest_ms)
         poll = request.with_wait(wait_ms, left_ms - wait_ms)
         if (number := next(numbers)) > 1 and request.key is not None:
             poll = replace(poll, key=_key_of(request.key, number))
@@ -76,6 +79,8 @@ def _polls(request: Q, clock: Callable[[], int], until_ms: int) -> Generator[Q, 
 
 def _has_timed_out(body: Mapping[str, Any]) -> bool:
     """Return whether a successful response reports that the wait was too short."""
+    if "came_from" in body:
+        return body["state"] in {"ready", "delayed", "reserved"} and body["came_from"] is None
     is_empty = [] in (body.get("jobs"), body.get("tasks"))
     return is_empty or body.get("ended") is False or bool(body.get("remaining"))
 

@@ -16,6 +16,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from coterie.api.schema.converting import convert
 from coterie.errors import Indefinite
 
 FINAL = "~"
@@ -53,6 +54,9 @@ class Request(msgspec.Struct, frozen=True):
 
     def with_wait(self, wait_ms: int, later_ms: int = 0) -> Self:
         """Return the request with another wait."""
+        if self.is_read:
+            path = re.sub(r"(?<=[?&]wait=)\w+", f"{wait_ms}ms", self.path)
+            return msgspec.structs.replace(self, path=path, wait_ms=wait_ms, later_ms=later_ms)
         body = {**(self.body or {}), "wait": f"{wait_ms}ms"}
         return msgspec.structs.replace(self, body=body, wait_ms=wait_ms, later_ms=later_ms)
 
@@ -150,7 +154,7 @@ class ApiRequest(Request, Generic[R], frozen=True, kw_only=True):
             Indefinite: the body is invalid.
         """
         try:
-            return msgspec.convert(response.body, self.result)
+            return convert(response.body, self.result)
         except msgspec.ValidationError as error:
             detail = f"{response.endpoint}: invalid {self.result.__name__}: {error}"
             raise Indefinite(detail, code="bad_answer") from error

@@ -261,7 +261,7 @@ class SemaphoreView(Result, frozen=True, kw_only=True):
 
 
 class TicketIssued(Result, frozen=True, kw_only=True):
-    """The session is the issuer of the ticket under `token`.
+    """The session is the issuer of the ticket under `token`; it is empty for a permanent ticket.
 
     `taken_from` is the session that had issued it before, `claimant` the one that holds it.
     """
@@ -275,8 +275,22 @@ class TicketIssued(Result, frozen=True, kw_only=True):
     claimant: str | None = None
 
 
+class ClaimedTicket(Result, frozen=True, kw_only=True):
+    """One of several tickets. Release each with its own token."""
+
+    ticket: str
+    token: int
+    issuer: str
+    data: Any
+    labels: dict[str, str] = {}
+
+
 class TicketClaimed(Result, frozen=True, kw_only=True):
-    """The session holds the ticket under `token`; `data` is from its issuer."""
+    """The session holds the ticket under `token`; `data` and `labels` are from its issuer.
+
+    `issuer` is empty for a permanent ticket. If the claim has a `count`, `tickets` lists all of them, and the
+    other members are those of the first.
+    """
 
     name: str
     ticket: str
@@ -284,6 +298,17 @@ class TicketClaimed(Result, frozen=True, kw_only=True):
     token: int
     issuer: str
     data: Any
+    tickets: list[ClaimedTicket] | None = []
+    labels: dict[str, str] = {}
+
+
+class TicketDrained(Result, frozen=True, kw_only=True):
+    """`drained`: no claim gets the ticket. `claimant` still holds it."""
+
+    name: str
+    ticket: str
+    drained: bool
+    claimant: str | None = None
 
 
 class TicketView(Result, frozen=True, kw_only=True):
@@ -291,6 +316,7 @@ class TicketView(Result, frozen=True, kw_only=True):
 
     The members of the claim are null while the ticket is free. `data_bytes` is the length of the
     data. A response with many tickets omits `data` above a total size: request the ticket alone.
+    `issuer` is empty for a permanent ticket. `drained`: no further claim gets it.
     """
 
     ticket: str
@@ -302,6 +328,9 @@ class TicketView(Result, frozen=True, kw_only=True):
     claimant: str | None = None
     claim_token: int | None = None
     held_for_ms: int | None = None
+    note: str | None = None
+    labels: dict[str, str] = {}
+    drained: bool | None = None
 
 
 class ClaimWaiter(Result, frozen=True, kw_only=True):
@@ -316,10 +345,14 @@ class ClaimWaiter(Result, frozen=True, kw_only=True):
     position: int
     waited_ms: int
     expires_in_ms: int
+    labels: dict[str, str] = {}
+    count: int = 1
+    priority: int = 0
+    note: str | None = None
 
 
 class ResourceView(Result, frozen=True, kw_only=True):
-    """One resource: its tickets in order of their first issue, its waiters in order of arrival."""
+    """One resource: its tickets in order of their first issue, its waiters in order of the queue."""
 
     name: str
     tickets: list[TicketView]
@@ -416,7 +449,8 @@ class FifoView(Result, frozen=True, kw_only=True):
 class RoomSet(Result, frozen=True, kw_only=True):
     """The waiting room has these settings.
 
-    `room_token` differs from that of a deleted room of the same name.
+    `room_token` differs from that of a deleted room of the same name. `opens_at_ms` is in milliseconds
+    since 1970; null if the room has opened.
     """
 
     room: str
@@ -424,6 +458,8 @@ class RoomSet(Result, frozen=True, kw_only=True):
     window_interval_ms: int
     active_windows: int
     room_token: int
+    opens_at_ms: int | None = None
+    paused: bool | None = None
 
 
 class RoomJoined(Result, frozen=True, kw_only=True):
@@ -442,7 +478,11 @@ class RoomJoined(Result, frozen=True, kw_only=True):
 
 
 class PlaceView(Result, frozen=True, kw_only=True):
-    """The status of a place. `ahead` counts the visitors who wait before this one."""
+    """The status of a place. `ahead` counts the visitors who wait before this one.
+
+    For a visitor who joined before the opening, `position` changes at that time. Until then, `ahead` counts
+    all other visitors, and `eta_ms` is the time until the opening.
+    """
 
     position: int
     status: str
@@ -450,11 +490,20 @@ class PlaceView(Result, frozen=True, kw_only=True):
     eta_ms: int
 
 
+class AdmissionKey(Result, frozen=True, kw_only=True):
+    """The key that signs the admission tokens of one room (HS256). Use the text as it is."""
+
+    room: str
+    key: str
+
+
 class RoomView(Result, frozen=True, kw_only=True):
     """One waiting room: its settings, and the number of visitors by status.
 
     `joined` counts all visitors; the places up to `window_end` are admitted, or will be at once.
-    `next_slide_in_ms` is the time until the next admission; null if no visitor waits.
+    `next_slide_in_ms` is the time until the next admission; null if no visitor waits, or the room is closed.
+    `opens_at_ms` is in milliseconds since 1970; null if the room has opened. `gated`: a visitor has joined
+    at its gate, so it skips abandoned places.
     """
 
     room: str
@@ -468,6 +517,9 @@ class RoomView(Result, frozen=True, kw_only=True):
     expired: int
     window_end: int
     next_slide_in_ms: int | None = None
+    opens_at_ms: int | None = None
+    paused: bool = False
+    gated: bool = False
 
 
 class JobPut(Result, frozen=True, kw_only=True):
@@ -489,7 +541,8 @@ class Reservation(Result, frozen=True, kw_only=True):
     """A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched.
 
     `attempt` counts the reservations of the job, including this one. `failures` counts its failed
-    attempts since it was put, kicked, or moved to its dead letter tube.
+    attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
+    stays with its result after it is done.
     """
 
     job: int
@@ -502,6 +555,8 @@ class Reservation(Result, frozen=True, kw_only=True):
     key: str | None = None
     failures: int
     dead_letter: DeadLetter | None = None
+    group: str | None = None
+    keep_ms: int | None = None
 
 
 class Reserved(Result, frozen=True, kw_only=True):
@@ -532,6 +587,61 @@ class Cancelled(Result, frozen=True, kw_only=True):
     expires_in_ms: int | None = None
 
 
+class LastError(Result, frozen=True, kw_only=True):
+    """The last failed attempt.
+
+    `type`: class of the error, or `time_to_run_exceeded` or `session_expired`; `released` or `buried`
+    by a client of beanstalkd's protocol. `worker`: null for a worker without a name or a session.
+    `at_ms`: when, in milliseconds since 1970.
+    """
+
+    type: str
+    message: str
+    worker: str | None = None
+    at_ms: int
+
+
+class JobView(Result, frozen=True, kw_only=True):
+    """One job.
+
+    `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else
+    0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error`
+    and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `token`,
+    `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
+    delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
+    `done`, with its `result`, or `cancelled`.
+    """
+
+    job: int
+    tube: str
+    state: str
+    body: Any
+    key: str | None = None
+    priority: int
+    age_ms: int
+    delay_ms: int
+    ttr_ms: int
+    time_left_ms: int
+    at_ms: int | None = None
+    attempts: int
+    failures: int
+    last_error: LastError | None = None
+    timeouts: int
+    releases: int
+    buries: int
+    kicks: int
+    came_from: str | None = None
+    dead_letter: DeadLetter | None = None
+    token: int | None = None
+    session: str | None = None
+    reserved_for_ms: int | None = None
+    worker: str | None = None
+    group: str | None = None
+    keep_ms: int | None = None
+    traceback: str | None = None
+    result: Any | None = None
+
+
 class TubeKicked(Result, frozen=True, kw_only=True):
     """`kicked` jobs were made ready; `left` others are still buried, or delayed if none was buried."""
 
@@ -548,13 +658,29 @@ class TubePurged(Result, frozen=True, kw_only=True):
     left: int
 
 
+class JobsRetried(Result, frozen=True, kw_only=True):
+    """`retried` jobs are ready again; repeat the request if some are `left`."""
+
+    tube: str
+    retried: int
+    left: int
+
+
+class Rate(Result, frozen=True, kw_only=True):
+    """At most `limit` jobs are reserved in any period of `per_ms`."""
+
+    limit: int
+    per_ms: int
+
+
 class TubeView(Result, frozen=True, kw_only=True):
-    """One tube. A tube without jobs, waiters and pause loses its counters.
+    """One tube. A tube without jobs, waiters, pause and settings loses its counters.
 
     `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for
     `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created.
-    `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: age of the oldest
-    ready job, among those of the eight most urgent priorities.
+    `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: the longest
+    time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs.
+    `throttled_for_ms`: time until the `rate` allows the next reservation.
     """
 
     tube: str
@@ -572,6 +698,11 @@ class TubeView(Result, frozen=True, kw_only=True):
     oldest_wait_ms: int | None = None
     dead: int | None = None
     oldest_ready_ms: int | None = None
+    group_limit: int | None = None
+    rate: Rate | None = None
+    keep_ms: int | None = None
+    groups: int | None = None
+    throttled_for_ms: int | None = None
     paused: bool
 
 
@@ -684,22 +815,8 @@ class ScheduleView(Result, frozen=True, kw_only=True):
     paused: bool
 
 
-class LastError(Result, frozen=True, kw_only=True):
-    """The last failed attempt.
-
-    `type`: class of the error, or `time_to_run_exceeded` or `session_expired`; `released` or `buried`
-    by a client of beanstalkd's protocol. `worker`: null for a worker without a name or a session.
-    `at_ms`: when, in milliseconds since 1970.
-    """
-
-    type: str
-    message: str
-    worker: str | None = None
-    at_ms: int
-
-
 class LastRun(Result, frozen=True, kw_only=True):
-    """The last attempt of a scheduled task that has ended, at `ended_at_ms` since 1970.
+    """An attempt of a scheduled task that has ended, at `ended_at_ms` since 1970.
 
     `result`: `finished`, `failed`, or the event by which the worker lost it, such as `released`.
     `worker`: the name or id of the session.
@@ -711,6 +828,18 @@ class LastRun(Result, frozen=True, kw_only=True):
     duration_ms: int
 
 
+class JobTemplate(Result, frozen=True, kw_only=True):
+    """The job that each slot of a schedule puts. Its body is the data of the task, or else its id."""
+
+    tube: str
+    priority: int
+    ttr_ms: int
+    key: str | None = None
+    group: str | None = None
+    keep_ms: int | None = None
+    dead_letter: DeadLetter | None = None
+
+
 class TaskView(Result, frozen=True, kw_only=True):
     """One task with its runs, oldest first.
 
@@ -718,7 +847,7 @@ class TaskView(Result, frozen=True, kw_only=True):
     `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is
     no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits
     for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in
-    the pool that can do the task.
+    the pool that can do the task. `job`: each slot puts this job instead of starting a run.
     """
 
     id: str
@@ -741,6 +870,7 @@ class TaskView(Result, frozen=True, kw_only=True):
     last_error: LastError | None = None
     worker_count: int
     last_run: LastRun | None = None
+    job: JobTemplate | None = None
 
 
 class PoolSession(Result, frozen=True, kw_only=True):

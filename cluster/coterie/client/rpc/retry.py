@@ -429,9 +429,13 @@ class Call:
 
     def _send(self, endpoint: str, now_ms: int, *, must_wait: bool = False) -> Step:
         body, wait_ms, is_cut_short = self._body, self._request.wait_ms, False
+        path = self._request.path
         if wait_ms and self._attempts and (left_ms := self._wait_ends_ms - now_ms) < wait_ms:
             wait_ms, is_cut_short = max(0, left_ms), left_ms > 0 or must_wait
-            if not is_cut_short:
+            if self._request.is_read:
+                # It has no key, so it can ask for the rest of the wait.
+                path, is_cut_short = self._request.with_wait(wait_ms).path, False
+            elif not is_cut_short:
                 body = msgspec.json.encode(self._request.with_wait(0).body)
                 self._has_two_bodies = True
         timeout_ms = self._attempt_ms(now_ms, wait_ms)
@@ -458,7 +462,7 @@ class Call:
         sent = self._in_progress[endpoint] = Send(
             endpoint=endpoint,
             method=self._request.method,
-            path=self._request.path,
+            path=path,
             headers=headers,
             body=body,
             # A little less than the whole time: without a connection, the request was certainly not sent.

@@ -13,7 +13,7 @@ from coterie.api.schema.durations import Length
 from coterie.client.aio import Client
 from coterie.client.barriers import Barrier
 from coterie.client.fifos import Fifo, Turn
-from coterie.client.jobs import Job, Moment, Tube
+from coterie.client.jobs import Job, Tube
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.held import Acquirable, Attempt, Held, State
 from coterie.client.leases.keepalives import RenewedSession
@@ -21,6 +21,7 @@ from coterie.client.leases.lease import Lease
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import OpenedSession
 from coterie.client.locks import Candidacy, Lock, Locks
+from coterie.client.objects import Moment
 from coterie.client.rooms import Place, Room
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.events import WatchItem
@@ -35,6 +36,7 @@ from coterie.client.rpc.responses import (
     FifoTicketView,
     FifoView,
     JobPut,
+    JobView,
     LeaderView,
     LockGranted,
     LockView,
@@ -67,7 +69,7 @@ from coterie.client.sync.mixins import (
     in_thread,
 )
 from coterie.client.tasks import Pool
-from coterie.client.tickets import Claim, Offer, Resource
+from coterie.client.tickets import Claim, Offer, Resource, Ticket
 from coterie.client.workers.attempts import MAX_FAILURES, AttemptService
 from coterie.client.workers.elections import Election, Leader
 from coterie.client.workers.runner import Runner, Task
@@ -405,15 +407,23 @@ class SyncSession(SessionMixin):
         resource: str,
         *,
         ticket: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        count: int = 1,
         wait: Length = "30s",
+        priority: int = 0,
+        note: str | None = None,
         on_state: OnState | None = None,
     ) -> SyncClaim:
         """Return a claim on a ticket, to be acquired by `with` or `acquire`.
 
         Args:
             resource: name of the resource.
-            ticket: name of the ticket; by default, the free one that was issued first.
+            ticket: name of the ticket; by default, the free one whose turn it is.
+            labels: only tickets with all these labels.
+            count: number of tickets, up to 16. They are claimed in one step, all or none.
             wait: maximum time to wait.
+            priority: in the queue; smaller numbers are served first.
+            note: what it is claimed for; other clients see it.
             on_state: called with "grace", "held" or "lost" when the state changes.
 
         Examples:
@@ -423,7 +433,17 @@ class SyncSession(SessionMixin):
             floor-1 10.0.0.7
         """
         return SyncClaim(
-            self._portal, self._inner.claim(resource, ticket=ticket, wait=wait, on_state=on_state)
+            self._portal,
+            self._inner.claim(
+                resource,
+                ticket=ticket,
+                labels=labels,
+                count=count,
+                wait=wait,
+                priority=priority,
+                note=note,
+                on_state=on_state,
+            ),
         )
 
     def issue(
@@ -432,14 +452,16 @@ class SyncSession(SessionMixin):
         ticket: str,
         data: Payload | None = None,
         *,
+        labels: Mapping[str, str] | None = None,
         on_state: OnState | None = None,
         default: Default | None = None,
     ) -> SyncOffer:
         """Issue a ticket, which exists until this session ends or revokes it.
 
-        Issuing it again replaces the data and keeps the claim.
+        Issuing it again replaces the data and the labels, and keeps the claim.
 
         Args:
+            labels: claims can select tickets by them; up to 16.
             default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
                 `default=str`. Readers get the converted value.
 
@@ -451,7 +473,9 @@ class SyncSession(SessionMixin):
         return SyncOffer(
             self._portal,
             self._portal.run(
-                self._inner.issue(resource, ticket, data, on_state=on_state, default=default)
+                self._inner.issue(
+                    resource, ticket, data, labels=labels, on_state=on_state, default=default
+                )
             ),
         )
 
@@ -641,9 +665,9 @@ class SyncBarrier(SyncHeldBySession):
 
 
 class SyncClaim(SyncHeldBySession):
-    """A ticket issued by another session.
+    """A claim on a ticket, or on several. `token`, `ticket`, `issuer` and `data` are those of the first.
 
-    The claim is lost when the issuer revokes the ticket, or ends. Release it then, as `with` does:
+    The claim is lost when an issuer revokes its ticket, or ends. Release it then, as `with` does:
     until that, no other session gets the ticket, and this session cannot be renewed.
 
     Examples:
@@ -656,20 +680,29 @@ class SyncClaim(SyncHeldBySession):
     _inner: Claim
 
     @property
+    def tickets(self) -> list[Ticket]:
+        """All tickets of the claim.
+
+        Raises:
+            LockLost: the claim is not held.
+        """
+        return self._inner.tickets
+
+    @property
     def ticket(self) -> str:
         """Name of the ticket.
 
         Raises:
-            LockLost: the ticket is not held.
+            LockLost: the claim is not held.
         """
         return self._inner.ticket
 
     @property
     def issuer(self) -> str:
-        """Id of the session that issued the ticket.
+        """Id of the session that issued the ticket; empty for a permanent ticket.
 
         Raises:
-            LockLost: the ticket is not held.
+            LockLost: the claim is not held.
         """
         return self._inner.issuer
 
@@ -678,7 +711,7 @@ class SyncClaim(SyncHeldBySession):
         """Data that the issuer has attached to the ticket.
 
         Raises:
-            LockLost: the ticket is not held.
+            LockLost: the claim is not held.
         """
         return self._inner.data
 
@@ -831,9 +864,7 @@ class SyncClient(ClientMixin):
         note: str | None = None,
         on_state: OnState | None = None,
     ) -> SyncSemaphore:
-        """Return a semaphore, to set or read its limit, or to acquire units like a `lock`.
-
-        The arguments are those of `Session.semaphore`.
+        """Return a semaphore, to set or read its limit, or to acquire units; see `Session.semaphore`.
 
         Examples:
             >>> client.semaphore("gpus").set_limit(4)
@@ -854,12 +885,14 @@ class SyncClient(ClientMixin):
         resource: str,
         *,
         ticket: str | None = None,
+        labels: Mapping[str, str] | None = None,
+        count: int = 1,
         wait: Length = "30s",
+        priority: int = 0,
+        note: str | None = None,
         on_state: OnState | None = None,
     ) -> SyncClaim:
-        """Return a claim on a ticket, to be acquired like a `lock`.
-
-        The arguments are those of `Session.claim`.
+        """Return a claim on a ticket, to be acquired like a `lock`; see `Session.claim`.
 
         Examples:
             >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
@@ -868,7 +901,17 @@ class SyncClient(ClientMixin):
             floor-1 10.0.0.7
         """
         return SyncClaim(
-            self._portal, self._inner.claim(resource, ticket=ticket, wait=wait, on_state=on_state)
+            self._portal,
+            self._inner.claim(
+                resource,
+                ticket=ticket,
+                labels=labels,
+                count=count,
+                wait=wait,
+                priority=priority,
+                note=note,
+                on_state=on_state,
+            ),
         )
 
     def session(
@@ -891,7 +934,8 @@ class SyncClient(ClientMixin):
                 it. With "process", it is renewed as long as the process refers to it.
             on_state: called with "grace", "held" or "lost" when the state changes.
             resume: the `id` of a session of a process that has ended. The new session takes over what
-                it holds. If it has expired or has a revoked grant, a new session replaces it.
+                it holds. If it has expired or has a revoked grant, a new session replaces it. The session of
+                an acquire with `ttl` still ends with its last release.
 
         Examples:
             >>> with client.session(ttl="30s", name="importer") as session:
@@ -906,7 +950,7 @@ class SyncClient(ClientMixin):
         )
 
     def resource(self, name: str) -> SyncResource:
-        """Return a resource, to read its tickets. To claim one, use `claim`.
+        """Return a resource, to read and manage its tickets. To claim one, use `claim`.
 
         Examples:
             >>> offer = session.issue("printers", "floor-1")
@@ -961,7 +1005,7 @@ class SyncClient(ClientMixin):
         Args:
             tubes: names of the tubes.
             handle: the function. When it returns, the job is done, unless the function has ended it.
-                When it raises an exception, `on_error` applies.
+                A kept job stores the return value. When it raises an exception, `on_error` applies.
             concurrency: number of functions at the same time. The worker reserves jobs only for these, and
                 holds at most as many finished jobs until they are deleted.
             on_error: "release" (retry later) or "bury", or a function that returns one of them.
@@ -1427,6 +1471,50 @@ class SyncResource(Handle):
         """
         return self._portal.run(self._inner.show())
 
+    def add(
+        self,
+        ticket: str,
+        data: Payload | None = None,
+        *,
+        labels: Mapping[str, str] | None = None,
+        default: Default | None = None,
+    ) -> None:
+        """Issue a permanent ticket, or replace its data and labels. It needs the right `admin`.
+
+        The arguments are those of `Session.issue`.
+
+        Examples:
+            >>> client.resource("phones").add("pixel-7", labels={"os": "android"})
+        """
+        self._portal.run(self._inner.add(ticket, data, labels=labels, default=default))
+
+    def remove(self, ticket: str) -> None:
+        """Revoke a ticket of any issuer; its holder must stop. It needs the right `admin`.
+
+        Examples:
+            >>> client.resource("phones").add("pixel-7")
+            >>> client.resource("phones").remove("pixel-7")
+        """
+        self._portal.run(self._inner.remove(ticket))
+
+    def drain(self, ticket: str) -> None:
+        """Let the holder of a ticket finish, and grant it to no other claim. It needs the right `admin`.
+
+        Examples:
+            >>> client.resource("phones").add("pixel-7")
+            >>> client.resource("phones").drain("pixel-7")
+        """
+        self._portal.run(self._inner.drain(ticket))
+
+    def resume(self, ticket: str) -> None:
+        """Let a drained ticket be claimed again. It needs the right `admin`.
+
+        Examples:
+            >>> client.resource("phones").add("pixel-7")
+            >>> client.resource("phones").resume("pixel-7")
+        """
+        self._portal.run(self._inner.resume(ticket))
+
 
 class SyncFifo(Handle):
     """A FIFO queue.
@@ -1567,13 +1655,27 @@ class SyncRoom(Handle):
         """Its name."""
         return self._inner.name
 
-    def set(self, *, window_size: int, window_interval: Length, active_windows: int) -> RoomSet:
+    def set(
+        self,
+        *,
+        window_size: int,
+        window_interval: Length,
+        active_windows: int,
+        opens_at: Moment | None = None,
+        paused: bool | None = None,
+    ) -> RoomSet:
         """Create the room, or change its settings.
 
         Args:
             window_size: number of places admitted together.
             window_interval: time between two admissions.
             active_windows: number of windows for which a place stays active.
+            opens_at: no visitor is admitted before this time, and those who have joined by then get a
+                random order. None leaves it as it is.
+            paused: visitors can join, but none is admitted. None leaves it as it is.
+
+        Raises:
+            RoomInUse: `opens_at` is in the future, but visitors wait in the open room.
 
         Examples:
             >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
@@ -1584,8 +1686,21 @@ class SyncRoom(Handle):
                 window_size=window_size,
                 window_interval=window_interval,
                 active_windows=active_windows,
+                opens_at=opens_at,
+                paused=paused,
             )
         )
+
+    def admission_key(self) -> str:
+        """Return the key with which a site verifies the admission tokens of the gate (JWT, HS256).
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = room.set(window_size=100, window_interval="1m", active_windows=5)
+            >>> len(room.admission_key())
+            64
+        """
+        return self._portal.run(self._inner.admission_key())
 
     def show(self) -> RoomView:
         """Return the settings and counters.
@@ -1718,6 +1833,9 @@ class SyncTube(TubeMixin):
         key: str | None = None,
         dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
+        group: str | None = None,
+        keep: Length | None = None,
+        replace: bool = False,
         default: Default | None = None,
     ) -> JobPut:
         """Put a job.
@@ -1732,6 +1850,11 @@ class SyncTube(TubeMixin):
             dead_letter: where to move the job after too many failed attempts, such as
                 `{"tube": "failed", "after": 5}`.
             at: the time when the job is ready, instead of `delay`.
+            group: such as a tenant or an account. The groups of a tube take turns; see `configure`.
+            keep: how long the job stays after it is done or cancelled, for `job`; by default, as
+                set for the tube.
+            replace: cancel the job that has the same `key`. If that job is reserved, it continues
+                without the key.
             default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
                 `default=str`. Readers get the converted value.
 
@@ -1751,6 +1874,9 @@ class SyncTube(TubeMixin):
                 key=key,
                 dead_letter=dead_letter,
                 at=at,
+                group=group,
+                keep=keep,
+                replace=replace,
                 default=default,
             )
         )
@@ -1765,6 +1891,8 @@ class SyncTube(TubeMixin):
         keys: Sequence[str | None] | None = None,
         dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
+        group: str | None = None,
+        keep: Length | None = None,
         default: Default | None = None,
     ) -> list[JobPut]:
         """Put a job for each body, with one request for up to 100 jobs, and return the jobs in order.
@@ -1794,9 +1922,31 @@ class SyncTube(TubeMixin):
                 keys=keys,
                 dead_letter=dead_letter,
                 at=at,
+                group=group,
+                keep=keep,
                 default=default,
             )
         )
+
+    def job(self, job: int, *, wait: Length = 0) -> JobView:
+        """Return a job by its id, with its `state` and its `result`; also after a move to another tube.
+
+        Args:
+            job: the id that `put` has returned.
+            wait: wait at most this long until the job is done, cancelled, buried or dead. After this
+                time, the job is returned in its current state.
+
+        Raises:
+            JobNotFound: it does not exist, or it has finished and is not kept.
+
+        Examples:
+            >>> put = client.tube("sums").put([1, 2], keep="1h")
+            >>> [job] = client.tube("sums").reserve()
+            >>> job.done(sum(job.body))
+            >>> (client.tube("sums").job(put.job, wait="30s")).result
+            3
+        """
+        return self._portal.run(self._inner.job(job, wait=wait))
 
     def cancel(self, job: int | str) -> bool:
         """Cancel a job by its id or its key.
@@ -1837,6 +1987,29 @@ class SyncTube(TubeMixin):
         """
         return self._portal.run(self._inner.show())
 
+    def configure(
+        self,
+        *,
+        group_limit: int | None = None,
+        rate: int | None = None,
+        per: Length = "1s",
+        keep: Length = 0,
+    ) -> None:
+        """Replace all settings of the tube; without arguments, remove them.
+
+        Args:
+            group_limit: maximum number of reserved jobs per group. With 1, each group runs in order.
+            rate: maximum number of reservations in any period of the length `per`, by all workers.
+            per: the period of `rate`.
+            keep: how long new jobs stay after they are done or cancelled.
+
+        Examples:
+            >>> client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
+        """
+        self._portal.run(
+            self._inner.configure(group_limit=group_limit, rate=rate, per=per, keep=keep)
+        )
+
     def pause(self, length: Length) -> None:
         """Hand out no jobs for this time; 0 ends a pause.
 
@@ -1862,6 +2035,22 @@ class SyncTube(TubeMixin):
             1
         """
         return self._portal.run(self._inner.purge(state))
+
+    def retry(self, *, dead_letter: str | None = None, only: int | None = None) -> int:
+        """Make all buried jobs ready again, and return how many.
+
+        Args:
+            dead_letter: instead, bring back the jobs that were moved from this tube to that one.
+            only: retry only the job with this id, if it is among them.
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> [job] = client.tube("mail").reserve()
+            >>> job.bury()
+            >>> client.tube("mail").retry()
+            1
+        """
+        return self._portal.run(self._inner.retry(dead_letter=dead_letter, only=only))
 
     def kick(self, most: int = 1) -> int:
         """Make up to `most` buried jobs ready, or delayed ones if none is buried; return how many.
@@ -1919,6 +2108,16 @@ class SyncJob(JobMixin, SyncAttempt):
         """Where the job is moved after too many failed attempts, or None."""
         return self._inner.dead_letter
 
+    @property
+    def group(self) -> str | None:
+        """Its group, or None."""
+        return self._inner.group
+
+    @property
+    def is_kept(self) -> bool:
+        """Whether the job stays with its result after it is done."""
+        return self._inner.is_kept
+
     def touch(self) -> None:
         """Renew the reservation once.
 
@@ -1932,10 +2131,14 @@ class SyncJob(JobMixin, SyncAttempt):
         """
         self._portal.run(self._inner.touch())
 
-    def done(self) -> None:
+    def done(self, result: Payload | None = None) -> None:
         """Delete the job, because it is done.
 
+        Args:
+            result: text, bytes or a JSON value of at most 16 KiB. It is ignored unless the job `is_kept`.
+
         Raises:
+            TypeError, ValueError: the result cannot be stored. The job is still reserved.
             LockLost: the job is not reserved any more.
 
         Examples:
@@ -1943,7 +2146,7 @@ class SyncJob(JobMixin, SyncAttempt):
             >>> [job] = client.tube("mail").reserve()
             >>> job.done()
         """
-        self._portal.run(self._inner.done())
+        self._portal.run(self._inner.done(result))
 
     def release(
         self,

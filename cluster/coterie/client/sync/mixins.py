@@ -341,8 +341,10 @@ def in_thread(
         raise TypeError(f"{function!r} is a coroutine function; use the asyncio Client for it")
 
     @wraps(function)
-    def call(inner: Any) -> None:
-        check_result(function, function(kind(portal, inner)))
+    def call(inner: Any) -> object:
+        result = function(kind(portal, inner))
+        check_result(function, result)
+        return result
 
     return call
 

@@ -113,14 +113,14 @@ class AttemptService(Service):
                     if self._max_run_ms is not None and str(held) in self._abandoned.values():
                         # It would block one slot after the other.
                         raise TimeoutError("an earlier attempt still blocks its thread")
-                    await self._call(handler, held)
+                    result = await self._call(handler, held)
                 except Exception as error:
                     # The handler may have lost something else.
                     if isinstance(error, LockLost) and held.state == "lost":
                         raise
                     await self._failed(held, error)
                 else:
-                    self._succeeded()
+                    await self._succeeded(held, result)
         except LockLost as loss:
             self._lost(held, loss)
         except CoterieError as error:
@@ -177,7 +177,7 @@ class AttemptService(Service):
         """Ask the cluster whether it has to run alone."""
         raise NotImplementedError
 
-    def _succeeded(self) -> None:
+    async def _succeeded(self, held: Any, result: Any) -> None:
         """Note that the handler of the current task has returned. The task finishes the attempt next."""
 
     async def _failed(self, held: Any, error: Exception) -> None:

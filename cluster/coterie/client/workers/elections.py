@@ -19,9 +19,10 @@ from contextlib import aclosing, suppress
 
 import msgspec
 
+from coterie.api.locks import ELECTION
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
-from coterie.client.locks import ELECTION, Candidacy
+from coterie.client.locks import Candidacy
 from coterie.client.refusals import LockHeld
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection

@@ -323,8 +323,8 @@ class Service:
             LOG.warning("%s: the cluster responds again", self._name)
         self._is_unreachable = False
 
-    async def _call(self, handler: Handler[Any], held: Held) -> None:
-        """Call a handler, and return when it has returned.
+    async def _call(self, handler: Handler[Any], held: Held) -> Any:
+        """Call a handler, and return its result.
 
         Raises:
             TimeoutError: it took longer than `max_run_time`.
@@ -341,6 +341,7 @@ class Service:
                         # Such as the result of a lambda that calls a coroutine function.
                         result = await await_safely(result)
                 check_result(handler, result)
+                return result
         except TimeoutError as error:
             if timeout.expired():
                 raise TimeoutError(f"not finished after {spell(max_ms or 0)}") from error

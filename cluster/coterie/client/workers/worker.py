@@ -21,6 +21,7 @@ from typing import Any, Literal, TypeAlias
 from coterie.api.schema.durations import Length, roughly
 from coterie.client.jobs import Job, release_all, reserve
 from coterie.client.leases.renewer import call_safely
+from coterie.client.refusals import BadRequest, TooLarge
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.deletes import DeleteBatcher
@@ -154,11 +155,17 @@ class Worker(AttemptService):
                     while self._free_slots() < free + limit:
                         await self._until_slots_change()
 
-    def _succeeded(self) -> None:
+    async def _succeeded(self, held: Job, result: Any) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._deleting.add(task)
         self._slots_changed.set()
+        if result is not None and held.is_kept and held.state in {"held", "grace"}:
+            try:
+                await held.done(result)
+            except (TypeError, ValueError, RecursionError, BadRequest, TooLarge) as error:
+                # The work is done, and must not be repeated.
+                LOG.error("%s is done, but its result cannot be stored: %s", held, error)
 
     def _ended_attempt(self, job: Job, task: asyncio.Task[None]) -> None:
         """Forget a task, and release its job if it was cancelled before it started."""

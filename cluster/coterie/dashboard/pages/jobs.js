@@ -1,10 +1,11 @@
 // Tubes and their jobs.
 
-import { button } from "../actions.js";
-import { PAGE_SIZE, Problem, pathOf, rawJSON } from "../api.js";
+import { button, field } from "../actions.js";
+import { PAGE_SIZE, Problem } from "../api.js";
 import { client } from "../clients.js";
-import { count, duration, number, payload, relative, shorten, time } from "../format.js";
+import { count, duration, number, payload, sentence, shorten } from "../format.js";
 import { changed, current, href } from "../route.js";
+import { trendsOf } from "../trends.js";
 import {
   amount,
   badge,
@@ -13,8 +14,8 @@ import {
   facts,
   filter,
   heading,
-  hint,
   html,
+  lastError,
   link,
   nothing,
   pager,
@@ -24,21 +25,28 @@ import {
   tabs,
 } from "../ui.js";
 
+/** @import { Send } from "../actions.js" */
 /** @import { Page } from "../route.js" */
 
 const STATES = /** @type {const} */ (["ready", "delayed", "reserved", "buried"]);
-const TONES = /** @type {const} */ ({ ready: "info", delayed: "plain", reserved: "good", buried: "bad" });
-const KICKED_MAX = 10_000;
+const TONES = /** @type {const} */ ({
+  ready: "info",
+  delayed: "plain",
+  reserved: "good",
+  buried: "bad",
+  done: "good",
+  cancelled: "plain",
+});
 
 /** @type {Page} */
 export async function tubes(reader, { prefix, after }) {
   const { tubes, totals, next } = await reader.get("/v1/tubes", { prefix, after, limit: PAGE_SIZE });
-  const jobsIn = (/** @type {Api.JobView["state"]} */ state) => (/** @type {Api.TubeView} */ row) =>
+  const jobsIn = (/** @type {(typeof STATES)[number]} */ state) => (/** @type {Api.TubeView} */ row) =>
     row[state] ? link(amount(row[state], TONES[state]), "tube", { name: row.tube, state }) : amount(0);
   return [
     heading(
       "Jobs",
-      "Tubes by name. Failed jobs are delayed for a retry, buried, or dead.",
+      "Job queues (tubes) by name. Failed jobs are delayed for a retry, buried, or dead.",
       filter("prefix", "Tube starts with"),
     ),
     totals &&
@@ -54,6 +62,7 @@ export async function tubes(reader, { prefix, after }) {
         link(row.tube, "tube", { name: row.tube }),
         " ",
         row.paused && badge("paused", "warning"),
+        !!row.throttled_for_ms && badge("at its rate", "info"),
       ],
       Ready: jobsIn("ready"),
       Delayed: jobsIn("delayed"),
@@ -90,9 +99,24 @@ export async function tube(reader, { name = "", state, key, after }) {
         : `Tube with ${count(view.waiting ?? 0, "waiting worker")}.`,
       [
         filter("key", "Find a job by its key"),
-        view.buried ? kickAll(name, Math.min(view.buried, KICKED_MAX)) : null,
+        view.buried ? retryBuried(name) : null,
+        [...new Set(jobs.flatMap((job) => job.came_from ?? []))].map((origin) => retryDead(name, origin)),
+        view.paused ? resume(name) : pause(name),
+        purge(name, state),
       ],
     ),
+    view.group_limit || view.groups || view.rate || view.keep_ms
+      ? facts({
+          Groups: number(view.groups ?? 0),
+          "Limit per group": view.group_limit,
+          Rate: view.rate && [
+            `${number(view.rate.limit)} per ${duration(view.rate.per_ms)}`,
+            small(view.throttled_for_ms && `next job in ${duration(view.throttled_for_ms)}`),
+          ],
+          "Finished jobs stay": view.keep_ms ? duration(view.keep_ms) : null,
+        })
+      : null,
+    await trendsOf(reader, "tube", name),
     tabs(
       STATES.map((one) => [
         `${one} (${number(view[one] ?? 0)})`,
@@ -100,8 +124,15 @@ export async function tube(reader, { name = "", state, key, after }) {
         !key && one === state,
       ]),
     ),
+    jobs.some(canChange) && selection(name, jobs),
     table(jobs, (job) => job.job, {
-      Job: (job) => [link(`#${job.job}`, "job", { id: job.job }), small(job.key && shorten(job.key, 40))],
+      Job: (job) => [
+        canChange(job) &&
+          html`<input type="checkbox" value=${job.job} aria-label="Select job #${job.job}" />`,
+        link(`#${job.job}`, "job", { id: job.job }),
+        small(job.key && shorten(job.key, 40)),
+        small(job.group && `group ${shorten(job.group, 40)}`),
+      ],
       State: stateOf,
       Body: (job) => code(shorten(payload(job.body), 36)),
       Age: (job) => duration(job.age_ms),
@@ -121,7 +152,10 @@ export async function job(reader, { id }) {
   return [
     heading(
       `Job #${id}`,
-      ["In tube ", link(job.tube, "tube", { name: job.tube, state: job.state })],
+      [
+        "In tube ",
+        link(job.tube, "tube", { name: job.tube, state: STATES.find((one) => one === job.state) }),
+      ],
       actionsOf(job),
     ),
     facts({
@@ -131,14 +165,11 @@ export async function job(reader, { id }) {
       Priority: job.priority,
       "Time to run": duration(job.ttr_ms),
       Key: job.key,
+      Group: job.group,
       "Dead letter tube": rule && [rule.tube, small(`after ${count(rule.after, "failure")}`)],
     }),
-    error &&
-      section(
-        "Last error",
-        html`<pre class="card bad">${[error.type, error.message].filter(Boolean).join(": ")}</pre>`,
-        hint(`${time(error.at_ms)}, ${relative(error.at_ms)}`, error.worker && `, on ${error.worker}`),
-      ),
+    error && lastError(error, job.traceback),
+    job.result != null && section("Result", html`<pre class="card">${payload(job.result, 2)}</pre>`),
     section("Body", html`<pre class="card">${payload(job.body, 2)}</pre>`),
   ];
 }
@@ -152,65 +183,155 @@ const stateOf = ({ state, came_from, session, worker, time_left_ms }) => [
 ];
 
 /**
- * A reserved job belongs to its worker.
+ * A reserved job belongs to its worker, and a finished one cannot change.
  * @param {Api.JobView} job
  */
-function actionsOf(job) {
-  if (job.state === "reserved") return "";
-  return [job.came_from ? retry(job, job.came_from) : job.state !== "ready" && kick(job), cancel(job)];
-}
+const canChange = (job) => !["reserved", "done", "cancelled"].includes(job.state);
 
 /** @param {Api.JobView} job */
-const kick = ({ job, tube, failures }) =>
-  button({
-    label: failures ? "Retry" : "Kick",
-    question: `${failures ? "Retry" : "Kick"} job #${job}?`,
-    effect: `It becomes ready now, and the next worker of “${tube}” can reserve it.`,
-    needs: [`use jobs/${tube}`],
+const canRetry = (job) => canChange(job) && (job.state !== "ready" || Boolean(job.came_from));
+
+/** @param {Api.JobView} job */
+const actionsOf = (job) => (canChange(job) ? [canRetry(job) && retry(job), cancel(job)] : "");
+
+/**
+ * Return the command of a batch that makes a job ready, a dead one in its former tube.
+ * @param {Api.JobView} job
+ */
+const retrying = ({ job, tube, came_from }) =>
+  came_from ? { call: "retryJobs", tube: came_from, dead_letter: tube, only: job } : { call: "kickJob", job };
+
+/** @param {Api.JobView} job */
+function retry(job) {
+  const [label, target] = [job.failures ? "Retry" : "Kick", job.came_from ?? job.tube];
+  return button({
+    label,
+    question: `${label} job #${job.job}?`,
+    effect: `It becomes ready now, and the next worker of “${target}” can reserve it.`,
+    needs: [`use jobs/${job.tube}`, `use jobs/${target}`],
     async run(send) {
-      await send("POST /v1/jobs/{job}/kick", { job });
-      return `Job #${job} is ready.`;
+      const [failure] = await failuresOf(send, [job], retrying);
+      if (failure) throw new Problem(409, failure);
+      return `Job #${job.job} is ready in “${target}”.`;
     },
+  });
+}
+
+/**
+ * Send a command for each job, and return why some of them had no effect.
+ * @param {Send} send
+ * @param {Api.JobView[]} jobs
+ * @param {(job: Api.JobView) => object} commandFor
+ */
+async function failuresOf(send, jobs, commandFor) {
+  /** @type {{answers: {body: {detail?: string, cancelled?: boolean, kicked?: boolean, retried?: number, state?: string}}[]}} */
+  const { answers } = await send("POST /v1/batch", {}, { commands: jobs.map(commandFor) });
+  return answers.flatMap(({ body }, at) => {
+    if (body.detail) return body.detail;
+    const hadEffect = body.cancelled ?? body.kicked ?? body.retried;
+    return hadEffect ? [] : `job ${jobs[at].job} is already ${body.state ?? "reserved, retried or deleted"}`;
+  });
+}
+
+/** @param {string} tube */
+const retryBuried = (tube) =>
+  button({
+    label: "Retry all buried",
+    question: `Retry all buried jobs of “${tube}”?`,
+    effect: "They become ready now, also those that are not on this page.",
+    needs: [`use jobs/${tube}`],
+    run: (send) => repeat("retried", () => send("POST /v1/tubes/{tube}/retry", { tube }, {})),
+  });
+
+/**
+ * @param {string} tube The dead letter tube.
+ * @param {string} origin
+ */
+const retryDead = (tube, origin) =>
+  button({
+    label: `Retry all from ${shorten(origin, 20)}`,
+    question: `Retry all dead jobs from “${origin}”?`,
+    effect: `They move from “${tube}” back to “${origin}” and become ready, also those that are not on this page. Reserved jobs stay.`,
+    needs: [`use jobs/${tube}`, `use jobs/${origin}`],
+    run: (send) =>
+      repeat("retried", () => send("POST /v1/tubes/{tube}/retry", { tube: origin }, { dead_letter: tube })),
   });
 
 /**
  * @param {string} tube
- * @param {number} bound
+ * @param {string} shown The state of the listed jobs.
  */
-const kickAll = (tube, bound) =>
+const purge = (tube, shown) =>
   button({
-    label: "Kick buried jobs",
-    question: `Kick ${count(bound, "buried job")}?`,
-    effect: `They become ready for the workers of “${tube}”. If none is buried any more, delayed jobs are kicked instead.`,
-    needs: [`use jobs/${tube}`],
-    async run(send) {
-      const { kicked } = await send("POST /v1/tubes/{tube}/kick", { tube }, { bound });
-      return `Kicked ${count(kicked, "job")}.`;
-    },
+    label: "Purge",
+    question: `Purge “${tube}”?`,
+    effect:
+      "The jobs are deleted, also those that are not on this page. A worker loses its reserved job. This cannot be undone.",
+    fields: html`
+      <label class="field">Jobs to delete
+        <select name="state">
+          ${STATES.map((state) => html`<option value=${state} selected=${state === shown}>all ${state} jobs</option>`)}
+          <option value="">all jobs</option>
+        </select>
+      </label>`,
+    needs: [`admin jobs/${tube}`],
+    isDangerous: true,
+    run: (send, fields) =>
+      repeat("purged", () =>
+        send("POST /v1/tubes/{tube}/purge", { tube }, { state: fields.get("state") || null }),
+      ),
   });
 
 /**
- * Replace a dead job with a new one, in one step.
- * @param {Api.JobView} job
- * @param {string} origin
+ * Repeat a request that covers a limited number of jobs, and return the message for the user.
+ * The first response sets the goal, so a steady flow of new jobs cannot keep it running.
+ * @param {"retried" | "purged"} verb The field of the response that counts the jobs.
+ * @param {() => ReturnType<Send>} request
  */
-const retry = ({ job, tube, body, priority, key, ttr_ms, failures }, origin) =>
+async function repeat(verb, request) {
+  let [done, left, goal] = [0, 0, 0];
+  const progress = () => `${verb} ${count(done, "job")}${left ? `, with ${number(left)} left` : ""}`;
+  do {
+    const response = await request().catch((error) => {
+      if (done) error.message = `${progress()}; then: ${error.message}`;
+      throw error;
+    });
+    done += response[verb];
+    left = response.left;
+    goal ||= done + left;
+  } while (left && done < goal);
+  return sentence(progress());
+}
+
+/** @param {string} tube */
+const pause = (tube) =>
   button({
-    label: "Retry",
-    question: `Retry job #${job}?`,
-    effect: `It is deleted from “${tube}”, and put into “${origin}” as a new job with the same body. It returns after ${count(failures, "failure")}.`,
-    needs: [`use jobs/${tube}`, `use jobs/${origin}`],
-    async run(send) {
-      if (!rawJSON) throw new Problem(400, "this browser could change numbers in the body; use a newer one");
-      const call = pathOf("POST /v1/tubes/{tube}/jobs", { tube: origin });
-      const put = { call, body, priority, key, ttr: `${ttr_ms}ms`, dead_letter: { tube, after: failures } };
-      await send(
-        "POST /v1/batch",
-        {},
-        { atomic: true, commands: [{ call: `POST /v1/jobs/${job}/delete` }, put] },
+    label: "Pause",
+    question: `Pause “${tube}”?`,
+    effect:
+      "Workers get no further jobs until the pause ends. Reserved jobs continue, and new jobs can be put.",
+    fields: field("Length, such as 30s, 15m or 2d", "for", { defaultValue: "1h", required: true }),
+    needs: [`admin jobs/${tube}`],
+    async run(send, fields) {
+      const { resumes_in_ms } = await send(
+        "PUT /v1/tubes/{tube}/pause",
+        { tube },
+        { for: fields.get("for") },
       );
-      leave(tube);
-      return `The job is ready in “${origin}”.`;
+      return `“${tube}” is paused for ${duration(resumes_in_ms)}.`;
+    },
+  });
+
+/** @param {string} tube */
+const resume = (tube) =>
+  button({
+    label: "Resume",
+    question: `Resume “${tube}”?`,
+    effect: "Workers get its ready jobs again.",
+    needs: [`admin jobs/${tube}`],
+    async run(send) {
+      await send("PUT /v1/tubes/{tube}/pause", { tube }, { for: "0" });
+      return `“${tube}” was resumed.`;
     },
   });
 
@@ -229,6 +350,69 @@ const cancel = ({ job, tube }) =>
       return `Job #${job} was cancelled.`;
     },
   });
+
+/**
+ * The checkboxes are the only state of the selection. Each stays with the row of its job during updates, so a
+ * job that leaves the page is no longer selected, and one that arrives is not selected.
+ */
+const checkboxes = () => [...document.querySelectorAll(/** @type {"input"} */ ("td input"))];
+
+/**
+ * @param {string} tube
+ * @param {Api.JobView[]} jobs
+ */
+function selection(tube, jobs) {
+  const check = (/** @type {boolean} */ isOn) => checkboxes().forEach((box) => (box.checked = isOn));
+  return html`
+    <div class="tools selection">
+      <button onClick=${() => check(true)}>Select all on this page</button>
+      <button onClick=${() => check(false)}>Select none</button>
+      ${jobs.some(canRetry) && onSelected(tube, jobs, "Retry")} ${onSelected(tube, jobs, "Cancel")}
+    </div>`;
+}
+
+const SELECTED = {
+  Retry: {
+    commandFor: retrying,
+    done: "retried",
+    effect: "They become ready now; dead jobs in their former tubes.",
+  },
+  Cancel: {
+    commandFor: (/** @type {Api.JobView} */ { job }) => ({ call: "cancelJob", job }),
+    done: "cancelled",
+    effect: "They are deleted and will not run. This cannot be undone.",
+  },
+};
+
+/**
+ * Return the button that acts on the jobs that are selected when its dialog opens.
+ * @param {string} tube
+ * @param {Api.JobView[]} jobs Those on the page.
+ * @param {keyof typeof SELECTED} verb
+ */
+function onSelected(tube, jobs, verb) {
+  const { commandFor, done, effect } = SELECTED[verb];
+  /** @type {Api.JobView[]} */
+  let selected = [];
+  return button({
+    label: `${verb} selected`,
+    question: `${verb} the selected jobs?`,
+    async effect() {
+      const ids = checkboxes().flatMap((box) => (box.checked ? box.value : []));
+      selected = jobs.filter(({ job }) => ids.includes(String(job)));
+      const list = selected.map(({ job }) => `#${job}`).join(", ");
+      return html`<p><strong>${count(selected.length, "job")}:</strong> ${list}</p><p>${effect}</p>`;
+    },
+    needs: [`use jobs/${tube}`],
+    isDangerous: verb === "Cancel",
+    async run(send) {
+      const failures = await failuresOf(send, selected, commandFor);
+      const result = `${done} ${selected.length - failures.length} of ${count(selected.length, "job")}`;
+      if (failures.length) throw new Problem(409, `${result}: ${failures.join("; ")}`);
+      return sentence(result);
+    },
+  });
+}
 
 /**
  * Go from the page of a deleted job to its tube.

@@ -1,5 +1,6 @@
 // Holders and waiters: locks, semaphores, tickets and barriers.
 
+import { button, field } from "../actions.js";
 import { PAGE_SIZE } from "../api.js";
 import { client, nameOf, revokeGrant } from "../clients.js";
 import { count, duration, number, sentence, time } from "../format.js";
@@ -29,6 +30,12 @@ import { timeline } from "./history.js";
 const TABS = { locks: "Locks", semaphores: "Semaphores", resources: "Tickets", barriers: "Barriers" };
 const LISTED_MAX = 5;
 
+/** @param {{labels?: Record<string, string>}} labelled */
+const labelsOf = ({ labels = {} }) =>
+  Object.entries(labels)
+    .map((pair) => pair.join("="))
+    .join(", ");
+
 const searchField = () => filter("search", "Search by name or client");
 
 /**
@@ -39,7 +46,7 @@ const byQueue = (a, b) => b.waiters.length - a.waiters.length;
 
 /** @type {Page} */
 export async function locks(reader, { search, after }) {
-  const params = { search, after, order: "queue", entries: 1, explain: true };
+  const params = { search, after, order: "queue", entries: 1 };
   const [{ rows, next }, cycles] = await Promise.all([
     reader.list("/v1/locks", params, (page) => page.locks),
     may("read sessions") && !search && !after ? reader.get("/v1/deadlocks") : null,
@@ -54,8 +61,8 @@ export async function locks(reader, { search, after }) {
         first && [client(first.session), more(more_holders), small(first.note)],
       "Held for": ({ holders: [first] }) => first && since(first.held_for_ms),
       Waiters: (lock) => amount(lock.queue_length, "warning"),
-      "Next in line": ({ waiters: [first], holders }) =>
-        first && [waiting(first), small(advice(first, holders))],
+      "Next in line": ({ waiters: [first] }) =>
+        first && [client(first.session), small(`has waited ${duration(first.waited_ms)}`)],
       Actions: ({ name, holders: [first], more_holders }) =>
         first && !more_holders ? revokeGrant("locks", name, first) : "",
     }) ?? nothing("held locks", "coterie lock nightly-report -- sleep 600"),
@@ -119,6 +126,7 @@ export async function semaphores(reader, { search, after }) {
           row.more_holders,
         ),
       Waiters: (row) => some(row.waiters, waiting),
+      Actions: changeLimit,
     }) ?? nothing("semaphores", "coterie semaphores set printers --limit 3"),
     pager(next),
   ];
@@ -131,20 +139,59 @@ export async function resources(reader, { search, after }) {
     heading("Tickets", "Resources that providers offer and clients claim.", searchField()),
     pageTabs(TABS),
     table(rows.sort(byQueue), (row) => row.name, {
-      Resource: (row) => row.name,
-      "Free tickets": (row) => `${number(row.free_count)} of ${number(row.ticket_count)}`,
+      Resource: ({ name }) => link(name, "resource", { name }),
+      "Free tickets": ({ name, free_count, ticket_count }) =>
+        link(`${number(free_count)} of ${number(ticket_count)}`, "resource", { name }),
       Holders: (row) =>
         some(
           row.tickets.filter((one) => one.claimant),
           (one) => [
             client(one.claimant),
             ` holds ${one.ticket} for ${duration(one.held_for_ms)} `,
+            one.drained && [badge("draining", "warning"), " "],
             revokeGrant("resources", row.name, { session: one.claimant, token: one.claim_token }),
+            small([labelsOf(one), one.note].filter(Boolean).join(" · ")),
           ],
         ),
-      Waiters: (row) => some(row.waiters, waiting),
-    }) ?? nothing("resources", "coterie resources --help"),
+      Waiters: (row) => some(row.waiters, (one) => [waiting(one), small(claimOf(one))]),
+    }) ?? nothing("resources", "coterie provide --help"),
     pager(next),
+  ];
+}
+
+/** @type {Page} */
+export async function resource(reader, { name = "", after }) {
+  const { tickets, waiters, free_count } = await reader.get("/v1/resources/{name}", { name });
+  // The API returns all tickets at once.
+  const start = Number(after ?? 0);
+  const end = start + PAGE_SIZE;
+  return [
+    heading(name, `Resource with ${count(tickets.length, "ticket")}, ${number(free_count)} free.`),
+    table(tickets.slice(start, end), (one) => one.ticket, {
+      Ticket: (one) => one.ticket,
+      State: ({ drained, claimant }) =>
+        drained
+          ? badge(claimant ? "draining" : "drained", "warning")
+          : badge(claimant ? "claimed" : "free", claimant ? "info" : "good"),
+      Labels: (one) => labelsOf(one) || null,
+      Provider: ({ issuer }) => (issuer ? client(issuer) : "permanent"),
+      Holder: ({ claimant, note }) => claimant && [client(claimant), small(note)],
+      "Held for": (one) => duration(one.held_for_ms),
+      Actions: (one) => [
+        drain(name, one),
+        revokeGrant("resources", name, { session: one.claimant, token: one.claim_token }),
+      ],
+    }) ?? empty("This resource has no tickets."),
+    pager(end < tickets.length ? end : null),
+    section(
+      "Waiters",
+      table(waiters.slice(0, PAGE_SIZE), (one) => one.position, {
+        Session: ({ position, session }) => [`${position}. `, client(session)],
+        Claim: (one) => claimOf(one) || "any ticket",
+        Waited: (one) => duration(one.waited_ms),
+      }) ?? empty("No session waits for a ticket."),
+      hint(more(waiters.length - PAGE_SIZE)),
+    ),
   ];
 }
 
@@ -171,6 +218,49 @@ export async function barriers(reader, { search, after }) {
     pager(next),
   ];
 }
+
+/** @param {Api.SemaphoreView} view */
+const changeLimit = ({ name, limit }) =>
+  button({
+    label: "Change limit",
+    question: `Change the limit of “${name}”?`,
+    effect: `It is ${number(limit)}. Holders keep their units, even above the new limit.`,
+    fields: field("New limit", "limit", { type: "number", min: 0, required: true }),
+    needs: [`admin semaphores/${name}`],
+    async run(send, fields) {
+      // If the semaphore was deleted in the meantime, PUT would create it again.
+      await send("GET /v1/semaphores/{name}", { name });
+      const limit = Number(fields.get("limit"));
+      await send("PUT /v1/semaphores/{name}", { name }, { limit });
+      return `The limit of “${name}” is ${number(limit)}.`;
+    },
+  });
+
+/**
+ * @param {string} name
+ * @param {Api.TicketView} view
+ */
+function drain(name, { ticket, drained }) {
+  const label = drained ? "Resume" : "Drain";
+  return button({
+    label,
+    question: `${label} the ticket “${ticket}”?`,
+    effect: drained
+      ? "It can be claimed again."
+      : "Its holder can finish. No other claim gets the ticket until you resume it.",
+    needs: [`admin tickets/${name}`],
+    async run(send) {
+      await send(`POST /v1/resources/{name}/tickets/{ticket}/${label.toLowerCase()}`, { name, ticket });
+      return `“${ticket}” was ${drained ? "resumed" : "drained"}.`;
+    },
+  });
+}
+
+/** @param {Api.ClaimWaiter} one */
+const claimOf = (one) =>
+  [(one.count ?? 1) > 1 && `${one.count} tickets`, one.ticket, labelsOf(one), one.note]
+    .filter(Boolean)
+    .join(" · ");
 
 /**
  * Return the explanation of a wait, with the name of the holder in place of its id.
@@ -199,7 +289,7 @@ const waiting = ({ session, waited_ms }) => [client(session), ` has waited ${dur
  * @param {T[]} entries
  * @param {(entry: T) => unknown} line
  */
-function some(entries, line, unlisted = 0) {
+export function some(entries, line, unlisted = 0) {
   const lines = entries.slice(0, LISTED_MAX).map((entry) => html`<div>${line(entry)}</div>`);
   return lines.length ? [lines, small(more(entries.length + unlisted - LISTED_MAX))] : null;
 }

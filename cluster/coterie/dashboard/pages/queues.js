@@ -1,17 +1,19 @@
 // Waiting rooms and FIFO queues.
 
+import { button, field } from "../actions.js";
 import { PAGE_SIZE } from "../api.js";
-import { count, duration, number } from "../format.js";
+import { count, duration, number, time } from "../format.js";
+import { trendsOf } from "../trends.js";
 import {
   amount,
   badge,
   code,
   empty,
+  facts,
   filter,
   heading,
   link,
   nothing,
-  pageTabs,
   pager,
   small,
   table,
@@ -19,16 +21,21 @@ import {
 
 /** @import { Page } from "../route.js" */
 
-const TABS = { rooms: "Waiting rooms", fifos: "FIFO queues" };
-
 /** @type {Page} */
 export async function rooms(reader, { prefix, after }) {
   const { rows, next } = await reader.list("/v1/rooms", { prefix, after }, (page) => page.rooms);
   return [
     heading("Waiting rooms", "Visitors are admitted in groups.", filter("prefix", "Name starts with")),
-    pageTabs(TABS),
     table(rows, (row) => row.room, {
-      Room: (row) => row.room,
+      Room: (row) => link(row.room, "room", { name: row.room }),
+      State: ({ paused, opens_at_ms, gated }) => [
+        paused
+          ? badge("paused", "warning")
+          : opens_at_ms
+            ? badge("not open", "plain")
+            : badge("open", "good"),
+        small(opens_at_ms ? `opens ${time(opens_at_ms)}` : gated ? "with a gate" : null),
+      ],
       Waiting: (row) => amount(row.waiting, "warning"),
       Active: (row) => amount(row.active),
       Joined: (row) => amount(row.joined),
@@ -38,11 +45,31 @@ export async function rooms(reader, { prefix, after }) {
       ],
       "Next admission in": (row) => duration(row.next_slide_in_ms),
       "Wait of the last visitor": ({ waiting, window_size, window_interval_ms, next_slide_in_ms }) =>
-        waiting
-          ? duration((next_slide_in_ms ?? 0) + Math.floor((waiting - 1) / window_size) * window_interval_ms)
+        waiting && next_slide_in_ms !== null
+          ? duration(next_slide_in_ms + Math.floor((waiting - 1) / window_size) * window_interval_ms)
           : null,
+      Actions: (row) => [changeRate(row), pause(row)],
     }) ?? nothing("waiting rooms", "coterie rooms set sale --window-size 100 --window-interval 30s"),
     pager(next),
+  ];
+}
+
+/** @type {Page} */
+export async function room(reader, { name = "" }) {
+  const view = await reader.get("/v1/rooms/{room}", { room: name });
+  return [
+    heading(name, `Waiting room${view.paused ? ", paused" : view.opens_at_ms ? ", not open" : ""}.`, [
+      changeRate(view),
+      pause(view),
+    ]),
+    facts({
+      Waiting: number(view.waiting),
+      Active: number(view.active),
+      Joined: number(view.joined),
+      "Admission rate": rate(view.window_size, view.window_interval_ms),
+      "Next admission in": duration(view.next_slide_in_ms),
+    }),
+    await trendsOf(reader, "room", name),
   ];
 }
 
@@ -55,7 +82,6 @@ export async function fifos(reader, { prefix, after }) {
       "One client at a time. Rate and wait are estimated from recent turns.",
       filter("prefix", "Name starts with"),
     ),
-    pageTabs(TABS),
     table(rows, (row) => row.fifo, {
       Queue: (row) => link(row.fifo, "fifo", { name: row.fifo }),
       Length: (row) => amount(row.length, "warning"),
@@ -88,6 +114,56 @@ export async function fifo(reader, { name = "", after }) {
     }) ?? empty("This queue has no tickets."),
     pager(next),
   ];
+}
+
+/** @param {Api.RoomView} view */
+const changeRate = ({ room, window_size, window_interval_ms }) =>
+  button({
+    label: "Change rate",
+    question: `Change the admission rate of “${room}”?`,
+    effect: `It admits ${number(window_size)} every ${duration(window_interval_ms)}. Admitted visitors stay admitted.`,
+    fields: [
+      field("Visitors in each group", "size", { type: "number", min: 1, placeholder: "unchanged" }),
+      field("Time between groups, such as 30s", "interval", { placeholder: "unchanged" }),
+    ],
+    needs: [`admin rooms/${room}`],
+    async run(send, fields) {
+      const [size, interval] = [fields.get("size"), fields.get("interval")];
+      const set = await change(send, room, {
+        ...(size && { window_size: Number(size) }),
+        ...(interval && { window_interval: interval }),
+      });
+      return `“${room}” admits ${number(set.window_size)} every ${duration(set.window_interval_ms)}.`;
+    },
+  });
+
+/** @param {Api.RoomView} view */
+function pause({ room, paused }) {
+  const label = paused ? "Resume" : "Pause";
+  return button({
+    label,
+    question: `${label} “${room}”?`,
+    effect: paused
+      ? "Visitors are admitted again, unless the room has not opened yet."
+      : "No further visitor is admitted until you resume it. Visitors can join, and keep their places.",
+    needs: [`admin rooms/${room}`],
+    async run(send) {
+      await change(send, room, { paused: !paused });
+      return `“${room}” was ${label.toLowerCase()}d.`;
+    },
+  });
+}
+
+/**
+ * Change some settings of a room. The API requires the others too; read them now, because the page may be old.
+ * @param {import("../actions.js").Send} send
+ * @param {string} room
+ * @param {object} changes
+ */
+async function change(send, room, changes) {
+  const { window_size, window_interval_ms, active_windows } = await send("GET /v1/rooms/{room}", { room });
+  const settings = { window_size, window_interval: `${window_interval_ms}ms`, active_windows };
+  return send("PUT /v1/rooms/{room}", { room }, { ...settings, ...changes });
 }
 
 /**

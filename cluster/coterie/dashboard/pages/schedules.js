@@ -4,6 +4,7 @@ import { button } from "../actions.js";
 import { PAGE_SIZE } from "../api.js";
 import { client, revokeGrant } from "../clients.js";
 import { count, duration, number, relative, shorten } from "../format.js";
+import { trendsOf } from "../trends.js";
 import {
   amount,
   badge,
@@ -64,6 +65,7 @@ export async function pool(reader, { name = "", after }) {
   const view = await reader.get("/v1/pools/{pool}", { pool: name, after, limit: PAGE_SIZE });
   return [
     heading(name, `Pool: ${summary(view)}.`),
+    await trendsOf(reader, "pool", name),
     tasks(view),
     pager(view.next),
     section(
@@ -82,11 +84,11 @@ export async function pool(reader, { name = "", after }) {
 const summary = ({ task_count, failed_count, sessions }) =>
   `${count(task_count, "task")}, ${number(failed_count)} failed, ${count(sessions.length, "worker")}`;
 
-/** @param {Api.PoolView} view */
-const tasks = ({ pool, tasks }) =>
+/** @param {Pick<Api.PoolView, "pool" | "tasks">} view */
+export const tasks = ({ pool, tasks }) =>
   table(tasks, (task) => task.id, {
-    Task: ({ id, schedule }) => [
-      id,
+    Task: ({ id, schedule, job }) => [
+      link(id, "task", { pool, id }),
       small(
         !schedule
           ? "once"
@@ -94,10 +96,15 @@ const tasks = ({ pool, tasks }) =>
             ? [code(schedule.cron), " ", schedule.timezone]
             : `every ${duration(schedule.every_ms)}`,
       ),
+      small(job && ["puts a job into ", link(job.tube, "tube", { name: job.tube })]),
     ],
-    State: ({ state, holder, held_for_ms, worker_count }) => [
+    State: ({ state, holder, held_for_ms, worker_count, job }) => [
       badge(...STATES[state]),
-      small(holder ? ["on ", client(holder), ` for ${duration(held_for_ms)}`] : !worker_count && "no worker"),
+      small(
+        holder
+          ? ["on ", client(holder), ` for ${duration(held_for_ms)}`]
+          : !worker_count && !job && "no worker",
+      ),
     ],
     "Last run": lastRun,
     Duration: (task) => duration(task.last_run?.duration_ms),

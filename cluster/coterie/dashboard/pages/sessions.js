@@ -31,7 +31,7 @@ import { advice, more } from "./locks.js";
 const PAGE_OF = {
   lock: ["lock", "name"],
   semaphore: ["semaphores", "search"],
-  ticket: ["resources", "search"],
+  ticket: ["resource", "name"],
   barrier: ["barriers", "search"],
   tube: ["tube", "name"],
   task: ["pool", "name"],

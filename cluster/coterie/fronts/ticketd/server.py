@@ -356,6 +356,8 @@ def _check(session: str, outcome: Outcome) -> None:
     if isinstance(outcome, QueueFull):
         text = f"too many {outcome.what}: at most {outcome.limit}"
         raise _Failure(text, HTTPStatus.INTERNAL_SERVER_ERROR)
+    if isinstance(outcome, NotIssuer):
+        raise _Failure(outcome.detail(), HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
 def _invalid_name() -> _Failure:

@@ -8,21 +8,29 @@ administrator's command.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from itertools import chain
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from coterie.api.batch import Batch
 from coterie.api.jobs import JobNotFound, ReserveJob
+from coterie.api.locks import ReleaseLock, ReleaseLocks
+from coterie.api.overview import RIGHTS
 from coterie.api.schema.base import Command
-from coterie.api.tasks import LeavePool, PutTasks, RunTask
+from coterie.api.semaphores import ReleaseSemaphore
+from coterie.api.tasks import JobTemplate, LeavePool, PutTasks, RunTask, tubes_of
+from coterie.api.tickets import DrainTicket, ReleaseTicket, RevokeTicket
 from coterie.gateway.auth.principals import KIND_OF, KINDS, NotYetKnown, Principal
 from coterie.gateway.operations.parsing import ParsedRequest, check_id
 from coterie.gateway.operations.route import Backup, Local, Route
 from coterie.gateway.replies import Problem
 from coterie.gateway.replies.derived import problem_of
+from coterie.machine.kernel.sessions import Session
 from coterie.machine.machine import Machine
-from coterie.machine.primitives.tasks.pools import TaskTiming
+from coterie.machine.primitives.tasks.pools import Task, TaskTiming
+
+_RELEASES = (ReleaseLock, ReleaseLocks, ReleaseSemaphore, ReleaseTicket, RevokeTicket)
 
 
 class Need(NamedTuple):
@@ -55,10 +63,10 @@ def check(
         return request, check_command(machine, command, principal)
     if isinstance(route, Backup) or (isinstance(route, Local) and route.method != "GET"):
         needs = [Need("admin", route.tag)]
-    elif "prefix" in request.query and not request.path and route.tag != "watch":
+    elif "prefix" in request.query and not request.path and route.tag not in {"watch", "overview"}:
         # A list: only the names that may be read.
         wanted = request.query["prefix"]
-        prefixes = _common(wanted, principal.prefixes("read", route.tag))
+        prefixes = readable_prefixes(principal, route.tag, wanted)
         needs = [] if prefixes else [Need("read", route.tag, wanted)]
         request = replace(request, query={**request.query, "prefixes": prefixes})
     else:
@@ -115,11 +123,35 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> Itera
     verb = "admin" if _administers(machine, command) else command.verb
     if (job := getattr(command, "job", None)) is not None:
         return _needs_of_job(machine, principal, verb, job)
-    return [Need(verb, kind, name) for name in command.object_names() or [""]]
+    needs = [Need(verb, kind, name) for name in command.object_names() or [""]]
+    if isinstance(command, _RELEASES):
+        # A holder that has lost the right can still release. Otherwise it would hold the grant for ever.
+        session = machine.sessions.get(command.session)
+        return [need for need in needs if principal.may(*need) or not _holds(session, need)]
+    tubes = (tube for job in _scheduled_jobs(machine, command) for tube in tubes_of(job))
+    return needs + [Need("use", "jobs", tube) for tube in dict.fromkeys(tubes)]
+
+
+def _scheduled_jobs(machine: Machine, command: Command) -> list[JobTemplate]:
+    """Return the jobs that a command makes a schedule put."""
+    if type(command) is PutTasks:
+        return [job for _, job in command.jobs or ()]
+    if type(command) is RunTask and (task := _task(machine, command.pool, command.task)):
+        return [] if task.job is None else [task.job]
+    return []
+
+
+def _holds(session: Session | None, need: Need) -> bool:
+    """Return whether a session holds a part of an object, or has yet to release one that was taken."""
+    if session is None:
+        return False
+    revoked = ((grant.kind, grant.name) for grant, _ in (session.revoked or {}).values())
+    held = chain((key[:2] for key in session.owned), revoked)
+    return any(name == need.name and KIND_OF.get(kind) == need.kind for kind, name in held)
 
 
 def _administers(machine: Machine, command: Command) -> bool:
-    """Return whether a command for users removes tasks, configures a pool, or overrides a pause."""
+    """Return whether a command for users removes tasks, configures an object, or overrides a pause or a limit."""
     if type(command) is PutTasks:
         if command.replace or command.cap is not None or command.give_back is not None:
             return True
@@ -130,18 +162,24 @@ def _administers(machine: Machine, command: Command) -> bool:
             else new.paused is not None
             for new in command.tasks
         )
+    if type(command) is DrainTicket:
+        return command.session is None
     if type(command) is RunTask:
         timing = _timing(machine, command.pool, command.task)
         return timing is not None and timing.paused
     if type(command) is ReserveJob:
         job = machine.jobs.store.jobs.get(command.job)
-        return job is not None and job.tube.pause is not None
+        return job is not None and bool(job.tube.pause or job.tube.group_limit or job.tube.rate)
     return False
 
 
-def _timing(machine: Machine, pool_name: str, id: str) -> TaskTiming | None:
+def _task(machine: Machine, pool_name: str, id: str) -> Task | None:
     pool = machine.tasks.pools.get(pool_name)
-    task = None if pool is None else pool.tasks.get(id)
+    return None if pool is None else pool.tasks.get(id)
+
+
+def _timing(machine: Machine, pool_name: str, id: str) -> TaskTiming | None:
+    task = _task(machine, pool_name, id)
     return None if task is None else task.timing
 
 
@@ -153,8 +191,10 @@ def _needs_to_read(machine: Machine, route: Route, request: ParsedRequest) -> li
         if (want := request.query.get("want")) is not None:
             needs.append(Need("read", KIND_OF[want[0]], want[1]))
         return needs
-    if tag == "watch":
-        # The events are filtered.
+    if tag == "overview" and (name := request.query.get("name")):
+        return [Need("read", RIGHTS[request.query["kind"]], name)]
+    if tag in {"watch", "overview"}:
+        # The results are filtered.
         return (
             [] if any(principal.prefixes("read", kind) for kind in KINDS) else [Need("read", "*")]
         )
@@ -163,7 +203,7 @@ def _needs_to_read(machine: Machine, route: Route, request: ParsedRequest) -> li
     if "job" in request.path:
         return _needs_of_job(machine, principal, "read", check_id(request.path["job"], "job"))
     name = next(iter(request.path.values()), "")
-    return [Need("read", "cluster" if tag == "health" else tag, name)]
+    return [Need(route.verb, "cluster" if tag == "health" else tag, name)]
 
 
 def _needs_of_job(machine: Machine, principal: Principal, verb: str, id: int) -> list[Need]:
@@ -174,29 +214,28 @@ def _needs_of_job(machine: Machine, principal: Principal, verb: str, id: int) ->
         Problem: the principal may not read the tube, so the refusal does not name it; or it has the
             right for no tube at all.
     """
-    store = machine.jobs.store
-    if (job := store.jobs.get(id)) is not None:
-        if not principal.may("read", "jobs", job.tube.name):
+    if (tube := machine.jobs.views.tube_of(id)) is not None:
+        if not principal.may("read", "jobs", tube):
             raise Problem(
                 "forbidden",
                 f'"{principal.name}" may not do this; a role with the right to {verb} the tube of '
                 f"job {id} is necessary",
                 Need(verb, "jobs")._asdict(),
             )
-        return [Need(verb, "jobs", job.tube.name)]
+        return [Need(verb, "jobs", tube)]
     if not principal.prefixes(verb, "jobs"):
         raise forbidden(principal, Need(verb, "jobs"))
-    if id > store.last_id:
+    if id > machine.jobs.store.last_id:
         problem = problem_of(JobNotFound(id))
         raise NotYetKnown(problem.code, problem.detail, problem.reason)
     return []
 
 
-def _common(wanted: str, allowed: Iterable[str]) -> tuple[str, ...]:
-    """Return the prefixes of the names that begin with `wanted` and with an allowed prefix, in order."""
+def readable_prefixes(principal: Principal, kind: str, wanted: str) -> tuple[str, ...]:
+    """Return the prefixes of the names that begin with `wanted` and may be read, in order."""
     found = {
         max(wanted, one, key=len)
-        for one in allowed
+        for one in principal.prefixes("read", kind)
         if one.startswith(wanted) or wanted.startswith(one)
     }
     return tuple(

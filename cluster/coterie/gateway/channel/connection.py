@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, cast
 
 from coterie.api.channel import (
     BODIES_BYTES_MAX,
@@ -32,6 +32,7 @@ from coterie.gateway.operations.context import Context, Credentials
 from coterie.gateway.operations.parsing import bad_request
 from coterie.gateway.operations.route import Route, Stream
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
+from coterie.machine.temporary import TemporaryGrant
 from coterie.net import websocket
 from coterie.net.http import UNREAD_BYTES_MAX, Connection, RequestHead
 from coterie.node.pending import Reply, RequestAnswered
@@ -330,7 +331,7 @@ class ChannelExchange(Exchange):
         size: of the request body in bytes.
     """
 
-    __slots__ = ("_id", "_token", "_urgent_work", "channel", "size")
+    __slots__ = ("_id", "_opens_session", "_token", "_urgent_work", "channel", "size")
 
     def __init__(
         self,
@@ -349,6 +350,7 @@ class ChannelExchange(Exchange):
         self._urgent_work = 0
         # The fencing token in the request.
         self._token: int | None = None
+        self._opens_session = False
 
     def _on_identified(self) -> None:
         if is_stranger(self.connection.owner):
@@ -357,6 +359,7 @@ class ChannelExchange(Exchange):
     def _submit(self, command: Command, key: str | None, fingerprint: bytes | None) -> None:
         super()._submit(command, key, fingerprint)
         self._token = getattr(command, "token", None)
+        self._opens_session = command.opens_session
         if command.is_urgent and not self.waits:
             self._urgent_work = min(command.work, _URGENT_WORK_MAX // 2)
             self.channel.add_urgent_work(self._urgent_work)
@@ -386,6 +389,8 @@ class ChannelExchange(Exchange):
             self._subscribe([outcome.session])
         elif type(outcome) is SessionsRenewed:
             self._subscribe([session for session, _, _ in outcome.renewed])
+        elif self._opens_session and outcome is not None and outcome.granted():
+            self._subscribe([cast(TemporaryGrant, outcome).session])
 
     def _subscribe(self, sessions: list[str]) -> None:
         channel, principal = self.channel, self._principal.name

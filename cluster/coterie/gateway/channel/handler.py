@@ -7,7 +7,7 @@ from functools import partial
 import structlog
 from aiohttp import HttpVersion11, web
 
-from coterie.api.channel import CBOR, JSON
+from coterie.api.channel import CBOR, JSON, NodeDraining
 from coterie.gateway.channel.connection import Channel
 from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.operations.context import Context
@@ -96,7 +96,7 @@ class ChannelHandler:
         if self.channels:
             status = self._context.node.status()
             others = [node for node in status.nodes if node.id != status.node]
-            data = {"nodes": [node.http for node in others if node.connected and node.http]}
+            data = NodeDraining([node.http for node in others if node.connected and node.http])
             for channel in self.channels:
                 channel.push(0, "draining", data, None)
 

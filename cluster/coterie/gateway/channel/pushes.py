@@ -12,7 +12,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 from sortedcontainers import SortedList
 
-from coterie.api.channel import SESSIONS_MAX
+from coterie.api.channel import SESSIONS_MAX, SessionExpiring
 from coterie.api.primitives import HELD_KINDS
 from coterie.gateway.events.matching import event_fields
 from coterie.gateway.operations.context import Context, Credentials
@@ -138,7 +138,7 @@ class SessionPushes:
             subscription.check_ms = check_ms
             self._checks.add((check_ms, id))
         else:
-            data = {"session": id, "expires_in_ms": max(0, session.deadline_ms - machine.now_ms)}
+            data = SessionExpiring(id, max(0, session.deadline_ms - machine.now_ms))
             self._push(subscription, "expiring", data, machine.index)
 
     def _push(self, subscription: _Subscription, name: str, data: object, index: int) -> None:

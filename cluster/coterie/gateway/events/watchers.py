@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from coterie.api.watch import WatchEnded, WatchOpened, WatchResync
 from coterie.gateway.events.matching import (
     EntryEvents,
     Filter,
@@ -71,7 +72,7 @@ class Watcher:
 
     def opening(self) -> bytes:
         """Return the first message, with the position where the stream starts."""
-        data = {"after": self.cursor, "applied": self._hub.seen}
+        data = WatchOpened(self.cursor, self._hub.seen)
         return message("open", data, self.cursor, retry_ms=RETRY_MS)
 
     def heartbeat(self) -> bytes:
@@ -129,8 +130,7 @@ class Watcher:
         """Return the message that events are lost, and continue with new ones."""
         lost_after, self.cursor = self.cursor, max(self._hub.seen, history.first - 1)
         self.sent, self._rest = self.cursor, range(0)
-        data = {"lost_after": lost_after, "from": self.cursor}
-        return message("resync", data, self.cursor)
+        return message("resync", WatchResync(lost_after, self.cursor), self.cursor)
 
 
 class Hub:
@@ -190,6 +190,19 @@ class Hub:
         self.pool.add(watcher.owner, -1)
         if not self._watchers:
             self._entries.clear()
+
+    async def next_event(self, wanted: Filter, owner: str) -> None:
+        """Wait until there may be a new event that matches, or the node shuts down.
+
+        Raises:
+            Problem: as `enter`.
+        """
+        watcher = self.enter(wanted, None, owner)
+        watcher.is_current = True
+        try:
+            await watcher.woken.wait()
+        finally:
+            self.leave(watcher)
 
     def entry(self, index: int, events: Sequence[Event]) -> EntryEvents:
         """Return the events of an entry, from the cache if it is new."""
@@ -262,6 +275,6 @@ class Hub:
             watcher.woken.set()
 
 
-GOODBYE: Final = message("bye", {"why": "this node is leaving"}, None, retry_ms=RETRY_MS)
-NEW_RIGHTS: Final = message("bye", {"why": "your rights have changed"}, None, retry_ms=RETRY_MS)
-NO_LEADER: Final = message("bye", {"why": "this node has no leader"}, None, retry_ms=RETRY_MS)
+GOODBYE: Final = message("bye", WatchEnded("this node is leaving"), None, retry_ms=RETRY_MS)
+NEW_RIGHTS: Final = message("bye", WatchEnded("your rights have changed"), None, retry_ms=RETRY_MS)
+NO_LEADER: Final = message("bye", WatchEnded("this node has no leader"), None, retry_ms=RETRY_MS)

@@ -1,1 +1,1 @@
-"""The OpenAPI document, its examples and its page."""
+"""The OpenAPI document and its examples."""

@@ -10,10 +10,13 @@ from urllib.parse import parse_qs, unquote
 
 import msgspec
 
+from coterie.api import channel, watch
 from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.problems import KINDS
+from coterie.api.rooms import GateView
 from coterie.api.schema.fields import NAME_SCHEMA, SESSION_ID_SCHEMA
+from coterie.api.schema.operations import WAIT
 from coterie.gateway import replies
 from coterie.gateway.openapi.example_requests import EXAMPLES
 from coterie.gateway.openapi.examples import (
@@ -23,8 +26,9 @@ from coterie.gateway.openapi.examples import (
     with_responses,
 )
 from coterie.gateway.operations.parsing import KEY_LENGTH_MAX
-from coterie.gateway.operations.route import Backup, Local, Read, Route, Stream, Write
+from coterie.gateway.operations.route import Backup, Gate, Local, Read, Route, Stream, Write
 from coterie.gateway.operations.router import Router
+from coterie.gateway.routes.batch import is_allowed
 
 _EVENTS: Final = "text/event-stream"
 _REF: Final = "#/components/schemas/{name}"
@@ -53,7 +57,8 @@ def document(routes: Iterable[Route], version: str) -> bytes:
         version: of Coterie.
     """
     all_routes = tuple(routes)
-    structs: list[type[msgspec.Struct]] = [ProblemDocument, *replies.REASONS.values()]
+    structs: list[type[msgspec.Struct]] = [ProblemDocument, GateView, *replies.REASONS.values()]
+    structs += [*watch.MESSAGES.values(), *channel.PUSHES.values()]
     for route in all_routes:
         structs.append(route.body)
         if route.answer is not None:
@@ -61,6 +66,7 @@ def document(routes: Iterable[Route], version: str) -> bytes:
     unique = list(dict.fromkeys(structs))
     schemas, components = msgspec.json.schema_components(unique, ref_template=_REF)
     schema_of = dict(zip(unique, schemas, strict=True))
+    _add_batch_commands(components, all_routes)
     examples = _examples(all_routes)
     paths: dict[str, dict[str, Any]] = {}
     for route in all_routes:
@@ -82,6 +88,7 @@ def document(routes: Iterable[Route], version: str) -> bytes:
                 for tag in dict.fromkeys(route.tag for route in all_routes)
             ],
             "paths": _for_generators(paths),
+            "x-coterie-pushes": {name: schema_of[kind] for name, kind in channel.PUSHES.items()},
             # A token is needed only with access control.
             "security": [{}, {"accessToken": []}],
             "components": {
@@ -107,6 +114,38 @@ def _for_generators(value: Any) -> Any:
     return found
 
 
+def _add_batch_commands(components: dict[str, Any], routes: Iterable[Route]) -> None:
+    """Add a schema for each operation as a command of a batch, and let the body of a batch refer to them."""
+    if (batch := components.get("BatchBody")) is None:
+        return
+    commands = batch["properties"]["commands"]
+    named = {"PathCommand": commands["items"]}
+    for route in filter(is_allowed, routes):
+        body = components[route.body.__name__]
+        members = [one for one in _parameters(route) if one["in"] != "header"]
+        properties = {
+            "call": {"type": "string", "const": route.operation},
+            **{one["name"]: one["schema"] for one in members},
+            **body["properties"],
+        }
+        properties.pop("wait", None)
+        if "{job}" in route.path:
+            properties["job"] = {"type": "integer", "minimum": 1}  # As in responses.
+        required = [one["name"] for one in members if one["required"]]
+        named[f"{route.operation[0].upper()}{route.operation[1:]}Command"] = {
+            "description": route.summary,
+            "type": "object",
+            "properties": properties,
+            "required": ["call", *required, *body["required"]],
+        }
+    components |= named
+    components["BatchCommand"] = {
+        "description": "A command of a batch. Its `call` is an operation id, or method and path.",
+        "oneOf": [{"$ref": _REF.format(name=name)} for name in named],
+    }
+    commands["items"] = {"$ref": _REF.format(name="BatchCommand")}
+
+
 def _examples(routes: tuple[Route, ...]) -> dict[str, list[RecordedExample]]:
     """Return the examples by operation id, without those of other routes."""
     found: dict[str, list[RecordedExample]] = {}
@@ -118,7 +157,7 @@ def _examples(routes: tuple[Route, ...]) -> dict[str, list[RecordedExample]]:
 
 
 def _add_examples(operation: dict[str, Any], route: Route, examples: list[RecordedExample]) -> None:
-    """Add the standard OpenAPI examples, and complete ones for the HTML page."""
+    """Add the examples of bodies, responses and parameters."""
     for request, response in examples:
         # An invalid body is not an example of the schema.
         is_valid = request.body is not None and request.status != HTTPStatus.BAD_REQUEST
@@ -134,17 +173,6 @@ def _add_examples(operation: dict[str, Any], route: Route, examples: list[Record
         value = _parameter_of(route, successful[0], parameter)
         if value is not None:
             parameter["example"] = value
-    operation["x-examples"] = [
-        {
-            "title": request.title,
-            "target": request.target,
-            "status": request.status,
-            **({"headers": request.headers} if request.headers else {}),
-            **({} if request.body is None else {"body": request.body}),
-            **({} if response is None else {"response": response}),
-        }
-        for request, response in examples
-    ]
 
 
 def _parameter_of(route: Route, request: ExampleRequest, parameter: Mapping[str, Any]) -> object:
@@ -169,6 +197,14 @@ def _operation(
         "tags": [route.tag],
         "responses": _responses(route, schema_of),
     }
+    if WAIT in route.query:
+        operation["x-coterie-waits"] = True
+    if isinstance(route, Write) and route.renews:
+        operation["x-coterie-renews"] = True
+    if isinstance(route, Stream):
+        operation["x-coterie-messages"] = {
+            name: schema_of[kind] for name, kind in watch.MESSAGES.items()
+        }
     if parameters := list(_parameters(route)):
         operation["parameters"] = parameters
     if route.method not in {"GET", "DELETE"} and route.body.__struct_fields__:
@@ -231,7 +267,23 @@ def _responses(
             "headers": _problem_headers(codes),
             "content": {replies.PROBLEM_JSON: schema, replies.PROBLEM_CBOR: schema},
         }
+    if isinstance(route, Gate):
+        _add_waiting(responses, schema_of[GateView])
     return responses
+
+
+def _add_waiting(responses: dict[str, Any], schema: dict[str, Any]) -> None:
+    """Add what only a gate has: its cookie, and the response to a visitor who must wait."""
+    both = {
+        "Set-Cookie": _header("the pass, or the admission token", "string"),
+        "Refresh": _header("seconds until a browser reloads the page"),
+    }
+    responses["200"]["headers"] |= both
+    responses["200"]["content"] = {"text/html": {}}
+    waiting = responses["401"]
+    waiting["description"] = f"the visitor must wait; {waiting['description']}"
+    waiting["headers"] |= both | {"Retry-After": _header("seconds until the next request")}
+    waiting["content"] |= {replies.JSON: {"schema": schema}, "text/html": {}}
 
 
 def _problem(codes: list[str]) -> dict[str, Any]:
@@ -313,7 +365,10 @@ _DESCRIPTION: Final = (
     "increase in the whole cluster. Any request may have the header `Coterie-Cluster` of an earlier "
     "response: a node of another cluster then refuses it with 409 `wrong_cluster`, and a node without a "
     "cluster with 503 `not_ready`. The WebSocket `/v1/channel` carries the same operations; see "
-    "the page Channel protocol of the documentation."
+    "the page Channel protocol of the documentation. `x-coterie-pushes` has the data of its pushes, and "
+    "`x-coterie-messages` that of the messages of a watch. An operation with `x-coterie-waits` can wait, so "
+    "the timeout of a client must allow for `wait`. One with `x-coterie-renews` extends a lease, and can be "
+    "repeated without a key."
 )
 
 _TAGS: Final[Mapping[str, str]] = {
@@ -324,6 +379,7 @@ _TAGS: Final[Mapping[str, str]] = {
     "batch": "Several commands in one log entry.",
     "watch": "Events as they happen, starting from any recent log position.",
     "explain": "The reasons why a session waits.",
+    "overview": "Warnings, workers, and the recent values for charts.",
     "cluster": "The nodes and their leader.",
     "health": "Health checks, metrics and documentation.",
 }

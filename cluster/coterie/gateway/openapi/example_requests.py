@@ -31,6 +31,7 @@ _SESSIONS: Final = (
         {"sessions": ["<worker>", "<other>"]},
     ),
     ExampleRequest("renew a session", "POST /v1/sessions/<worker>/keepalive"),
+    ExampleRequest("change its TTL", "POST /v1/sessions/<worker>/keepalive", {"ttl": "2m"}),
 )
 
 _LOCKS: Final = (
@@ -73,6 +74,11 @@ _LOCKS: Final = (
     ExampleRequest(
         "poll the events of all locks",
         "GET /v1/events?path=/locks/&after=1&limit=10",
+    ),
+    ExampleRequest(
+        "acquire a lock without opening a session first",
+        "POST /v1/locks/report/acquire",
+        {"ttl": "30s"},
     ),
     ExampleRequest(
         "acquire two locks, or none",
@@ -181,6 +187,22 @@ _TICKETS: Final = (
         {"session": "<other>", "ticket": "gpu-1", "token": "<claim>"},
     ),
     ExampleRequest("revoke the ticket", "DELETE /v1/resources/gpus/tickets/gpu-1?session=<worker>"),
+    *(
+        ExampleRequest(
+            f"issue the permanent ticket {ticket}",
+            "POST /v1/resources/phones/tickets",
+            {"ticket": ticket, "labels": {"os": "android"}},
+            201,
+        )
+        for ticket in ("pixel-1", "pixel-2")
+    ),
+    ExampleRequest(
+        "claim two tickets by their labels",
+        "POST /v1/resources/phones/claim",
+        {"ttl": "1h", "labels": {"os": "android"}, "count": 2, "note": "build 812"},
+    ),
+    ExampleRequest("drain a ticket", "POST /v1/resources/phones/tickets/pixel-1/drain"),
+    ExampleRequest("resume it", "POST /v1/resources/phones/tickets/pixel-1/resume"),
 )
 
 _FIFOS: Final = (
@@ -227,6 +249,8 @@ _ROOMS: Final = (
         headers={"Authorization": "Bearer <pass>"},
     ),
     ExampleRequest("the pass is missing", "GET /v1/rooms/sale/status", status=401),
+    ExampleRequest("show the key for a site", "GET /v1/rooms/sale/key"),
+    ExampleRequest("a visitor may pass", "GET /v1/rooms/sale/gate"),
     ExampleRequest("show a room", "GET /v1/rooms/sale"),
     ExampleRequest("list rooms", "GET /v1/rooms?limit=10"),
     ExampleRequest("delete the room", "DELETE /v1/rooms/sale", status=204),
@@ -305,8 +329,16 @@ _JOBS: Final = (
     ),
     ExampleRequest("cancel a job by key", "DELETE /v1/tubes/mail/jobs?key=import%207"),
     ExampleRequest("kick up to ten jobs", "POST /v1/tubes/mail/kick", {"bound": 10}),
+    ExampleRequest(
+        "retry the dead jobs of a tube", "POST /v1/tubes/mail/retry", {"dead_letter": "failed"}
+    ),
     ExampleRequest("delete all jobs of a tube", "POST /v1/tubes/mail/purge"),
     ExampleRequest("pause a tube", "PUT /v1/tubes/mail/pause", {"for": "10s"}),
+    ExampleRequest(
+        "run each group in order, limit the rate, and keep finished jobs",
+        "PUT /v1/tubes/mail",
+        {"group_limit": 1, "rate": {"limit": 100, "per": "1m"}, "keep": "1h"},
+    ),
     ExampleRequest("show a tube", "GET /v1/tubes/mail"),
     ExampleRequest("list tubes", "GET /v1/tubes?limit=10"),
 )
@@ -334,6 +366,10 @@ _TASKS: Final = (
     ExampleRequest("show a task", "GET /v1/pools/reports/tasks/import%207"),
     ExampleRequest("show a pool", "GET /v1/pools/reports?limit=10"),
     ExampleRequest("list pools", "GET /v1/pools?limit=10"),
+    ExampleRequest("list the last runs", "GET /v1/pools/reports/tasks/import%207/history"),
+    ExampleRequest("list workers", "GET /v1/workers?prefix=reports"),
+    ExampleRequest("list warnings", "GET /v1/warnings"),
+    ExampleRequest("show the last hour of a pool", "GET /v1/trends?kind=pool&name=reports"),
     ExampleRequest(
         "ask a worker to stop a task", "POST /v1/pools/reports/revoke", {"task": "import 7"}
     ),

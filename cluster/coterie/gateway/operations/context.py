@@ -13,12 +13,15 @@ from coterie.gateway.auth.principals import ANYBODY, Principal, Principals
 from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.auth.workers import WorkerChecker
 from coterie.gateway.events.watchers import Hub
+from coterie.gateway.gate.keeper import Gatekeeper
+from coterie.gateway.gate.page import WaitingPage
 from coterie.gateway.operations.lanes import RequestLimits, refusal
 from coterie.gateway.operations.route import Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.scheduler import Scheduler
 from coterie.gateway.operations.usage import Usage
 from coterie.gateway.replies import Problem
+from coterie.gateway.trends import TrendStore
 from coterie.net import browsers
 from coterie.net.http import Connection, RequestHead
 from coterie.net.limits import Limits
@@ -49,6 +52,7 @@ class Context:
         request_timeout_ms: time limit for a command, in addition to its own wait.
         slow_s: requests that take longer are logged, except those that wait.
         passes: signs and checks the passes of waiting rooms.
+        gatekeeper: decides about the visitors at their gates.
         hub: the streams of events.
         principals: finds out who sends a request.
         waits: ends the waits of clients that lose their rights.
@@ -67,12 +71,15 @@ class Context:
     admission: RequestLimits
     connections: Limits
     usage: Usage
+    trends: TrendStore
     route_metrics: Mapping[tuple[str, str], RouteMetrics]
     unrouted_metrics: RouteMetrics
     sampler: Sampler
     request_timeout_ms: int
     slow_s: float
     passes: Passes
+    gatekeeper: Gatekeeper
+    waiting_page: WaitingPage
     hub: Hub
     principals: Principals
     waits: WaitChecker

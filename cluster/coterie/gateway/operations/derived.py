@@ -5,20 +5,21 @@ The fields of a request are those of its command, so most operations need no cod
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from operator import attrgetter
-from types import NoneType, UnionType
-from typing import Any, NamedTuple, TypeAlias, Union, get_args, get_origin, get_type_hints
+from typing import Any, Final, NamedTuple, TypeAlias, get_args, get_type_hints
 
 import msgspec
 
 from coterie.api.schema.base import Command, Outcome
-from coterie.api.schema.fields import Name, SessionId
-from coterie.api.schema.operations import Operation
+from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN, Name, SessionId
+from coterie.api.schema.operations import Operation, without_none
 from coterie.gateway.operations.parsing import (
     ParsedRequest,
+    bad_request,
     check_id,
     check_name,
     check_session,
@@ -29,6 +30,8 @@ from coterie.gateway.operations.route import Read, Route, View, Write
 from coterie.gateway.replies.derived import response_type, struct_of
 
 Make: TypeAlias = Callable[[ParsedRequest], Command]
+
+NONCE_BYTES: Final = 8
 
 
 def routes(
@@ -76,8 +79,29 @@ def _write(tag: str, operation: Operation, make: Make | None) -> Write:
     status, *also = outcome.http_statuses
     answer = None if status == 204 else struct_of(outcome)
     return Write(
-        **route_fields(tag, operation), answer=answer, status=status, also=tuple(also), command=make
+        **route_fields(tag, operation),
+        answer=answer,
+        status=status,
+        also=tuple(also),
+        command=make,
+        seal=_with_nonce if command.may_open_session else None,
+        renews=command.renews,
     )
+
+
+def new_nonce(mark: str) -> str:
+    """Return the random part of a session's id. It keeps ids unique between clusters and after a restore.
+
+    Args:
+        mark: of the principal to which the session belongs.
+    """
+    return secrets.token_hex(NONCE_BYTES) + mark
+
+
+def _with_nonce(command: Command, mark: str) -> Command:
+    if command.opens_session:
+        return msgspec.structs.replace(command, session=new_nonce(mark))
+    return command
 
 
 def route_fields(tag: str, operation: Operation) -> dict[str, Any]:
@@ -93,6 +117,9 @@ def command_maker(command: type[Command], path: str) -> Make:
     public = [field for field in fields if field.name not in command.internal]
     assert fields[: len(public)] == tuple(public), "internal fields come last"
     sources = [_source_of(field, hints[field.name], path) for field in public]
+    may_open_session = command.may_open_session
+    if may_open_session:
+        sources[0] = sources[0]._replace(default="")
     # Every body has `__class__`. It takes the positions of other values, and makes the result a tuple.
     members = ["__class__" if one.is_in_path else one.member for one in sources]
     read_body, count = attrgetter(*members, "__class__", "__class__"), len(members)
@@ -100,7 +127,10 @@ def command_maker(command: type[Command], path: str) -> Make:
     wait = members.index("wait") if "wait" in members else None
 
     def make(request: ParsedRequest) -> Command:
-        values = [*read_body(request.body)[:count]]
+        body = request.body
+        if may_open_session and (body.session is None) == (body.ttl is None):
+            session_or_ttl(body)
+        values = [*read_body(body)[:count]]
         for position, member, is_in_path, check, default in checked:
             value = request.path[member] if is_in_path else values[position]
             is_default = value is None and default is not msgspec.NODEFAULT
@@ -111,6 +141,25 @@ def command_maker(command: type[Command], path: str) -> Make:
 
     make.__annotations__["return"] = command  # Batches need to know it.
     return make
+
+
+def session_or_ttl(body: Any) -> tuple[str, int | None]:
+    """Return `session` and `ttl_ms` of a command that may open a session.
+
+    Raises:
+        Problem: the body has both or neither.
+    """
+    if body.ttl is None:
+        if body.session is None:
+            problem = 'is missing; send the id of a session, or a ttl such as "30s"'
+            raise bad_request("session", problem)
+        return check_session(body.session), None
+    if body.session is not None:
+        problem = (
+            "cannot be used together with session; a keepalive can change the TTL of a session"
+        )
+        raise bad_request("ttl", problem)
+    return "", length_ms(body.ttl, "ttl", TTL_MS_MIN, TTL_MS_MAX)
 
 
 class _Source(NamedTuple):
@@ -125,13 +174,12 @@ class _Source(NamedTuple):
 def _source_of(field: msgspec.structs.FieldInfo, kind: Any, path: str) -> _Source:
     is_in_path = f"{{{field.name}}}" in path
     member = field.name.removesuffix("_ms")
-    if get_origin(kind) in {Union, UnionType}:
-        kind = next(one for one in get_args(kind) if one is not NoneType)
+    kind = without_none(kind)
     check: Callable[[Any, str], Any] | None = None
     if member not in {field.name, "wait"}:
         least_ms, most_ms = kind.__metadata__[0].extra["http_ms"]
         check = partial(length_ms, least_ms=least_ms, most_ms=most_ms)
-    elif kind == SessionId:
+    elif get_args(SessionId)[1] in get_args(kind):
         check = check_session
     elif get_args(Name)[1] in get_args(kind):  # A name may have a description of its own.
         check = check_name

@@ -22,8 +22,6 @@ from coterie.gateway.replies import JSON, Problem
 from coterie.wire import cbor
 
 KEY_LENGTH_MAX: Final = 255
-TTL_MS_MIN: Final = 100
-TTL_MS_MAX: Final = 30 * 86_400_000
 META_BYTES_MAX: Final = 4096
 JSON_DEPTH_MAX: Final = 100
 # A payload is at most five levels deep in its body, as the data of a task in a batch.

@@ -28,7 +28,7 @@ _BYTES_OF: Final[Mapping[type, Callable[[Any], int]]] = {
     Reserved: lambda reserved: sum([len(job.body) for job in reserved.jobs]),
     OneReserved: lambda reserved: len(reserved.reservation.body),
     Worked: lambda worked: sum([len(task.data or b"") for task in worked.tasks]),
-    TicketClaimed: lambda claimed: len(claimed.data or b""),
+    TicketClaimed: lambda claimed: sum([len(one.data or b"") for one in claimed.all()]),
     Batched: lambda batched: sum(map(_bytes_in, batched.outcomes)),
 }
 

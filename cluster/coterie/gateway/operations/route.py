@@ -14,7 +14,8 @@ from typing import TypeAlias
 
 import msgspec
 
-from coterie.api.schema.base import Command
+from coterie.api.rooms import Pass
+from coterie.api.schema.base import Command, Verb
 from coterie.api.schema.operations import BODY_BYTES_MAX, Body, Nothing, Query
 from coterie.gateway.auth.passes import Passes
 from coterie.gateway.events.matching import Filter
@@ -22,6 +23,7 @@ from coterie.gateway.operations.operation_ids import operation_id
 from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, PathReader, QueryReader
 from coterie.gateway.operations.usage import Usage
 from coterie.gateway.replies import CLUSTER_CODES, COMMON_CODES, Response
+from coterie.gateway.trends import TrendStore
 from coterie.machine.machine import Machine
 from coterie.node.api import NodeApi
 
@@ -59,6 +61,7 @@ class Route:
         body_bytes_max: maximum length of the request body.
         ignores_query: accept unknown query parameters, which some monitoring tools send.
         is_open: it needs no access token.
+        verb: the right that a request without a command needs for the object in its path.
     """
 
     method: str
@@ -75,6 +78,7 @@ class Route:
     body_bytes_max: int = BODY_BYTES_MAX
     ignores_query: bool = False
     is_open: bool = False
+    verb: Verb = "read"
 
     @cached_property
     def path_reader(self) -> PathReader:
@@ -118,11 +122,13 @@ class Write(Route):
         seal: adds random values, such as the nonce of a session, which ends with the mark of the principal.
             It runs after the fingerprint for the Idempotency-Key was computed.
         issue: signs the pass in a successful response.
+        renews: it extends a lease.
     """
 
     command: Callable[[ParsedRequest], Command]
     seal: Callable[[Command, str], Command] | None = None
     issue: Callable[[Response, Passes], Response] | None = None
+    renews: bool = False
 
     @property
     def all_codes(self) -> tuple[str, ...]:
@@ -139,12 +145,18 @@ class Write(Route):
 
 @dataclass(frozen=True, slots=True)
 class ReadContext:
-    """Local state, estimated cluster time, signing keys, and the use of this node, for views."""
+    """Local state, estimated cluster time, signing keys, and the use and trends of this node, for views.
+
+    Attributes:
+        confirm: confirms the place of a pass in the background, if the gate of its room awaits that.
+    """
 
     machine: Machine
     now_ms: int
     passes: Passes
     usage: Usage
+    trends: TrendStore
+    confirm: Callable[[Pass], None]
 
 
 View: TypeAlias = Callable[[ReadContext, ParsedRequest], msgspec.Struct]
@@ -157,15 +169,18 @@ class Read(Route):
     Attributes:
         view: returns the response body from the local state; it must not block.
         wants_pass: the header Authorization must contain a pass.
+        pending: for a read with `wait`: returns the events after which to ask again, or None to respond.
     """
 
     view: View
     wants_pass: bool = False
+    pending: Callable[[Machine, ParsedRequest], Filter | None] | None = None
 
     @property
     def all_codes(self) -> tuple[str, ...]:
         codes = ("pass_missing", "pass_invalid") if self.wants_pass else ()
-        return (*COMMON_CODES, *CLUSTER_CODES, *self.codes, *codes)
+        waiting = ("shutting_down", "withdrawn") if self.pending else ()
+        return (*COMMON_CODES, *CLUSTER_CODES, *self.codes, *codes, *waiting)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -194,6 +209,11 @@ class Stream(Route):
     @property
     def all_codes(self) -> tuple[str, ...]:
         return (*COMMON_CODES, *CLUSTER_CODES, "shutting_down", *self.codes)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Gate(Route):
+    """The gate of a waiting room. A proxy sends its requests, with header fields of any visitor."""
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Any, Final, NamedTuple, cast, get_type_hints
+from typing import Any, Final, NamedTuple, cast, get_args, get_type_hints
 
 import msgspec
 
@@ -64,7 +64,9 @@ def _response_bytes_max(command: Command) -> int:
         case Work():
             return limits.TASKS_PER_WORKER_MAX * (DATA_JSON_BYTES_MAX + _ROW_BYTES)
         case ClaimTicket():
-            return _ESCAPED * limits.TICKET_DATA_BYTES_MAX + _ROW_BYTES
+            # With a count, the first ticket is in the response twice.
+            copies = 1 + (command.count or 0)
+            return copies * (_ESCAPED * limits.TICKET_DATA_BYTES_MAX + _ROW_BYTES)
         case Revoke():
             return max(limits.REVOKED_GRANTS_MAX.values()) * _ROW_BYTES
     return 0
@@ -91,7 +93,6 @@ class _Calls:
         for route in routes:
             if not isinstance(route, Write):
                 continue
-            kind = get_type_hints(route.command)["return"]
             call = _Call(
                 route,
                 route.operation,
@@ -100,10 +101,11 @@ class _Calls:
                 frozenset(query.name for query in route.query),
             )
             self._by_operation[call.operation] = call
-            if route.seal is not None:
-                self._seals[kind] = route.seal
-            if kind in atomic:
-                self._atomic[kind] = f"{route.method} {route.path}"
+            for kind in _commands_of(route):
+                if route.seal is not None:
+                    self._seals[kind] = route.seal
+                if kind in atomic:
+                    self._atomic[kind] = f"{route.method} {route.path}"
         calls = self._by_operation.values()
         self._router = Router((call.route.method, call.route.path, call) for call in calls)
         self._by_operation |= {
@@ -122,10 +124,14 @@ class _Calls:
                     f"commands[{at}].call", "is not allowed in a batch; send it alone"
                 )
             if body.atomic and type(command) not in self._atomic:
-                allowed = ", ".join(sorted(self._atomic.values()))
+                allowed = ", ".join(sorted(set(self._atomic.values())))
                 raise bad_request(
                     f"commands[{at}].call",
                     f"is not allowed in an atomic batch; expected one of: {allowed}",
+                )
+            if body.atomic and command.opens_session:
+                raise bad_request(
+                    f"commands[{at}].ttl", "is not allowed in an atomic batch; open a session first"
                 )
             if getattr(command, "wait_ms", 0) > 0:
                 raise bad_request(
@@ -190,6 +196,16 @@ class _Calls:
         for name in [name for name in fields if name in call.queries - call.fields]:
             query[name] = call.route.query_reader.parse(name, _text(fields, name))
         return call, ParsedRequest(path, call.route.body_reader.convert(_body(call, fields)), query)
+
+
+def is_allowed(route: Route) -> bool:
+    """Return whether a batch can contain the operation of a route."""
+    return isinstance(route, Write) and all(one in SINGLE_COMMANDS for one in _commands_of(route))
+
+
+def _commands_of(route: Write) -> tuple[type[Command], ...]:
+    kind = get_type_hints(route.command)["return"]
+    return get_args(kind) or (kind,)
 
 
 def routes(others: Iterable[Route]) -> tuple[Route, ...]:

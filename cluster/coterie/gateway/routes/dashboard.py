@@ -1,8 +1,9 @@
-"""Serve the files of the dashboard. They contain no data: the page uses the API like any client."""
+"""Serve the files of the dashboard and of `/docs`. They contain no data: the pages are clients of the API."""
 
 from __future__ import annotations
 
 import base64
+import gzip
 import hashlib
 import re
 from functools import partial
@@ -22,15 +23,18 @@ _TYPES: Final = {
     ".mjs": _SCRIPT,
     ".svg": "image/svg+xml",
 }
+_LARGE_BYTES: Final = 100_000
 
 
-def _page() -> Response:
-    """Return the page, with a policy that keeps names and job bodies from ever running as scripts."""
-    page = (FOLDER / "index.html").read_bytes()
-    [import_map] = re.findall(rb'<script type="importmap">(.*?)</script>', page, re.DOTALL)
-    digest = base64.b64encode(hashlib.sha256(import_map).digest()).decode()
+def _page(name: str, images: str = "'self'") -> Response:
+    """Return a page, with a policy that keeps names and job bodies from ever running as scripts."""
+    page = (FOLDER / name).read_bytes()
+    import_maps = "".join(
+        f" 'sha256-{base64.b64encode(hashlib.sha256(text).digest()).decode()}'"
+        for text in re.findall(rb'<script type="importmap">(.*?)</script>', page, re.DOTALL)
+    )
     policy = (
-        f"default-src 'none'; script-src 'self' 'sha256-{digest}'; style-src 'self'; img-src 'self'; "
+        f"default-src 'none'; script-src 'self'{import_maps}; style-src 'self'; img-src {images}; "
         "connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
         "require-trusted-types-for 'script'; trusted-types 'none'"
     )
@@ -38,9 +42,19 @@ def _page() -> Response:
     return Response(200, raw=(page, "text/html; charset=utf-8"), fields=fields)
 
 
+def _file(file: Path) -> Response:
+    """Return a file. A large one is always compressed, because any client may request it without a token."""
+    data, kind = file.read_bytes(), _TYPES[file.suffix]
+    if len(data) < _LARGE_BYTES:
+        return Response(200, raw=(data, kind))
+    data = gzip.compress(data, compresslevel=1)  # Higher levels would delay the start of a node.
+    return Response(200, raw=(data, kind), fields=(("Content-Encoding", "gzip"),))
+
+
 # Read at the start: an upgrade replaces the files while the old version still runs.
-_FILES: Final = {(): _page()} | {
-    file.relative_to(FOLDER).parts: Response(200, raw=(file.read_bytes(), _TYPES[file.suffix]))
+DOCS: Final = _page("docs.html", images="'self' data:")
+_FILES: Final = {(): _page("index.html")} | {
+    file.relative_to(FOLDER).parts: _file(file)
     for file in FOLDER.rglob("*")
     if file.suffix in _TYPES
 }

@@ -14,6 +14,7 @@ from coterie.api.explain import (
     ExplainedWait,
 )
 from coterie.api.fifos import NotYourTurn
+from coterie.api.jobs import Reserved
 from coterie.api.locks import AcquireLock, LockHeld, LocksHeld
 from coterie.api.primitives import BLOCKED_BY_ALL
 from coterie.api.schema.base import Refusal
@@ -120,6 +121,13 @@ def _lacking(want: WantedObject, context: ReadContext) -> Problem | None:
         tube = context.machine.jobs.views.tube(name, context.now_ms)
         if tube is not None and tube.resumes_in_ms:
             detail = f'tube "{name}" is paused for another {roughly(tube.resumes_in_ms)}'
+            return Problem("not_reserved", detail, retryable=True)
+        if tube is not None and tube.ready and outcome == Reserved(()):
+            detail = (
+                f'tube "{name}" has used up its rate for another {roughly(tube.throttled_for_ms)}'
+                if tube.throttled_for_ms
+                else f'the ready jobs of tube "{name}" wait for other jobs of their groups'
+            )
             return Problem("not_reserved", detail, retryable=True)
     if isinstance(outcome, SemaphoreFull) and outcome.limit < outcome.units:
         detail = f'semaphore "{name}" is closed until its limit is raised'

@@ -7,11 +7,11 @@ from functools import partial
 
 from coterie.api.cluster import LIVENESS, METRICS, READINESS, Liveness, Readiness
 from coterie.gateway.openapi import document as openapi
-from coterie.gateway.openapi import page as docs
 from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Lane, Local, Route
 from coterie.gateway.replies import Problem, Response
+from coterie.gateway.routes import dashboard
 from coterie.node.api import NodeApi
 from coterie.telemetry.metrics import Metrics
 
@@ -51,7 +51,7 @@ def routes(
         return Response(200, raw=(metrics.page(clock()), metrics.CONTENT_TYPE))
 
     async def show_docs(_node: NodeApi, _request: ParsedRequest) -> Response:
-        return Response(200, raw=(page, docs.CONTENT_TYPE), fields=docs.FIELDS)
+        return dashboard.DOCS
 
     async def show_openapi(_node: NodeApi, _request: ParsedRequest) -> Response:
         return Response(200, raw=(document, "application/json"))
@@ -84,7 +84,7 @@ def routes(
             is_open=True,
         ),
     )
-    document, page = _DOCUMENTS.of(others, rows, version)
+    document = _DOCUMENTS.of(others, rows, version)
     return rows
 
 
@@ -92,12 +92,10 @@ class _Documents:
     """Cache of the documentation. Tests start many servers, and creating it takes longer than most."""
 
     def __init__(self) -> None:
-        self._last: tuple[tuple[Route, ...], str, bytes, bytes] | None = None
+        self._last: tuple[tuple[Route, ...], str, bytes] | None = None
 
-    def of(
-        self, others: tuple[Route, ...], rows: tuple[Route, ...], version: str
-    ) -> tuple[bytes, bytes]:
-        """Return the OpenAPI document and the HTML page.
+    def of(self, others: tuple[Route, ...], rows: tuple[Route, ...], version: str) -> bytes:
+        """Return the OpenAPI document.
 
         Args:
             rows: routes of this module, which are always the same.
@@ -105,8 +103,8 @@ class _Documents:
         last = self._last
         if last is None or last[0] is not others or last[1] != version:
             document = openapi.document((*others, *rows), version)
-            self._last = last = (others, version, document, docs.page(document))
-        return last[2], last[3]
+            self._last = last = (others, version, document)
+        return last[2]
 
 
 _DOCUMENTS = _Documents()

@@ -9,19 +9,28 @@ from coterie.api.jobs import (
     HTTP_BODY_BYTES_MAX,
     OPERATIONS,
     BuryJob,
+    BuryJobBody,
     CancelKey,
     DeadLetter,
+    DeleteJob,
+    DeleteJobBody,
     FirstJob,
     JobNotFound,
     JobPage,
     JobView,
     PutJob,
     PutJobBody,
+    Rate,
     ReleaseJob,
     ReleaseJobBody,
     ReserveJobs,
+    SetTube,
+    SetTubeBody,
     TubePage,
 )
+from coterie.api.tasks import TaskJob
+from coterie.api.watch import END
+from coterie.gateway.events.matching import Filter
 from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.paging import page, requested
 from coterie.gateway.operations.parsing import (
@@ -38,27 +47,70 @@ from coterie.gateway.operations.payloads import to_bytes
 from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import name_in, one
 from coterie.gateway.replies.derived import problem_of
+from coterie.machine.kernel.events import path_of
+from coterie.machine.machine import Machine
+from coterie.machine.primitives.jobs.tubes import BURIED, KIND
 
 
 def put(request: ParsedRequest) -> PutJob:
     """Return the command that puts a job."""
     body: PutJobBody = request.body
-    tube, rule = name_in(request, "tube"), body.dead_letter
+    tube = name_in(request, "tube")
     data, is_text = to_bytes(body.body, "body", HTTP_BODY_BYTES_MAX)
     delay_ms, at_ms = _delay(body)
-    if rule is not None and check_name(rule.tube, "dead_letter.tube") == tube:
-        raise bad_request("dead_letter.tube", "is the tube of the job; use another one")
+    if body.replace and body.key is None:
+        raise bad_request("replace", "requires a key, which names the job to replace")
     return PutJob(
         tube=tube,
         body=data,
         is_text=is_text,
-        priority=body.priority,
         delay_ms=delay_ms,
         at_ms=at_ms,
-        ttr_ms=_ttr_ms(body.ttr),
-        key=None if body.key is None else check_name(body.key, "key"),
-        dead_letter=None if rule is None else DeadLetter(rule.tube, rule.after),
+        replace=body.replace or None,
+        **job_options(body, tube),
     )
+
+
+def job_options(body: PutJobBody | TaskJob, tube: str, at: str = "") -> dict[str, Any]:
+    """Return the fields that a put and the job of a schedule have in common.
+
+    Args:
+        at: comes before the name of a field in error messages.
+    """
+    rule, keep = body.dead_letter, body.keep
+    if rule is not None and check_name(rule.tube, f"{at}dead_letter.tube") == tube:
+        raise bad_request(f"{at}dead_letter.tube", "is the tube of the job; use another one")
+    return {
+        "priority": body.priority,
+        "ttr_ms": _ttr_ms(body.ttr, f"{at}ttr"),
+        "key": None if body.key is None else check_name(body.key, f"{at}key"),
+        "group": None if body.group is None else check_name(body.group, f"{at}group"),
+        "keep_ms": None if keep is None else length_ms(keep, f"{at}keep", 0, limits.LENGTH_MS_MAX),
+        "dead_letter": None if rule is None else DeadLetter(rule.tube, rule.after),
+    }
+
+
+def set_tube(request: ParsedRequest) -> SetTube:
+    """Return the command that replaces the settings of a tube."""
+    body: SetTubeBody = request.body
+    rate = None
+    if body.rate is not None:
+        rate = Rate(body.rate.limit, length_ms(body.rate.per, "rate.per", 1, limits.LENGTH_MS_MAX))
+    keep_ms = length_ms(body.keep, "keep", 0, limits.LENGTH_MS_MAX)
+    return SetTube(name_in(request, "tube"), body.group_limit, rate, keep_ms)
+
+
+def delete(request: ParsedRequest) -> DeleteJob:
+    """Return the command that deletes a job."""
+    body: DeleteJobBody = request.body
+    job = check_id(request.path["job"], "job")
+    # No job is kept at level 1.
+    if body.result is None or request.level < 2:
+        return DeleteJob(job, body.token)
+    if body.token is None:
+        raise bad_request("result", "requires the token of the reservation")
+    result, is_text = to_bytes(body.result, "result", limits.JOB_RESULT_BYTES_MAX[2])
+    return DeleteJob(job, body.token, result, is_text)
 
 
 def reserve(request: ParsedRequest) -> ReserveJobs:
@@ -89,6 +141,7 @@ def release(request: ParsedRequest) -> ReleaseJob:
         delay_ms=delay_ms,
         at_ms=at_ms,
         error=None if body.error is None else body.error.failure(),
+        traceback=_traceback(body, request.level),
     )
 
 
@@ -96,7 +149,16 @@ def bury(request: ParsedRequest) -> BuryJob:
     """Return the command that buries a job."""
     job, body = check_id(request.path["job"], "job"), request.body
     error = None if body.error is None else body.error.failure()
-    return BuryJob(job, body.token, body.priority, error)
+    return BuryJob(job, body.token, body.priority, error, _traceback(body, request.level))
+
+
+def _traceback(body: ReleaseJobBody | BuryJobBody, level: int) -> str | None:
+    """Return the end of the traceback. A cluster that cannot store it must still count the failure."""
+    if body.traceback is not None and body.error is None:
+        raise bad_request("traceback", "requires an error")
+    if not body.traceback or level < 2:
+        return None
+    return body.traceback[-limits.TRACEBACK_LENGTH_MAX[2] :]
 
 
 def cancel_key(request: ParsedRequest) -> CancelKey:
@@ -117,10 +179,10 @@ def _delay(body: PutJobBody | ReleaseJobBody) -> tuple[int, int | None]:
     return 0, wall_ms(body.at, "at")
 
 
-def _ttr_ms(value: Any) -> int:
-    ms = length_ms(value, "ttr", 0, limits.LENGTH_MS_MAX)
+def _ttr_ms(value: Any, field: str) -> int:
+    ms = length_ms(value, field, 0, limits.LENGTH_MS_MAX)
     if 0 < ms < limits.JOB_TTR_MS_MIN:
-        raise bad_request("ttr", f"{ms}ms is too short; use 1s or more, or 0 for 1s")
+        raise bad_request(field, f"{ms}ms is too short; use 1s or more, or 0 for 1s")
     return ms or limits.JOB_TTR_MS_MIN
 
 
@@ -146,11 +208,20 @@ def show_jobs(context: ReadContext, request: ParsedRequest) -> JobPage:
 
 def show(context: ReadContext, request: ParsedRequest) -> JobView:
     """Return one job."""
-    number = check_id(request.path["job"], "job")
-    job = context.machine.jobs.views.job(number, context.now_ms)
+    number, views = check_id(request.path["job"], "job"), context.machine.jobs.views
+    job = views.job(number, context.now_ms) or views.finished(number, context.now_ms)
     if job is None:
         raise problem_of(JobNotFound(number))
     return job
+
+
+def unfinished(machine: Machine, request: ParsedRequest) -> Filter | None:
+    """Return the events of a job; None if it is finished, buried or dead, or does not exist."""
+    job = machine.jobs.store.jobs.get(check_id(request.path["job"], "job"))
+    if job is None or job.state == BURIED or (job.history and job.history.came_from):
+        return None
+    tubes = [job.tube.name] if job.dead_letter is None else [job.tube.name, job.dead_letter.tube]
+    return Filter(tuple(f"{path_of(KIND, tube)}/jobs/{job.id}{END}" for tube in tubes), None)
 
 
 def show_tubes(context: ReadContext, request: ParsedRequest) -> TubePage:
@@ -180,5 +251,8 @@ ROUTES = routes(
         "POST /v1/jobs/{job}/release": release,
         "POST /v1/jobs/{job}/bury": bury,
         "DELETE /v1/tubes/{tube}/jobs": cancel_key,
+        "POST /v1/jobs/{job}/delete": delete,
+        "PUT /v1/tubes/{tube}": set_tube,
     },
+    more={"GET /v1/jobs/{job}": {"pending": unfinished}},
 )

@@ -2,19 +2,41 @@
 
 from __future__ import annotations
 
+import secrets
 from typing import Final
 
 from msgspec.structs import replace
 
-from coterie.api.rooms import OPERATIONS, PlaceView, RoomNotFound, RoomPage
+from coterie.api.rooms import OPERATIONS, AdmissionKey, PlaceView, RoomNotFound, RoomPage, SetRoom
+from coterie.api.schema.base import Command
 from coterie.gateway.auth.passes import Passes, PassInvalid
 from coterie.gateway.operations.derived import routes
-from coterie.gateway.operations.parsing import ParsedRequest
-from coterie.gateway.operations.route import ReadContext
+from coterie.gateway.operations.parsing import ParsedRequest, check_name, length_ms, wall_ms
+from coterie.gateway.operations.route import Gate, ReadContext
 from coterie.gateway.operations.views import one, page_of
 from coterie.gateway.replies import Problem, Response
+from coterie.host import clock
 
 CHALLENGE: Final = 'Bearer realm="coterie waiting room"'
+
+
+def set_room(request: ParsedRequest) -> SetRoom:
+    """Return the command of a request."""
+    body = request.body
+    return SetRoom(
+        check_name(request.path["room"], "room"),
+        body.window_size,
+        length_ms(body.window_interval, "window_interval", 100, 366 * 86_400_000),
+        body.active_windows,
+        opens_at_ms=None if body.opens_at is None else wall_ms(body.opens_at, "opens_at"),
+        paused=body.paused,
+    )
+
+
+def with_seed(command: Command, _mark: str) -> Command:
+    """Add the seed for the order of the visitors who join before an opening."""
+    assert isinstance(command, SetRoom)
+    return command if command.opens_at_ms is None else replace(command, seed=secrets.randbits(62))
 
 
 def with_pass(response: Response, passes: Passes) -> Response:
@@ -27,6 +49,12 @@ def with_pass(response: Response, passes: Passes) -> Response:
 show = one("rooms", RoomNotFound)
 
 
+def key(context: ReadContext, request: ParsedRequest) -> AdmissionKey:
+    """Return the key of the admission tokens."""
+    name = show(context, request).room  # type: ignore[attr-defined]  # a RoomView
+    return AdmissionKey(name, context.passes.admission_key(name))
+
+
 def status(context: ReadContext, request: ParsedRequest) -> PlaceView:
     """Return the status of the place of a pass."""
     name = show(context, request).room  # type: ignore[attr-defined]  # a RoomView
@@ -37,9 +65,10 @@ def status(context: ReadContext, request: ParsedRequest) -> PlaceView:
     if claims.room != name:
         raise _invalid("it is for another room")
     rooms = context.machine.rooms
-    place = rooms.place(name, claims.made, claims.position, context.now_ms)
+    place = rooms.place(name, claims.made, claims.position, context.now_ms, clock.wall_ms())
     if place is None:
         raise _invalid("it is for a deleted room of the same name")
+    context.confirm(claims)
     return place
 
 
@@ -64,16 +93,32 @@ def _invalid(reason: str) -> Problem:
     )
 
 
-ROUTES = routes(
+_DERIVED = routes(
     "rooms",
     OPERATIONS,
     {
         "GET /v1/rooms/{room}/status": status,
+        "GET /v1/rooms/{room}/key": key,
         "GET /v1/rooms/{room}": show,
         "GET /v1/rooms": page_of("rooms", RoomPage),
     },
+    {"PUT /v1/rooms/{room}": set_room},
     more={
+        "PUT /v1/rooms/{room}": {"seal": with_seed},
+        "GET /v1/rooms/{room}/key": {"verb": "admin"},
         "POST /v1/rooms/{room}/join": {"issue": with_pass},
         "GET /v1/rooms/{room}/status": {"wants_pass": True, "is_open": True},
     },
+)
+ROUTES = (
+    *_DERIVED,
+    Gate(
+        method="GET",
+        path="/v1/rooms/{room}/gate",
+        summary="Let an admitted visitor pass; for the forward authentication of a proxy.",
+        tag="rooms",
+        codes=("room_not_found", "no_leader", "upgrade_not_finished"),
+        ignores_query=True,
+        verb="use",
+    ),
 )

@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 import re
-import secrets
 from typing import Final
 
 from msgspec.structs import replace
 
 from coterie.api.schema.base import Command
+from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN
 from coterie.api.sessions import (
     OPERATIONS,
+    ChangeTtl,
+    KeepAlive,
     KeepAliveMany,
     OpenSession,
     SessionPage,
     SessionView,
 )
-from coterie.gateway.operations.derived import routes
+from coterie.gateway.operations.derived import new_nonce, routes
 from coterie.gateway.operations.paging import scan
 from coterie.gateway.operations.parsing import (
-    TTL_MS_MAX,
-    TTL_MS_MIN,
     ParsedRequest,
     bad_request,
     check_name,
@@ -31,8 +31,6 @@ from coterie.gateway.operations.parsing import (
 from coterie.gateway.operations.route import Lane, ReadContext
 from coterie.gateway.replies.derived import problem_of
 from coterie.machine.kernel.sessions import Session
-
-NONCE_BYTES: Final = 8
 
 _AFTER: Final = re.compile(r"([0-9]{1,20})-([0-9]{1,20})")
 
@@ -49,12 +47,16 @@ def open_session(request: ParsedRequest) -> OpenSession:
 
 
 def with_nonce(command: Command, mark: str) -> Command:
-    """Add the nonce. It keeps ids unique even between clusters and after a restore.
+    """Add the nonce."""
+    return replace(command, nonce=new_nonce(mark))
 
-    Args:
-        mark: of the principal to which the session belongs.
-    """
-    return replace(command, nonce=secrets.token_hex(NONCE_BYTES) + mark)
+
+def keep_alive(request: ParsedRequest) -> KeepAlive | ChangeTtl:
+    """Return the command."""
+    session, ttl = check_session(request.path["session"]), request.body.ttl
+    if ttl is None:
+        return KeepAlive(session)
+    return ChangeTtl(session, length_ms(ttl, "ttl", TTL_MS_MIN, TTL_MS_MAX))
 
 
 def keep_alive_many(request: ParsedRequest) -> KeepAliveMany:
@@ -124,6 +126,7 @@ ROUTES = routes(
     makers={
         "POST /v1/sessions": open_session,
         "POST /v1/sessions/keepalive": keep_alive_many,
+        "POST /v1/sessions/{session}/keepalive": keep_alive,
     },
     more={
         "POST /v1/sessions": {"seal": with_nonce},

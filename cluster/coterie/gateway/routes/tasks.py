@@ -16,6 +16,7 @@ from coterie.api.tasks import (
     SKIP,
     FinishTasks,
     FinishTasksBody,
+    JobTemplate,
     NewTask,
     PauseTask,
     PoolNotFound,
@@ -26,6 +27,7 @@ from coterie.api.tasks import (
     ReleaseTasks,
     ReleaseTasksBody,
     Schedule,
+    TaskHistory,
     TaskSchedule,
     TaskToPut,
     TaskView,
@@ -47,6 +49,7 @@ from coterie.gateway.operations.views import name_in
 from coterie.gateway.replies import Problem
 from coterie.gateway.replies.base import encode_json
 from coterie.gateway.replies.derived import problem_of
+from coterie.gateway.routes.jobs import job_options
 from coterie.node import schedules
 
 EVERY_MS_MIN: Final = 1_000
@@ -66,7 +69,7 @@ def put(request: ParsedRequest) -> PutTasks:
     """Return the command that puts tasks."""
     body: PutTasksBody = request.body
     ids: set[str] = set()
-    tasks = []
+    tasks, jobs = [], []
     given = (task.schedule for task in body.tasks if task.schedule is not None)
     check_cron_length(
         sum(len(one if isinstance(one, str) else one.cron or "") for one in given), "tasks"
@@ -77,7 +80,23 @@ def put(request: ParsedRequest) -> PutTasks:
             raise bad_request(f"{field}.id", f'"{task.id[:80]}" is given twice')
         ids.add(task.id)
         tasks.append(_new_task(task, field, request.level))
-    return PutTasks(name_in(request, "pool"), tuple(tasks), body.replace, body.cap, body.give_back)
+        if task.job is not None:
+            if task.schedule is None:
+                raise bad_request(
+                    f"{field}.job", "requires a schedule; put a single job into its tube"
+                )
+            tube = check_name(task.job.tube, f"{field}.job.tube")
+            jobs.append(
+                (task.id, JobTemplate(tube, **job_options(task.job, tube, f"{field}.job.")))
+            )
+    return PutTasks(
+        name_in(request, "pool"),
+        tuple(tasks),
+        body.replace,
+        body.cap,
+        body.give_back,
+        tuple(jobs) or None,
+    )
 
 
 def check_cron_length(length: int, field: str) -> None:
@@ -231,11 +250,19 @@ def show_task(context: ReadContext, request: ParsedRequest) -> TaskView:
     return found
 
 
+def show_history(context: ReadContext, request: ParsedRequest) -> TaskHistory:
+    """Return the last runs of a task."""
+    task = show_task(context, request)
+    kept = context.machine.core.tallies.runs.get((name_in(request, "pool"), task.id))
+    return TaskHistory(kept or ([] if task.last_run is None else [task.last_run]))
+
+
 ROUTES = routes(
     "tasks",
     OPERATIONS,
     views={
         "GET /v1/pools/{pool}/tasks/{task}": show_task,
+        "GET /v1/pools/{pool}/tasks/{task}/history": show_history,
         "GET /v1/pools/{pool}": show,
         "GET /v1/pools": show_all,
     },

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from coterie.api.limits import TICKET_DATA_BYTES_MAX
 from coterie.api.schema.operations import TokenChecked
 from coterie.api.tickets import (
     OPERATIONS,
+    ClaimBody,
+    ClaimTicket,
+    DeleteTicket,
     Issue,
+    IssuePermanentTicket,
     IssueTicket,
+    Labels,
     ResourceNotFound,
     ResourcePage,
     ResourceView,
@@ -15,35 +22,65 @@ from coterie.api.tickets import (
     TicketNotFound,
     TicketView,
 )
-from coterie.gateway.operations.derived import routes
-from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_name, check_session
+from coterie.gateway.operations.derived import routes, session_or_ttl
+from coterie.gateway.operations.parsing import (
+    ParsedRequest,
+    bad_request,
+    check_name,
+    check_session,
+    wait_ms,
+)
 from coterie.gateway.operations.payloads import to_optional_bytes
 from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import name_in, one, page_of
 from coterie.gateway.replies.derived import problem_of
 
 
-def issue(request: ParsedRequest) -> IssueTicket:
+def issue(request: ParsedRequest) -> IssueTicket | IssuePermanentTicket:
     """Return the command that issues a ticket."""
     body: Issue = request.body
     data, is_text = to_optional_bytes(body.data, "data", TICKET_DATA_BYTES_MAX)
-    return IssueTicket(
-        session=check_session(body.session),
-        name=name_in(request, "name"),
-        ticket=check_name(body.ticket, "ticket"),
-        data=data,
-        is_text=is_text,
-    )
+    fields = name_in(request, "name"), check_name(body.ticket, "ticket"), data, is_text
+    if body.session is None:
+        return IssuePermanentTicket(*fields, _labels(body.labels))
+    return IssueTicket(check_session(body.session), *fields, labels=_labels(body.labels))
 
 
-def revoke(request: ParsedRequest) -> RevokeTicket:
+def revoke(request: ParsedRequest) -> RevokeTicket | DeleteTicket:
     """Return the command that revokes a ticket."""
-    session = request.query["session"]
-    if session is None:
-        raise bad_request("session", "is missing; add ?session= with the session that issued it")
-    return RevokeTicket(
-        check_session(session), name_in(request, "name"), name_in(request, "ticket")
+    session, names = (
+        request.query["session"],
+        (name_in(request, "name"), name_in(request, "ticket")),
     )
+    return DeleteTicket(*names) if session is None else RevokeTicket(check_session(session), *names)
+
+
+def claim(request: ParsedRequest) -> ClaimTicket:
+    """Return the command that claims tickets."""
+    body: ClaimBody = request.body
+    if body.ticket is not None and (body.labels or body.count):
+        field = "labels" if body.labels else "count"
+        raise bad_request(field, "cannot be used together with ticket; leave one of them out")
+    session, ttl_ms = session_or_ttl(body)
+    return ClaimTicket(
+        session=session,
+        name=name_in(request, "name"),
+        wait_ms=wait_ms(request),
+        ticket=None if body.ticket is None else check_name(body.ticket, "ticket"),
+        another=body.another,
+        ttl_ms=ttl_ms,
+        labels=_labels(body.labels),
+        count=body.count,
+        priority=body.priority or None,
+        note=None if body.note is None else check_name(body.note, "note"),
+    )
+
+
+def _labels(labels: Mapping[str, str] | None) -> Labels | None:
+    """Return labels in order of name: equal requests are equal commands."""
+    pairs = sorted((labels or {}).items())
+    checked = [(check_name(name, "labels"), check_name(value, "labels")) for name, value in pairs]
+    return tuple(checked) or None
 
 
 def check(context: ReadContext, request: ParsedRequest) -> TokenChecked:
@@ -79,5 +116,6 @@ ROUTES = routes(
     makers={
         "POST /v1/resources/{name}/tickets": issue,
         "DELETE /v1/resources/{name}/tickets/{ticket}": revoke,
+        "POST /v1/resources/{name}/claim": claim,
     },
 )

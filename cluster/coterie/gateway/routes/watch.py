@@ -5,9 +5,9 @@ Standard: WHATWG HTML, section 9.2 (server-sent events).
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final, cast
 
-from coterie.api.watch import EVENTS, WATCH, EventPage, parse_position
+from coterie.api.watch import EVENTS, WATCH, EventPage, WatchEvent, parse_position
 from coterie.gateway.auth.principals import ANYBODY
 from coterie.gateway.events.matching import Filter, event_fields
 from coterie.gateway.operations.derived import route_fields
@@ -51,14 +51,14 @@ def page(context: ReadContext, request: ParsedRequest) -> EventPage:
     if at > machine.index:
         # The client has read events of a node that was ahead of this one.
         return EventPage([], at, False, False)
-    events: list[dict[str, Any]] = []
+    events: list[WatchEvent] = []
     looked_at = 0
     for index, found in history.after(at):
         if len(events) >= limit or looked_at >= LOOKED_AT_MAX:
             return EventPage(events, at, is_lost, True)
         looked_at += len(found)
         events += [
-            event_fields(index, seq, event)
+            cast(WatchEvent, event_fields(index, seq, event))
             for seq, event in enumerate(found)
             if filter_.shows(event)
         ]

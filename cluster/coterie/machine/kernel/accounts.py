@@ -36,6 +36,7 @@ OBJECT_BYTES: Final[Mapping[str, int]] = {
     "tubes": 2_000,
     "jobs": 450,
     "reservations": 300,
+    "finished jobs": 750,
     "pools": 2_000,
     "tasks": 350,
     "runs": 250,

@@ -25,7 +25,7 @@ from coterie.api.schema.base import (
     SessionNotFound,
 )
 from coterie.machine.kernel.accounts import Accounts
-from coterie.machine.kernel.deadlines import WAIT_ENDS, Deadlines
+from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS, Deadlines
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.kernel.events import PARTS, Event
 from coterie.machine.kernel.names import Sorted
@@ -33,6 +33,7 @@ from coterie.machine.kernel.outcomes import Receivers, RequestMemory
 from coterie.machine.kernel.primitive import Grant, Primitive
 from coterie.machine.kernel.quotas import Quotas
 from coterie.machine.kernel.sessions import Revocation, Session, Sessions
+from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.kernel.tokens import Tokens
 from coterie.machine.kernel.waits import KeptPosition, KeptPositions, Parked, QueueEntry
 from coterie.shares import EVERYBODY, ROOT, share
@@ -41,6 +42,9 @@ T = TypeVar("T")
 
 REVOCATION = "revocation"
 """Kind of the waits for the end of revoked grants. They are settled by the id of a session."""
+
+TEMPORARY = "temporary"
+"""Settling this kind, by the id of a temporary session, closes it if it is no longer used."""
 
 
 class Core:
@@ -90,6 +94,7 @@ class Core:
         self.sessions = Sessions(self.tokens, self.accounts, self.position)
         self.answers: list[RequestOutcome] = []
         self.events: list[Event] = []
+        self.tallies = Tallies()
         self.primitives: dict[str, Primitive] = {}
         self.names: dict[str, Sorted] = {}
         self.quotas = Quotas(self.names)
@@ -189,6 +194,16 @@ class Core:
         assert session is not None, "a grant or a queue entry of a session that has ended"
         return session
 
+    def start(self, session: Session) -> Event:
+        """Arm the timer of a new session, and return the event of its opening."""
+        self.expiries.arm(SESSION_ENDS, session.token, session)
+        return Event("opened", "session", session.id, session.id, session.token)
+
+    def shorten(self, session: Session) -> None:
+        """Let a live session expire at most one TTL from now."""
+        deadline_ms = session.deadline_from(self.now_ms)
+        self.expiries.advance(SESSION_ENDS, session.token, session, deadline_ms)
+
     def session_refusal(self, session_id: str) -> SessionExpired | SessionNotFound:
         """Return the refusal for a session that does not exist."""
         return self.sessions.refusal(session_id)
@@ -197,9 +212,16 @@ class Core:
         """Return the refusal of a renewal, for a session with a revocation."""
         return Revoked(session.id, session.revoked_grants(self.at_level(limits.REVOKED_GRANTS_MAX)))
 
-    def check_session_limit(self, session: Session) -> QueueFull | None:
-        """Return the refusal if a session holds and waits for as many objects as it may."""
-        if session.size + len(session.revoked or ()) + self.headroom > limits.OWNED_PER_SESSION_MAX:
+    def refusal_to_open(self) -> QueueFull | None:
+        """Return the refusal if there are as many sessions as there may be."""
+        return self.too_many("sessions", "sessions", limits.SESSIONS_MAX, len(self.sessions), 1)
+
+    def check_session_limit(self, session: Session, more: int = 1) -> QueueFull | None:
+        """Return the refusal if a session has no room for more objects, which it holds or waits for."""
+        if (
+            session.size + len(session.revoked or ()) + more * self.headroom
+            > limits.OWNED_PER_SESSION_MAX
+        ):
             return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
         return None
 
@@ -333,13 +355,18 @@ class Core:
         They are those of an earlier entry if the owner left it recently, and waited for the same
         objects. If the request is granted without a wait, call `kept_positions.forget`.
         """
-        owner = session or self.key
+        owner = self._position_owner(session, self.key)
         kept = None
         if owner is not None:
             kept = self.kept_positions.find((owner, kind, "\n".join(names)), self.now_ms)
         if kept is None:
             return self.next_arrival(), self.now_ms
         return kept.arrival, kept.since_ms
+
+    def _position_owner(self, session_id: str | None, key: str | None) -> str | None:
+        """Return who can return to a position. A temporary session ends with its wait, so it cannot."""
+        session = self.sessions.owner(session_id or "")
+        return key if session_id is None or (session and session.is_temporary) else session_id
 
     def park(self, entry: QueueEntry, wait_ms: int) -> Parked:
         """Let the current request wait in a queue entry, for at most `wait_ms`.
@@ -368,7 +395,11 @@ class Core:
     def grant(self, entry: QueueEntry, outcome: Outcome) -> None:
         """Resolve all requests that wait in an entry, which has been removed from its queue."""
         if entry.session is not None:
-            self._owner(entry).remove_wait(entry)
+            session = self._owner(entry)
+            session.remove_wait(entry)
+            if session.is_temporary:
+                self.shorten(session)  # Its deadline has allowed for the whole wait.
+        self.tallies.waited[entry.kind].add(self.now_ms - entry.since_ms)
         further = -1
         for parked in entry.parked.values():
             self._resolve(parked, outcome)
@@ -403,7 +434,7 @@ class Core:
         entry = parked.entry
         del entry.parked[parked.order]
         if not entry.parked:
-            owner, principal = entry.session or parked.key, parked.principal
+            owner, principal = self._position_owner(entry.session, parked.key), parked.principal
             if entry.keeps_position and owner and not self.no_room("positions", 1, principal):
                 until_ms = self.now_ms + limits.POSITION_KEPT_MS
                 key = owner, entry.kind, "\n".join(entry.names)
@@ -411,7 +442,10 @@ class Core:
                     KeptPosition(key, entry.arrival, entry.since_ms, until_ms, principal)
                 )
             if entry.session is not None:
-                self._owner(entry).remove_wait(entry)
+                session = self._owner(entry)
+                session.remove_wait(entry)
+                if session.is_temporary:
+                    self.mark_dirty(TEMPORARY, session.id)
             self.primitives[entry.kind].leave(entry)
 
     def _resolve(self, parked: Parked, outcome: Outcome) -> None:

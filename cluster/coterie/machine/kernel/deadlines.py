@@ -29,6 +29,9 @@ TASK_SLOT = 10
 RESOURCE_SWEPT = 11
 TASK_RETRY = 12
 SESSIONS_REVOKED = 13
+TUBE_RATE = 14
+FINISHED_JOBS_EXPIRE = 15
+ROOM_OPENS = 17
 
 _COMPACT_FROM = 64
 _CORRECTED_MAX = 200
@@ -40,13 +43,18 @@ class Timed(Protocol):
     deadline_ms: int
 
 
+_Entry = tuple[int, int, int, Timed]
+
+
 class Deadlines:
     """Timers in the order (deadline, kind, order)."""
 
-    __slots__ = ("_dead", "_heap")
+    __slots__ = ("_advanced", "_dead", "_heap")
 
     def __init__(self) -> None:
-        self._heap: list[tuple[int, int, int, Timed]] = []
+        self._heap: list[_Entry] = []
+        # The one valid entry of each armed target that has been advanced.
+        self._advanced: dict[Timed, _Entry] = {}
         self._dead = 0
 
     def __len__(self) -> int:
@@ -56,20 +64,26 @@ class Deadlines:
     def arm(self, kind: int, order: int, target: Timed) -> None:
         """Arm a target once. (kind, order) must be unique.
 
-        Its `deadline_ms` may be changed to a later time afterwards, but not to an earlier one.
+        Its `deadline_ms` may be changed to a later time afterwards; for an earlier one, see `advance`.
         """
         heapq.heappush(self._heap, (target.deadline_ms, kind, order, target))
+
+    def advance(self, kind: int, order: int, target: Timed, deadline_ms: int) -> None:
+        """Move the deadline of an armed target to an earlier time; do nothing if it is not earlier."""
+        if deadline_ms < target.deadline_ms:
+            target.deadline_ms = deadline_ms
+            entry = self._advanced[target] = deadline_ms, kind, order, target
+            heapq.heappush(self._heap, entry)
+            self._count_dead()
 
     def disarm(self, target: Timed) -> None:
         """Disarm a target, if it is armed."""
         if target.deadline_ms == DISARMED:
             return
         target.deadline_ms = DISARMED
-        self._dead += 1
-        heap = self._heap
-        # Amortised O(1): n entries are compacted after at least n / 2 calls.
-        if len(heap) >= _COMPACT_FROM and self._dead * 2 > len(heap):
-            self._compact()
+        if self._advanced:
+            self._advanced.pop(target, None)
+        self._count_dead()
 
     def next_ms(self) -> int | None:
         """Return the earliest deadline; None if no timer is armed.
@@ -97,23 +111,35 @@ class Deadlines:
             return None
         _, kind, _, target = heapq.heappop(self._heap)
         target.deadline_ms = DISARMED
+        self._advanced.pop(target, None)
         return kind, target
 
     def _correct(self) -> bool:
         """Move or drop the top of the heap if it is outdated. Return False if it is not."""
         heap = self._heap
-        deadline_ms, kind, order, target = heap[0]
+        deadline_ms, kind, order, target = entry = heap[0]
         if target.deadline_ms == deadline_ms:
             return False
-        if target.deadline_ms == DISARMED:
+        if self._is_dead(entry):
             heapq.heappop(heap)
             self._dead -= 1
         else:
-            heapq.heapreplace(heap, (target.deadline_ms, kind, order, target))
+            entry = target.deadline_ms, kind, order, target
+            heapq.heapreplace(heap, entry)
+            if target in self._advanced:
+                self._advanced[target] = entry
         return True
 
-    def _compact(self) -> None:
-        # Keep the entries, although some have outdated deadlines: new tuples take four times as long.
-        self._heap = [entry for entry in self._heap if entry[3].deadline_ms != DISARMED]
-        heapq.heapify(self._heap)
-        self._dead = 0
+    def _is_dead(self, entry: _Entry) -> bool:
+        return entry[3].deadline_ms == DISARMED or self._advanced.get(entry[3], entry) is not entry
+
+    def _count_dead(self) -> None:
+        self._dead += 1
+        heap, advanced = self._heap, self._advanced
+        # Amortised O(1): n entries are compacted after at least n / 2 calls.
+        if len(heap) >= _COMPACT_FROM and self._dead * 2 > len(heap):
+            # Keep the entries, although some have outdated deadlines: new tuples take four times as long.
+            heap = [entry for entry in heap if entry[3].deadline_ms != DISARMED]
+            self._heap = [entry for entry in heap if not self._is_dead(entry)] if advanced else heap
+            heapq.heapify(self._heap)
+            self._dead = 0

@@ -62,6 +62,7 @@ class Session:
         remains_until_ms: for clients of ticketd: when the tickets of the closed session end; 0: they
             ended with it.
         principal: that has opened it. Its grants count for this principal, too.
+        is_temporary: an acquire has opened it, and it is closed when it holds and waits for nothing.
         accounts: None without a principal.
     """
 
@@ -75,6 +76,7 @@ class Session:
     meta: bytes | None
     sweep_ms: int = 0
     principal: str = ""
+    is_temporary: bool = False
     accounts: Accounts | None = None
     is_ending: bool = False
     has_expired: bool = False
@@ -85,12 +87,19 @@ class Session:
     revoked: dict[int, Revocation] | None = None
 
     def renew(self, now_ms: int) -> None:
-        """Set the deadline to a whole TTL from now, unless the session has a revocation."""
-        if self.revoked:
-            return
-        self.deadline_ms = now_ms + self.ttl_ms
-        if self.sweep_ms:
-            self.deadline_ms = first_sweep(self.deadline_ms, self.sweep_ms)
+        """Let the session live for at least a whole TTL from now, unless it has a revocation."""
+        if not self.revoked and (deadline_ms := self.deadline_from(now_ms)) > self.deadline_ms:
+            self.deadline_ms = deadline_ms
+
+    def left_ms(self, now_ms: int) -> int:
+        """Return the time that a renewal can promise. A grant shortens a temporary session to its TTL."""
+        left_ms = self.deadline_ms - now_ms
+        return min(left_ms, self.ttl_ms) if self.is_temporary else left_ms
+
+    def deadline_from(self, now_ms: int) -> int:
+        """Return the end of a TTL that begins now."""
+        deadline_ms = now_ms + self.ttl_ms
+        return first_sweep(deadline_ms, self.sweep_ms) if self.sweep_ms else deadline_ms
 
     def revoked_grants(self, most: int) -> tuple[RevokedGrant, ...]:
         """Return the oldest revoked grants; only the session itself if it is revoked."""

@@ -368,6 +368,10 @@ class Semaphores(Primitive):
         """Return the number of units of a current grant."""
         return self._by_name[name].holders[token].units
 
+    def get(self, name: str) -> Semaphore | None:
+        """Return a semaphore; read-only."""
+        return self._by_name.get(name)
+
     def view(self, name: str, now_ms: int) -> SemaphoreView | None:
         """Return the state of one semaphore; None if it does not exist."""
         semaphore = self._by_name.get(name)

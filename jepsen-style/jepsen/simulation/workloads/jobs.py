@@ -5,8 +5,11 @@ The checker tracks jobs and reservations by the outcomes, and compares them with
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Any
+
+from msgspec.structs import replace
 
 from coterie.api.failures import Failure
 from coterie.api.jobs import (
@@ -29,20 +32,26 @@ from coterie.api.jobs import (
     PauseTube,
     PurgeTube,
     PutJob,
+    Rate,
     ReleaseJob,
     Reservation,
     Reserved,
     ReserveJob,
     ReserveJobs,
+    RetryJobs,
     ReturnJob,
+    SetTube,
     Touched,
     TouchJob,
     TubeKicked,
     TubePurged,
+    TubeSet,
     TubesKept,
 )
 from coterie.api.limits import JOB_DATE_MARGIN_MS
 from coterie.api.schema.base import Command, Outcome
+from coterie.api.tasks import TasksPut
+from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
 from jepsen.simulation.checker import Checker, Complain, Entry, views_of
 from jepsen.simulation.clients import Client, Part, Pause, Script, Session, Workload
@@ -51,6 +60,10 @@ from jepsen.simulation.network import MS
 TUBES = ("letters", "pictures")
 _PURGED_STATES: tuple[JobState | None, ...] = (None, "ready", "reserved", "buried")
 DEAD = "undeliverable"
+ORDERS = "orders"
+"""The tube with groups and settings. Schedules put jobs into it too."""
+
+PERIOD_MS = 700
 
 
 @dataclass(slots=True)
@@ -78,6 +91,115 @@ class Live:
     date_ms: int | None
     held: Held | None = None
     lost: Held | None = None  # In this entry, by the end of its session.
+    revived_at: int = 0  # The entry of its last retry, which ends a delay in the dead letter tube.
+
+
+@dataclass(slots=True)
+class Order:
+    """A job of the tube `ORDERS` in the checker."""
+
+    group: str | None
+    keep_ms: int
+    is_reserved: bool = False
+    attempts: int = 0
+    is_dead: bool = False
+
+
+@dataclass(slots=True)
+class OrderRules:
+    """Checks the groups, the rate and the finished jobs of `ORDERS`, by the order of events.
+
+    Attributes:
+        starts: times of the reservations since the tube has a rate.
+        finished: state, result and time of expiry, by id.
+    """
+
+    checker: Checker
+    settings: SetTube = field(default_factory=lambda: SetTube(ORDERS))
+    orders: dict[int, Order] = field(default_factory=dict)
+    starts: list[int] = field(default_factory=list)
+    finished: dict[int, tuple[str, str | None, int]] = field(default_factory=dict)
+
+    def applied(self, entry: Entry) -> None:
+        """Follow the events of an entry."""
+        settings = [one.command for one in entry.fresh if isinstance(one.outcome, TubeSet)]
+        commands = {
+            (type(one.outcome), one.outcome.job): one.command
+            for one in entry.fresh
+            if isinstance(one.outcome, JobPut | JobDeleted)
+        }
+        by_id = {
+            grant.token
+            for one in entry.fresh
+            if isinstance(one.outcome, OneReserved)
+            for grant in one.outcome.granted()
+        }
+        for event in entry.events:
+            id = dict(event.more).get("job", 0)
+            if event.what == "configured":
+                command = settings.pop(0)
+                assert isinstance(command, SetTube)
+                self.settings, self.starts = command, self.starts if command.rate else []
+            elif (event.kind, event.what, event.name) == ("tube", "put", ORDERS):
+                put = commands.get((JobPut, id), PutJob(ORDERS, b"", group="cron"))
+                assert isinstance(put, PutJob)
+                keep_ms = self.settings.keep_ms if put.keep_ms is None else put.keep_ms
+                self.orders[id] = Order(put.group, keep_ms)
+            elif (order := self.orders.get(id)) is not None:
+                if event.what == "reserved" and not order.is_dead:
+                    if event.token not in by_id:
+                        self._check_limits(entry, id, order)
+                    self.starts += [entry.now_ms] if self.settings.rate else []
+                order.is_reserved, order.is_dead = event.what == "reserved", event.name != ORDERS
+                order.attempts += order.is_reserved - (event.what == "returned")
+                if event.what in {"deleted", "cancelled", "purged"}:
+                    del self.orders[id]
+                    if order.keep_ms and event.what != "purged":
+                        self._keep(id, commands.get((JobDeleted, id)), entry.now_ms + order.keep_ms)
+        self._compare(entry)
+
+    def _check_limits(self, entry: Entry, id: int, order: Order) -> None:
+        complain, limit, rate = self.checker.complain, self.settings.group_limit, self.settings.rate
+        where = f"job {id} at {entry.index} with {self.settings}"
+        if rate is not None:
+            self.checker.count("with a rate")
+            self.starts = [at_ms for at_ms in self.starts if at_ms + PERIOD_MS > entry.now_ms]
+            if len(self.starts) >= rate.limit:
+                complain("the rate of a tube", f"{where} after reservations at {self.starts}")
+        if order.group is not None and limit is not None:
+            self.checker.count("with a group limit")
+            group = {
+                n: one
+                for n, one in self.orders.items()
+                if one.group == order.group and not one.is_dead
+            }
+            if sum(one.is_reserved for one in group.values()) >= limit:
+                complain("the limit of a group", f"{where}: {group}")
+            if limit == 1 and next((n for n, one in group.items() if one.attempts), id) != id:
+                complain("a group runs in order", f"{where}: {group}")
+
+    def _keep(self, id: int, command: Command | None, until_ms: int) -> None:
+        self.finished[id] = "cancelled", None, until_ms
+        if isinstance(command, DeleteJob) and command.token is not None:
+            self.finished[id] = (
+                "done",
+                command.result.decode() if command.result else None,
+                until_ms,
+            )
+        self.checker.count("kept")
+
+    def _compare(self, entry: Entry) -> None:
+        self.finished = {id: one for id, one in self.finished.items() if one[2] > entry.now_ms}
+        jobs = entry.machine.jobs.store.finished.by_id
+        found = {
+            id: (job.state, job.result.decode() if job.result else None, job.expires_ms)
+            for id, job in jobs.items()
+        }
+        if found != self.finished:
+            self.checker.complain(
+                "a finished job is kept",
+                f"after {entry.index}: found {found}; expected {self.finished}",
+            )
 
 
 class JobChecker(Checker):
@@ -87,6 +209,7 @@ class JobChecker(Checker):
         super().__init__(complain)
         self._live: dict[int, Live] = {}
         self._gone: dict[int, str] = {}
+        self._rules = OrderRules(self)
         # By session.
         self._kept: dict[str, dict[str, None]] = {}
 
@@ -104,11 +227,16 @@ class JobChecker(Checker):
                 self.count("timed out")
             elif job.held.session in entry.gone:
                 job.held, job.lost = None, job.held
+        self._rules.applied(entry)
+        self._scheduled(entry)
         for event in entry.events:
-            if event.kind == "tube" and event.what == "dead_lettered":
-                job = self._live[dict(event.more)["job"]]
+            more = dict(event.more)
+            if event.kind == "tube" and "came_from" in more:
+                job = self._live[more["job"]]
                 job.tube, job.key = event.name, None
-                self.count("dead-lettered")
+                if event.what != "dead_lettered":
+                    job.due_ms, job.revived_at = 0, entry.index
+                self.count("dead-lettered" if event.what == "dead_lettered" else "revived")
         for _, command, outcome in entry.fresh:
             self._inspect(entry, command, outcome)
         self._purged(entry)
@@ -118,6 +246,27 @@ class JobChecker(Checker):
         for session in entry.gone:
             self._kept.pop(session, None)
         self._compare(entry.index, entry.machine)
+
+    def _scheduled(self, entry: Entry) -> None:
+        """Check that a slot of a schedule with a job puts exactly one, and that nothing else does."""
+        asked = {one.outcome.job for one in entry.fresh if isinstance(one.outcome, JobPut)}
+        is_changed = any(isinstance(one.outcome, TasksPut) for one in entry.fresh)
+        nothing = Event("", "", "")
+        for before, event in pairwise([nothing, *entry.events, nothing]):
+            id = dict(before.more).get("job")
+            is_put, is_fired = (
+                before.what == "put" and id not in {None, *asked},
+                event.what == "fired",
+            )
+            if is_put:
+                assert id is not None
+                self._live[id] = Live(before.name, None, 60_000, 0, None)
+                self.count("scheduled")
+            pool = entry.machine.tasks.pools.get(event.name) if is_fired else None
+            task = None if pool is None else pool.tasks.get(dict(event.more)["task"])
+            is_missing = task is not None and task.job is not None and not is_changed and not is_put
+            if is_missing or (is_put and not is_fired):
+                self.complain("one job per slot", f"{before} and {event} at {entry.index}")
 
     def _inspect(self, entry: Entry, command: Command | None, outcome: Outcome) -> None:
         if isinstance(outcome, JobPut) and isinstance(command, PutJob):
@@ -151,6 +300,8 @@ class JobChecker(Checker):
     def _put(self, entry: Entry, command: PutJob, outcome: JobPut) -> None:
         if outcome.job in self._live or outcome.job in self._gone:
             self.complain("jobs", f"{outcome} at {entry.index}: the id was already used")
+        if command.replace:
+            self._replace(entry, command, outcome.job)
         for number, job in self._live.items():
             if command.key is not None and (job.tube, job.key) == (command.tube, command.key):
                 self.complain(
@@ -160,6 +311,20 @@ class JobChecker(Checker):
         due_ms, date_ms = _times(entry, command)
         self._live[outcome.job] = Live(command.tube, command.key, command.ttr_ms, due_ms, date_ms)
         self.count("put")
+
+    def _replace(self, entry: Entry, command: PutJob, id: int) -> None:
+        """End the job that a put has cancelled. One that is reserved must only lose its key."""
+        for before, event in pairwise(entry.events):
+            is_pair = (before.what, event.what, dict(event.more).get("job")) == (
+                "cancelled",
+                "put",
+                id,
+            )
+            if is_pair and (old := dict(before.more)["job"]) in self._live:
+                self._cancelled(entry, Cancelled(old, True, "gone", None))
+        for job in self._live.values():
+            if (job.tube, job.key) == (command.tube, command.key) and (job.held or job.lost):
+                job.key = None
 
     def _reserved(
         self, entry: Entry, one: Reservation, session: str | None, *, is_in_turn: bool
@@ -231,7 +396,8 @@ class JobChecker(Checker):
             is_delayed = isinstance(command, ReleaseJob) and command.delay_ms and not command.error
             if is_delayed and outcome.state != "delayed":
                 self.complain("no job early", where)
-            if isinstance(command, ReleaseJob) and outcome.state == "delayed":
+            is_revived = job.revived_at == entry.index
+            if isinstance(command, ReleaseJob) and outcome.state == "delayed" and not is_revived:
                 job.due_ms, job.date_ms = _times(entry, command)
             self.count(type(command).__name__.removesuffix("Job").lower())
 
@@ -289,7 +455,8 @@ class JobChecker(Checker):
             ):
                 self.complain("no job late", f"job {number}: found {found}; expected {job}")
         for tube in views_of(views, machine.now_ms):
-            if tube.waiting and tube.ready and not tube.resumes_in_ms:
+            is_limited = tube.throttled_for_ms or (tube.group_limit and tube.groups)
+            if tube.waiting and tube.ready and not tube.resumes_in_ms and not is_limited:
                 self.complain("no stuck waiter", f"{tube}")
 
 
@@ -340,7 +507,13 @@ def live(client: Client) -> Script:
 def _do(client: Client, session: Session | None, put: list[int]) -> Part:
     rng = client.rng
     draw = rng.random()
-    if draw < 0.40:
+    if rng.random() < 0.06:
+        rate = Rate(rng.choice((2, 5)), PERIOD_MS) if rng.random() < 0.5 else None
+        settings = SetTube(ORDERS, rng.choice((None, 1, 1, 2)), rate, rng.choice((0, 900)))
+        yield from client.call(
+            rng.choice((settings, settings, RetryJobs(ORDERS), RetryJobs(ORDERS, DEAD)))
+        )
+    elif draw < 0.40:
         yield from _put(client, put)
     elif draw < 0.85:
         yield from _work(client, session)
@@ -374,6 +547,16 @@ def _put(client: Client, put: list[int]) -> Part:
         by_due=rng.random() < 0.2,
         **_when(client),
     )
+    if rng.random() < 0.35:
+        command = replace(
+            command,
+            tube=ORDERS,
+            group=rng.choice((None, "a", "a", "b")),
+            keep_ms=rng.choice((None, 0, 2_000)),
+            key=rng.choice((None, None, "k0")),
+            replace=True,
+            dead_letter=rng.choice((None, DeadLetter(DEAD, 1))),
+        )
     outcome = yield from client.call(command)
     if isinstance(outcome, JobPut):
         put.append(outcome.job)
@@ -383,7 +566,7 @@ def _put(client: Client, put: list[int]) -> Part:
 def _work(client: Client, session: Session | None) -> Part:
     """Reserve jobs, work on them, perhaps for too long, and finish or forget them."""
     rng = client.rng
-    tubes = rng.choice((TUBES[:1], TUBES[1:], TUBES, (*TUBES, DEAD)))
+    tubes = rng.choice((TUBES[:1], TUBES[1:], TUBES, (*TUBES, DEAD), (ORDERS,), (ORDERS, *TUBES)))
     wait_ms = 0 if rng.random() < 0.3 else rng.randrange(50, 2_000)
     give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
     session_id = None if session is None or rng.random() < 0.2 else session.id
@@ -412,19 +595,22 @@ def _finish(client: Client, one: Reservation) -> Part:
     if draw < 0.2:
         yield from client.call(TouchJob(job, token))
         yield Pause(rng.randrange(200 * MS))
-    if draw < 0.25:
+    if draw < 0.25 or (one.dead_letter is not None and draw > 0.7):
         error = rng.choice(
             (None, Failure("ValueError", "no"), Failure("E", "é" * 900, client.name))
         )
         yield from client.call(
             ReleaseJob(job, token, rng.choice((None, 4)), error=error, **_when(client))
         )
+        if one.dead_letter is not None and rng.random() < 0.7:
+            yield from client.call(RetryJobs(one.tube, DEAD, job if job % 2 else None))
     elif draw < 0.32:
         yield from client.call(BuryJob(job, token))
         if rng.random() < 0.7:
             yield from client.call(rng.choice((KickJob, ReserveJob, CancelJob))(job))
     else:
-        yield from client.call(DeleteJob(job, token))
+        result = client.name.encode() if one.keep_ms else None
+        yield from client.call(DeleteJob(job, token, result, True if result else None))
 
 
 WORKLOAD = Workload("jobs", checker=JobChecker, turn=turn, live=live)

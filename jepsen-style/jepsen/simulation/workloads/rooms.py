@@ -8,10 +8,22 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import dataclass
 
-from coterie.api.rooms import DeleteRoom, JoinRoom, RoomDeleted, RoomJoined, RoomSet, SetRoom
+from msgspec.structs import replace
+
+from coterie.api.rooms import (
+    ConfirmPlace,
+    DeleteRoom,
+    JoinRoom,
+    PlaceConfirmed,
+    RoomDeleted,
+    RoomJoined,
+    RoomSet,
+    SetRoom,
+)
 from coterie.api.schema.base import Outcome
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.machine import Machine
+from coterie.machine.primitives.rooms.room import Room as LiveRoom
 from jepsen.simulation.checker import Checker, Complain, Entry, views_of
 from jepsen.simulation.clients import Client, Pause, Script, Workload
 from jepsen.simulation.network import MS
@@ -20,6 +32,7 @@ ROOMS = ("launch", "sale")
 SIZES, INTERVALS_MS, ACTIVE = (1, 3), (300, 700), (1, 2)
 # The first moves as soon as possible, the second is checked periodically.
 CHECKS_MS = {"launch": 0, "sale": 130}
+GATED = SetRoom("gated", 2, 900, 2)
 
 
 @dataclass(slots=True)
@@ -86,6 +99,61 @@ class Room:
             self.due_ms = due_ms
 
 
+class GateChecker(Checker):
+    """The rules of the room with a gate: each admission is of the first confirmed place, within the rate."""
+
+    def __init__(self, complain: Complain) -> None:
+        super().__init__(complain)
+        self._confirmed: set[int] = set()
+        self._admitted: set[int] = set()
+        self._free = GATED.window_size
+        self._stepped_ms = -GATED.window_interval_ms
+        self._was_paused = False
+
+    def applied(self, entry: Entry) -> None:
+        """Compare the places with those before the entry."""
+        room = entry.machine.rooms.get(GATED.room)
+        if room is None or room.gate is None:
+            return
+        changes = [e.what for e in entry.events if (e.kind, e.name) == ("room", room.name)]
+        for _, command, outcome in entry.fresh:
+            if isinstance(command, ConfirmPlace) and outcome == PlaceConfirmed(counted=True):
+                self.count("confirmed")
+                if command.position in self._confirmed:
+                    self.complain("a place counts once", f"{command} at {entry.index}")
+                self._confirmed.add(command.position)
+        if room.opening is not None:
+            return
+        # Admissions before a step in this entry belong to the previous step.
+        allowed = 0 if self._was_paused and not changes else self._free
+        if "moved" in changes or "opened" in changes:
+            if "opened" not in changes and entry.now_ms < self._stepped_ms + room.pace_ms:
+                self.complain("one step per interval", f"the gate moved early at {entry.index}")
+            self._stepped_ms, self._free = entry.now_ms, room.window_size
+            allowed += room.window_size
+        new = self._new_admissions(entry, room)
+        if new > allowed:
+            self.complain("the gate keeps its rate", f"{new} admissions at {entry.index}")
+        self._free = min(self._free, allowed - new) if new else self._free
+        self._was_paused = room.paused
+
+    def _new_admissions(self, entry: Entry, room: LiveRoom) -> int:
+        """Return the number of places that have become active, and check their order."""
+        positions = set(range(1, room.joined + 1)) - self._admitted
+        ranks = {position: room.rank(position) for position in positions}
+        new = {position for position in positions if room.status(ranks[position]) == "active"}
+        self._admitted |= new
+        self.count("admitted at the gate", len(new))
+        last = max((ranks[position] for position in new), default=0)
+        fresh = {getattr(one.command, "position", 0) for one in entry.fresh}
+        for position in (self._confirmed & positions) - fresh:
+            if ranks[position] < last and room.status(ranks[position]) == "waiting":
+                self.complain(
+                    "no visitor overtakes", f"{last} before {ranks[position]} at {entry.index}"
+                )
+        return len(new)
+
+
 class RoomChecker(Checker):
     """Invariants K4 and K5: places in order, each assigned once; one step per interval; never back."""
 
@@ -93,10 +161,14 @@ class RoomChecker(Checker):
         super().__init__(complain)
         self._rooms: dict[str, Room] = {}
         self._places: dict[tuple[int, int], RequestId] = {}
+        self._gate = GateChecker(complain)
+        self._gate.counts = self.counts
 
     def applied(self, entry: Entry) -> None:
         """Read the steps of the window first, then the outcomes, in order."""
+        self._gate.applied(entry)
         moves = Counter(e.name for e in entry.events if e.kind == "room" and e.what == "moved")
+        del moves[GATED.room]
         for name in moves:
             room = self._rooms.get(name)
             if room is not None and room.due_ms is not None and entry.now_ms >= room.due_ms:
@@ -108,7 +180,8 @@ class RoomChecker(Checker):
             if room.due_ms is not None and room.due_ms <= entry.now_ms:
                 self.complain("the window moves in time", f"{room} at {entry.index}")
         for request, _, outcome in entry.fresh:
-            self._asked(entry, request, outcome, moves)
+            if getattr(outcome, "room", None) != GATED.room:
+                self._asked(entry, request, outcome, moves)
         if any(moves.values()):
             self.complain("one step per interval", f"{+moves} moved too often at {entry.index}")
         for name, room in self._rooms.items():
@@ -116,7 +189,7 @@ class RoomChecker(Checker):
 
     def acknowledged(self, request: RequestId, outcome: Outcome) -> None:
         """Check that the place of a client has been assigned."""
-        if isinstance(outcome, RoomJoined):
+        if isinstance(outcome, RoomJoined) and outcome.room != GATED.room:
             self.count("places told")
             if (outcome.room_token, outcome.position) not in self._places:
                 self.complain(
@@ -125,7 +198,9 @@ class RoomChecker(Checker):
 
     def check(self, machine: Machine) -> None:
         """Check that the machine has no other rooms."""
-        held = [info.room for info in views_of(machine.rooms, machine.now_ms)]
+        held = [
+            info.room for info in views_of(machine.rooms, machine.now_ms) if info.room != GATED.room
+        ]
         if held != sorted(self._rooms):
             self.complain("places", f"rooms: found {held}; expected {sorted(self._rooms)}")
 
@@ -182,6 +257,9 @@ class RoomChecker(Checker):
 def live(client: Client) -> Script:
     """Create a room, join it several times, and sometimes change or delete it."""
     rng = client.rng
+    if rng.random() < 0.3:
+        yield from _visit_gate(client)
+        return
     name = rng.choice(ROOMS)
     at = ROOMS.index(name)
     settings = SetRoom(name, SIZES[at], INTERVALS_MS[at], ACTIVE[at], CHECKS_MS[name])
@@ -202,6 +280,24 @@ def live(client: Client) -> Script:
         yield Pause(1 + int(rng.expovariate(1 / (200 * MS))))
     if rng.random() < 0.02:
         yield from client.call(DeleteRoom(name))
+
+
+def _visit_gate(client: Client) -> Script:
+    """Join at the gate several times, and confirm most places, some of them twice or late."""
+    rng = client.rng
+    # The wall clocks of the simulator start at about this time.
+    opens_at_ms, paused = 1_700_000_003_000, rng.random() < 0.15
+    settings = replace(GATED, opens_at_ms=opens_at_ms, paused=paused, seed=rng.getrandbits(62))
+    if not isinstance((yield from client.call(settings)), RoomSet):
+        return  # The cluster may still have feature level 1.
+    places = []
+    for _ in range(rng.randrange(1, 6)):
+        joined = yield from client.call(JoinRoom(GATED.room, at_gate=True))
+        if isinstance(joined, RoomJoined):
+            places.append(ConfirmPlace(GATED.room, joined.room_token, joined.position))
+    for _ in range(2 * len(places)):
+        yield Pause(1 + int(rng.expovariate(1 / (200 * MS))))
+        yield from client.call(rng.choice(places))
 
 
 WORKLOAD = Workload("rooms", checker=RoomChecker, live=live)

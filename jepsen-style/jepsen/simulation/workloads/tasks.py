@@ -18,6 +18,7 @@ from coterie.api.tasks import (
     BUFFER,
     SKIP,
     FinishTasks,
+    JobTemplate,
     LeavePool,
     NewTask,
     PauseTask,
@@ -446,7 +447,8 @@ def _put(client: Client) -> Part:
         tasks = tuple(
             NewTask(id, schedule=schedule, max_failures=most) for id, schedule in SCHEDULES.items()
         )
-        yield from client.call(PutTasks(CRON, tasks))
+        jobs = (("tick", JobTemplate("orders", group="cron")),) if rng.random() < 0.3 else None
+        yield from client.call(PutTasks(CRON, tasks, jobs=jobs))
         return
     tasks = tuple(
         NewTask(id, rng.choice((None, b"x"))) for id in rng.sample(IDS, rng.randrange(1, 7))

@@ -8,8 +8,14 @@ from __future__ import annotations
 from coterie.api.schema.base import Command
 from coterie.api.tickets import (
     ClaimTicket,
+    DeleteTicket,
+    DrainTicket,
+    IssuePermanentTicket,
     IssueTicket,
+    Labels,
     ReleaseTicket,
+    ResourceView,
+    ResumeTicket,
     RevokeTicket,
     TicketClaimed,
     TicketIssued,
@@ -24,6 +30,10 @@ from jepsen.simulation.network import MS
 
 RESOURCES = ("sim-lab", "sim-seats")
 TICKETS = ("a", "b", "c")
+# This resource has permanent tickets, labels, drains, priorities, and claims for several tickets.
+LAB = "sim-devices"
+_OLD, _NEW = (("model", "old"),), (("model", "new"),)
+DEVICES: dict[str, Labels] = {"a": _OLD, "b": _OLD, "c": _NEW, "d": _NEW}
 
 Key = tuple[str, str]
 """A resource and a ticket."""
@@ -38,18 +48,21 @@ class TicketChecker(Checker):
         self._claimed: dict[Key, tuple[str | None, int]] = {}
         self._data: dict[Key, bytes | None] = {}
         self._offered: dict[tuple[Key, str], bytes | None] = {}
+        self._drained: set[Key] = set()
         self._waiters = Waiters(self, _waiter_of)
 
     def applied(self, entry: Entry) -> None:
-        reported = {
-            f.outcome.token: f.outcome
-            for f in entry.fresh
-            if isinstance(f.outcome, (TicketClaimed, TicketIssued))
-        }
+        reported: dict[int, tuple[str, str, str | None]] = {}
+        for f in entry.fresh:
+            if isinstance(outcome := f.outcome, (TicketClaimed, TicketIssued)):
+                for one in outcome.all() if isinstance(outcome, TicketClaimed) else (outcome,):
+                    reported[one.token] = (outcome.name, one.ticket, outcome.session or None)
         data: dict[Key, set[bytes | None]] = {key: {data} for key, data in self._data.items()}
         issued: dict[int, bytes | None] = {}
         for f in entry.fresh:
-            if isinstance(f.outcome, TicketIssued) and isinstance(f.command, IssueTicket):
+            if isinstance(f.outcome, TicketIssued) and isinstance(
+                f.command, (IssueTicket, IssuePermanentTicket)
+            ):
                 key = (f.outcome.name, f.outcome.ticket)
                 self._data[key] = issued[f.outcome.token] = f.command.data
                 self._offered[key, f.outcome.session] = f.command.data
@@ -76,6 +89,8 @@ class TicketChecker(Checker):
                     self.complain(
                         "tickets", f"{f.outcome} at {entry.index}: the ticket never had this data"
                     )
+                if isinstance(f.command, ClaimTicket) and f.command.name == LAB:
+                    self._check_devices(f.command, f.outcome)
         self._queue(entry)
         for key, (session, _) in [*self._issued.items(), *self._claimed.items()]:
             if session in entry.gone:
@@ -84,11 +99,18 @@ class TicketChecker(Checker):
                 )
         self.check(entry.machine)
 
+    def _check_devices(self, claim: ClaimTicket, outcome: TicketClaimed) -> None:
+        names = {one.ticket for one in outcome.all()}
+        if len(names) != claim.added or not all(_has(name, claim.labels) for name in names):
+            self.complain("claims get what they ask for", f"{claim} got {outcome}")
+        if len(names) > 1:
+            self.count("several")
+
     def _on_outcome(
         self,
         entry: Entry,
         event: Event,
-        reported: dict[int, TicketClaimed | TicketIssued],
+        reported: dict[int, tuple[str, str, str | None]],
         released: set[tuple[str, str, int | None]],
     ) -> None:
         key: Key = (event.name, dict(event.more)["ticket"])
@@ -97,12 +119,13 @@ class TicketChecker(Checker):
         if event.what in {"issued", "granted"}:
             entry.gave(event.token, (event.what, key, event.session))
             answer = reported.get(event.token)
-            if answer is None or (answer.name, answer.ticket, answer.session) != (
-                *key,
-                event.session,
-            ):
+            if answer != (*key, event.session):
                 self.complain("grants are told", f"{where}: {answer}")
-        if event.what in {"issued", "returned"}:
+        if event.what == "drained":
+            self._drained.add(key)
+        elif event.what == "resumed":
+            self._drained.discard(key)
+        elif event.what in {"issued", "returned"}:
             if key in self._issued:
                 self.complain("tickets", f"{where}, but the ticket is already issued")
             self._issued[key] = whose
@@ -111,6 +134,8 @@ class TicketChecker(Checker):
                 self.complain(
                     "one claimant", f"{where}: the ticket is claimed by {self._claimed.get(key)}"
                 )
+            if key in self._drained:
+                self.complain("drained tickets stay free", where)
             self._claimed[key] = whose
         elif "force" in dict(event.more):
             # A revoked claim stays until it is released or lost.
@@ -119,6 +144,7 @@ class TicketChecker(Checker):
         elif event.what != "changed":
             if self._issued.get(key) == whose:
                 del self._issued[key]
+                self._drained.discard(key)
             elif self._claimed.get(key) == whose:
                 del self._claimed[key]
             else:
@@ -140,32 +166,47 @@ class TicketChecker(Checker):
             ):
                 served = self._waiters.served(f, entry)
                 for waiter in standing:
-                    could = outcome.name in waiter.names and waiter.variant in {
-                        None,
-                        outcome.ticket,
-                    }
+                    # A claim for several tickets keeps only those that it can use.
+                    rivals = {served.variant} if outcome.name == LAB else {None, outcome.ticket}
+                    could = outcome.name in waiter.names and waiter.variant in rivals
                     if could and waiter.is_before(served):
                         self.complain("no barging", f"{outcome} at {entry.index} overtook {waiter}")
 
     def check(self, machine: Machine) -> None:
         """Compare the machine with the events, and check that no claim waits for a free ticket."""
         issued, claimed = {}, {}
-        for name in RESOURCES:
+        for name in (*RESOURCES, LAB):
             info = machine.tickets.view(name, machine.now_ms)
             if info is None:
                 continue
+            if name == LAB and _can_serve_first(info):
+                self.complain("no stuck waiter", f"the first claim could be served: {info}")
             for ticket in info.tickets:
                 if (name, ticket.ticket) in self._issued or not _is_revoked(machine, ticket):
-                    issued[name, ticket.ticket] = (ticket.issuer, ticket.token)
+                    issued[name, ticket.ticket] = (ticket.issuer or None, ticket.token)
                 if ticket.claimant is not None:
                     claimed[name, ticket.ticket] = (ticket.claimant, ticket.claim_token)
-                elif any(waiter.ticket in {None, ticket.ticket} for waiter in info.waiters):
+                elif name != LAB and any(
+                    waiter.ticket in {None, ticket.ticket} for waiter in info.waiters
+                ):
                     self.complain("no stuck waiter", f"{ticket} is free, but a claim waits")
         if (issued, claimed) != (self._issued, self._claimed):
             self.complain(
                 "tickets",
                 f"found {issued} {claimed}; expected {self._issued} {self._claimed}",
             )
+
+
+def _has(device: str, labels: Labels | None) -> bool:
+    return not labels or DEVICES[device] == labels
+
+
+def _can_serve_first(lab: ResourceView) -> bool:
+    """Return whether enough devices are free for the first claim in the queue."""
+    if not lab.waiters:
+        return False
+    first, free = lab.waiters[0], [one for one in lab.tickets if not (one.claimant or one.drained)]
+    return sum(_has(one.ticket, tuple(first.labels.items())) for one in free) >= first.count
 
 
 def _is_revoked(machine: Machine, ticket: TicketView) -> bool:
@@ -177,12 +218,50 @@ def _is_revoked(machine: Machine, ticket: TicketView) -> bool:
 def _waiter_of(command: Command | None) -> Waiter | None:
     if not isinstance(command, ClaimTicket):
         return None
-    return Waiter(command.session, frozenset((command.name,)), variant=command.ticket)
+    variant = (command.labels, command.count) if command.name == LAB else command.ticket
+    return Waiter(command.session, frozenset((command.name,)), command.priority or 0, variant)
+
+
+def _lab_turn(client: Client, session: Session) -> Part:
+    """Add, drain or remove a device, or claim some."""
+    rng = client.rng
+    device = rng.choice(list(DEVICES))
+    if rng.random() < 0.45:
+        labels = DEVICES[device]
+        changes = {
+            IssuePermanentTicket(LAB, device, labels=labels): 4,
+            IssueTicket(session.id, LAB, device, labels=labels): 3,
+            DrainTicket(LAB, device): 1,
+            ResumeTicket(LAB, device): 3,
+            DeleteTicket(LAB, device): 1,
+        }
+        session.note((yield from client.call(rng.choices([*changes], [*changes.values()])[0])))
+        return
+    claim = ClaimTicket(
+        session.id,
+        LAB,
+        wait_ms=rng.choice((0, rng.randrange(50, 1_500))),
+        another=True,
+        labels=rng.choice((None, DEVICES[device])),
+        count=rng.choice((None, 2, 2, 3)),
+        priority=rng.choice((None, None, -1)),
+    )
+    outcome = yield from client.call(claim)
+    session.note(outcome)
+    if isinstance(outcome, TicketClaimed):
+        yield Pause(1 + int(rng.expovariate(1 / (60 * MS))))
+        for one in outcome.all():
+            session.note(
+                (yield from client.call(ReleaseTicket(session.id, LAB, one.ticket, one.token)))
+            )
 
 
 def turn(client: Client, session: Session) -> Part:
     """Issue a ticket for a while, or claim one, and release or forget it."""
     rng = client.rng
+    if rng.random() < 0.35:
+        yield from _lab_turn(client, session)
+        return
     name, ticket = rng.choice(RESOURCES), rng.choice(TICKETS)
     draw = rng.random()
     if draw < 0.35:

@@ -21,7 +21,7 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring, in_order
 from coterie.machine.kernel.sessions import Owned
-from coterie.machine.primitives.jobs.tubes import ID_BITS, KIND, READY, Job, Tube
+from coterie.machine.primitives.jobs.tubes import ID_BITS, KIND, Job, Tube
 
 # Added to due times, which may be negative, so that all are positive.
 _DUE_BIAS = limits.JOB_LENGTH_MS_MAX + 1
@@ -38,8 +38,8 @@ class DueJob(Job, gc=False, eq=False):
     due_ms: int = 0
 
     def mark_ready(self) -> None:
-        self.state = READY
-        self.entry = ((self.priority << ID_BITS | self.due_ms + _DUE_BIAS) << ID_BITS) | self.id
+        Job.mark_ready(self)
+        self.entry += (self.due_ms + _DUE_BIAS) << ID_BITS
 
 
 def ordered_by_due(job: Job, due_ms: int) -> DueJob:

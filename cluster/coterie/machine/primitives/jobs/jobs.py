@@ -10,8 +10,11 @@ An attempt fails if its worker reports an error, exceeds the TTR, or lets its se
 counts these failures and keeps the last error. After too many, it is moved to its dead letter tube. A
 release without an error, or a closed session, is not a failure.
 
-Ids are never reused. A tube exists while it has jobs or waiters, is paused, or is kept by a session. Its
-counters are lost with it.
+Among jobs of the same priority, the groups of a tube take turns (`tubes.Groups`). A tube can limit the
+reserved jobs of each group, and its rate (`rates.py`). A job can stay after its end (`finished.py`).
+
+Ids are never reused. A tube exists while it has jobs, waiters or settings, is paused, or is kept by a
+session. Its counters are lost with it.
 
 Source: beanstalkd's protocol.txt; goyaad for cancelling and keys.
 """
@@ -32,12 +35,14 @@ from coterie.api.jobs import (
     Cancelled,
     DeleteJob,
     DuplicateKey,
+    FinishedState,
     JobDeleted,
     JobKicked,
     JobMoved,
     JobNotFound,
     JobPut,
     JobReserved,
+    JobsRetried,
     KeepTubes,
     KickJob,
     KickTube,
@@ -50,12 +55,15 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJob,
     ReserveJobs,
+    RetryJobs,
     ReturnJob,
+    SetTube,
     Touched,
     TouchJob,
     TubeKicked,
     TubePaused,
     TubePurged,
+    TubeSet,
 )
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import Outcome, QueueFull, Refusal, StaleToken
@@ -105,11 +113,13 @@ class Jobs(WallTimePrimitive):
             ReturnJob: self.give_back,
             KeepTubes: self.store.kept.keep,
             PurgeTube: self.purge,
+            SetTube: self.set_tube,
+            RetryJobs: self.retry,
         }
         self.refreshers = {Reserved: self._refresh, OneReserved: self._refresh_one}
         self.timers = self.store.timers
         self.checks = {
-            PutJob: Check(_put_target, self._refuse_put, _stores),
+            PutJob: Check(self._put_target, self._refuse_put, _stores),
             DeleteJob: Check(_job_target, self._refuse_delete),
             ReleaseJob: Check(_job_target, self._check_token),
             BuryJob: Check(_job_target, self._check_token),
@@ -123,13 +133,18 @@ class Jobs(WallTimePrimitive):
 
     # Commands.
 
-    def put(self, command: PutJob, _: RequestId) -> JobPut | Refusal:
+    def put(self, command: PutJob, _: RequestId | None = None) -> JobPut | Refusal:
         """Add a job. A waiting worker can get it in the same step."""
         core, name = self._core, command.tube
         if (refusal := self._refuse_put(command)) is not None:
             return refusal
         store = self.store
         tube = store.tube(name, core.principal)
+        if command.replace and (replaced := self._with_key(command)) is not None:
+            if replaced.hold is None:
+                store.cancel(replaced)
+            else:
+                store.take_key(replaced)
         delay_ms, at_ms = store.delay_of(command)
         job = Job(
             store.next_id(tube, command.key),
@@ -143,6 +158,8 @@ class Jobs(WallTimePrimitive):
             core.now_ms,
             command.dead_letter,
             core.principal,
+            group=command.group,
+            keep_ms=tube.keep_ms if command.keep_ms is None else command.keep_ms,
         )
         if command.by_due:
             job = compat.ordered_by_due(job, core.now_ms + delay_ms - command.overdue_ms)
@@ -151,6 +168,15 @@ class Jobs(WallTimePrimitive):
         self.store.emit("put", job)
         self.store.make_ready(job, delay_ms, at_ms)
         return JobPut(job.id, name, STATES[job.state])
+
+    def put_for(self, principal: str, command: PutJob) -> Refusal | None:
+        """Add a job for a schedule, within the limits of its principal."""
+        core = self._core
+        before = core.principal, core.limited
+        core.principal = core.limited = principal
+        outcome = core.accounts.refusal(principal, command, core.accounts.pool) or self.put(command)
+        core.principal, core.limited = before
+        return outcome if isinstance(outcome, Refusal) else None
 
     def reserve(self, command: ReserveJobs, _: RequestId) -> Outcome | Parked:
         """Reserve ready jobs. If there are none, wait or return an empty list."""
@@ -206,7 +232,13 @@ class Jobs(WallTimePrimitive):
             return refusal
         job = self.store.jobs[command.job]
         job.tube.deletes += 1
+        if job.hold is not None:
+            self._core.tallies.count(KIND, job.tube.name, "finished")
         self.store.remove(job, "deleted")
+        self.store.remove_if_unused(job.tube)
+        if job.keep_ms:
+            state: FinishedState = "cancelled" if command.token is None else "done"
+            self.store.finished.keep(job, state, command.result, command.is_text)
         return JobDeleted(job.id, job.tube.name)
 
     def release(self, command: ReleaseJob, _: RequestId) -> JobMoved | Refusal:
@@ -224,7 +256,7 @@ class Jobs(WallTimePrimitive):
         job.counters.releases += 1
         self.store.emit("released", job, hold)
         if command.error is not None:
-            self.store.fail(job, command.error, self.store.session_of(hold))
+            self.store.fail(job, command.error, self.store.session_of(hold), command.traceback)
         if command.error is None or not self.store.give_up(job):
             self.store.make_ready(job, delay_ms, at_ms)
         return self._moved(job)
@@ -239,7 +271,7 @@ class Jobs(WallTimePrimitive):
             job.priority = command.priority
         job.counters.buries += 1
         if command.error is not None:
-            self.store.fail(job, command.error, self.store.session_of(hold))
+            self.store.fail(job, command.error, self.store.session_of(hold), command.traceback)
         self.store.emit("buried", job, hold)
         self.store.bury(job)
         return self._moved(job)
@@ -295,6 +327,34 @@ class Jobs(WallTimePrimitive):
         self.store.kicked.count += len(jobs)
         return TubeKicked(name, len(jobs), len(queue))
 
+    def retry(self, command: RetryJobs, _: RequestId) -> JobsRetried | Refusal:
+        """Make the buried jobs of a tube ready, or bring its jobs back from a dead letter tube."""
+        core, store, name = self._core, self.store, command.tube
+        most = core.at_level(limits.JOBS_RETRIED_PER_ENTRY_MAX)
+        room = max(0, store.kicked.room(core.tokens.index, most))
+        only = command.only
+        if command.dead_letter is None:
+            if only is None:
+                tube = store.tubes.get(name)
+                total = 0 if tube is None else len(tube.queues[BURIED])
+                jobs = [] if tube is None else tube.queues[BURIED].after(None, room)
+            else:
+                one = store.jobs.get(only)
+                jobs = [one] if one and (one.tube.name, one.state) == (name, BURIED) else []
+                total, jobs = len(jobs), jobs[:room]
+            for job in jobs:
+                store.kick(job)
+        else:
+            first = store.dead.bisect((name, command.dead_letter, only - 1 if only else 0))
+            total = store.dead.bisect((name, command.dead_letter, only or store.last_id)) - first
+            jobs = [store.jobs[id] for *_, id in store.dead[first : first + min(total, room)]]
+            if jobs and (refusal := self._refuse_tube(name)) is not None:
+                return refusal
+            for job in jobs:
+                store.revive(job, store.tube(name, core.principal))
+        store.kicked.count += len(jobs)
+        return JobsRetried(name, len(jobs), total - len(jobs))
+
     def purge(self, command: PurgeTube, _: RequestId) -> TubePurged:
         """Delete the first jobs of a tube, including reserved ones, whose tokens become stale."""
         name, state = command.tube, command.state
@@ -306,6 +366,7 @@ class Jobs(WallTimePrimitive):
         jobs = [job for queue in queues for job in queue.after(None, room)][:room]
         for job in jobs:
             self.store.remove(job, "purged")
+        self.store.remove_if_unused(tube)
         self.store.purged.count += len(jobs)
         return TubePurged(name, len(jobs), sum(map(len, queues)))
 
@@ -325,7 +386,7 @@ class Jobs(WallTimePrimitive):
         if tube is None:
             if for_ms == 0:
                 return TubePaused(name, 0)
-            if (refusal := core.full("tubes", limits.TUBES_MAX, name)) is not None:
+            if (refusal := self._refuse_tube(name)) is not None:
                 return refusal
             tube = self.store.tube(name, core.principal)
         tube.pauses += 1
@@ -338,6 +399,16 @@ class Jobs(WallTimePrimitive):
         elif before is not None:
             self.store.resumed(before)
         return TubePaused(name, for_ms)
+
+    def set_tube(self, command: SetTube, _: RequestId) -> TubeSet | Refusal:
+        """Replace the settings of a tube. Reservations beyond a new limit continue."""
+        core, name = self._core, command.tube
+        if name in self.store.tubes or command != SetTube(name):
+            if (refusal := self._refuse_tube(name)) is not None:
+                return refusal
+            self.store.configure(self.store.tube(name, core.principal), command)
+            core.events.append(Event("configured", KIND, name))
+        return TubeSet(name, command.group_limit, command.rate, command.keep_ms)
 
     # Interface of a primitive.
 
@@ -427,7 +498,8 @@ class Jobs(WallTimePrimitive):
         if job.hold is not None:
             left_ms = job.hold.deadline_ms - self._core.now_ms
             return Cancelled(job.id, False, "reserved", left_ms)
-        self.store.remove(job, "cancelled")
+        self.store.cancel(job)
+        self.store.remove_if_unused(job.tube)
         return Cancelled(job.id, True, "gone", None)
 
     def _refresh(self, reserved: Reserved) -> Reserved | None:
@@ -462,16 +534,30 @@ class Jobs(WallTimePrimitive):
             return self._core.refusal_to_renew(session)
         return self._core.check_session_limit(session) or session
 
+    def _with_key(self, command: PutJob) -> Job | None:
+        """Return the job that has the key of a new one."""
+        tube = self.store.tubes.get(command.tube)
+        id = None if tube is None or command.key is None else tube.job_of(command.key)
+        return None if id is None else self.store.jobs[id]
+
+    def _put_target(self, command: PutJob) -> tuple[str, ...]:
+        """Return the object that a put changes: the job that it replaces, or its key, or nothing."""
+        if command.replace and (replaced := self._with_key(command)) is not None:
+            return KIND, "job", str(replaced.id)
+        return () if command.key is None else (KIND, command.tube, "key", command.key)
+
+    def _refuse_tube(self, name: str) -> Refusal | None:
+        """Return the refusal if a tube does not exist, and cannot be created."""
+        return (
+            None if name in self.store.tubes else self._core.full("tubes", limits.TUBES_MAX, name)
+        )
+
     def _refuse_put(self, command: PutJob) -> Refusal | None:
         headroom = self._core.headroom
-        tube = self.store.tubes.get(command.tube)
-        if tube is None:
-            refusal = self._core.full("tubes", limits.TUBES_MAX, command.tube)
-            if refusal is not None:
-                return refusal
-        elif command.key is not None and (job_id := tube.job_of(command.key)) is not None:
-            state = STATES[self.store.jobs[job_id].state]
-            return DuplicateKey(command.tube, command.key, job_id, state)
+        if (refusal := self._refuse_tube(command.tube)) is not None:
+            return refusal
+        if command.key is not None and not command.replace and (other := self._with_key(command)):
+            return DuplicateKey(command.tube, command.key, other.id, STATES[other.state])
         if command.is_id and (in_use := compat.id_in_use(self.store.jobs, command)) is not None:
             return in_use
         core, store = self._core, self.store
@@ -520,11 +606,6 @@ class Jobs(WallTimePrimitive):
         if hold.token != token:
             return StaleToken(str(job.id), token, hold.token, "job")
         return None
-
-
-def _put_target(command: PutJob) -> tuple[str, ...]:
-    """Return the object that a put changes: its key. Without a key, nothing can conflict."""
-    return () if command.key is None else (KIND, command.tube, "key", command.key)
 
 
 def _stores(command: PutJob) -> tuple[str, int]:

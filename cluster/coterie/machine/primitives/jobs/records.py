@@ -1,7 +1,7 @@
 """Jobs in a snapshot: the records, and their checks when a snapshot is loaded.
 
-job counters: one record. tubes: by name. jobs: by id. reservations: in order of grant.
-kept tubes: as sessions began to keep them.
+job counters: one record. tubes: by name. job groups: by tube and name. jobs: by id.
+reservations: in order of grant. kept tubes: as sessions began to keep them. finished jobs: oldest first.
 tube places: by the first tube, in queue order; in the other queues by arrival.
 """
 
@@ -14,11 +14,11 @@ from typing import ClassVar
 from msgspec.structs import astuple
 
 from coterie.api import limits
-from coterie.api.jobs import DeadLetter
+from coterie.api.jobs import DeadLetter, GroupLimit, Rate
 from coterie.api.schema.levels import needed_by, plain
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, in_order, must
-from coterie.machine.primitives.jobs import compat
+from coterie.machine.primitives.jobs import compat, rates
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import (
     BURIED,
@@ -26,6 +26,7 @@ from coterie.machine.primitives.jobs.tubes import (
     KIND,
     READY,
     RESERVED,
+    Group,
     Hold,
     Job,
     JobCounters,
@@ -46,7 +47,14 @@ class _CountersRecord(Record):
 
 
 class _TubeRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+    newer: ClassVar[Mapping[str, int]] = {
+        "principal": 2,
+        "group_limit": 2,
+        "rate": 2,
+        "keep_ms": 2,
+        "turn": 2,
+        "starts": 2,
+    }
 
     name: str
     number: int
@@ -56,12 +64,25 @@ class _TubeRecord(Record):
     paused_for_ms: int | None
     resumes_ms: int | None
     principal: str = ""
+    group_limit: GroupLimit | None = None
+    rate: Rate | None = None
+    keep_ms: int = 0
+    turn: int = 0
+    starts: tuple[tuple[int, int], ...] = ()
+
+
+class _GroupRecord(Record):
+    since: ClassVar[int] = 2
+
+    tube: str
+    name: str
+    turn: int
 
 
 class _JobRecord(Record):
     """`rank`: due time of a delayed job, burial number of a buried one, else 0."""
 
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+    newer: ClassVar[Mapping[str, int]] = {"principal": 2, "group": 2, "keep_ms": 2}
 
     id: int
     tube: str
@@ -79,6 +100,8 @@ class _JobRecord(Record):
     at_ms: int | None
     history: JobCounters | None
     principal: str = ""
+    group: str | None = None
+    keep_ms: int = 0
 
 
 class _HoldRecord(Record):
@@ -116,6 +139,8 @@ _TUBE = Layout(
         "keepers",
         "due",
         "pause",
+        "groups",
+        "throttle",
         "queues",
         "ready",
         "delayed",
@@ -133,9 +158,11 @@ def tables(store: JobStore) -> tuple[Table, ...]:
     return (
         Table("job counters", _CountersRecord, records.dump_counters, records.load_counters),
         Table("tubes", _TubeRecord, records.dump_tubes, records.load_tubes),
+        Table("job groups", _GroupRecord, records.dump_groups, records.load_groups),
         Table("jobs", _JobRecord, records.dump_jobs, records.load_jobs),
         Table("reservations", _HoldRecord, records.dump_holds, records.load_holds),
         store.kept.table,
+        store.finished.table,
         Table("tube places", _EntryRecord, records.dump_entries, records.load_entries),
     )
 
@@ -169,6 +196,7 @@ class _Rows:
             numbers.add(record.number)
             tube = store.tubes[record.name] = _TUBE.load(record, jobs=store.jobs)
             store.core.accounts.add(tube)
+            rates.throttle(store.core, tube)
             if record.paused_for_ms is not None:
                 must(record.resumes_ms is not None, "a pause has no end")
                 assert record.resumes_ms is not None
@@ -176,6 +204,18 @@ class _Rows:
                 store.pause(tube, record.paused_for_ms, record.resumes_ms)
             else:
                 must(record.resumes_ms is None, "a tube that is not paused has the end of a pause")
+
+    def dump_groups(self) -> WeightedRows:
+        for tube in self._store.tubes.values():
+            if tube.groups is not None:
+                for name, group in sorted(tube.groups.by_name.items()):
+                    yield 1, [tube.name, name, group.turn]
+
+    def load_groups(self, records: Iterable[_GroupRecord], restoring: Restoring) -> None:
+        store = self._store
+        for record in in_order(records, "job groups", "tube", "name"):
+            restoring.token(record.turn)
+            store.groups_of(store.tubes[record.tube])[record.name] = Group(record.turn)
 
     def dump_jobs(self) -> WeightedRows:
         for job in self._store.jobs.values():
@@ -210,6 +250,10 @@ class _Rows:
                 not job.has_live_key or tube.job_of(record.key or "") is None,
                 "two jobs have one key",
             )
+            must(
+                job.group is None or job.group in store.groups_of(tube),
+                "a job has an unknown group",
+            )
             store.add(job)
             if job.state == READY:
                 job.mark_ready()
@@ -226,6 +270,8 @@ class _Rows:
         store.enqueue_all(unreserved)
         for tube in store.tubes.values():
             store.arm(tube)
+            if tube.groups is not None:
+                must(all(one.size for one in tube.groups.by_name.values()), "a group has no job")
 
     def dump_holds(self) -> WeightedRows:
         tubes = self._store.tubes.values()

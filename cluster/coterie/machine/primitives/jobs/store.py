@@ -13,22 +13,33 @@ from sortedcontainers import SortedDict, SortedList
 
 from coterie.api import limits
 from coterie.api.failures import TIME_TO_RUN_EXCEEDED, Failure, LastError
-from coterie.api.jobs import PutJob, ReleaseJob, Reservation
+from coterie.api.jobs import DeadLetter, PutJob, ReleaseJob, Reservation, SetTube
 from coterie.machine.kernel.core import Core
-from coterie.machine.kernel.deadlines import JOB_DUE, JOB_TTR, TUBE_RESUMES
+from coterie.machine.kernel.deadlines import (
+    FINISHED_JOBS_EXPIRE,
+    JOB_DUE,
+    JOB_TTR,
+    TUBE_RATE,
+    TUBE_RESUMES,
+)
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
-from coterie.machine.primitives.jobs import compat
+from coterie.machine.primitives.jobs import compat, rates
+from coterie.machine.primitives.jobs.finished import FinishedJobs
 from coterie.machine.primitives.jobs.tubes import (
     DELAYED,
     ID_BITS,
     ID_MASK,
     KIND,
     READY,
+    RESERVED,
     DelayTimer,
+    Group,
+    Groups,
     Hold,
     Job,
     PauseTimer,
+    RateTimer,
     Tube,
     TubeQueueEntry,
 )
@@ -61,6 +72,7 @@ class JobStore:
         jobs: by id, in order of ids.
         tubes: by name, sorted.
         kept: those that clients of beanstalkd keep.
+        finished: jobs that are kept after they were done or cancelled.
         last_id: id of the newest job.
         skipped: ids that were not used because they were keys, or because of a restore.
         tubes_made, burials: numbers of the last created tube and the last buried job.
@@ -70,6 +82,7 @@ class JobStore:
         counts: jobs by state.
         urgent: ready jobs with a priority below Tube.URGENT_BELOW.
         dates: delayed jobs with a date: (wall time << 64) + id, sorted.
+        dead: dead letters that are not reserved: (former tube, tube, id), sorted.
         due, kicked, purged: budgets of an entry for jobs that become ready, are kicked or purged.
         timers: handlers of deadlines by kind.
     """
@@ -79,6 +92,7 @@ class JobStore:
         self.jobs: dict[int, Job] = {}
         self.tubes: SortedDict[str, Tube] = SortedDict()
         self.kept = compat.KeptTubes(core, self.tubes, self.tube, self.remove_if_unused)
+        self.finished = FinishedJobs(core)
         self.last_id = 0
         self.skipped = 0
         self.tubes_made = 0
@@ -89,6 +103,7 @@ class JobStore:
         self.counts = [0, 0, 0, 0]
         self.urgent = 0
         self.dates: SortedList[int] = SortedList()
+        self.dead: SortedList[tuple[str, str, int]] = SortedList()
         self.due = EntryBudget()
         self.kicked = EntryBudget()
         self.purged = EntryBudget()
@@ -96,6 +111,8 @@ class JobStore:
             JOB_DUE: self._on_due,
             JOB_TTR: self._on_ttr,
             TUBE_RESUMES: self.resumed,
+            TUBE_RATE: self._on_rate,
+            FINISHED_JOBS_EXPIRE: self.finished.expire,
         }
 
     # Tubes.
@@ -126,6 +143,21 @@ class JobStore:
         self.core.events.append(Event("resumed", KIND, tube.name))
         self._wake(tube)
         self.remove_if_unused(tube)
+
+    def configure(self, tube: Tube, settings: SetTube) -> None:
+        """Replace the settings of a tube. Recent reservations count for a new rate too."""
+        with self.core.accounts.changing(tube):
+            tube.group_limit, tube.rate = settings.group_limit, settings.rate
+        tube.keep_ms = settings.keep_ms
+        if tube.rate is None:
+            tube.starts = ()
+        rates.throttle(self.core, tube)
+        self._wake(tube)
+        self.remove_if_unused(tube)
+
+    def _on_rate(self, timer: RateTimer) -> None:
+        timer.tube.throttle = None
+        self._wake(timer.tube)
 
     def enter(self, entry: TubeQueueEntry) -> None:
         """Add a queue entry to the queues of its tubes."""
@@ -167,26 +199,66 @@ class JobStore:
     def add(self, job: Job) -> None:
         """Add a new job, which is not in a queue yet."""
         self.jobs[job.id] = job
+        self._attach(job)
+
+    def _attach(self, job: Job) -> None:
+        """Count a job in its tube, with its group and its key."""
         self._weigh(job, 1)
+        if job.group is not None:
+            groups = self.groups_of(job.tube)
+            if job.group not in groups:
+                groups[job.group] = Group(self.core.tokens.next())
+            groups[job.group].size += 1
         if job.has_live_key:
             assert job.key is not None
             if job.tube.keys is None:
                 job.tube.keys = {}
             job.tube.keys[job.key] = job.id
 
+    def _detach(self, job: Job) -> None:
+        """Undo `_attach`."""
+        tube = job.tube
+        self._weigh(job, -1)
+        if job.group is not None:
+            groups = self.groups_of(tube)
+            groups[job.group].size -= 1
+            if not groups[job.group].size:
+                del groups[job.group]
+            if not groups:
+                with self.core.accounts.changing(tube):
+                    tube.groups = None
+        if job.has_live_key:
+            self._forget_key(job)
+
+    def groups_of(self, tube: Tube) -> dict[str, Group]:
+        """Return the groups of a tube by name, to be changed."""
+        if tube.groups is None:
+            with self.core.accounts.changing(tube):
+                tube.groups = Groups(self.jobs)
+        return tube.groups.by_name
+
     def remove(self, job: Job, why: str) -> None:
-        """Remove a job in any state."""
+        """Remove a job in any state, but not its tube."""
         hold = job.hold
         if hold is None:
             self.dequeue(job)
         else:
             self.end_hold(job)
         del self.jobs[job.id]
-        self._weigh(job, -1)
-        if job.has_live_key:
-            self._forget_key(job)
+        self._detach(job)
         self.emit(why, job, hold)
-        self.remove_if_unused(job.tube)
+
+    def cancel(self, job: Job) -> None:
+        """Cancel a job that is not reserved, but do not remove its tube."""
+        self.remove(job, "cancelled")
+        if job.keep_ms:
+            self.finished.keep(job, "cancelled")
+
+    def take_key(self, job: Job) -> None:
+        """Let a job continue without its key."""
+        with self.core.accounts.changing(job):
+            self._forget_key(job)
+            job.key = None
 
     def _weigh(self, job: Job, sign: int) -> None:
         """Add the size of a job to the totals, or subtract it."""
@@ -227,6 +299,9 @@ class JobStore:
         if state == DELAYED:
             self._forget_date(job)
             self.arm(tube)
+        if job.group is not None and state != READY and tube.waiters:
+            # The job may have blocked its group.
+            self.core.mark_dirty(KIND, tube.name)
 
     def _count(self, job: Job, by: int) -> None:
         state = job.state
@@ -236,6 +311,12 @@ class JobStore:
             job.tube.urgent += by
         if job.history is not None and job.history.came_from is not None:
             job.tube.dead += by
+            if state != RESERVED:
+                change = self.dead.add if by > 0 else self.dead.remove
+                change((job.history.came_from, job.tube.name, job.id))
+        if job.group is not None:
+            assert job.tube.groups is not None
+            job.tube.groups.count(job.group, job, by)
 
     def delay_of(self, command: PutJob | ReleaseJob) -> tuple[int, int | None]:
         """Return the delay of a job in cluster time, and its date or None."""
@@ -252,6 +333,8 @@ class JobStore:
         """
         tube = job.tube
         if delay_ms <= 0:
+            if job.history is not None and self.core.level >= 2:
+                job.history.ready_ms = self.core.now_ms
             job.mark_ready()
             self.enqueue(job)
             self._wake(tube)
@@ -264,6 +347,7 @@ class JobStore:
 
     def bury(self, job: Job) -> None:
         """Bury a job, after all other buried jobs."""
+        self.core.tallies.count_loss(KIND, job.tube.name, "given up", self.core.wall_ms)
         self.burials += 1
         job.mark_buried(self.burials)
         self.enqueue(job)
@@ -275,6 +359,29 @@ class JobStore:
         self._restart_failures(job)
         self.emit("kicked", job)
         self.make_ready(job)
+
+    def revive(self, job: Job, tube: Tube) -> None:
+        """Return a dead letter to its former tube. It gets its key back, unless another job has it."""
+        source, counters = job.tube, job.counters
+        self.dequeue(job)
+        self._detach(job)
+        if counters.dead_after:
+            job.dead_letter = DeadLetter(source.name, counters.dead_after)
+        if job.key is not None and tube.job_of(job.key) is not None:
+            job.key = None
+        counters.came_from, counters.dead_after = None, 0
+        counters.kicks += 1
+        self._move(job, tube, "kicked")
+
+    def _move(self, job: Job, tube: Tube, what: str) -> None:
+        """Make a detached job ready in another tube."""
+        source, job.tube = job.tube, tube
+        self._attach(job)
+        self._restart_failures(job)
+        tube.total += 1
+        self.emit(what, job, came_from=source.name)
+        self.make_ready(job)
+        self.remove_if_unused(source)
 
     # Reservations.
 
@@ -289,9 +396,7 @@ class JobStore:
     ) -> tuple[Reservation, ...]:
         """Reserve the first jobs of these tubes, ordered as if they were one."""
         # The first job of each tube. Entries are unique, so jobs are never compared.
-        firsts = [
-            (job.entry, job) for tube in tubes if tube.pause is None and (job := tube.ready.first())
-        ]
+        firsts = [first for tube in tubes if (first := tube.next_job())]
         if not firsts:
             return ()
         heapify(firsts)
@@ -307,8 +412,8 @@ class JobStore:
             if taken and size > limits.RESERVED_BYTES_MAX:
                 break
             taken.append(self.reserve(best, session, principal, hold_ms, worker))
-            if len(taken) < limit and (job := best.tube.ready.first()):
-                heappush(firsts, (job.entry, job))
+            if len(taken) < limit and (first := best.tube.next_job()):
+                heappush(firsts, first)
         return tuple(taken)
 
     def reserve(
@@ -324,6 +429,12 @@ class JobStore:
         lasts_ms = job.ttr_ms if hold_ms is None else hold_ms
         self.dequeue(job)
         token = core.tokens.next()
+        if job.group is not None:
+            self.groups_of(tube)[job.group].turn = token
+        elif tube.groups is not None:
+            tube.turn = token
+        if tube.rate is not None:
+            rates.count(core, tube)
         session_id = None if session is None else session.id
         hold = Hold(
             job.id, token, session_id, core.now_ms, core.now_ms + lasts_ms, worker, principal
@@ -348,6 +459,8 @@ class JobStore:
             job.key,
             counters.recent_failures,
             job.dead_letter,
+            job.group,
+            job.keep_ms,
         )
 
     def arm_hold(self, hold: Hold) -> None:
@@ -372,20 +485,25 @@ class JobStore:
         """Return the session of a reservation, if it still exists."""
         return None if hold.session is None else self.core.sessions.owner(hold.session)
 
-    def fail(self, job: Job, failure: Failure, session: Session | None) -> None:
+    def fail(
+        self, job: Job, failure: Failure, session: Session | None, traceback: str | None = None
+    ) -> None:
         """Count a failed attempt, and store its error.
 
         Args:
             session: session of the worker, which may have just ended.
         """
-        failure = self.core.accounts.storable(job.principal, failure)
+        if (short := self.core.accounts.storable(job.principal, failure)) is not failure:
+            failure, traceback = short, None
         worker = failure.worker
         if worker is None and session is not None:
             worker = session.name or session.id
         counters = job.counters
         self._weigh(job, -1)
+        self.core.tallies.count(KIND, job.tube.name, "failed")
         counters.failures += 1
         counters.last_error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
+        counters.traceback = traceback
         self._weigh(job, 1)
 
     def _restart_failures(self, job: Job) -> None:
@@ -411,19 +529,12 @@ class JobStore:
             "tubes", limits.TUBES_MAX, letter.tube, principal=job.principal
         ):
             return False
-        source = job.tube
-        if job.has_live_key:
-            self._forget_key(job)
-        self._weigh(job, -1)
-        counters.came_from = source.name
-        job.dead_letter = None
-        self._restart_failures(job)
-        job.tube = tube = self.tube(letter.tube, job.principal)
-        self._weigh(job, 1)
-        tube.total += 1
-        self.emit("dead_lettered", job, came_from=source.name)
-        self.make_ready(job)
-        self.remove_if_unused(source)
+        self.core.tallies.count_loss(KIND, job.tube.name, "given up", self.core.wall_ms)
+        self._detach(job)
+        counters.came_from, job.dead_letter = job.tube.name, None
+        if self.core.level >= 2:
+            counters.dead_after = letter.after
+        self._move(job, self.tube(letter.tube, job.principal), "dead_lettered")
         return True
 
     # Dates.

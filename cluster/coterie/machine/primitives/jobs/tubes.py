@@ -1,4 +1,4 @@
-"""Data structures of jobs: the job, its tube, reservations, and queues.
+"""Data structures of jobs: the job, its tube, reservations, queues, and groups.
 
 There may be millions of delayed jobs, so they must cost little memory and no time. A queue is a sorted
 list of integers, (rank << 64) + id: an integer sorts like the pair, and is half as large. A job stores
@@ -19,7 +19,7 @@ import msgspec
 from sortedcontainers import SortedList
 
 from coterie.api.failures import LastError
-from coterie.api.jobs import STATES, DeadLetter
+from coterie.api.jobs import STATES, DeadLetter, Rate
 from coterie.machine.kernel.sizes import error_bytes, text_bytes
 from coterie.machine.kernel.waits import QueueEntry
 
@@ -30,15 +30,26 @@ KIND = "tube"
 ID_BITS = 64
 ID_MASK = (1 << ID_BITS) - 1
 
+GROUPED = 1 << 3 * ID_BITS
+"""Added to the entry of a ready job that has a group, so that the first job without one needs no search."""
+
 
 class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fields=True):
     """Counters of a job. Created when the first one changes.
 
     Attributes:
         earlier_failures: the part of `failures` before the last kick or move to a dead letter tube.
+        traceback: of the last error.
+        dead_after: of the rule that has moved the job, which applies again after a retry; 0 if unknown.
+        ready_ms: cluster time at which the job last became ready; 0 if unknown.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"earlier_failures": 2}
+    newer: ClassVar[Mapping[str, int]] = {
+        "earlier_failures": 2,
+        "traceback": 2,
+        "dead_after": 2,
+        "ready_ms": 2,
+    }
 
     attempts: int = 0
     failures: int = 0
@@ -49,11 +60,18 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     kicks: int = 0
     came_from: str | None = None
     earlier_failures: int = 0
+    traceback: str | None = None
+    dead_after: int = 0
+    ready_ms: int = 0
 
     @property
     def recent_failures(self) -> int:
         """The failures that count towards a limit."""
         return self.failures - self.earlier_failures
+
+    @property
+    def data_bytes(self) -> int:
+        return error_bytes(self.last_error) + text_bytes(self.came_from, self.traceback)
 
 
 class Hold(msgspec.Struct, gc=False, eq=False):
@@ -88,6 +106,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
         hold: the current reservation.
         history: None if all counters are 0.
         at_ms: wall time at which a delayed job is ready at the latest.
+        keep_ms: how long it stays after it is done or cancelled.
     """
 
     counts_as: ClassVar[str] = "jobs"
@@ -108,6 +127,8 @@ class Job(msgspec.Struct, gc=False, eq=False):
     hold: Hold | None = None
     history: JobCounters | None = None
     at_ms: int | None = None
+    group: str | None = None
+    keep_ms: int = 0
 
     @property
     def due_ms(self) -> int | None:
@@ -124,10 +145,10 @@ class Job(msgspec.Struct, gc=False, eq=False):
     @property
     def size(self) -> int:
         """Size of the body and the last error in bytes."""
-        error = None if self.history is None else self.history.last_error
-        if error is None:
+        past = self.history
+        if past is None or (error := past.last_error) is None:
             return len(self.body)
-        return len(self.body) + len(error.type.encode()) + len(error.message.encode())
+        return len(self.body) + len(f"{error.type}{error.message}{past.traceback or ''}".encode())
 
     @property
     def data_bytes(self) -> int:
@@ -137,7 +158,10 @@ class Job(msgspec.Struct, gc=False, eq=False):
         if self.dead_letter is not None:
             size += 100 + text_bytes(self.dead_letter.tube)
         if self.history is not None:
-            size += error_bytes(self.history.last_error) + text_bytes(self.history.came_from)
+            size += self.history.data_bytes
+        if self.group is not None:
+            # As if it were the only job of its group.
+            size += 600 + text_bytes(self.group)
         return size
 
     @property
@@ -145,10 +169,17 @@ class Job(msgspec.Struct, gc=False, eq=False):
         """Whether other jobs of the tube cannot have its key. A dead letter does not reserve its key."""
         return self.key is not None and (self.history is None or self.history.came_from is None)
 
+    @property
+    def ready_ms(self) -> int:
+        """The cluster time at which a ready job became ready."""
+        return (self.history and self.history.ready_ms) or self.created_ms + self.delay_ms
+
     def mark_ready(self) -> None:
         """Set the entry for the ready queue: by priority, then by id."""
         self.state = READY
         self.entry = self.priority << 2 * ID_BITS | self.id
+        if self.group is not None:
+            self.entry += GROUPED
 
     def mark_delayed(self, due_ms: int) -> None:
         """Set the entry for the delayed queue: by due time, then by id."""
@@ -202,19 +233,107 @@ class JobQueue:
         entries = self._entries
         return self._jobs[entries[0] & ID_MASK] if entries else None
 
-    def oldest(self, ranks: int) -> Job | None:
-        """Return the job with the smallest id, among those of the first few ranks."""
-        ids: list[int] = []
+    def ready_since_ms(self, examined: int) -> int | None:
+        """Return the earliest time at which a job became ready, among the first few that matter."""
+        times: list[int] = []
         entry = next(iter(self._entries), None)
-        while entry is not None and len(ids) < ranks:
-            ids.append(entry & ID_MASK)
-            entry = next(self._entries.irange((entry | ID_MASK) + 1), None)
-        return self._jobs[min(ids)] if ids else None
+        while entry is not None and len(times) < examined:
+            job = self._jobs[entry & ID_MASK]
+            times.append(job.ready_ms)
+            # The other jobs of its rank were put later, so they cannot have been ready before it was put.
+            last = entry | ID_MASK if job.ready_ms == job.created_ms else entry
+            entry = next(self._entries.irange(last + 1), None)
+        return min(times, default=None)
 
     def after(self, entry: int | None, limit: int | None) -> list[Job]:
         """Return at most `limit` jobs after an entry, which need not exist. None: no limit."""
         later = self._entries.irange(entry, inclusive=(False, True))
         return [self._jobs[entry & ID_MASK] for entry in islice(later, limit)]
+
+
+class Group(msgspec.Struct, gc=False):
+    """The jobs of a tube that name the same group.
+
+    Attributes:
+        turn: token of its last reservation, or of its creation. The group with the smallest one is next.
+        size, reserved: numbers of its jobs.
+        offers: its entries in `Groups`, each with its key.
+    """
+
+    turn: int
+    size: int = 0
+    reserved: int = 0
+    offers: tuple[tuple[int, int], ...] = ()
+
+
+class Groups:
+    """The groups of one tube, and the job that each of them offers next.
+
+    A group offers its first ready job. With a limit of 1, a job that has been reserved before comes first
+    instead, and the group offers nothing while that job is delayed or buried. Offers exist for all
+    limits at once, so a new limit changes nothing here.
+
+    Attributes:
+        by_name: the groups that have jobs.
+    """
+
+    __slots__ = ("_jobs", "_offers", "_ready", "_started", "by_name")
+
+    def __init__(self, jobs: dict[int, Job]) -> None:
+        """Create an empty table. `jobs` are all jobs by id."""
+        self._jobs = jobs
+        self.by_name: dict[str, Group] = {}
+        # (group, entry) of ready jobs; (group, id) of jobs that have been reserved, but are not now.
+        self._ready: SortedList[tuple[str, int]] = SortedList()
+        self._started: SortedList[tuple[str, int]] = SortedList()
+        # Priority, turn and id in one integer. Key 1 has the offers for a limit of 1; each other key has
+        # those for this limit and all larger ones.
+        self._offers: dict[int, SortedList[int]] = {}
+
+    def first(self, limit: int | None) -> tuple[int, Job] | None:
+        """Return the first job that a limit allows, after the turn of its group."""
+        if limit == 1:
+            offer = self._offers[1][0] if 1 in self._offers else None
+        else:
+            allowed = (one[0] for key, one in self._offers.items() if 1 < key <= (limit or key))
+            offer = min(allowed, default=None)
+        return None if offer is None else (offer >> ID_BITS & ID_MASK, self._jobs[offer & ID_MASK])
+
+    def count(self, name: str, job: Job, by: int) -> None:
+        """Note that a job enters (1) or leaves (-1) the queue of its state."""
+        group = self.by_name[name]
+        change = SortedList.add if by > 0 else SortedList.remove
+        if job.state == READY:
+            change(self._ready, (name, job.entry))
+        if job.state == RESERVED:
+            group.reserved += by
+        elif job.history is not None and job.history.attempts:
+            change(self._started, (name, job.id))
+        for key, offer in group.offers:
+            self._offers[key].remove(offer)
+            if not self._offers[key]:
+                del self._offers[key]
+        group.offers = tuple(
+            (key, (next_job.priority << ID_BITS | group.turn) << ID_BITS | next_job.id)
+            for key, next_job in self._next_jobs(name, group)
+        )
+        for key, offer in group.offers:
+            if key not in self._offers:
+                self._offers[key] = SortedList()
+            self._offers[key].add(offer)
+
+    def _next_jobs(self, name: str, group: Group) -> Iterator[tuple[int, Job]]:
+        if (ready := self._first_of(self._ready, name)) is None:
+            return
+        yield max(2, group.reserved + 1), ready
+        if not group.reserved:
+            head = self._first_of(self._started, name) or ready
+            if head.state == READY:
+                yield 1, head
+
+    def _first_of(self, jobs: SortedList[tuple[str, int]], name: str) -> Job | None:
+        group, entry = next(jobs.irange((name,)), (None, 0))
+        return self._jobs[entry & ID_MASK] if group == name else None
 
 
 @dataclass(slots=True, eq=False)
@@ -246,6 +365,17 @@ class PauseTimer:
 
 
 @dataclass(slots=True, eq=False)
+class RateTimer:
+    """The timer of a tube that has used up its rate."""
+
+    tube: Tube
+    deadline_ms: int
+
+    def __lt__(self, other: RateTimer) -> bool:
+        return False
+
+
+@dataclass(slots=True, eq=False)
 class TubeQueueEntry(QueueEntry):
     """A waiting worker, in the queue of each of its tubes with the same arrival number."""
 
@@ -273,7 +403,7 @@ class TubeQueueEntry(QueueEntry):
 
 @dataclass(slots=True, eq=False)
 class Tube:
-    """One tube that has jobs or waiters, or is paused or kept.
+    """One tube that has jobs, waiters or settings, or is paused or kept.
 
     Attributes:
         number: tubes are numbered in order of creation.
@@ -284,6 +414,10 @@ class Tube:
         keepers: tokens by session that keeps the tube; None if empty.
         urgent: number of ready jobs with a priority below URGENT_BELOW.
         dead: number of jobs that were moved here as dead letters.
+        group_limit, rate, keep_ms: its settings.
+        groups: None if no job has a group.
+        turn: that of the jobs without a group, which take turns with the groups; see `Group`.
+        starts: recent reservations; see `rates.py`.
     """
 
     URGENT_BELOW: ClassVar[int] = 1024
@@ -303,6 +437,13 @@ class Tube:
     keepers: dict[str, int] | None = None
     due: DelayTimer | None = None
     pause: PauseTimer | None = None
+    group_limit: int | None = None
+    rate: Rate | None = None
+    keep_ms: int = 0
+    groups: Groups | None = None
+    turn: int = 0
+    starts: tuple[tuple[int, int], ...] = ()
+    throttle: RateTimer | None = None
     queues: tuple[JobQueue, ...] = field(init=False)
     ready: JobQueue = field(init=False)
     delayed: JobQueue = field(init=False)
@@ -313,19 +454,33 @@ class Tube:
 
     @property
     def data_bytes(self) -> int:
-        return text_bytes(self.name)
+        size = text_bytes(self.name)
+        if self.groups is not None:
+            size += 2_500
+        return size if self.rate is None else size + 4_500
 
     @property
     def is_available(self) -> bool:
         """Whether a job can be reserved now."""
-        return self.pause is None and len(self.ready) > 0
+        return self.next_job() is not None
+
+    def next_job(self) -> tuple[int, Job] | None:
+        """Return the job that can be reserved now, after a number that orders it among other tubes."""
+        job = self.ready.first()
+        if job is None or self.pause is not None or self.throttle is not None:
+            return None
+        if self.groups is not None and (offer := self.groups.first(self.group_limit)) is not None:
+            turn, offered = offer
+            if job.group is not None or (offered.priority, turn) < (job.priority, self.turn):
+                return offered.entry - GROUPED, offered
+        return (job.entry, job) if job.group is None else None
 
     @property
     def is_needed(self) -> bool:
         """Whether the tube must be kept."""
         if self.waiters or self.pause is not None or self.keepers is not None:
             return True
-        return any(map(len, self.queues))
+        return any(map(len, self.queues)) or bool(self.group_limit or self.rate or self.keep_ms)
 
     def job_of(self, key: str) -> int | None:
         """Return the id of the job with this key."""
@@ -340,6 +495,11 @@ class Tube:
         if waiters[-1].arrival < entry.arrival:
             return len(waiters)
         return bisect_left(waiters, entry.arrival, key=_by_arrival)
+
+    def ready_for_ms(self, now_ms: int) -> int | None:
+        """Return the longest time for which a job has been ready; None without one."""
+        since_ms = self.ready.ready_since_ms(examined=16)
+        return None if since_ms is None else max(0, now_ms - since_ms)
 
     def paused_for(self, now_ms: int) -> tuple[int, int]:
         """Return the length of the pause and its remaining time; 0 if not paused."""

@@ -2,7 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 from coterie.api.jobs import STATES, JobTotals, JobView, TubeView
+from coterie.api.schema.fields import payload_of
+from coterie.machine.primitives.jobs.finished import FinishedJob
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import BURIED, DELAYED, READY, RESERVED, Job, JobCounters
 
@@ -17,9 +21,36 @@ class JobViews:
         self.names = store.tubes
 
     def job(self, job_id: int, now_ms: int) -> JobView | None:
-        """Return one job."""
+        """Return one job that is in a tube."""
         job = self._store.jobs.get(job_id)
         return None if job is None else _view(job, now_ms)
+
+    def finished(self, job_id: int, now_ms: int) -> JobView | None:
+        """Return one job that is kept after it was done or cancelled."""
+        job = self._store.finished.by_id.get(job_id)
+        if job is None:
+            return None
+        return JobView(
+            **_shared(job, now_ms),
+            tube=job.tube,
+            state=job.state,
+            time_left_ms=max(0, job.expires_ms - now_ms),
+            result=payload_of(job.result, job.result_is_text),
+            at_ms=None,
+            dead_letter=None,
+            token=None,
+            session=None,
+            reserved_for_ms=None,
+            due_in_ms=None,
+            entry=0,
+        )
+
+    def tube_of(self, job_id: int) -> str | None:
+        """Return the name of the tube of a job, which may be finished."""
+        if (job := self._store.jobs.get(job_id)) is not None:
+            return job.tube.name
+        finished = self._store.finished.by_id.get(job_id)
+        return None if finished is None else finished.tube
 
     def job_of(self, name: str, key: str, now_ms: int) -> JobView | None:
         """Return the job of a tube with this key."""
@@ -32,8 +63,8 @@ class JobViews:
     ) -> list[JobView]:
         """Return the first jobs of a tube in one state.
 
-        Ready jobs are in the order in which they will be reserved, delayed ones by due time, buried and
-        reserved ones in the order in which that happened.
+        Ready jobs are by priority and id, those with a group after the others. Delayed ones are by due
+        time, buried and reserved ones in the order in which that happened.
 
         Args:
             after: start after this `entry`, which need not exist.
@@ -49,7 +80,7 @@ class JobViews:
         tube = self._store.tubes.get(name)
         if tube is None:
             return None
-        waiters, oldest = tube.waiters, tube.ready.oldest(ranks=8)
+        waiters = tube.waiters
         paused_for_ms, resumes_in_ms = tube.paused_for(now_ms)
         return TubeView(
             tube=name,
@@ -66,7 +97,14 @@ class JobViews:
             resumes_in_ms=resumes_in_ms,
             oldest_wait_ms=max(0, now_ms - waiters[0].since_ms) if waiters else None,
             dead=tube.dead,
-            oldest_ready_ms=None if oldest is None else max(0, now_ms - oldest.created_ms),
+            oldest_ready_ms=tube.ready_for_ms(now_ms),
+            group_limit=tube.group_limit,
+            rate=tube.rate,
+            keep_ms=tube.keep_ms,
+            groups=0 if tube.groups is None else len(tube.groups.by_name),
+            throttled_for_ms=0
+            if tube.throttle is None
+            else max(0, tube.throttle.deadline_ms - now_ms),
         )
 
     def view(self, name: str, now_ms: int) -> TubeView:
@@ -92,32 +130,16 @@ class JobViews:
 
 
 def _view(job: Job, now_ms: int) -> JobView:
-    past = job.history or _NO_HISTORY
     hold, left_ms = job.hold, 0
     if hold is not None:
         left_ms = hold.deadline_ms - now_ms
     elif job.state == DELAYED:
         left_ms = job.rank - now_ms
     return JobView(
-        job=job.id,
+        **_shared(job, now_ms),
         tube=job.tube.name,
         state=STATES[job.state],
-        body=job.body,
-        is_text=job.is_text,
-        key=job.key,
-        priority=job.priority,
-        age_ms=max(0, now_ms - job.created_ms),
-        delay_ms=job.delay_ms,
-        ttr_ms=job.ttr_ms,
         time_left_ms=max(0, left_ms),
-        attempts=past.attempts,
-        failures=past.failures,
-        last_error=past.last_error,
-        timeouts=past.timeouts,
-        releases=past.releases,
-        buries=past.buries,
-        kicks=past.kicks,
-        came_from=past.came_from,
         dead_letter=job.dead_letter,
         token=None if hold is None else hold.token,
         session=None if hold is None else hold.session,
@@ -127,3 +149,29 @@ def _view(job: Job, now_ms: int) -> JobView:
         entry=job.entry,
         worker=None if hold is None else hold.worker,
     )
+
+
+def _shared(job: Job | FinishedJob, now_ms: int) -> dict[str, Any]:
+    """Return the members of a view that stay when the job has finished."""
+    past = job.history or _NO_HISTORY
+    return {
+        "job": job.id,
+        "body": job.body,
+        "is_text": job.is_text,
+        "key": job.key,
+        "group": job.group,
+        "priority": job.priority,
+        "age_ms": max(0, now_ms - job.created_ms),
+        "delay_ms": job.delay_ms,
+        "ttr_ms": job.ttr_ms,
+        "keep_ms": job.keep_ms,
+        "attempts": past.attempts,
+        "failures": past.failures,
+        "last_error": past.last_error,
+        "traceback": past.traceback,
+        "timeouts": past.timeouts,
+        "releases": past.releases,
+        "buries": past.buries,
+        "kicks": past.kicks,
+        "came_from": past.came_from,
+    }

@@ -180,7 +180,9 @@ class LockTable:
         if grant.note is not None:
             session.count_note(KIND, grant.note, -1)
         size = text_bytes(lock.name, session.name, grant.note) if session.principal else 0
-        self.history.add(row, core.now_ms - grant.since_ms, size)
+        held_ms = core.now_ms - grant.since_ms
+        self.history.add(row, held_ms, size)
+        core.tallies.held[KIND].add(held_ms)
 
     def row(
         self, name: str, grant: LockGrant, session: Session, to_ms: int, why: GrantEnd | None

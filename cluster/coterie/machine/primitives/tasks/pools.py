@@ -23,10 +23,12 @@ from coterie.api.tasks import (
     FREE,
     HELD,
     AssignedTask,
+    JobTemplate,
     LastRun,
     RunState,
     Schedule,
     SlotRequest,
+    tubes_of,
 )
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.kernel.sessions import Owned
@@ -156,6 +158,7 @@ class Task:
         last_error: error of the last failed attempt.
         last_run: the last attempt that ended while it had a schedule.
         principal: that has put it last.
+        job: its slots put this job instead of starting runs.
     """
 
     counts_as: ClassVar[str] = "tasks"
@@ -171,10 +174,13 @@ class Task:
     last_run: LastRun | None = None
     runs: list[Run] = field(default_factory=list)
     timing: TaskTiming | None = None
+    job: JobTemplate | None = None
 
     @property
     def data_bytes(self) -> int:
         size = text_bytes(self.id) + len(self.data or b"") + error_bytes(self.last_error)
+        if (job := self.job) is not None:
+            size += 500 + text_bytes(*tubes_of(job), job.key, job.group)
         return size if self.timing is None else size + 800
 
     @property

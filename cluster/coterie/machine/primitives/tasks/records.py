@@ -7,7 +7,18 @@ from operator import attrgetter
 from typing import ClassVar
 
 from coterie.api.failures import LastError
-from coterie.api.tasks import ALLOW, DELAYED, FAILED, FREE, HELD, SKIP, LastRun, RunState, Schedule
+from coterie.api.tasks import (
+    ALLOW,
+    DELAYED,
+    FAILED,
+    FREE,
+    HELD,
+    SKIP,
+    JobTemplate,
+    LastRun,
+    RunState,
+    Schedule,
+)
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_RETRY
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
@@ -45,7 +56,7 @@ class _WorkerRecord(Record):
 
 
 class _TaskRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"last_run": 2, "principal": 2}
+    newer: ClassVar[Mapping[str, int]] = {"last_run": 2, "principal": 2, "job": 2}
 
     pool: str
     id: str
@@ -56,6 +67,7 @@ class _TaskRecord(Record):
     last_error: LastError | None
     last_run: LastRun | None = None
     principal: str = ""
+    job: JobTemplate | None = None
 
 
 class _TimingRecord(Record):

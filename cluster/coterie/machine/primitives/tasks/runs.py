@@ -91,6 +91,8 @@ class Runs:
         task, pool = run.task, run.task.pool
         if run.session is not None:
             self._drop(run, what)
+            if what == "finished":
+                self._core.tallies.count(KIND, pool.name, "finished")
         self._core.deadlines.disarm(run)
         self._set(run, BLOCKED)
         pool.counts[BLOCKED] -= 1
@@ -184,12 +186,15 @@ class Runs:
     def _fail(self, run: Run, failure: Failure, session: Session, final: bool) -> bool:
         """Count a failed attempt. Return True if the run is given up."""
         task, core = run.task, self._core
+        core.tallies.count(KIND, task.pool.name, "failed")
         failure = core.accounts.storable(task.principal, failure)
         worker = failure.worker or session.name or session.id
         with core.accounts.changing(task):
             task.last_error = LastError(failure.type, failure.message, worker, core.wall_ms)
         if task.timing is not None and task.last_run is not None:
             task.last_run = task.last_run._replace(result="failed")
+            if kept := core.tallies.runs.get((task.pool.name, task.id)):
+                kept[0] = task.last_run
         if task.is_renewed:
             return False  # The old data failed, not the new data.
         run.failures += 1
@@ -212,6 +217,7 @@ class Runs:
         if run.task.timing is not None and core.level >= 2:
             name = session.name or session.id
             run.task.last_run = LastRun(what, name, core.wall_ms, core.now_ms - run.since_ms)
+            core.tallies.add_run(run.task.pool.name, run.task.id, run.task.last_run)
         worker = run.task.pool.workers.get(session.id)
         if worker is not None:
             del worker.held[run.number]

@@ -11,18 +11,33 @@ only the runs of that time.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import islice
-from typing import Any
+from typing import Any, TypeAlias
 
 from sortedcontainers import SortedDict
 
+from coterie.api.jobs import PutJob
 from coterie.api.limits import CLOCK_STEP_MS, RUNS_PER_TASK_MAX, SLOTS_DUE_PER_ENTRY_MAX
-from coterie.api.tasks import ALLOW, BUFFER, FAILED, RunResult, Schedule, SetSlot, SlotRequest
+from coterie.api.schema.base import Refusal
+from coterie.api.tasks import (
+    ALLOW,
+    BUFFER,
+    FAILED,
+    JobTemplate,
+    RunResult,
+    Schedule,
+    SetSlot,
+    SlotRequest,
+)
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_SLOT
 from coterie.machine.kernel.events import Event
 from coterie.machine.primitives.tasks.pools import KIND, Slot, Task, TaskTiming
 from coterie.machine.primitives.tasks.runs import Runs
+
+PutFor: TypeAlias = Callable[[str, PutJob], Refusal | None]
+"""Puts a job for a principal, or returns the refusal."""
 
 
 class Slots:
@@ -32,13 +47,16 @@ class Slots:
         missed: slots missed since the start of this node. Not part of the replicated state.
     """
 
-    def __init__(self, core: Core, runs: Runs) -> None:
+    def __init__(self, core: Core, runs: Runs, put_for: PutFor) -> None:
+        self._put_for = put_for
         self._core = core
         self._runs = runs
         self.missed = 0
         self._requested = SortedDict()
         # (seen_ms, revision) of every schedule that is not paused.
         self._seen = SortedDict()
+        # Slots whose jobs are put after the current atomic batch. Empty between requests.
+        self._postponed: list[tuple[Task, int]] = []
 
     def __len__(self) -> int:
         """Return the number of tasks that need their next slot."""
@@ -170,6 +188,8 @@ class Slots:
         """Start a run for a slot, subject to the overlap rule. It replaces failed runs."""
         timing = task.timing
         assert timing is not None
+        if task.job is not None:
+            return self._put_job(task, timing, task.job, slot_ms)
         for run in [run for run in task.runs if run.state == FAILED]:
             self._runs.end(run, "replaced")
         overlap = timing.schedule.overlap
@@ -184,6 +204,28 @@ class Slots:
         timing.skipped += 1
         self._emit("skipped", task, (("slot_ms", slot_ms),))
         return "skipped"
+
+    def fire_postponed(self) -> None:
+        """Fire the slots that had to wait for the end of an atomic batch."""
+        for task, slot_ms in self._postponed:
+            if task.timing is not None:
+                self.fire(task, slot_ms)
+        self._postponed.clear()
+
+    def _put_job(self, task: Task, timing: TaskTiming, job: JobTemplate, slot_ms: int) -> RunResult:
+        """Put the job of a slot. It replaces the runs from before the task had a job, unless they are held."""
+        timing.buffered_ms = None
+        for run in [run for run in task.runs if run.session is None]:
+            self._runs.end(run, "replaced")
+        body, is_text = (task.id.encode(), True) if task.data is None else (task.data, task.is_text)
+        refusal = self._put_for(task.principal, PutJob(body=body, is_text=is_text, **job._asdict()))
+        if refusal is not None:
+            timing.skipped += 1
+            self._emit("skipped", task, (("slot_ms", slot_ms), ("error", refusal.code)))
+            return "skipped"
+        timing.fired += 1
+        self._emit("fired", task, (("slot_ms", slot_ms),))
+        return "started"
 
     def ended(self, task: Task) -> None:
         """Start the buffered slot after the last run has ended, unless paused."""
@@ -227,7 +269,12 @@ class Slots:
             self._miss(task, timing, 1, (("slot_ms", slot.slot_ms),))
         else:
             timing.ran_ms = slot.slot_ms
-            self.fire(task, slot.slot_ms)
+            if task.job is not None and self._core.is_in_atomic_batch:
+                # The job could take the key, or the room, that was checked for a later command.
+                self._postponed.append((task, slot.slot_ms))
+                self._core.mark_dirty(KIND, task.pool.name)
+            else:
+                self.fire(task, slot.slot_ms)
         return slot.slot_ms
 
     def _miss(
@@ -235,6 +282,7 @@ class Slots:
     ) -> None:
         timing.missed += count
         self.missed += count
+        self._core.tallies.count_loss(KIND, task.pool.name, "missed", self._core.wall_ms, count)
         self._emit("missed", task, (*more, ("slots", count)))
 
     def _request_slot(self, task: Task, timing: TaskTiming) -> None:

@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 
 from sortedcontainers import SortedDict, SortedList
 
-from coterie.api.tasks import DELAYED, FAILED, FREE, HELD, NewTask, TaskToken
+from coterie.api.tasks import DELAYED, FAILED, FREE, HELD, JobTemplate, NewTask, TaskToken
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.primitives.tasks.pools import KIND, Pool, PoolWorker, Run, Task
 from coterie.machine.primitives.tasks.runs import Runs
-from coterie.machine.primitives.tasks.slots import Slots
+from coterie.machine.primitives.tasks.slots import PutFor, Slots
 from coterie.machine.primitives.tasks.stopping import PendingStop
 
 
@@ -26,13 +26,13 @@ class TaskStore:
         slots: schedules.
     """
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, put_for: PutFor) -> None:
         self._core = core
         self.pools: dict[str, Pool] = SortedDict()
         self.tasks = 0
         self.workers = 0
         self.runs = Runs(core)
-        self.slots = Slots(core, self.runs)
+        self.slots = Slots(core, self.runs, put_for)
 
     def remove_pool(self, pool: Pool) -> int:
         """Remove a pool without waiters, and return the number of its tasks."""
@@ -46,14 +46,17 @@ class TaskStore:
 
     # Tasks.
 
-    def add(self, pool: Pool, tasks: Sequence[NewTask]) -> None:
+    def add(self, pool: Pool, tasks: Sequence[NewTask], jobs: Mapping[str, JobTemplate]) -> None:
         """Add tasks that the pool does not have."""
         pool.ids.update(new.id for new in tasks)
         for new in tasks:
             task = pool.tasks[new.id] = Task(
                 pool, new.id, new.data, new.is_text, self._core.principal
             )
-            task.max_failures = new.max_failures
+            self._core.tallies.runs.pop(
+                (pool.name, new.id), None
+            )  # Of an earlier task with this id.
+            task.max_failures, task.job = new.max_failures, jobs.get(new.id)
             if new.schedule is None:
                 self.runs.add(task, None)
             else:
@@ -61,17 +64,17 @@ class TaskStore:
             self._core.accounts.add(task)
         self.tasks += len(tasks)
 
-    def update(self, task: Task, new: NewTask) -> bool:
+    def update(self, task: Task, new: NewTask, job: JobTemplate | None) -> bool:
         """Update a task for the current principal. Return False if nothing has changed."""
         core = self._core
         if not task.principal and not core.principal:
-            return self._update(task, new)
+            return self._update(task, new, job)
         with core.accounts.changing(task):
             with core.accounts.changing(*task.runs):
                 task.principal = core.principal
-            return self._update(task, new)
+            return self._update(task, new, job)
 
-    def _update(self, task: Task, new: NewTask) -> bool:
+    def _update(self, task: Task, new: NewTask, job: JobTemplate | None) -> bool:
         timing = task.timing
         is_new = task.data != new.data or (new.data is not None and task.is_text != new.is_text)
         retried = (FAILED, DELAYED) if is_new else (FAILED,)
@@ -80,7 +83,8 @@ class TaskStore:
                 task.is_renewed = True
             else:
                 run.attempts = run.failures = 0
-        is_new = is_new or task.max_failures != new.max_failures
+        is_new = is_new or task.max_failures != new.max_failures or task.job != job
+        task.job = job
         task.data, task.is_text, task.max_failures = new.data, new.is_text, new.max_failures
         is_new = self.runs.retry(task, *retried) or is_new
         if new.schedule is None:

@@ -79,6 +79,7 @@ from coterie.machine.primitives.tasks.pools import (
     WorkerQueueEntry,
 )
 from coterie.machine.primitives.tasks.records import tables
+from coterie.machine.primitives.tasks.slots import PutFor
 from coterie.machine.primitives.tasks.stopping import token_of
 from coterie.machine.primitives.tasks.store import TaskStore
 from coterie.machine.primitives.tasks.views import summary_of, view_of_pool, view_of_task
@@ -93,9 +94,9 @@ class Tasks(WallTimePrimitive):
 
     kind = KIND
 
-    def __init__(self, core: Core) -> None:
+    def __init__(self, core: Core, put_for: PutFor) -> None:
         self._core = core
-        self.store = store = TaskStore(core)
+        self.store = store = TaskStore(core, put_for)
         self.pools, self.runs, self.slots = store.pools, store.runs, store.slots
         self.names = self.pools
         self.handlers = {
@@ -140,12 +141,12 @@ class Tasks(WallTimePrimitive):
             pool.give_back = command.give_back
         removed = self.store.keep_only(pool, named) if command.replace else 0
         fresh = [new for new in named.values() if new.id not in pool.tasks]
-        updated = 0
+        updated, jobs = 0, dict(command.jobs or ())
         for new in named.values():
             known = pool.tasks.get(new.id)
             if known is not None:
-                updated += self.store.update(known, new)
-        self.store.add(pool, fresh)
+                updated += self.store.update(known, new, jobs.get(new.id))
+        self.store.add(pool, fresh, jobs)
         total = len(pool.tasks)
         if fresh or updated or removed:
             counts = (("added", len(fresh)), ("updated", updated), ("removed", removed))
@@ -393,6 +394,7 @@ class Tasks(WallTimePrimitive):
 
     def settle(self, name: str) -> None:
         """Assign free runs to waiting workers, in order of arrival."""
+        self.slots.fire_postponed()
         core, pool = self._core, self.pools.get(name)
         while pool is not None and pool.fresh:
             run = pool.runs.get(pool.fresh[0])

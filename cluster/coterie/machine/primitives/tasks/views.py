@@ -84,6 +84,7 @@ def view_of_task(task: Task, now_ms: int) -> TaskView:
         last_error=task.last_error,
         worker_count=task.pool.workers_for(task.id),
         last_run=task.last_run,
+        job=task.job,
     )
 
 

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import ClassVar
 
+from coterie.api.tickets import HowMany, Labels
 from coterie.machine.kernel.deadlines import DISARMED, RESOURCE_SWEPT, Deadlines
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, in_order, must
@@ -13,6 +14,7 @@ from coterie.machine.primitives.tickets.resources import (
     CLAIMED,
     ISSUED,
     KIND,
+    PERMANENT,
     Claim,
     ClaimQueueEntry,
     Offer,
@@ -36,7 +38,9 @@ class _ResourceRecord(Record):
 
 
 class _TicketRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
+    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
+        ("principal", "labels", "last_claim", "is_drained", "is_leaving"), 2
+    )
 
     resource: str
     name: str
@@ -49,23 +53,36 @@ class _TicketRecord(Record):
     is_orphan: bool
     previous_issues: tuple[Offer, ...]
     principal: str = ""
+    labels: Labels = ()
+    last_claim: int = 0
+    is_drained: bool = False
+    is_leaving: bool = False
 
 
 class _ClaimRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = {"note": 2}
+
     name: str
     ticket: str
     session: str
     token: int
     since_ms: int
+    note: str | None = None
 
 
 class _EntryRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(("labels", "count", "priority", "note"), 2)
+
     name: str
     session: str
     ticket: str | None
     another: bool
     arrival: int
     since_ms: int
+    labels: Labels = ()
+    count: HowMany | None = None
+    priority: int = 0
+    note: str | None = None
 
 
 _RESOURCE = Layout(
@@ -74,17 +91,19 @@ _RESOURCE = Layout(
     derived=(
         "orphans",
         "tickets",
+        "in_service",
         "free",
         "claimed",
         "by_session",
         "freed",
         "queue",
         "by_ticket",
+        "groups",
         "shared",
     ),
 )
 _TICKET = Layout(_TicketRecord, Ticket, derived=("claim",))
-_CLAIM = Layout(_ClaimRecord, Claim)
+_CLAIM = Layout(_ClaimRecord, Claim, derived=("principal",))
 _ENTRY = Layout(_EntryRecord, ClaimQueueEntry, derived=("parked",))
 
 
@@ -142,7 +161,7 @@ class _Rows:
                 not resource.is_lock or name == record.name,
                 "the ticket of a lock has another name",
             )
-            if record.is_orphan:
+            if record.is_orphan or record.issuer == PERMANENT:
                 restoring.token(record.token)
             else:
                 restoring.own(record.issuer, (KIND, name, ISSUED + record.name), record.token)
@@ -161,15 +180,11 @@ class _Rows:
             ticket = resource.tickets[record.ticket]
             must(ticket.claim is None, "a ticket is claimed twice")
             restoring.own(record.session, (KIND, name, CLAIMED + ticket.name), record.token)
-            self.resources.hold(resource, ticket, _CLAIM.load(record))
+            principal = restoring.session(record.session).principal
+            self.resources.hold(resource, ticket, _CLAIM.load(record, principal=principal))
         for _, resource in self.resources:
             are_claimed = all(ticket.claim for ticket in resource.orphans.values())
             must(resource.is_swept or are_claimed, "an orphaned ticket has no sweep")
-            resource.free = [
-                ticket
-                for ticket in resource.tickets.values()
-                if ticket.claim is None and resource.can_be_free(ticket)
-            ]
 
     def dump_entries(self) -> WeightedRows:
         for _, resource in self.resources:
@@ -177,13 +192,13 @@ class _Rows:
                 yield 1, _ENTRY.dump(entry)
 
     def load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "waiting claims", "name", "arrival"):
+        for record in in_order(records, "waiting claims", "name", "priority", "arrival"):
             resource, entry = self.resources.ensure(record.name), _ENTRY.load(record)
             must(
                 entry.another or (entry.session, entry.ticket) not in resource.shared,
                 "a session waits for a ticket twice",
             )
-            must(resource.free_for(entry.ticket) is None, "a claim waits for a free ticket")
+            must(resource.free_for(entry) is None, "a claim waits for a free ticket")
             self.resources.enter(resource, entry)
             restoring.add_wait(entry)
         for _, resource in self.resources:

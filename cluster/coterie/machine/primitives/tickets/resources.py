@@ -4,13 +4,17 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Set as AbstractSet
+from contextlib import contextmanager
 from dataclasses import dataclass, field
+from itertools import islice
 from operator import attrgetter
 from typing import ClassVar, NamedTuple, TypeAlias
 
 from sortedcontainers import SortedDict
 
+from coterie.api.tickets import Labels
 from coterie.machine.kernel.accounts import Accounts
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.kernel.sizes import text_bytes
@@ -21,14 +25,22 @@ KIND = "ticket"
 # Prefixes of the third member of an `Owned`.
 ISSUED, CLAIMED = "issued:", "claimed:"
 
+PERMANENT = ""
+"""The issuer of a ticket that needs no session."""
+
+Place: TypeAlias = tuple[int, int]
+"""Priority and arrival: the order of a queue."""
+
 
 @dataclass(slots=True, eq=False)
 class Claim:
-    """The claim of a session on a ticket."""
+    """The claim of a session on a ticket. Its note counts for `principal`, which is that of the session."""
 
     session: str
     token: int
     since_ms: int
+    note: str | None = None
+    principal: str = ""
 
 
 class Offer(NamedTuple):
@@ -45,7 +57,7 @@ class Ticket:
 
     Attributes:
         order: token of the first issue; tickets of a resource are sorted by it.
-        issuer: session that issued it; it may have ended if `is_orphan`.
+        issuer: session that issued it, which may have ended if `is_orphan`; PERMANENT without one.
         token: of the current issue; a new one if another session takes it over.
         since_ms: time of the current issue.
         claim: None while the ticket is free.
@@ -54,6 +66,8 @@ class Ticket:
         previous_issues: previous issues by other sessions, the newest last. When its issuer ends, it
             returns to the last one whose session still exists.
         principal: of its issuer. The previous issues count for it, too.
+        last_claim: token of its latest claim; 0 without one, and below feature level 2.
+        is_drained, is_leaving: it was drained by an operator, or by its issuer until the next issue.
     """
 
     counts_as: ClassVar[str] = "tickets"
@@ -68,12 +82,20 @@ class Ticket:
     principal: str = ""
     is_orphan: bool = False
     previous_issues: tuple[Offer, ...] = ()
+    labels: Labels = ()
+    last_claim: int = 0
+    is_drained: bool = False
+    is_leaving: bool = False
     claim: Claim | None = None
 
     @property
     def data_bytes(self) -> int:
         previous = self.previous_issues
-        return size(self.data) + sizes(previous) + 100 * len(previous)
+        return size(self.data) + sizes(previous) + 100 * len(previous) + label_bytes(self.labels)
+
+    def has(self, labels: Labels) -> bool:
+        """Return whether it has all these labels."""
+        return all(map(self.labels.__contains__, labels))
 
 
 @dataclass(slots=True, eq=False)
@@ -83,6 +105,7 @@ class ClaimQueueEntry(QueueEntry):
     Attributes:
         ticket: the requested one; None for any.
         another: has an entry of its own; other repeated claims of a session share one.
+        labels, count: as in the command.
     """
 
     kind: ClassVar[str] = KIND
@@ -90,10 +113,58 @@ class ClaimQueueEntry(QueueEntry):
     session: str
     ticket: str | None
     another: bool
+    labels: Labels = ()
+    count: int | None = None
+    priority: int = 0
+    note: str | None = None
+
+    @property
+    def place(self) -> Place:
+        """Its order in the queue."""
+        return self.priority, self.arrival
+
+    @property
+    def needed(self) -> int:
+        """Number of tickets that it needs."""
+        return self.count or 1
+
+    @property
+    def group(self) -> tuple[Labels, int] | None:
+        """The key of its group; None if it needs one ticket, by name or any."""
+        return (self.labels, self.needed) if self.labels or self.needed > 1 else None
+
+    @property
+    def data_bytes(self) -> int:
+        return 100 + text_bytes(self.name, self.note) + label_bytes(self.labels)
+
+    def accepts(self, ticket: Ticket) -> bool:
+        """Return whether a ticket is among those that it asks for."""
+        return self.ticket in {None, ticket.name} and ticket.has(self.labels)
 
 
 Queue: TypeAlias = list[ClaimQueueEntry]
-"""Queue entries in order of arrival."""
+"""Queue entries in order of their places."""
+
+
+@dataclass(slots=True, eq=False)
+class Group:
+    """The waiting claims with the same labels and count. Only the first one can be served next.
+
+    Attributes:
+        matching: number of tickets in service with these labels.
+        free: those of them without a claim. They are few, or else the claim would have been served.
+    """
+
+    labels: Labels
+    needed: int
+    matching: int
+    free: set[Ticket]
+    queue: Queue = field(default_factory=list)
+
+    @property
+    def kept(self) -> AbstractSet[Ticket]:
+        """The free tickets that later claims do not get; none if the resource has too few."""
+        return self.free if self.matching >= self.needed else frozenset()
 
 
 @dataclass(slots=True, eq=False)
@@ -107,13 +178,15 @@ class Resource:
         sweep: unique order of that timer; 0 before the first.
         tickets: by name, in order of first issue.
         orphans: tickets without an issuer, by name.
-        free: tickets that can be claimed, in order of first issue.
+        in_service: number of tickets that can be claimed while they have no claim.
+        free: tickets in service without a claim, in order of their turns.
         claimed: tickets by token of the claim, oldest first.
         by_session: the tickets that each session has claimed, oldest first.
-        freed: tickets that became free in this step while claims wait, in order of first issue.
-            Empty between steps.
+        freed: free tickets that waiting claims may get since this step, in order of their turns. Empty
+            between steps.
         queue: all waiting claims.
-        by_ticket: the same by requested ticket.
+        by_ticket: those for one ticket without labels, by requested ticket.
+        groups: all others.
         shared: entries that repeated claims share, by session and requested ticket.
     """
 
@@ -126,12 +199,14 @@ class Resource:
     sweep: int = 0
     orphans: dict[str, Ticket] = field(default_factory=dict)
     tickets: dict[str, Ticket] = field(default_factory=dict)
+    in_service: int = 0
     free: list[Ticket] = field(default_factory=list)
     claimed: OrderedDict[int, Ticket] = field(default_factory=OrderedDict)
     by_session: dict[str, list[Ticket]] = field(default_factory=dict)
     freed: list[Ticket] = field(default_factory=list)
     queue: Queue = field(default_factory=list)
     by_ticket: dict[str | None, Queue] = field(default_factory=dict)
+    groups: dict[tuple[Labels, int], Group] = field(default_factory=dict)
     shared: dict[tuple[str, str | None], ClaimQueueEntry] = field(default_factory=dict)
 
     @property
@@ -143,47 +218,121 @@ class Resource:
         """Whether a sweep is scheduled; the resource exists until then."""
         return self.deadline_ms != DISARMED
 
-    def can_be_free(self, ticket: Ticket) -> bool:
+    def is_in_service(self, ticket: Ticket) -> bool:
         """Return whether a ticket can be claimed while it has no claim."""
-        return not self.is_lock and not ticket.is_orphan
+        return not (self.is_lock or ticket.is_orphan or ticket.is_drained or ticket.is_leaving)
 
-    def free_for(self, wanted: str | None) -> Ticket | None:
-        """Return the ticket that a claim for this one, or for any, can get now."""
-        if wanted is None:
-            return self.free[0] if self.free else None
-        named = self.tickets.get(wanted)
-        return named if named and named.claim is None and self.can_be_free(named) else None
+    def include(self, ticket: Ticket) -> None:
+        """Add a ticket to the indexes, after a change."""
+        if not self.is_in_service(ticket):
+            return
+        self.in_service += 1
+        for group in self._groups_of(ticket):
+            group.matching += 1
+            if ticket.claim is None:
+                group.free.add(ticket)
+        if ticket.claim is None:
+            insort(self.free, ticket, key=_turn)
+            if self.queue:
+                self._examine((ticket,))
 
-    def withdraw(self, ticket: Ticket) -> None:
-        """Remove a ticket from the free ones, if it is there."""
-        remove(self.free, ticket)
-        if self.freed:
-            remove(self.freed, ticket)
+    def exclude(self, ticket: Ticket) -> None:
+        """Remove a ticket from the indexes, before a change."""
+        if not self.is_in_service(ticket):
+            return
+        self.in_service -= 1
+        for group in self._groups_of(ticket):
+            if group.matching == group.needed:
+                self._examine(group.free)  # The resource may have too few from now on.
+            group.matching -= 1
+            group.free.discard(ticket)
+        _remove(self.free, ticket)
+        _remove(self.freed, ticket)
 
-    def orphan(self, ticket: Ticket) -> None:
-        """Make a ticket an orphan."""
-        self.withdraw(ticket)
-        ticket.is_orphan = True
-        self.orphans[ticket.name] = ticket
+    def _groups_of(self, ticket: Ticket) -> Iterable[Group]:
+        return [group for group in self.groups.values() if ticket.has(group.labels)]
+
+    def _examine(self, tickets: Iterable[Ticket]) -> None:
+        for ticket in tickets:
+            _remove(self.freed, ticket)
+            insort(self.freed, ticket, key=_turn)
+
+    def matching(self, entry: ClaimQueueEntry) -> Iterator[Ticket]:
+        """Iterate over the tickets in service that a claim accepts, free or not."""
+        return (one for one in self._named(entry, self.tickets.values()) if self.is_in_service(one))
+
+    def _named(self, entry: ClaimQueueEntry, otherwise: Iterable[Ticket]) -> Iterable[Ticket]:
+        if entry.ticket is None:
+            return filter(entry.accepts, otherwise) if entry.labels else otherwise
+        return filter(None, (self.tickets.get(entry.ticket),))
+
+    def free_for(self, entry: ClaimQueueEntry) -> list[Ticket] | None:
+        """Return the tickets that a claim gets now, which may not be in the queue; None if it must wait."""
+        group = self.groups.get(entry.group) if entry.group else None
+        free = self.free if group is None else sorted(group.free, key=_turn)
+        ahead = [one.kept for one in self.groups.values() if one.queue[0].place < entry.place]
+        kept: set[Ticket] = set().union(*ahead)
+        available = (
+            ticket
+            for ticket in self._named(entry, free)
+            if ticket not in kept and ticket.claim is None and self.is_in_service(ticket)
+            if all(head.place >= entry.place for head in self._simple_heads(ticket))
+        )
+        found = list(islice(available, entry.needed))
+        return found if len(found) == entry.needed else None
 
     def own(self, session: str) -> Ticket | None:
         """Return the ticket that a session has held longest, except orphaned ones."""
         held = self.by_session.get(session, ())
         return next((ticket for ticket in held if not ticket.is_orphan), None)
 
-    def ahead(self, ticket: str | None, arrival: int) -> int:
-        """Return how many claims are served before a claim for this ticket."""
-        if ticket is None:
-            return rank(self.queue, arrival)
-        return sum(rank(self.by_ticket.get(wanted, []), arrival) for wanted in (None, ticket))
+    def ahead(self, entry: ClaimQueueEntry) -> int:
+        """Return how many claims are before this one; if it names a ticket, only those that accept it."""
+        queues = [self.queue]
+        if entry.ticket is not None:
+            queues = [self.by_ticket.get(wanted, []) for wanted in (None, entry.ticket)]
+            if (ticket := self.tickets.get(entry.ticket)) is not None:
+                queues += [group.queue for group in self._groups_of(ticket)]
+        return sum(_rank(queue, entry) for queue in queues)
 
-    def first_for(self, ticket: str) -> ClaimQueueEntry | None:
-        """Return the first claim that this ticket can serve."""
-        anybody, named = self.by_ticket.get(None), self.by_ticket.get(ticket)
-        if anybody and named:
-            return min(anybody[0], named[0], key=_arrival)
-        queue = anybody or named
-        return queue[0] if queue else None
+    def first_for(self, ticket: Ticket) -> ClaimQueueEntry | None:
+        """Return the first claim that gets or keeps a free ticket."""
+        heads = [group.queue[0] for group in self.groups.values() if ticket in group.kept]
+        return min((*heads, *self._simple_heads(ticket)), key=_place, default=None)
+
+    def _simple_heads(self, ticket: Ticket) -> list[ClaimQueueEntry]:
+        return [queue[0] for wanted in (None, ticket.name) if (queue := self.by_ticket.get(wanted))]
+
+    def enter(self, entry: ClaimQueueEntry) -> None:
+        """Add an entry to the queue."""
+        if (key := entry.group) is None:
+            queue = self.by_ticket.setdefault(entry.ticket, [])
+        else:
+            if key not in self.groups:
+                matching = list(self.matching(entry))
+                free = {ticket for ticket in matching if ticket.claim is None}
+                self.groups[key] = Group(*key, len(matching), free)
+            queue = self.groups[key].queue
+        insort(queue, entry, key=_place)
+        insort(self.queue, entry, key=_place)
+        if not entry.another:
+            self.shared[entry.session, entry.ticket] = entry
+
+    def exit(self, entry: ClaimQueueEntry) -> None:
+        """Remove an entry from the queue."""
+        del self.queue[_rank(self.queue, entry)]
+        if (key := entry.group) is None:
+            queue = self.by_ticket[entry.ticket]
+            if len(queue) == 1:
+                del self.by_ticket[entry.ticket]
+        else:
+            queue = self.groups[key].queue
+            self._examine(self.groups[key].kept)
+            if len(queue) == 1:
+                del self.groups[key]
+        del queue[_rank(queue, entry)]
+        if not entry.another:
+            del self.shared[entry.session, entry.ticket]
 
 
 class Resources:
@@ -195,8 +344,9 @@ class Resources:
         data_bytes: total size of the data of all tickets.
     """
 
-    def __init__(self, accounts: Accounts) -> None:
+    def __init__(self, accounts: Accounts, mark_dirty: Callable[[str, str], None]) -> None:
         self._accounts = accounts
+        self._mark_dirty = mark_dirty
         self.names: dict[str, Resource] = SortedDict()
         self.tickets = 0
         self.claims = 0
@@ -240,10 +390,37 @@ class Resources:
         self.tickets += 1
         self._accounts.add(ticket)
         self.data_bytes += size(ticket.data) + sizes(ticket.previous_issues)
+        resource.include(ticket)
+        self._serve_later(resource)
+
+    @contextmanager
+    def changing(self, resource: Resource, ticket: Ticket) -> Iterator[None]:
+        """Update the indexes around a change of the claim, the labels or the state of a ticket."""
+        resource.exclude(ticket)
+        yield
+        resource.include(ticket)
+        self._serve_later(resource)
+
+    def _serve_later(self, resource: Resource) -> None:
+        if resource.freed:
+            self._mark_dirty(KIND, resource.name)
+
+    def orphan(self, resource: Resource, ticket: Ticket) -> None:
+        """Make a ticket an orphan."""
+        with self.changing(resource, ticket):
+            ticket.is_orphan = True
+        resource.orphans[ticket.name] = ticket
+
+    def label(self, resource: Resource, ticket: Ticket, labels: Labels) -> None:
+        """Replace the labels of a ticket that is issued again. This ends a drain by its issuer."""
+        if labels != ticket.labels or ticket.is_leaving:
+            with self.changing(resource, ticket), self._accounts.changing(ticket):
+                ticket.labels, ticket.is_leaving = labels, False
 
     def drop(self, resource: Resource, ticket: Ticket) -> None:
         """Remove a ticket without a claim."""
-        resource.withdraw(ticket)
+        resource.exclude(ticket)
+        self._serve_later(resource)
         del resource.tickets[ticket.name]
         resource.orphans.pop(ticket.name, None)
         self.tickets -= 1
@@ -268,41 +445,41 @@ class Resources:
 
     def hold(self, resource: Resource, ticket: Ticket, claim: Claim) -> None:
         """Add a claim that is newer than all others of the resource."""
-        ticket.claim = claim
+        with self.changing(resource, ticket):
+            ticket.claim = claim
+        self._count_note(claim, 1)
         resource.claimed[claim.token] = ticket
         resource.by_session.setdefault(claim.session, []).append(ticket)
         self.claims += 1
 
     def unclaim(self, resource: Resource, ticket: Ticket) -> None:
-        """Remove the claim of a ticket; the caller adds the ticket to the free ones."""
+        """Remove the claim of a ticket."""
         claim = ticket.claim
         assert claim is not None
         held = resource.by_session[claim.session]
         del held[bisect_left(held, claim.token, key=_claim_token)]
         if not held:
             del resource.by_session[claim.session]
-        ticket.claim = None
+        with self.changing(resource, ticket):
+            ticket.claim = None
+        self._count_note(claim, -1)
         del resource.claimed[claim.token]
         self.claims -= 1
 
+    def _count_note(self, claim: Claim, sign: int) -> None:
+        if claim.note is not None:
+            self._accounts.change(claim.principal, KIND, 0, sign * text_bytes(claim.note))
+
     def enter(self, resource: Resource, entry: ClaimQueueEntry) -> None:
         """Add an entry to the queue."""
-        insort(resource.queue, entry, key=_arrival)
-        insort(resource.by_ticket.setdefault(entry.ticket, []), entry, key=_arrival)
-        if not entry.another:
-            resource.shared[entry.session, entry.ticket] = entry
+        resource.enter(entry)
         self.waiters += 1
 
     def exit(self, resource: Resource, entry: ClaimQueueEntry) -> None:
         """Remove an entry from the queue."""
-        queue = resource.by_ticket[entry.ticket]
-        del resource.queue[rank(resource.queue, entry.arrival)]
-        del queue[rank(queue, entry.arrival)]
-        if not queue:
-            del resource.by_ticket[entry.ticket]
-        if not entry.another:
-            del resource.shared[entry.session, entry.ticket]
+        resource.exit(entry)
         self.waiters -= 1
+        self._serve_later(resource)
 
 
 def is_utf8(data: bytes | None) -> bool:
@@ -326,18 +503,23 @@ def sizes(offers: tuple[Offer, ...]) -> int:
     return sum(size(offer.data) for offer in offers)
 
 
-def rank(queue: Queue, arrival: int) -> int:
-    """Return how many entries of a queue arrived earlier."""
-    return bisect_left(queue, arrival, key=_arrival)
+def label_bytes(labels: Labels) -> int:
+    """Return the memory of labels."""
+    return sum(200 + text_bytes(*pair) for pair in labels)
 
 
-def remove(queue: list[Ticket], ticket: Ticket) -> None:
-    """Remove a ticket from a list sorted by first issue, if it is there."""
-    rank = bisect_left(queue, ticket.order, key=by_order)
-    if rank < len(queue) and queue[rank] is ticket:
-        del queue[rank]
+def _rank(queue: Queue, entry: ClaimQueueEntry) -> int:
+    return bisect_left(queue, entry.place, key=_place)
+
+
+def _remove(tickets: list[Ticket], ticket: Ticket) -> None:
+    """Remove a ticket from a list in order of turns, if it is there."""
+    rank = bisect_left(tickets, _turn(ticket), key=_turn)
+    if rank < len(tickets) and tickets[rank] is ticket:
+        del tickets[rank]
 
 
 by_order = attrgetter("order")
-_arrival = attrgetter("arrival")
+_turn = attrgetter("last_claim", "order")
+_place = attrgetter("priority", "arrival")
 _claim_token = attrgetter("claim.token")

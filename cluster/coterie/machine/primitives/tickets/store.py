@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from bisect import insort
 from typing import Any
 
 from coterie.api.schema.base import Outcome
@@ -15,10 +14,10 @@ from coterie.machine.primitives.tickets.resources import (
     CLAIMED,
     ISSUED,
     KIND,
+    PERMANENT,
     Resource,
     Resources,
     Ticket,
-    by_order,
 )
 
 
@@ -27,7 +26,7 @@ class TicketStore(Primitive):
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.resources = Resources(core.accounts)
+        self.resources = Resources(core.accounts, core.mark_dirty)
 
     def _session(self, session: str) -> Session:
         return self._core.holder(session)
@@ -42,51 +41,60 @@ class TicketStore(Primitive):
         self,
         resource: Resource,
         name: str,
-        session: Session,
+        session: Session | None,
         data: bytes | None,
         is_text: bool | None,
     ) -> Ticket:
-        """Issue a new ticket."""
-        token = self._core.tokens.next()
-        ticket = Ticket(
-            name, token, session.id, token, self._core.now_ms, data, is_text, session.principal
-        )
+        """Issue a new ticket; without a session, a permanent one."""
+        core = self._core
+        token, principal = core.tokens.next(), session.principal if session else core.principal
+        ticket = Ticket(name, token, PERMANENT, token, core.now_ms, data, is_text, principal)
         self.resources.add(resource, ticket)
-        self._freed(resource, ticket)
-        session.add_grant(owned(resource, ISSUED, ticket), token)
-        self._emit("issued", resource, ticket, session.id, token)
+        self._give(resource, ticket, session, "issued")
         return ticket
 
-    def _take_over(self, resource: Resource, ticket: Ticket, session: Session) -> None:
+    def _take_over(self, resource: Resource, ticket: Ticket, session: Session | None) -> None:
         """Issue a ticket of another session, or an orphaned one."""
         if ticket.is_orphan:
-            ticket.is_orphan = False
+            with self.resources.changing(resource, ticket):
+                ticket.is_orphan = False
             del resource.orphans[ticket.name]
-            if ticket.claim is None:
-                self._freed(resource, ticket)
         else:
             issuer = self._session(ticket.issuer)
             issuer.remove_grant(owned(resource, ISSUED, ticket))
-            self._emit("lost", resource, ticket, issuer.id, ticket.token, by=session.id)
+            self._emit(
+                "lost",
+                resource,
+                ticket,
+                issuer.id,
+                ticket.token,
+                by=None if session is None else session.id,
+            )
         self._assign(resource, ticket, session, "issued")
 
-    def _assign(self, resource: Resource, ticket: Ticket, session: Session, what: str) -> None:
+    def _assign(
+        self, resource: Resource, ticket: Ticket, session: Session | None, what: str
+    ) -> None:
         """Make a session the issuer of a ticket, under a new token."""
-        core = self._core
-        ticket.issuer, ticket.token, ticket.since_ms = session.id, core.tokens.next(), core.now_ms
-        session.add_grant(owned(resource, ISSUED, ticket), ticket.token)
-        self._emit(what, resource, ticket, session.id, ticket.token)
+        ticket.token, ticket.since_ms = self._core.tokens.next(), self._core.now_ms
+        self._give(resource, ticket, session, what)
 
-    def _revoke(self, resource: Resource, ticket: Ticket, *, by: Session) -> Outcome:
-        """Revoke a ticket and its claim."""
+    def _give(self, resource: Resource, ticket: Ticket, session: Session | None, what: str) -> None:
+        ticket.issuer = PERMANENT if session is None else session.id
+        if session is not None:
+            session.add_grant(owned(resource, ISSUED, ticket), ticket.token)
+        self._emit(what, resource, ticket, ticket.issuer, ticket.token)
+
+    def _revoke(self, resource: Resource, ticket: Ticket, *, by: str | None) -> Outcome:
+        """Revoke a ticket and its claim. `by` is the session that does it, if any."""
         if not ticket.is_orphan:
-            issuer = self._session(ticket.issuer)
-            issuer.remove_grant(owned(resource, ISSUED, ticket))
-            self._emit("revoked", resource, ticket, issuer.id, ticket.token, by=by.id)
-        claimant = self._drop(resource, ticket, by=by.id)
+            if ticket.issuer != PERMANENT:
+                self._session(ticket.issuer).remove_grant(owned(resource, ISSUED, ticket))
+            self._emit("revoked", resource, ticket, ticket.issuer, ticket.token, by=by)
+        claimant = self._drop(resource, ticket, by=by)
         return TicketRevoked(resource.name, ticket.name, claimant)
 
-    def _drop(self, resource: Resource, ticket: Ticket, *, by: str) -> str | None:
+    def _drop(self, resource: Resource, ticket: Ticket, *, by: str | None) -> str | None:
         """Delete a ticket that its issuer has already lost; return the session of its claimant.
 
         If the claimant may still use it, the ticket stays as an orphan until the claim ends.
@@ -96,7 +104,7 @@ class TicketStore(Primitive):
             claimant = core.sessions.get(claim.session)
             # Clients of ticketd lose their claims at once, and do not release them.
             if core.level >= 2 and claimant is not None and not claimant.sweep_ms:
-                resource.orphan(ticket)
+                self.resources.orphan(resource, ticket)
                 self.resources.change(ticket, ticket.data, ticket.is_text, (), ticket.principal)
                 core.revoke(self._grant_of(resource, ticket), "the ticket has ended")
                 return claim.session
@@ -109,19 +117,11 @@ class TicketStore(Primitive):
         self.resources.forget_if_empty(resource)
         return None if claim is None else claim.session
 
-    def _freed(self, resource: Resource, ticket: Ticket) -> None:
-        """Mark a ticket as free, if it can be claimed, and schedule `settle` if claims wait.
-
-        An orphan is deleted, unless a sweep will do that.
-        """
-        if not resource.can_be_free(ticket):
-            if ticket.is_orphan and not resource.is_swept:
-                self._drop(resource, ticket, by=ticket.issuer)
-            return
-        insort(resource.free, ticket, key=by_order)
-        if resource.queue:
-            insort(resource.freed, ticket, key=by_order)
-            self._core.mark_dirty(KIND, resource.name)
+    def _unclaim(self, resource: Resource, ticket: Ticket) -> None:
+        """Remove the claim of a ticket. An orphan is deleted with it, unless a sweep will do that."""
+        self.resources.unclaim(resource, ticket)
+        if ticket.is_orphan and not resource.is_swept:
+            self._drop(resource, ticket, by=ticket.issuer)
 
     def _grant_of(self, resource: Resource, ticket: Ticket) -> Grant:
         """Return the claim of a ticket that has one."""
@@ -142,7 +142,7 @@ class TicketStore(Primitive):
         more: tuple[tuple[str, Any], ...] = (("ticket", ticket.name),)
         if by is not None:
             more = (*more, ("by", by))
-        self._core.events.append(Event(what, KIND, resource.name, session, token, more))
+        self._core.events.append(Event(what, KIND, resource.name, session or None, token, more))
 
 
 target = target_in(KIND, "name")

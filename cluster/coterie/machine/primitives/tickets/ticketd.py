@@ -70,7 +70,7 @@ class TicketdStore(TicketStore):
         resource = self.resources[command.name]
         session = self._session(command.session)
         self._keep_until_sweep(resource, session)
-        return self._revoke(resource, resource.tickets[command.name], by=session)
+        return self._revoke(resource, resource.tickets[command.name], by=session.id)
 
     def _refuse_lock(self, command: LockResource) -> Refusal | None:
         core, name = self._core, command.name
@@ -111,7 +111,7 @@ class TicketdStore(TicketStore):
         """Keep the ticket of such a session until the next sweep; return False for other sessions."""
         if not issuer.remains_until_ms:
             return False
-        resource.orphan(ticket)
+        self.resources.orphan(resource, ticket)
         self._sweep_at(resource, issuer.remains_until_ms)
         return True
 

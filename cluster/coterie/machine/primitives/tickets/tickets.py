@@ -4,9 +4,13 @@ A resource exists while it has tickets or waiters. Issuing an existing ticket re
 its issuer if that is another session; its order and its claim stay. When that session ends, the
 ticket returns to the last previous issuer that still exists.
 
-A claim gets the requested ticket, or the free one that was issued first. Waiting claims are served
-in order of arrival: a ticket that becomes free goes to the first claim that it can serve. So there
-is never a free ticket while a claim for it waits.
+A permanent ticket has no issuer, and sessions cannot change it. A drained ticket keeps its claim, and gets no
+further one.
+
+A claim gets the requested ticket, or the free ones with its labels whose last claims are the oldest. Waiting
+claims are in order of priority, then arrival, and a free ticket belongs to the first one that accepts it. A
+claim for several tickets gets all in one step. Until then, later claims do not get the free ones that it
+accepts, so it cannot starve; unless the resource has too few for it, so it cannot block them for nothing.
 
 When the session of an issuer ends, or a ticket is revoked, its claim is revoked. The ticket stays as an
 orphan until that claim ends, so it has no second claimant even if it is issued again.
@@ -18,19 +22,27 @@ Sources: ticketd (turbosquid); Gray & Cheriton (leases); Chubby (sequencers).
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import takewhile
+from typing import TypeAlias
 
 from coterie.api import limits
 from coterie.api.schema.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
 from coterie.api.tickets import (
+    ClaimedTicket,
     ClaimTicket,
     ClaimWaiter,
+    DeleteTicket,
+    DrainTicket,
+    IssuePermanentTicket,
     IssueTicket,
     NoTicketFree,
     NotIssuer,
     ReleaseTicket,
     ResourceView,
+    ResumeTicket,
     RevokeTicket,
     TicketClaimed,
+    TicketDrained,
     TicketIssued,
     TicketReleased,
     TicketView,
@@ -46,18 +58,20 @@ from coterie.machine.primitives.tickets.resources import (
     CLAIMED,
     ISSUED,
     KIND,
+    PERMANENT,
     Claim,
     ClaimQueueEntry,
     Offer,
     Resource,
     Ticket,
     is_utf8,
-    remove,
     size,
     sizes,
 )
 from coterie.machine.primitives.tickets.store import owned, target
 from coterie.machine.primitives.tickets.ticketd import TicketdStore, can_get_ticket_back
+
+AnyIssue: TypeAlias = IssueTicket | IssuePermanentTicket
 
 SHOWN_BYTES_MAX = 1024 * 1024
 """Total data of tickets in the view of a resource."""
@@ -75,6 +89,10 @@ class Tickets(TicketdStore):
             **self.handlers,
             IssueTicket: self.issue,
             RevokeTicket: self.revoke,
+            IssuePermanentTicket: self.issue,
+            DeleteTicket: self.revoke,
+            DrainTicket: self.drain,
+            ResumeTicket: self.drain,
             ClaimTicket: self.claim,
             ReleaseTicket: self.release,
         }
@@ -82,7 +100,11 @@ class Tickets(TicketdStore):
         self.checks = {
             **self.checks,
             IssueTicket: Check(target, self._refuse_issue),
-            RevokeTicket: Check(target, self._refuse_revoke),
+            RevokeTicket: Check(target, self._refuse_change),
+            IssuePermanentTicket: Check(target, self._refuse_issue),
+            DeleteTicket: Check(target, self._refuse_change),
+            DrainTicket: Check(target, self._refuse_change),
+            ResumeTicket: Check(target, self._refuse_change),
             ClaimTicket: Check(target, self._refuse_claim),
             ReleaseTicket: Check(target, self._refuse_release),
         }
@@ -90,16 +112,19 @@ class Tickets(TicketdStore):
 
     # Commands.
 
-    def issue(self, command: IssueTicket, _: RequestId) -> Outcome:
+    def issue(self, command: AnyIssue, _: RequestId) -> Outcome:
         """Issue a new ticket, or an existing one again; `settle` serves the claims that wait for it."""
         if (refusal := self._refuse_issue(command)) is not None:
             return refusal
-        core, name, data = self._core, command.name, command.data
+        core, name, data, labels = self._core, command.name, command.data, command.labels or ()
         # Data that is not UTF-8 is returned as bytes, even if the client called it text.
         is_text = command.is_text and is_utf8(data)
-        session = self._session(command.session)
-        if command.refresh:
-            session.renew(core.now_ms)
+        session, issuer, principal = None, PERMANENT, core.principal
+        if isinstance(command, IssueTicket):
+            session = self._session(command.session)
+            issuer, principal = session.id, session.principal
+            if command.refresh:
+                session.renew(core.now_ms)
         resource = self.resources.ensure(name, core.principal)
         ticket = resource.tickets.get(command.ticket)
         taken_from = None
@@ -107,67 +132,85 @@ class Tickets(TicketdStore):
         if ticket is None:
             ticket = self._create(resource, command.ticket, session, data, is_text)
         else:
-            changed = (ticket.data, ticket.is_text) != (data, is_text)
-            if ticket.issuer != session.id and not ticket.is_orphan:
+            before = ticket.data, ticket.is_text, ticket.labels, ticket.is_leaving
+            if ticket.issuer != issuer and not ticket.is_orphan:
                 taken_from = ticket.issuer
-            previous = self._previous_issues(ticket, session.id)
-            self.resources.change(ticket, data, is_text, previous, session.principal)
+            previous = self._previous_issues(ticket, issuer)
+            self.resources.change(ticket, data, is_text, previous, principal)
             if taken_from is not None or ticket.is_orphan:
                 self._take_over(resource, ticket, session)
-            elif changed:
-                self._emit("changed", resource, ticket, session.id, ticket.token)
+            elif before != (data, is_text, labels, False):
+                self._emit("changed", resource, ticket, issuer, ticket.token)
+        self.resources.label(resource, ticket, labels)
         return TicketIssued(
             name=name,
             ticket=ticket.name,
-            session=session.id,
+            session=issuer,
             token=ticket.token,
             created=is_new,
             taken_from=taken_from,
             claimant=None if ticket.claim is None else ticket.claim.session,
         )
 
-    def revoke(self, command: RevokeTicket, _: RequestId) -> Outcome:
+    def revoke(self, command: RevokeTicket | DeleteTicket, _: RequestId) -> Outcome:
         """Revoke a ticket and its claim."""
-        if (refusal := self._refuse_revoke(command)) is not None:
+        if (refusal := self._refuse_change(command)) is not None:
             return refusal
         resource = self.resources[command.name]
         ticket = resource.tickets[command.ticket]
-        session = self._session(command.session)
-        self._keep_until_sweep(resource, session)
-        return self._revoke(resource, ticket, by=session)
+        if isinstance(command, DeleteTicket):
+            return self._revoke(resource, ticket, by=None)
+        self._keep_until_sweep(resource, self._session(command.session))
+        return self._revoke(resource, ticket, by=command.session)
+
+    def drain(self, command: DrainTicket | ResumeTicket, _: RequestId) -> Outcome:
+        """Take a ticket out of service, or put it back."""
+        if (refusal := self._refuse_change(command)) is not None:
+            return refusal
+        resource = self.resources[command.name]
+        ticket = resource.tickets[command.ticket]
+        with self.resources.changing(resource, ticket):
+            if isinstance(command, DrainTicket) and command.session is not None:
+                ticket.is_leaving = True
+            else:
+                ticket.is_drained = isinstance(command, DrainTicket)
+        what = "drained" if isinstance(command, DrainTicket) else "resumed"
+        self._emit(what, resource, ticket, ticket.issuer, ticket.token)
+        claimant = None if ticket.claim is None else ticket.claim.session
+        is_drained = ticket.is_drained or ticket.is_leaving
+        return TicketDrained(resource.name, ticket.name, is_drained, claimant)
 
     def claim(self, command: ClaimTicket, _: RequestId) -> Outcome | Parked:
-        """Grant a ticket, let the request wait for one, or refuse.
+        """Grant tickets, let the request wait for them, or refuse.
 
         A session that already holds a ticket gets it again, unless it asks for another. A session
-        that already waits keeps its position.
+        that already waits keeps its position, priority and note.
         """
-        found = self._find(command)
+        core, name, entry = self._core, command.name, self._entry_of(command)
+        found = self._find(entry)
         if isinstance(found, TicketClaimed):
-            self._core.granted_again(found.token)
+            core.granted_again(found.token)
         if isinstance(found, Outcome):
             return found
-        core, name, wanted = self._core, command.name, command.ticket
-        session = self._session(command.session)
         resource = self.resources.get(name)
-        arrival, since_ms = core.arrival(session.id, KIND, name)
         if found is not None:
             assert resource is not None
-            core.kept_positions.forget(arrival)
-            return self._grant(resource, session, found)
-        entry = _shared_entry(resource, command)
+            core.kept_positions.forget(entry.arrival)
+            return self._grant(resource, self._session(entry.session), entry, found)
         if command.wait_ms <= 0:
-            return self._none_free(resource, session.id, name, wanted, entry)
+            return self.on_timeout(entry)
         if (no_room := core.refusal_to_wait()) is not None:
             return no_room
-        if entry is None:
+        if not entry.parked:
             if resource is None:
                 if (refusal := core.full("resources", limits.RESOURCES_MAX, name)) is not None:
                     return refusal
                 resource = self.resources.ensure(name, core.principal)
             if len(resource.queue) >= limits.WAITERS_PER_RESOURCE_MAX:
                 return QueueFull("waiters of a resource", limits.WAITERS_PER_RESOURCE_MAX)
-            entry = ClaimQueueEntry(name, session.id, arrival, since_ms, wanted, command.another)
+            most = limits.CLAIM_GROUPS_PER_RESOURCE_MAX
+            if len(resource.groups) >= most and entry.group not in (None, *resource.groups):
+                return QueueFull("different labels and counts that wait for a resource", most)
             self.resources.enter(resource, entry)
         return core.park(entry, command.wait_ms)
 
@@ -181,8 +224,7 @@ class Tickets(TicketdStore):
         claim = ticket.claim
         assert claim is not None
         session.remove_grant(owned(resource, CLAIMED, ticket))
-        self.resources.unclaim(resource, ticket)
-        self._freed(resource, ticket)
+        self._unclaim(resource, ticket)
         self._emit("released", resource, ticket, session.id, claim.token)
         return TicketReleased(name, ticket.name)
 
@@ -202,8 +244,7 @@ class Tickets(TicketdStore):
         held = None if resource is None else resource.tickets.get(part.removeprefix(CLAIMED))
         if resource is None or held is None or held.claim is None or held.claim.token != token:
             return  # The session had issued the ticket itself, so it has just been deleted.
-        self.resources.unclaim(resource, held)
-        self._freed(resource, held)
+        self._unclaim(resource, held)
         self._emit("lost", resource, held, session.id, token)
 
     def revocable(self, name: str) -> Iterator[Grant]:
@@ -216,7 +257,7 @@ class Tickets(TicketdStore):
             yield Grant(self._session(lock.issuer), owned(resource, ISSUED, lock), lock.token, name)
 
     def leave(self, entry: ClaimQueueEntry) -> None:
-        """Remove a claim from the queue. It did not block others."""
+        """Remove a claim from the queue."""
         resource = self.resources[entry.name]
         self.resources.exit(resource, entry)
         self.resources.forget_if_empty(resource)
@@ -227,27 +268,63 @@ class Tickets(TicketdStore):
         if resource is None:
             return
         freed = resource.freed
+        # Claims that lack tickets. Only a grant can change that.
+        blocked: set[ClaimQueueEntry | None] = set()
         while freed:
-            ticket = freed[0]
-            entry = resource.first_for(ticket.name)
-            if entry is None:
+            entry = resource.first_for(freed[0])
+            tickets: list[Ticket] | None = None
+            if entry is not None and entry not in blocked:
+                tickets = freed[:1] if entry.needed == 1 else resource.free_for(entry)
+            if entry is None or tickets is None:
+                blocked.add(entry)
                 del freed[0]
                 continue
+            blocked.clear()
             session = core.grantable_session(entry)
             if session is None:
                 continue  # The end of the session removed its claims, and perhaps this ticket.
-            del freed[0]
             self.resources.exit(resource, entry)
-            core.grant(entry, self._grant(resource, session, ticket))
+            core.grant(entry, self._grant(resource, session, entry, tickets))
 
     def position(self, entry: ClaimQueueEntry) -> int:
         """Return the position among the claims for the same ticket, from 1."""
-        return self.resources[entry.name].ahead(entry.ticket, entry.arrival) + 1
+        return self.resources[entry.name].ahead(entry) + 1
 
-    def on_timeout(self, entry: ClaimQueueEntry) -> Outcome:
-        """Return the refusal of a claim that timed out."""
-        resource = self.resources[entry.name]
-        return self._none_free(resource, entry.session, entry.name, entry.ticket, entry)
+    def on_timeout(self, entry: ClaimQueueEntry) -> NoTicketFree:
+        """Return the refusal of a claim, with its current or possible position."""
+        name, wanted, resource = entry.name, entry.ticket, self.resources.get(entry.name)
+        if resource is None:
+            return NoTicketFree(name, wanted, 0, 0, None, 0, None, 0, 1)
+        claim = next(_claims_against(resource, entry), None)
+        matching = None
+        if entry.group is not None:
+            group = resource.groups.get(entry.group)
+            matching = group.matching if group else len([*resource.matching(entry)])
+        elif wanted is not None:
+            named = resource.tickets.get(wanted)
+            matching = 0 if named and (named.is_drained or named.is_leaving) else None
+        elif self._core.level >= 2 and resource.in_service < len(resource.tickets):
+            matching = resource.in_service
+        return NoTicketFree(
+            name=name,
+            ticket=wanted,
+            tickets=len(resource.tickets),
+            claimed=len(resource.claimed),
+            holder=None if claim is None else claim.session,
+            held_for_ms=0 if claim is None else self._core.now_ms - claim.since_ms,
+            holder_token=None if claim is None else claim.token,
+            queue_length=len(resource.queue) - bool(entry.parked),
+            position=resource.ahead(entry) + 1,
+            holder_note=None if claim is None else claim.note,
+            matching=matching,
+        )
+
+    def work_of(self, command: ClaimTicket) -> int:
+        """Return an estimate of the work of a claim that may examine all tickets and groups."""
+        resource = self.resources.get(command.name)
+        if resource is None or not (command.labels or command.count or resource.groups):
+            return 0
+        return command.added + len(resource.tickets) // 20 + len(resource.groups)
 
     def entries(self) -> Iterator[QueueEntry]:
         """Return all waiting claims by resource, in order of arrival."""
@@ -266,24 +343,14 @@ class Tickets(TicketdStore):
         resource = self.resources.get(name)
         if resource is None:
             return
-        wanted = entry.ticket if isinstance(entry, ClaimQueueEntry) else None
-        if wanted is None:
-            held = list(resource.claimed.values())
-        else:
-            named = resource.tickets.get(wanted)
-            held = [] if named is None else [named]
-        for ticket in held:
-            if ticket.claim is not None:
-                claim = ticket.claim
-                yield Blocker(claim.session, claim.token, claim.since_ms, None)
-        position = 0
-        arrival, _ = self._core.arrival(session, KIND, name)
-        for other in resource.queue:
-            if other is entry or (entry is None and other.arrival > arrival):
-                return
-            if wanted is None or other.ticket is None or other.ticket == wanted:
-                position += 1
-                yield Blocker(other.session, None, other.since_ms, position)
+        if not isinstance(entry, ClaimQueueEntry):
+            entry = self._entry_of(ClaimTicket(session, name, another=True))
+        for claim in _claims_against(resource, entry):
+            yield Blocker(claim.session, claim.token, claim.since_ms, None, claim.note)
+        ahead = takewhile(lambda other: other.place < entry.place, resource.queue)
+        rivals = (other for other in ahead if _compete(resource, entry, other))
+        for position, other in enumerate(rivals, 1):
+            yield Blocker(other.session, None, other.since_ms, position)
 
     # Reading.
 
@@ -314,9 +381,13 @@ class Tickets(TicketdStore):
             ClaimWaiter(
                 session=entry.session,
                 ticket=entry.ticket,
-                position=resource.ahead(entry.ticket, entry.arrival) + 1,
+                position=resource.ahead(entry) + 1,
                 waited_ms=max(0, now_ms - entry.since_ms),
                 expires_in_ms=entry.expires_in_ms(now_ms),
+                labels=dict(entry.labels),
+                count=entry.needed,
+                priority=entry.priority,
+                note=entry.note,
             )
             for entry in resource.queue
         ]
@@ -325,18 +396,22 @@ class Tickets(TicketdStore):
 
     # Implementation. The methods `_refuse_…` return the refusal of a command, or None.
 
-    def _refuse_issue(self, command: IssueTicket) -> Refusal | None:
-        core, name = self._core, command.name
-        session = core.sessions.get(command.session)
-        if session is None:
-            return core.session_refusal(command.session)
+    def _refuse_issue(self, command: AnyIssue) -> Refusal | None:
+        core, name, session, issuer = self._core, command.name, None, PERMANENT
+        if isinstance(command, IssueTicket):
+            issuer = command.session
+            if (session := core.sessions.get(issuer)) is None:
+                return core.session_refusal(issuer)
         resource = self.resources.get(name)
         if resource is not None and resource.is_lock:
             return WrongKind(name, True)
         ticket = None if resource is None else resource.tickets.get(command.ticket)
-        is_issuer = ticket is not None and ticket.issuer == session.id and not ticket.is_orphan
-        if not is_issuer and (refusal := core.check_session_limit(session)) is not None:
-            return refusal
+        former = None if ticket is None or ticket.is_orphan else ticket.issuer
+        if session is not None and former != issuer:
+            if former == PERMANENT:
+                return NotIssuer(name, command.ticket, issuer, PERMANENT)
+            if (refusal := core.check_session_limit(session)) is not None:
+                return refusal
         spare = core.headroom - 1
         if resource is None:
             if (full := core.full("resources", limits.RESOURCES_MAX, name)) is not None:
@@ -345,9 +420,7 @@ class Tickets(TicketdStore):
             return QueueFull("tickets of a resource", limits.TICKETS_PER_RESOURCE_MAX)
         grown = size(command.data)
         if ticket is not None:
-            grown += sizes(self._previous_issues(ticket, session.id)) - sizes(
-                ticket.previous_issues
-            )
+            grown += sizes(self._previous_issues(ticket, issuer)) - sizes(ticket.previous_issues)
             grown -= size(ticket.data)
         if grown <= 0:
             return None
@@ -355,26 +428,29 @@ class Tickets(TicketdStore):
         more = grown + spare * limits.TICKET_DATA_BYTES_MAX
         return core.too_large("tickets", "bytes of ticket data", limit, total, more)
 
-    def _refuse_revoke(self, command: RevokeTicket) -> Refusal | None:
-        session = self._core.sessions.get(command.session)
-        if session is None:
-            return self._core.session_refusal(command.session)
+    def _refuse_change(
+        self, command: RevokeTicket | DeleteTicket | DrainTicket | ResumeTicket
+    ) -> Refusal | None:
+        session = command.session if isinstance(command, RevokeTicket | DrainTicket) else None
+        if session is not None and self._core.sessions.get(session) is None:
+            return self._core.session_refusal(session)
         ticket = self._ticket_of(command.name, command.ticket)
         if isinstance(ticket, Refusal):
             return ticket
-        if ticket.issuer != session.id and not command.anybody:
-            return NotIssuer(command.name, ticket.name, session.id, ticket.issuer)
+        if not isinstance(command, RevokeTicket) and self.resources[command.name].is_lock:
+            return WrongKind(command.name, True)
+        anybody = (
+            isinstance(command, RevokeTicket) and command.anybody and ticket.issuer != PERMANENT
+        )
+        if session is not None and ticket.issuer != session and not anybody:
+            return NotIssuer(command.name, ticket.name, session, ticket.issuer)
         return None
 
     def _refuse_claim(self, command: ClaimTicket) -> Refusal | None:
-        found = self._find(command)
-        if isinstance(found, Refusal):
-            return found
-        if found is not None:
-            return None
-        resource = self.resources.get(command.name)
-        entry = _shared_entry(resource, command)
-        return self._none_free(resource, command.session, command.name, command.ticket, entry)
+        found = self._find(entry := self._entry_of(command))
+        if found is None:
+            return self.on_timeout(entry)
+        return found if isinstance(found, Refusal) else None
 
     def _refuse_release(self, command: ReleaseTicket) -> Refusal | None:
         name, token = command.name, command.token
@@ -391,44 +467,59 @@ class Tickets(TicketdStore):
             return NotHolder(label, session.id, KIND)
         return StaleToken(label, token, claim.token, KIND)
 
-    def _find(self, command: ClaimTicket) -> Ticket | TicketClaimed | Refusal | None:
-        """Return a free ticket, the outcome of an existing claim, or the reason not to wait.
+    def _entry_of(self, command: ClaimTicket) -> ClaimQueueEntry:
+        """Return the queue entry of an earlier claim that this one repeats; else a new one."""
+        session, name, labels = command.session, command.name, command.labels or ()
+        another = bool(command.another or labels or command.count)
+        resource = None if another else self.resources.get(name)
+        if resource is not None and (shared := resource.shared.get((session, command.ticket))):
+            return shared
+        arrival, since_ms = self._core.arrival(session, KIND, name)
+        wanted = command.ticket, another, labels, command.count, command.priority or 0, command.note
+        return ClaimQueueEntry(name, session, arrival, since_ms, *wanted)
+
+    def _find(self, entry: ClaimQueueEntry) -> list[Ticket] | TicketClaimed | Refusal | None:
+        """Return free tickets, the outcome of an existing claim, or the reason not to wait.
 
         None: the claim can wait.
         """
-        core, name, wanted = self._core, command.name, command.ticket
-        session = core.sessions.get(command.session)
+        core, name, wanted = self._core, entry.name, entry.ticket
+        session = core.sessions.get(entry.session)
         if session is None:
-            return core.session_refusal(command.session)
+            return core.session_refusal(entry.session)
         resource = self.resources.get(name)
         if resource is None:
-            return core.check_session_limit(session)
+            return core.check_session_limit(session, entry.needed)
         if resource.is_lock:
             return WrongKind(name, True)
-        if command.another and (wanted is None or core.level >= 2):
+        if entry.another and (wanted is None or core.level >= 2):
             held = None
         else:
             held = resource.own(session.id) if wanted is None else resource.tickets.get(wanted)
         if held is not None and held.claim is not None and held.claim.session == session.id:
-            return _claimed(name, held, held.claim)
-        if (
-            _shared_entry(resource, command) is None
-            and (refusal := core.check_session_limit(session)) is not None
-        ):
+            return _claimed(name, [held], is_list=False)
+        if not entry.parked and (refusal := core.check_session_limit(session, entry.needed)):
             return refusal
-        return resource.free_for(wanted)
+        return resource.free_for(entry)
 
     def _refresh(self, outcome: TicketIssued | TicketClaimed) -> Outcome | None:
         session = self._core.sessions.get(outcome.session)
-        part = (ISSUED if isinstance(outcome, TicketIssued) else CLAIMED) + outcome.ticket
-        token = None if session is None else session.owned.get((KIND, outcome.name, part))
-        return outcome if token == outcome.token else None
+        if isinstance(outcome, TicketIssued):
+            tokens = {ISSUED + outcome.ticket: outcome.token}
+        else:
+            tokens = {CLAIMED + one.ticket: one.token for one in outcome.all()}
+        is_held = session is not None and all(
+            session.owned.get((KIND, outcome.name, part)) == token for part, token in tokens.items()
+        )
+        return outcome if is_held else None
 
     def _previous_issues(self, ticket: Ticket, session: str) -> tuple[Offer, ...]:
         """Return the previous issuers to which a ticket can return after this session."""
         sessions, offers = self._core.sessions, ticket.previous_issues
-        issuer = sessions.get(ticket.issuer)
-        if issuer is not None and not ticket.is_orphan and can_get_ticket_back(issuer):
+        if session == PERMANENT:
+            return ()
+        issuer = None if ticket.is_orphan or ticket.is_leaving else sessions.get(ticket.issuer)
+        if issuer is not None and can_get_ticket_back(issuer):
             offers = (*offers, Offer(issuer.id, ticket.data, ticket.is_text))
         live = [each for each in offers if each.session != session and sessions.get(each.session)]
         return tuple(live[-limits.TICKET_PREVIOUS_ISSUES_MAX :])
@@ -447,54 +538,44 @@ class Tickets(TicketdStore):
                 ticket.previous_issues[:index],
                 session.principal,
             )
+            self.resources.label(resource, ticket, ticket.labels)
             self._assign(resource, ticket, session, "returned")
             return True
         return False
 
-    def _grant(self, resource: Resource, session: Session, ticket: Ticket) -> TicketClaimed:
+    def _grant(
+        self, resource: Resource, session: Session, entry: ClaimQueueEntry, tickets: list[Ticket]
+    ) -> TicketClaimed:
         core = self._core
-        remove(resource.free, ticket)
-        claim = Claim(session.id, core.tokens.next(), core.now_ms)
-        self.resources.hold(resource, ticket, claim)
-        session.add_grant(owned(resource, CLAIMED, ticket), claim.token)
-        self._emit("granted", resource, ticket, session.id, claim.token)
-        return _claimed(resource.name, ticket, claim)
-
-    def _none_free(
-        self,
-        resource: Resource | None,
-        session: str,
-        name: str,
-        wanted: str | None,
-        entry: ClaimQueueEntry | None,
-    ) -> NoTicketFree:
-        """Return the refusal of a claim, with its current or possible position."""
-        if resource is None:
-            return NoTicketFree(name, wanted, 0, 0, None, 0, None, 0, 1)
-        if wanted is None:
-            oldest = next(iter(resource.claimed.values()), None)
-        else:
-            oldest = resource.tickets.get(wanted)
-        claim = None if oldest is None else oldest.claim
-        arrival, _ = self._core.arrival(session, KIND, name)
-        return NoTicketFree(
-            name=name,
-            ticket=wanted,
-            tickets=len(resource.tickets),
-            claimed=len(resource.claimed),
-            holder=None if claim is None else claim.session,
-            held_for_ms=0 if claim is None else self._core.now_ms - claim.since_ms,
-            holder_token=None if claim is None else claim.token,
-            queue_length=len(resource.queue) - (entry is not None),
-            position=resource.ahead(wanted, entry.arrival if entry else arrival) + 1,
-        )
+        for ticket in tickets:
+            claim = Claim(
+                session.id, core.tokens.next(), core.now_ms, entry.note, session.principal
+            )
+            self.resources.hold(resource, ticket, claim)
+            # Clients of ticketd always get the ticket that was issued first.
+            if core.level >= 2 and not session.sweep_ms:
+                ticket.last_claim = claim.token
+            session.add_grant(owned(resource, CLAIMED, ticket), claim.token)
+            self._emit("granted", resource, ticket, session.id, claim.token)
+        return _claimed(resource.name, tickets, is_list=entry.count is not None)
 
 
-def _shared_entry(resource: Resource | None, command: ClaimTicket) -> ClaimQueueEntry | None:
-    """Return the queue entry of an earlier claim that this one repeats."""
-    if resource is None or command.another:
-        return None
-    return resource.shared.get((command.session, command.ticket))
+def _claims_against(resource: Resource, entry: ClaimQueueEntry) -> Iterator[Claim]:
+    """Iterate over the claims of the tickets that an entry accepts, oldest first."""
+    named = None if entry.ticket is None else [resource.tickets.get(entry.ticket)]
+    for ticket in named or resource.claimed.values():
+        if ticket is not None and ticket.claim is not None and ticket.has(entry.labels):
+            yield ticket.claim
+
+
+def _compete(resource: Resource, one: ClaimQueueEntry, other: ClaimQueueEntry) -> bool:
+    """Return whether two claims may want the same ticket."""
+    if (name := one.ticket or other.ticket) is None:
+        labels = dict(one.labels)
+        return all(labels.get(label, value) == value for label, value in other.labels)
+    if (ticket := resource.tickets.get(name)) is not None:
+        return one.accepts(ticket) and other.accepts(ticket)
+    return one.ticket in {None, name} and other.ticket in {None, name}
 
 
 def _view(ticket: Ticket, now_ms: int, *, with_data: bool = True) -> TicketView:
@@ -510,10 +591,18 @@ def _view(ticket: Ticket, now_ms: int, *, with_data: bool = True) -> TicketView:
         claimant=None if claim is None else claim.session,
         claim_token=None if claim is None else claim.token,
         held_for_ms=None if claim is None else max(0, now_ms - claim.since_ms),
+        note=None if claim is None else claim.note,
+        labels=dict(ticket.labels),
+        drained=ticket.is_drained or ticket.is_leaving,
     )
 
 
-def _claimed(name: str, ticket: Ticket, claim: Claim) -> TicketClaimed:
-    return TicketClaimed(
-        name, ticket.name, claim.session, claim.token, ticket.issuer, ticket.data, ticket.is_text
+def _claimed(name: str, tickets: list[Ticket], *, is_list: bool) -> TicketClaimed:
+    claims = [(ticket, ticket.claim) for ticket in tickets if ticket.claim is not None]
+    listed = tuple(
+        ClaimedTicket(one.name, claim.token, one.issuer, one.data, one.is_text, one.labels)
+        for one, claim in claims
     )
+    first, session = listed[0], claims[0][1].session
+    members = first.token, first.issuer, first.data, first.is_text, first.pairs
+    return TicketClaimed(name, first.ticket, session, *members, listed if is_list else None)

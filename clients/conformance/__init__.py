@@ -1,0 +1,1 @@
+"""The conformance suite for client libraries; see README.md."""

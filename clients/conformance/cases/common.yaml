@@ -1,0 +1,93 @@
+# Defaults: the object is a lock.
+variables: {acquire: lock, collection: locks, verb: acquire, busy: lock_held}
+
+variants:
+  # An object with the name $name that one session can hold.
+  kind:
+    lock: {}
+    semaphore:
+      variables: {acquire: semaphore, collection: semaphores, verb: acquire, busy: semaphore_full}
+      steps:
+        - {cluster: PUT /v1/semaphores/$name, body: {limit: 1}}
+    ticket:
+      variables: {acquire: claim, collection: resources, verb: claim, busy: no_ticket_free}
+      steps:
+        - {cluster: POST /v1/sessions, body: {ttl: 5m}, as: issuer}
+        - {cluster: POST /v1/resources/$name/tickets, body: {session: $issuer.session, ticket: one}}
+  transport:
+    channel: {}
+    http: {sets: {channel: false}}
+  pushes:
+    pushes: {}
+    no-pushes: {sets: {pushes: false}}
+  dots:
+    dot: {variables: {dots: .}}
+    two-dots: {variables: {dots: ..}}
+
+sequences:
+  # The client opens $session with a TTL of $ttl_ms, and acquires $grant.
+  client-holds:
+    - {do: session, ttl_ms: $ttl_ms, as: session}
+    - {do: $acquire, session: $session.id, name: $name, wait_ms: 0, as: grant}
+  # The client opens $session, and its acquire $grant is in the queue.
+  client-waits:
+    - {do: session, ttl_ms: $ttl_ms, as: session}
+    - {do: $acquire, session: $session.id, name: $name, wait_ms: $wait_ms, as: grant, background: true}
+    - {poll: GET /v1/$collection/$name, expect: {waiters: [{session: $session.session}]}}
+  # The cluster agrees that $session holds $grant, and nothing else.
+  client-is-holder:
+    - {do: check, of: $grant.id, expect: {token: $grant.token}}
+    - {cluster: GET /v1/sessions/$session.session, expect: {holds: [{name: $name, token: $grant.token}]}}
+  # A round trip through the driver and the cluster.
+  commands-have-begun:
+    - {do: call, call: GET /v1/locks/$name}
+  # The resource has the tickets a, b and c; b and c have the label os=linux.
+  three-tickets:
+    - {cluster: POST /v1/resources/$name/tickets, body: {ticket: a}}
+    - {cluster: POST /v1/resources/$name/tickets, body: {ticket: b, labels: {os: linux}}}
+    - {cluster: POST /v1/resources/$name/tickets, body: {ticket: c, labels: {os: linux}}}
+  new-rival:
+    - {cluster: POST /v1/sessions, body: {ttl: 5m}, as: rival}
+  rival-acquires:
+    - {use: new-rival}
+    - {cluster: POST /v1/$collection/$name/$verb, body: {session: $rival.session, wait: 30s}}
+  rival-waits-in-vain:
+    - {use: new-rival}
+    - {cluster: POST /v1/$collection/$name/$verb, body: {session: $rival.session, wait: $wait}, expect: $busy}
+  rival-leaves:
+    - {cluster: DELETE /v1/sessions/$rival.session}
+
+  # The function of $worker has started $job, which was put with $ttr_ms.
+  client-has-job:
+    - {do: put, tube: $name, body: first, ttr_ms: $ttr_ms, as: put}
+    - {do: work, tube: $name, concurrency: 1, as: worker}
+    - {event: started, expect: {job: $put.job, body: first}, as: job}
+  job-is-deleted:
+    - {poll: GET /v1/jobs/$job.job, expect: job_not_found}
+  rival-reserves:
+    - {cluster: POST /v1/tubes/$name/reserve, body: {wait: 30s}, expect: {jobs: [{job: $put.job}]}}
+
+  # The function of $runner, whose session has $ttl_ms, has started $task.
+  client-has-task:
+    - {do: schedule, pool: $name, task: first, data: x}
+    - {do: run, pool: $name, concurrency: 2, ttl_ms: $ttl_ms, as: runner}
+    - {event: started, expect: {task: first, data: x}, as: task}
+  task-is-finished:
+    - {poll: GET /v1/pools/$name/tasks/first, expect: task_not_found}
+  rival-gets-task:
+    - {use: new-rival}
+    - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: 30s}, expect: {tasks: [{id: first}]}}
+  rival-gets-no-task:
+    - {use: new-rival}
+    - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: 500ms}, expect: {tasks: []}}
+    - {use: rival-leaves}
+
+  # The function of $election, whose session has $ttl_ms, has started as $leader.
+  client-leads:
+    - {do: elect, group: $name, ttl_ms: $ttl_ms, value: client, as: election}
+    - {event: started, as: leader}
+  rival-is-elected:
+    - {use: new-rival}
+    - cluster: POST /v1/locks/election%2F$name/acquire
+      body: {session: $rival.session, wait: 30s, note: rival}
+      as: elected

@@ -1,0 +1,147 @@
+- name: lost-response-of-put
+  rule: C1
+  steps:
+    - {fault: drop_response, match: /jobs}
+    - {do: put, tube: $name, body: {to: [ann, 1]}, key: once, as: put}
+    - {cluster: GET /v1/tubes/$name/jobs, expect: {jobs: [{job: $put.job, body: {to: [ann, 1]}}]}}
+
+- name: lost-response-of-reserve
+  rule: C1
+  steps:
+    - {fault: drop_response, match: /reserve}
+    - {use: client-has-job, ttr_ms: 300000}
+    - {cluster: GET /v1/jobs/$job.job, expect: {attempts: 1, token: $job.token}}
+
+- name: lost-response-of-delete
+  rule: C1
+  steps:
+    - {use: client-has-job, ttr_ms: 300000}
+    - {fault: drop_request, match: /delete}
+    - {fault: drop_response, match: /delete}
+    - {do: finish, token: $job.token}
+    - {triggered: drop_response}
+    - {do: put, tube: $name, body: second}
+    - {event: started, expect: {body: second}}
+    - {use: job-is-deleted}
+    - {no_event: failed}
+
+- name: job-outlives-its-ttr
+  rule: J1
+  steps:
+    - {fault: drop_response, match: /touch}
+    - {use: client-has-job, ttr_ms: 5000}
+    - {cluster: POST /v1/tubes/$name/reserve, body: {wait: 6s}, expect: {jobs: []}}
+    - {do: check, token: $job.token}
+    - {do: finish, token: $job.token}
+    - {use: job-is-deleted}
+
+- name: silence-during-a-job
+  rule: J1
+  steps:
+    - {use: client-has-job, ttr_ms: 5000}
+    - {fault: silence}
+    - {use: rival-reserves}
+    - {event: lost, token: $job.token, already: true}
+    - {do: check, token: $job.token, expect: lost}
+
+- name: suspended-worker
+  rule: J1
+  steps:
+    - {use: client-has-job, ttr_ms: 4000}
+    - {signal: SIGSTOP}
+    - {use: rival-reserves}
+    - {do: check, token: $job.token, as: check, background: true}
+    - {signal: SIGCONT}
+    - {reply: check, expect: lost}
+
+- name: job-after-a-long-wait
+  rule: J2
+  steps:
+    - {do: work, tube: $name, concurrency: 1}
+    - {poll: GET /v1/tubes/$name, expect: {waiting: 1}}
+    - {do: put, tube: $name, body: x, ttr_ms: 4000, delay_ms: 4500}
+    - {event: started, as: job}
+    - {do: check, token: $job.token}
+    - {cluster: GET /v1/jobs/$job.job, expect: {attempts: 1}}
+
+- name: job-arrives-after-its-ttr
+  rule: J2
+  steps:
+    - {do: put, tube: $name, body: first, ttr_ms: 2000, as: put}
+    - {fault: hold_response, match: /reserve, times: all}
+    - {do: work, tube: $name, concurrency: 1}
+    - {triggered: hold_response}
+    - {poll: GET /v1/jobs/$put.job, expect: {timeouts: 1}}
+    - {cluster: POST /v1/tubes/$name/purge}
+    - {resume: hold_response}
+    - {do: put, tube: $name, body: second}
+    - {event: started, expect: {body: second}}
+
+- name: job-is-purged
+  rule: J3
+  steps:
+    - {use: client-has-job, ttr_ms: 300000}
+    - {cluster: POST /v1/tubes/$name/purge}
+    - {event: lost, token: $job.token}
+
+- name: failed-job-is-retried
+  rule: J4
+  steps:
+    - {use: client-has-job, ttr_ms: 300000}
+    - {fault: drop_response, match: /release}
+    - {do: finish, token: $job.token, error: broken}
+    - {event: started, expect: {job: $job.job, token: {above: $job.token}}, as: job}
+    - {cluster: GET /v1/jobs/$job.job, expect: {failures: 1, attempts: 2}}
+    - {do: finish, token: $job.token}
+    - {use: job-is-deleted}
+
+- name: worker-reserves-for-free-slots
+  rule: J5
+  steps:
+    - {do: put, tube: $name, body: x}
+    - {do: put, tube: $name, body: x}
+    - {do: put, tube: $name, body: x}
+    - {do: work, tube: $name, concurrency: 2}
+    - {event: started, as: job}
+    - {event: started}
+    - {no_event: started, for_ms: 500}
+    - {cluster: GET /v1/tubes/$name, expect: {reserved: 2, ready: 1}}
+    - {do: finish, token: $job.token}
+    - {event: started}
+
+- name: stop-races-with-a-reservation
+  rule: J5
+  each: [transport]
+  steps:
+    - {do: put, tube: $name, body: x, ttr_ms: 300000, as: put}
+    - {fault: hold_response, match: /reserve}
+    - {do: work, tube: $name, concurrency: 1, as: worker}
+    - {triggered: hold_response}
+    - {do: stop, of: $worker.id, as: stop, background: true}
+    - {use: commands-have-begun}
+    - {resume: hold_response}
+    - {use: rival-reserves}
+    - {cluster: GET /v1/jobs/$put.job, expect: {failures: 0}}
+    - {reply: stop}
+
+- name: job-ends-within-the-grace-time
+  rule: J6
+  steps:
+    - {use: client-has-job, ttr_ms: 4000}
+    - {do: stop, of: $worker.id, grace_ms: 60000, as: stop, background: true}
+    - {cluster: POST /v1/tubes/$name/reserve, body: {wait: 5s}, expect: {jobs: []}}
+    - {no_event: lost}
+    - {do: finish, token: $job.token}
+    - {reply: stop}
+    - {cluster: GET /v1/jobs/$job.job, expect: job_not_found}
+
+- name: job-is-released-after-its-function
+  rule: J6
+  steps:
+    - {use: client-has-job, ttr_ms: 300000}
+    - {do: stop, of: $worker.id, as: stop, background: true}
+    - {event: lost, token: $job.token}
+    - {cluster: POST /v1/tubes/$name/reserve, body: {wait: 500ms}, expect: {jobs: []}}
+    - {do: finish, token: $job.token, error: stopped}
+    - {use: rival-reserves}
+    - {reply: stop}

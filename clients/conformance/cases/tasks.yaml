@@ -1,0 +1,141 @@
+- name: lost-responses-of-schedule-and-work
+  rule: C2
+  steps:
+    - {fault: drop_response, match: PUT .*/tasks}
+    - {fault: drop_response, match: '/work '}
+    - {use: client-has-task, ttl_ms: 300000}
+    - {cluster: GET /v1/pools/$name/tasks/first, expect: {token: $task.token}}
+
+- name: silence-during-a-task
+  rule: T1
+  steps:
+    - {use: client-has-task, ttl_ms: 5000}
+    - {fault: silence}
+    - {use: rival-gets-task}
+    - {event: lost, token: $task.token, already: true}
+    - {do: check, token: $task.token, expect: lost}
+
+- name: runner-continues-with-a-new-session
+  rule: T1
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {cluster: GET /v1/pools/$name/tasks/first, as: view}
+    - {cluster: DELETE /v1/sessions/$view.holder}
+    - {event: lost, token: $task.token}
+    - {do: finish, token: $task.token, error: stopped}
+    - {event: started, expect: {task: first, token: {above: $task.token}}}
+
+- name: revoke-a-task
+  rule: T1
+  each: [pushes]
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {cluster: POST /v1/pools/$name/revoke}
+    - {event: lost, token: $task.token}
+    - {use: rival-gets-no-task}
+    - {do: finish, token: $task.token, error: stopped}
+    - {poll: GET /v1/pools/$name/tasks/first, expect: {token: {not: $task.token}}}
+
+- name: task-starts-once
+  rule: T2
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {fault: hold_request, match: /finish, times: all}
+    - {do: finish, token: $task.token}
+    - {triggered: hold_request}
+    - {no_event: started, for_ms: 2000}
+    - {resume: hold_request}
+    - {use: task-is-finished}
+    - {no_event: started}
+
+- name: scheduled-task-runs-again
+  rule: T2
+  steps:
+    - {do: schedule, pool: $name, task: first, every_ms: 1000}
+    - {do: run, pool: $name, concurrency: 1, ttl_ms: 60000}
+    - {event: started, as: task}
+    - {do: finish, token: $task.token}
+    - {event: started, expect: {task: first, token: {above: $task.token}}}
+
+- name: busy-runner-gets-more-tasks
+  rule: T3
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {cluster: PUT /v1/pools/$name/tasks, body: {tasks: [{id: second}, {id: third}]}}
+    - {event: started, expect: {task: second}}
+    - {cluster: GET /v1/pools/$name/tasks/third, expect: {state: free}}
+
+- name: task-is-removed
+  rule: T3
+  pushes: false
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {cluster: DELETE /v1/pools/$name/tasks/first}
+    - {event: lost, token: $task.token}
+
+- name: task-is-given-back-after-its-function
+  rule: T4
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {cluster: DELETE /v1/pools/$name/tasks/first}
+    - {cluster: PUT /v1/pools/$name/tasks, body: {tasks: [{id: first}]}}
+    - {event: lost, token: $task.token}
+    - {no_event: started, for_ms: 1500}
+    - {cluster: GET /v1/pools/$name/tasks/first, expect: {state: blocked}}
+    - {do: finish, token: $task.token, error: stopped}
+    - {event: started, expect: {task: first}}
+
+- name: finish-outlasts-an-outage
+  rule: T5
+  steps:
+    - {do: connect, timeout_ms: 3000}
+    - {use: client-has-task, ttl_ms: 300000}
+    - {fault: drop_request, match: /finish, times: all}
+    - {fault: drop_response, match: /finish}
+    - {do: finish, token: $task.token}
+    - {no_event: started, for_ms: 4000}
+    - {resume: drop_request}
+    - {use: task-is-finished}
+    - {triggered: drop_response}
+
+- name: failed-task-is-retried
+  rule: T5
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {fault: drop_response, match: /release}
+    - {do: finish, token: $task.token, error: broken}
+    - {event: started, expect: {task: first, token: {above: $task.token}}}
+    - {cluster: GET /v1/pools/$name/tasks/first, expect: {failures: 1}}
+
+- name: pool-is-created-later
+  rule: T6
+  steps:
+    - {fault: count, match: '/work '}
+    - {do: run, pool: $name, concurrency: 1, ttl_ms: 60000}
+    - {triggered: count}
+    - {do: schedule, pool: $name, task: first}
+    - {event: started}
+
+- name: stop-races-with-a-task
+  rule: G5
+  steps:
+    - {do: schedule, pool: $name, task: first}
+    - {fault: hold_response, match: '/work '}
+    - {do: run, pool: $name, concurrency: 1, ttl_ms: 300000, as: runner}
+    - {triggered: hold_response}
+    - {do: stop, of: $runner.id, as: stop, background: true}
+    - {use: commands-have-begun}
+    - {resume: hold_response}
+    - {use: rival-gets-task}
+    - {reply: stop}
+
+- name: task-is-released-after-its-function
+  rule: T7
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {do: stop, of: $runner.id, as: stop, background: true}
+    - {event: lost, token: $task.token}
+    - {use: rival-gets-no-task}
+    - {do: finish, token: $task.token, error: stopped}
+    - {use: rival-gets-task}
+    - {reply: stop}

@@ -1,0 +1,325 @@
+"""The driver for the Python clients: for `Client`, or with `--sync` for `SyncClient`."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import json
+import os
+import secrets
+import sys
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+import coterie
+from coterie.errors import CoterieError, LockLost
+
+Command = dict[str, Any]
+UNAVAILABLE = {"timeout", "connection_lost", "unreachable", "deadline"}
+
+
+def emit(id: int, **members: Any) -> None:
+    """Write a reply or an event, from any thread."""
+    os.write(1, json.dumps({"id": id, **members}).encode() + b"\n")
+
+
+def error_of(error: BaseException) -> dict[str, Any]:
+    """Return the description of an error in the protocol."""
+    match error:
+        case asyncio.CancelledError():
+            code = "cancelled"
+        case LockLost():
+            code = "lost"
+        case CoterieError():
+            code = "unavailable" if error.code in UNAVAILABLE else error.code
+        case ValueError() | TypeError():
+            code = "invalid"
+        case _:
+            code = "closed"
+    return {"code": code, "definite": getattr(error, "definite", False), "detail": repr(error)}
+
+
+def seconds(command: Command, name: str, default: int | None = None) -> float | None:
+    """Return a member that has milliseconds."""
+    ms = command.get(name, default)
+    return None if ms is None else ms / 1_000
+
+
+class Driver:
+    """Runs commands with the asyncio client. The method `do_X` runs the command `X`."""
+
+    client: Any
+
+    def __init__(self) -> None:
+        self.commands: dict[int, asyncio.Task[None]] = {}
+        # By the id of their command.
+        self.objects: dict[int, Any] = {}
+        self.services: dict[int, asyncio.Task[None]] = {}
+        # By token.
+        self.held: dict[int, Any] = {}
+        self.finished: dict[int, Future[str | None]] = {}
+
+    # What the sync client does differently.
+
+    def new_client(self, endpoints: list[str], **options: Any) -> Any:
+        return coterie.Client(endpoints, **options)
+
+    async def call(self, function: Callable[..., Any], *args: Any, **options: Any) -> Any:
+        return await function(*args, **options)
+
+    async def each(self, items: Any, report: Callable[[Any], None]) -> None:
+        async for item in items:
+            report(item)
+
+    def function(self, id: int, describe: Callable[[Any], dict[str, Any]]) -> Callable[[Any], Any]:
+        """Return the function for a worker, a runner or an election."""
+
+        async def function(held: Any) -> None:
+            token, finished = self.start(id, held, describe)
+            try:
+                await asyncio.wait({waiting := asyncio.wrap_future(finished)})
+            except asyncio.CancelledError:
+                emit(id, event="lost", token=token)
+                while not waiting.done():
+                    with suppress(asyncio.CancelledError):
+                        await asyncio.wait({waiting})
+            if error := finished.result():
+                raise RuntimeError(error)
+
+        return function
+
+    # The protocol.
+
+    async def serve(self) -> None:
+        """Run the commands of standard input."""
+        lines = asyncio.StreamReader(limit=1 << 24)
+        protocol = partial(asyncio.StreamReaderProtocol, lines)
+        await asyncio.get_running_loop().connect_read_pipe(protocol, sys.stdin)
+        async for line in lines:
+            command = json.loads(line)
+            self.commands[command["id"]] = asyncio.create_task(self.reply(command))
+        await self.do_close(0, {})
+
+    async def reply(self, command: Command) -> None:
+        id = command["id"]
+        try:
+            emit(id, ok=await getattr(self, f"do_{command['do']}")(id, command) or {})
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - reported
+            emit(id, error=error_of(error))
+
+    def on_state(self, id: int) -> Callable[[str], None]:
+        return lambda state: emit(id, event="lost") if state == "lost" else None
+
+    def start(
+        self, id: int, held: Any, describe: Callable[[Any], dict[str, Any]]
+    ) -> tuple[int, Future[str | None]]:
+        token = held.token
+        self.held[token], self.finished[token] = held, Future()
+        emit(id, event="started", token=token, **describe(held))
+        return token, self.finished[token]
+
+    def in_background(self, id: int, running: Coroutine[Any, Any, None]) -> None:
+        async def report() -> None:
+            try:
+                await running
+            except Exception as error:  # noqa: BLE001 - reported
+                emit(id, event="failed", **error_of(error))
+
+        self.services[id] = asyncio.create_task(report())
+
+    async def acquire(self, id: int, command: Command, **options: Any) -> dict[str, Any]:
+        owner = self.objects[command["session"]] if "session" in command else self.client
+        self.objects[id] = grant = getattr(owner, command["do"])(
+            command["name"], wait=seconds(command, "wait_ms"), on_state=self.on_state(id), **options
+        )
+        return {"token": await self.call(grant.acquire)}
+
+    def run_service(self, id: int, service: Any, *args: Any) -> None:
+        self.objects[id] = service
+        self.in_background(id, self.call(service.run, *args, signals=False))
+
+    # Commands.
+
+    async def do_connect(self, _: int, command: Command) -> None:
+        self.client = self.new_client(
+            command["endpoints"],
+            token=command.get("token"),
+            tls=command.get("ca"),
+            timeout_ms=command.get("timeout_ms", 10_000),
+        )
+
+    async def do_session(self, id: int, command: Command) -> dict[str, Any]:
+        self.objects[id] = session = self.client.session(
+            ttl=seconds(command, "ttl_ms"), owner="process", on_state=self.on_state(id)
+        )
+        await self.call(session.open)
+        return {"session": session.id}
+
+    async def do_call(self, _: int, command: Command) -> dict[str, Any]:
+        method, path = command["call"].split()
+        key = None if method == "GET" else f"~{secrets.token_hex(16)}"
+        request = coterie.Request(method, path, command.get("body"), key)
+        return {"body": (await self.call(self.client.call, request)).body}
+
+    async def do_cancel(self, _: int, command: Command) -> None:
+        self.commands[command["of"]].cancel()
+
+    async def do_close(self, _: int, __: Command) -> None:
+        await self.call(self.client.close)
+
+    async def do_lock(self, id: int, command: Command) -> dict[str, Any]:
+        return await self.acquire(id, command, shared=command.get("shared", False))
+
+    async def do_semaphore(self, id: int, command: Command) -> dict[str, Any]:
+        return await self.acquire(id, command, units=command.get("units", 1))
+
+    async def do_claim(self, id: int, command: Command) -> dict[str, Any]:
+        options = {"labels": command.get("labels"), "count": command.get("count", 1)}
+        granted = await self.acquire(id, command, **options)
+        return granted | {"ticket": self.objects[id].ticket, "data": self.objects[id].data}
+
+    async def do_issue(self, id: int, command: Command) -> None:
+        issue = self.objects[command["session"]].issue
+        names = command["name"], command["ticket"]
+        self.objects[id] = await self.call(issue, *names, command.get("data"))
+
+    async def do_check(self, _: int, command: Command) -> dict[str, Any]:
+        held = self.objects[command["of"]] if "of" in command else self.held[command["token"]]
+        return {"token": held.token}
+
+    async def do_release(self, _: int, command: Command) -> None:
+        held = self.objects[command["of"]]
+        await self.call(
+            next(
+                getattr(held, name)
+                for name in ("release", "revoke", "close")
+                if hasattr(held, name)
+            )
+        )
+
+    async def do_put(self, _: int, command: Command) -> dict[str, Any]:
+        put = await self.call(
+            self.client.tube(command["tube"]).put,
+            command["body"],
+            ttr=seconds(command, "ttr_ms"),
+            delay=seconds(command, "delay_ms", 0),
+            key=command.get("key"),
+        )
+        return {"job": put.job}
+
+    async def do_schedule(self, _: int, command: Command) -> None:
+        task = {"id": command["task"], "data": command.get("data")}
+        if "every_ms" in command:
+            task["schedule"] = f"{command['every_ms']}ms"
+        await self.call(self.client.pool(command["pool"]).put, [task])
+
+    async def do_work(self, id: int, command: Command) -> None:
+        handle = self.function(id, lambda job: {"job": job.id, "body": job.body})
+        worker = self.client.worker(
+            command["tube"], handle=handle, concurrency=command["concurrency"], retry="100ms"
+        )
+        self.run_service(id, worker)
+
+    async def do_run(self, id: int, command: Command) -> None:
+        runner = self.client.runner(
+            command["pool"],
+            concurrency=command["concurrency"],
+            ttl=seconds(command, "ttl_ms"),
+            retry="100ms",
+        )
+        runner.task(self.function(id, lambda task: {"task": task.id, "data": task.data}))
+        self.run_service(id, runner)
+
+    async def do_elect(self, id: int, command: Command) -> None:
+        election = self.client.election(
+            command["group"], ttl=seconds(command, "ttl_ms"), value=command.get("value")
+        )
+        self.run_service(id, election, self.function(id, lambda _: {}))
+
+    async def do_finish(self, _: int, command: Command) -> None:
+        self.finished[command["token"]].set_result(command.get("error"))
+
+    async def do_stop(self, _: int, command: Command) -> None:
+        running = self.services[command["of"]]
+        if service := self.objects.get(command["of"]):
+            service.stop(grace=seconds(command, "grace_ms", 0))
+        else:
+            running.cancel()
+        await asyncio.wait({running})
+
+    async def do_watch(self, id: int, command: Command) -> None:
+        def report(item: Any) -> None:
+            if isinstance(item, coterie.Resync):
+                emit(id, event="resync")
+            else:
+                emit(
+                    id,
+                    event="change",
+                    what=item.what,
+                    path=item.path,
+                    index=item.index,
+                    seq=item.seq,
+                )
+
+        items = self.client.watch(command["path"], after=command["after"])
+        self.in_background(id, self.each(items, report))
+
+    async def do_observe(self, id: int, command: Command) -> None:
+        def report(leader: Any) -> None:
+            emit(id, event="leader", token=leader and leader.token, value=leader and leader.value)
+
+        self.in_background(id, self.each(self.client.election(command["group"]).observe(), report))
+
+
+class SyncDriver(Driver):
+    """Runs each command in a thread of its own, with the sync client."""
+
+    def new_client(self, endpoints: list[str], **options: Any) -> Any:
+        return coterie.SyncClient(endpoints, **options)
+
+    async def call(self, function: Callable[..., Any], *args: Any, **options: Any) -> Any:
+        outcome: Future[Any] = Future()
+
+        def run() -> None:
+            try:
+                outcome.set_result(function(*args, **options))
+            except BaseException as error:  # noqa: BLE001 - raised below
+                outcome.set_exception(error)
+
+        thread = threading.Thread(target=run, daemon=True)
+        thread.start()
+        waiting = asyncio.wrap_future(outcome)
+        try:
+            await asyncio.wait({waiting})
+        except asyncio.CancelledError:
+            # Raise an exception in the thread, as the time limits of task queues do.
+            interrupt = ctypes.pythonapi.PyThreadState_SetAsyncExc
+            interrupt(ctypes.c_ulong(thread.ident or 0), ctypes.py_object(asyncio.CancelledError))
+        return await waiting
+
+    async def each(self, items: Any, report: Callable[[Any], None]) -> None:
+        await self.call(list, map(report, items))
+
+    def function(self, id: int, describe: Callable[[Any], dict[str, Any]]) -> Callable[[Any], Any]:
+        def function(held: Any) -> None:
+            token, finished = self.start(id, held, describe)
+            # A thread cannot be cancelled, so it checks regularly.
+            try:
+                while not finished.done():
+                    held.ensure_held()
+                    with suppress(TimeoutError):
+                        finished.result(timeout=0.02)
+            except LockLost:
+                emit(id, event="lost", token=token)
+            if error := finished.result():
+                raise RuntimeError(error)
+
+        return function
+
+
+if __name__ == "__main__":
+    asyncio.run((SyncDriver() if "--sync" in sys.argv else Driver()).serve())

@@ -1,0 +1,161 @@
+// Package api has a type for each operation of Coterie's HTTP API, for each response, and for each
+// error code. They are generated from the OpenAPI document. Send an operation with coterie.Call:
+//
+//	lock, err := coterie.Call(ctx, client, api.GetLock{Name: "orders"})
+//
+// An optional field with its zero value is not sent, so the cluster uses its default. A field of
+// the type any takes a string, a []byte, or a value that encoding/json can encode.
+package api
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/url"
+	"reflect"
+	"time"
+)
+
+// An Operation is a request whose response has the type R.
+type Operation[R any] interface {
+	// Request returns the untyped request, and a new value for its response.
+	Request() (Request, *R)
+}
+
+// A Request is an operation in its untyped form.
+type Request struct {
+	Method string
+	// Path starts with /v1/ and includes the query. Names in it are percent-encoded.
+	Path string
+	// Body is encoded as JSON, unless it is nil.
+	Body any
+	// Wait is the wait in Body or Path. The client adds it to its timeouts.
+	Wait time.Duration
+	// IdempotencyKey is optional. By default, the client gives each write a new one.
+	IdempotencyKey string
+	// Authorization replaces the header with the client's access token.
+	Authorization string
+}
+
+// A BatchCommand is a command of [RunBatch].
+type BatchCommand struct{ request Request }
+
+// Batched returns an operation as a command of [RunBatch].
+func Batched[R any](op Operation[R]) BatchCommand {
+	request, _ := op.Request()
+	return BatchCommand{request}
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (c BatchCommand) MarshalJSON() ([]byte, error) {
+	body, err := json.Marshal(c.request.Body)
+	if err != nil {
+		return nil, err
+	}
+	members := map[string]json.RawMessage{}
+	if c.request.Body != nil {
+		if err := json.Unmarshal(body, &members); err != nil {
+			return nil, err
+		}
+	}
+	members["call"], _ = json.Marshal(c.request.Method + " " + c.request.Path)
+	return json.Marshal(members)
+}
+
+// A Code is the code of a problem document. Use it with [errors.Is]:
+//
+//	errors.Is(err, api.ErrLockHeld)
+type Code string
+
+// Error returns the code.
+func (c Code) Error() string { return string(c) }
+
+// A Payload is the body of a job, or the data of a ticket or a task, as JSON.
+type Payload json.RawMessage
+
+// Decode stores the payload in v, like [json.Unmarshal]. A *[]byte gets the result of
+// [Payload.Bytes].
+func (p Payload) Decode(v any) error {
+	if bytes, ok := v.(*[]byte); ok {
+		*bytes = p.Bytes()
+		return nil
+	}
+	return json.Unmarshal(p, v)
+}
+
+// Bytes returns the content of a payload that was put as text or bytes, and the JSON of any other.
+// For null, it returns nil.
+func (p Payload) Bytes() []byte {
+	if string(p) == "null" {
+		return nil
+	}
+	var text string
+	if json.Unmarshal(p, &text) == nil {
+		return []byte(text)
+	}
+	var object map[string][]byte
+	if json.Unmarshal(p, &object) == nil && len(object) == 1 && object["base64"] != nil {
+		return object["base64"]
+	}
+	return p
+}
+
+// String returns [Payload.Bytes] as a string.
+func (p Payload) String() string { return string(p.Bytes()) }
+
+// MarshalJSON implements [json.Marshaler].
+func (p Payload) MarshalJSON() ([]byte, error) { return json.RawMessage(p).MarshalJSON() }
+
+// UnmarshalJSON implements [json.Unmarshaler].
+func (p *Payload) UnmarshalJSON(data []byte) error {
+	return (*json.RawMessage)(p).UnmarshalJSON(data)
+}
+
+// payload encodes bytes so that readers can tell them from text.
+type payload struct{ value any }
+
+func (p payload) MarshalJSON() ([]byte, error) {
+	if bytes, ok := p.value.([]byte); ok {
+		return json.Marshal(map[string][]byte{"base64": append([]byte{}, bytes...)})
+	}
+	return json.Marshal(p.value)
+}
+
+// duration is rounded up to milliseconds, the resolution of the cluster.
+type duration time.Duration
+
+func (d duration) String() string {
+	return fmt.Sprintf("%dms", (time.Duration(d) + time.Millisecond - 1).Milliseconds())
+}
+
+func (d duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
+
+type param struct {
+	name  string
+	value any
+}
+
+// withQuery appends the parameters that are set.
+func withQuery(path string, params ...param) string {
+	query := url.Values{}
+	for _, p := range params {
+		if value := reflect.ValueOf(p.value); !value.IsZero() {
+			query.Set(p.name, format(reflect.Indirect(value).Interface()))
+		}
+	}
+	if len(query) == 0 {
+		return path
+	}
+	return path + "?" + query.Encode()
+}
+
+func escape(name any) string { return url.PathEscape(format(name)) }
+
+func format(value any) string {
+	switch value := value.(type) {
+	case time.Duration:
+		return duration(value).String()
+	case time.Time:
+		return value.Format(time.RFC3339Nano)
+	}
+	return fmt.Sprint(value)
+}

@@ -1,0 +1,197 @@
+package coterie
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"coterie/api"
+)
+
+const (
+	// attemptTimeout is how long the first node has for its response, without the wait.
+	attemptTimeout = 2 * time.Second
+	// Pauses after all nodes have failed.
+	firstPause   = 50 * time.Millisecond
+	longestPause = time.Second
+)
+
+// A Response is the response to a request that has succeeded.
+type Response struct {
+	Status int
+	// Body is JSON, or empty.
+	Body json.RawMessage
+	// Index is the log position that the response reflects.
+	Index int64
+
+	sent time.Time // when the successful attempt was sent
+}
+
+// Call sends an operation of the package [coterie/api], and returns its response. See [Client.Do].
+func Call[R any](ctx context.Context, c *Client, op api.Operation[R]) (*R, error) {
+	request, result := op.Request()
+	response, err := c.Do(ctx, request)
+	return decode(response, err, result)
+}
+
+// Do sends a request in its untyped form; [Call] is usually more convenient.
+//
+// After a failure, it repeats the request at other nodes, until its wait and [Config.Timeout] have
+// passed. A write takes effect only once, because all attempts have the same idempotency key.
+// Sessions and grants that result from a request are not renewed or released by the client.
+func (c *Client) Do(ctx context.Context, request api.Request) (*Response, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, request.Wait+c.config.Timeout, ErrUnavailable)
+	defer cancel()
+	for {
+		response, err := c.send(ctx, withKey(request), attemptTimeout)
+		// A failed node has removed the request from its queue. A new key keeps the position.
+		if !errors.Is(err, api.ErrWithdrawn) || request.IdempotencyKey != "" {
+			return response, err
+		}
+	}
+}
+
+// send repeats a request until a node serves or refuses it, or ctx is done. The first node has
+// timeout for its response; the time doubles whenever it is not enough.
+func (c *Client) send(ctx context.Context, request api.Request, timeout time.Duration) (*Response, error) {
+	m, err := c.encode(request)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := either(ctx, c.ctx)
+	defer cancel()
+	// Changes of the cluster itself have no idempotency keys, and may take long.
+	isRead := request.Method == http.MethodGet
+	isRepeatable := isRead || !strings.HasPrefix(request.Path, "/v1/cluster/")
+	timeout = min(timeout, c.config.Timeout/3)
+	if !isRepeatable {
+		timeout = c.config.Timeout
+	}
+	nodes := int64(len(c.config.Endpoints))
+	last := *noResponse(errors.New("the request was not sent"), false)
+	isUnknown := false // an attempt may have taken effect
+	for attempts := int64(1); ctx.Err() == nil; attempts++ {
+		sent := time.Now()
+		response, problem := c.transport.attempt(ctx, m, timeout)
+		if problem == nil {
+			response.sent = sent
+			return response, nil
+		}
+		if problem.Code != "" || ctx.Err() == nil || attempts == 1 {
+			last = *problem
+		}
+		isUnknown = !isRead && !problem.isOutcome() && (isUnknown || !problem.Definite)
+		last.Definite = !isUnknown
+		isLimited := isAny(problem, api.ErrRateLimited, api.ErrShareExceeded)
+		tryNext := isNodeFailure(problem) && (problem.Code != api.ErrWrongCluster || attempts < nodes)
+		if ctx.Err() == nil && !isLimited && (!tryNext || isUnknown && !isRepeatable) {
+			return nil, &last
+		}
+		if time.Since(sent) >= m.wait+timeout {
+			timeout = min(2*timeout, c.config.Timeout)
+		}
+		// A node without a leader may be cut off from the others, so ask all before a pause.
+		if isLimited || attempts%nodes == 0 {
+			pause := backoff(firstPause, longestPause, (attempts-1)/nodes)
+			sleep(ctx, max(pause, min(problem.retryAfter, longestPause)))
+		}
+	}
+	last.causes = []error{context.Cause(ctx)}
+	if !isAny(last.causes[0], ErrUnavailable, ErrClosed) {
+		last.causes = append(last.causes, ctx.Err())
+	}
+	return nil, &last
+}
+
+// insist repeats a write until its outcome is final, or ctx is done. Unlike send, it also outlasts
+// the refusals of a node, such as that of a token that is being replaced.
+func (c *Client) insist(ctx context.Context, request api.Request) (*Response, error) {
+	request = withKey(request)
+	for {
+		response, err := c.send(ctx, request, attemptTimeout)
+		problem, ok := errors.AsType[*Error](err)
+		if !ok || problem.isFinal() || c.ctx.Err() != nil || !sleep(ctx, longestPause/2) {
+			return response, err
+		}
+	}
+}
+
+// settle returns the outcome of a request that was abandoned, so that the caller can give back what
+// it was granted. withoutWait is the same request without its wait.
+func (c *Client) settle(ctx context.Context, request, withoutWait api.Request) (*Response, error) {
+	// If the cluster has not seen the key, this binds it, so that a late copy has no effect.
+	withoutWait.IdempotencyKey = request.IdempotencyKey
+	for failures := int64(0); ; failures++ {
+		response, err := c.insist(ctx, withoutWait)
+		if !errors.Is(err, api.ErrIdempotencyKeyReused) {
+			return response, err
+		}
+		// The request has an outcome, which a repeat returns at once. Or it is still in the queue:
+		// then the timeout cancels the repeat, which frees the key.
+		short, cancel := context.WithTimeout(ctx, backoff(2*firstPause, c.config.Timeout, failures))
+		response, err = c.insist(short, request)
+		cancel()
+		if problem, ok := errors.AsType[*Error](err); !ok || problem.isFinal() {
+			return response, err
+		}
+	}
+}
+
+// A message is an encoded request.
+type message struct {
+	method, path, key string
+	body              json.RawMessage
+	wait              time.Duration
+	authorization     string
+}
+
+func (c *Client) encode(request api.Request) (m message, err error) {
+	m = message{method: request.Method, path: request.Path, key: request.IdempotencyKey,
+		wait: request.Wait, authorization: request.Authorization}
+	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' }
+	if m.method == "" || !strings.HasPrefix(m.path, "/") || strings.ContainsFunc(m.method+m.path, isInvalid) {
+		return m, fmt.Errorf("coterie: invalid request %q %q; expected a method and a percent-encoded path", m.method, m.path)
+	}
+	if len(m.key) > 255 || strings.ContainsFunc(m.key, isInvalid) {
+		return m, fmt.Errorf("coterie: invalid idempotency key %q; expected up to 255 visible ASCII characters", m.key)
+	}
+	if request.Body != nil {
+		if m.body, err = json.Marshal(request.Body); err != nil {
+			return m, fmt.Errorf("coterie: invalid request: %w", err)
+		}
+	}
+	return m, nil
+}
+
+// withKey gives a write an idempotency key. With "~", a refusal is final for late copies too.
+func withKey(request api.Request) api.Request {
+	if request.IdempotencyKey == "" && request.Method != http.MethodGet {
+		var random [16]byte
+		rand.Read(random[:])
+		request.IdempotencyKey = fmt.Sprintf("~%x", random)
+	}
+	return request
+}
+
+func requestOf[R any](op api.Operation[R]) api.Request {
+	request, _ := op.Request()
+	return request
+}
+
+// decode stores the body of a response in result, unless there is an error.
+func decode[R any](response *Response, err error, result *R) (*R, error) {
+	if err != nil {
+		return nil, err
+	}
+	if len(response.Body) > 0 {
+		if err := json.Unmarshal(response.Body, result); err != nil {
+			return nil, noResponse(fmt.Errorf("invalid response: %w", err), true)
+		}
+	}
+	return result, nil
+}

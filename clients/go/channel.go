@@ -1,0 +1,207 @@
+package coterie
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/coder/websocket"
+
+	"coterie/api"
+)
+
+// These keep a channel below the limits of a node. Other operations are sent over HTTP.
+const (
+	operationsMax     = 400
+	operationBytesMax = 8 << 10
+	itemsPerMessage   = 64
+	nestingMax        = 500
+)
+
+var escapedSurrogate = regexp.MustCompile(`(?i)\\ud[89a-f]`)
+
+// mayCloseChannel reports whether a node may fail to decode a body that is valid JSON for Go. It
+// would close the channel for all operations; over HTTP, it refuses only this one.
+func mayCloseChannel(body []byte) bool {
+	return escapedSurrogate.Match(body) || bytes.Count(body, []byte("["))+bytes.Count(body, []byte("{")) > nestingMax
+}
+
+// A channel is a WebSocket connection that carries many operations at the same time.
+type channel struct {
+	transport *transport
+	link      *link
+	conn      *websocket.Conn
+	queued    signal
+
+	mu      sync.Mutex
+	lastID  int64
+	pending map[int64]chan *reply
+	queue   [][]byte
+}
+
+func (t *transport) dial(l *link) (*channel, error) {
+	ctx, cancel := context.WithTimeout(l.ctx, t.config.Timeout)
+	defer cancel()
+	conn, response, err := websocket.Dial(ctx, l.url+"/v1/channel", &websocket.DialOptions{
+		HTTPClient: t.http, HTTPHeader: t.header(), Subprotocols: []string{"coterie.v1.json"},
+	})
+	if err != nil {
+		return nil, err
+	}
+	// Operations on a channel do not name their cluster, so the handshake has to.
+	if id := response.Header.Get(clusterHeader); id == "" || id != t.learn(id) {
+		conn.CloseNow()
+		return nil, errors.New("the node does not belong to the cluster")
+	}
+	conn.SetReadLimit(responseBytesMax)
+	return &channel{transport: t, link: l, conn: conn, queued: newSignal(), pending: map[int64]chan *reply{}}, nil
+}
+
+func (ch *channel) hasRoomFor(m message) bool {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	return len(ch.pending) < operationsMax && len(m.path)+len(m.body)+len(m.authorization) <= operationBytesMax
+}
+
+// exchange sends an operation and waits for its response. If ctx is done first, it cancels it.
+func (ch *channel) exchange(ctx context.Context, m message) (*reply, *Error) {
+	var key, headers any
+	if m.key != "" {
+		key = m.key
+	}
+	if m.authorization != "" {
+		headers = map[string]string{"authorization": m.authorization}
+	}
+	result := make(chan *reply, 1)
+	ch.mu.Lock()
+	ch.lastID++
+	id := ch.lastID
+	ch.pending[id] = result
+	ch.mu.Unlock()
+	ch.enqueue(id, m.method+" "+m.path, m.body, key, headers)
+	select {
+	case r := <-result:
+		return r, nil
+	case <-ctx.Done():
+	}
+	if len(result) > 0 {
+		return <-result, nil
+	}
+	ch.enqueue(id, "cancel")
+	// Callers with short deadlines would otherwise never leave a node that is silent.
+	ch.transport.background.start(func() {
+		select {
+		case <-result:
+		case <-ch.link.ctx.Done():
+		case <-time.After(attemptTimeout):
+			ch.transport.drop(ch.link, fmt.Errorf("%s: %w", ch.link.url, errTimeout))
+		}
+	})
+	return nil, noResponse(context.Cause(ctx), true)
+}
+
+func (ch *channel) enqueue(elements ...any) {
+	item, _ := json.Marshal(elements) // cannot fail: the body is valid JSON
+	ch.mu.Lock()
+	ch.queue = append(ch.queue, item)
+	ch.mu.Unlock()
+	ch.queued.send()
+}
+
+// serve reads and writes until the connection fails or its link is dropped.
+func (ch *channel) serve() error {
+	defer ch.conn.CloseNow()
+	ch.transport.background.start(ch.write)
+	for {
+		_, data, err := ch.conn.Read(ch.link.ctx)
+		if err != nil {
+			return err
+		}
+		var items [][]json.RawMessage
+		if err := json.Unmarshal(data, &items); err != nil {
+			return fmt.Errorf("invalid message: %w", err)
+		}
+		for _, item := range items {
+			if err := ch.receive(item); err != nil {
+				return fmt.Errorf("invalid item: %w", err)
+			}
+		}
+	}
+}
+
+// write sends the queued items, as many as possible in one message.
+func (ch *channel) write() {
+	for {
+		select {
+		case <-ch.queued:
+		case <-ch.link.ctx.Done():
+			return
+		}
+		ch.mu.Lock()
+		queue := ch.queue
+		ch.queue = nil
+		ch.mu.Unlock()
+		for items := range slices.Chunk(queue, itemsPerMessage) {
+			data := fmt.Appendf(nil, "[%s]", bytes.Join(items, []byte(",")))
+			if err := ch.conn.Write(ch.link.ctx, websocket.MessageText, data); err != nil {
+				ch.transport.drop(ch.link, err)
+				return
+			}
+		}
+	}
+}
+
+func (ch *channel) receive(item []json.RawMessage) error {
+	var name string
+	if decodeItem(item, nil, &name) == nil {
+		// Pushes are hints, and later versions may have others.
+		var data api.WatchEvent
+		if name == "draining" {
+			ch.transport.leave(ch.link)
+		} else if decodeItem(item, nil, nil, &data) == nil {
+			ch.transport.listener.pushed(name, data)
+		}
+		return nil
+	}
+	var id int64
+	var r reply
+	var headers struct {
+		RetryAfter string `json:"retry-after"`
+	}
+	if err := decodeItem(item, &id, &r.Status, &r.Body, &r.Index, &headers); err != nil {
+		return err
+	}
+	r.retryAfter = headers.RetryAfter
+	if string(r.Body) == "null" {
+		r.Body = nil
+	}
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	if result, ok := ch.pending[id]; ok {
+		delete(ch.pending, id)
+		result <- &r
+	}
+	return nil
+}
+
+// decodeItem stores the first elements of an item in the targets that are not nil.
+func decodeItem(item []json.RawMessage, targets ...any) error {
+	if len(item) < len(targets) {
+		return errors.New("too few elements")
+	}
+	for i, target := range targets {
+		if target == nil {
+			continue
+		}
+		if err := json.Unmarshal(item[i], target); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,151 @@
+package coterie
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"coterie/api"
+)
+
+// closeTimeout is how long a release or a close delays its caller if the cluster does not respond.
+const closeTimeout = 3 * time.Second
+
+// A Client uses one cluster. It is connected to one node at a time, and continues with the next one
+// after a failure. One client is enough for a process.
+//
+// Its methods Lock, RLock, Acquire and Claim use a session of its own, which it opens at the first
+// use, and replaces when it is lost.
+type Client struct {
+	acquirer
+	config    Config
+	transport *transport
+
+	// closing is done when Close begins, and ctx when Close needs the cluster no longer.
+	closing, ctx      context.Context
+	beginClose, close context.CancelCauseFunc
+	services          group
+	background        group
+
+	opening chan struct{} // a mutex for own
+	own     *Session
+
+	mu       sync.Mutex
+	sessions map[string]*Session
+}
+
+// New returns a client. It connects at its first request.
+func New(config Config) (*Client, error) {
+	config, err := config.withDefaults()
+	if err != nil {
+		return nil, fmt.Errorf("coterie: %w", err)
+	}
+	c := &Client{config: config, opening: make(chan struct{}, 1), sessions: map[string]*Session{}}
+	c.acquirer = acquirer{c.acquire}
+	c.ctx, c.close = context.WithCancelCause(context.Background())
+	c.closing, c.beginClose = context.WithCancelCause(c.ctx)
+	c.transport = newTransport(c.ctx, config, &c.background, c)
+	return c, nil
+}
+
+// Close stops the services of the client, closes its sessions, and ends its goroutines. Other
+// clients can then acquire its grants at once, so stop the work under them first.
+//
+// It waits a few seconds for handlers and for the cluster. After that, sessions end with their TTL,
+// and Close returns an error.
+func (c *Client) Close() error {
+	c.beginClose(ErrClosed)
+	err := c.services.stop(closeTimeout)
+	sessions := c.openSessions()
+	errs := make([]error, len(sessions))
+	var closes sync.WaitGroup
+	for i, s := range sessions {
+		s.lease.cancel(ErrClosed)
+		// A handler that has not returned may still use the session of its service.
+		if !s.isOfService {
+			closes.Go(func() { errs[i] = s.Close() })
+		}
+	}
+	closes.Wait()
+	c.close(ErrClosed)
+	err = errors.Join(err, errors.Join(errs...), c.background.stop(closeTimeout))
+	c.transport.http.CloseIdleConnections()
+	return err
+}
+
+// acquire acquires a grant in the client's own session.
+func (c *Client) acquire(ctx context.Context, w want) (*Grant, error) {
+	for isFirst := true; ; isFirst = false {
+		s, err := c.ownSession(ctx)
+		if err != nil {
+			return nil, err
+		}
+		grant, err := s.acquire(ctx, w)
+		// Nothing was used under a lost session, so the wait can continue in the next one.
+		if err == nil || ctx.Err() != nil || !errors.Is(s.Err(), ErrLost) || (!isFirst && w.left() == 0) {
+			return grant, err
+		}
+	}
+}
+
+func (c *Client) ownSession(ctx context.Context) (*Session, error) {
+	select {
+	case c.opening <- struct{}{}:
+		defer func() { <-c.opening }()
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	case <-time.After(c.config.Timeout):
+		// In an outage, each caller would otherwise wait for the timeouts of all earlier ones.
+		return nil, &Error{Detail: "no session yet", Definite: true, Retryable: true, causes: []error{ErrUnavailable}}
+	}
+	if c.own == nil || c.own.Err() != nil {
+		s, err := c.openSession(ctx, sessionSpec{parent: context.Background(), ttl: c.config.TTL})
+		if err != nil {
+			return nil, err
+		}
+		c.background.start(s.closeAfterLoss)
+		c.own = s
+	}
+	return c.own, nil
+}
+
+func (c *Client) openSessions() []*Session {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Collect(maps.Values(c.sessions))
+}
+
+// connected renews all sessions, because their pushes go to the channel that renewed them last.
+func (c *Client) connected() {
+	for _, s := range c.openSessions() {
+		s.lease.renewSoon()
+	}
+}
+
+func (c *Client) pushed(name string, data api.WatchEvent) {
+	c.mu.Lock()
+	s := c.sessions[data.Session]
+	c.mu.Unlock()
+	if s != nil {
+		s.pushed(name, data)
+	}
+}
+
+// finish runs f, and returns its result. If that takes more than a short time, it returns, and f
+// continues in the background.
+func (c *Client) finish(f func() error) error {
+	result := make(chan error, 1)
+	if !c.background.start(func() { result <- f() }) {
+		return ErrClosed
+	}
+	select {
+	case err := <-result:
+		return err
+	case <-time.After(min(closeTimeout, c.config.Timeout)):
+		return &Error{Detail: "no response yet", Retryable: true, causes: []error{ErrUnavailable}}
+	}
+}

@@ -1,0 +1,256 @@
+package coterie_test
+
+// These tests need a cluster, like the examples. They cover what the conformance suite cannot see.
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime"
+	"runtime/pprof"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"coterie"
+	"coterie/api"
+)
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+// setUp returns a client, and a name that no other test uses.
+func setUp(t *testing.T) (*coterie.Client, string) {
+	client := must(coterie.New(coterie.Config{Logger: slog.New(slog.NewTextHandler(t.Output(), nil))}))
+	t.Cleanup(func() {
+		if err := client.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return client, rand.Text()
+}
+
+func until(t *testing.T, condition func() bool) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); !condition(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the condition was never met")
+		}
+	}
+}
+
+func TestReadersAndWritersOfOneClientExcludeEachOther(t *testing.T) {
+	client, name := setUp(t)
+	var witness sync.RWMutex
+	var callers sync.WaitGroup
+	for i := range 12 {
+		callers.Go(func() {
+			lock, enter, leave := client.Lock, witness.TryLock, witness.Unlock
+			if i%2 == 0 {
+				lock, enter, leave = client.RLock, witness.TryRLock, witness.RUnlock
+			}
+			for round := range 10 {
+				// Some waits are cancelled, at about the time of their grant.
+				ctx, cancel := context.WithTimeout(t.Context(), time.Duration(round*round*round)*time.Millisecond)
+				grant, err := lock(ctx, name)
+				cancel()
+				if errors.Is(err, context.DeadlineExceeded) {
+					continue
+				}
+				if must(grant, err); !enter() {
+					panic("the lock has two holders")
+				}
+				checked := must(coterie.Call(t.Context(), client, api.CheckLock{Name: name, Token: grant.Token()}))
+				leave()
+				if err := grant.Release(); err != nil || !checked.Valid {
+					t.Errorf("valid: %v, release: %v", checked.Valid, err)
+				}
+			}
+		})
+	}
+	callers.Wait()
+	until(t, func() bool { return must(coterie.Call(t.Context(), client, api.GetLock{Name: name})).Mode == "" })
+}
+
+func TestMoreWaitersThanAChannelAllows(t *testing.T) {
+	client, name := setUp(t)
+	const waiters = 530
+	must(coterie.Call(t.Context(), client, api.SetSemaphore{Name: name, Limit: 0}))
+	var callers sync.WaitGroup
+	for range waiters {
+		callers.Go(func() { must(client.Acquire(t.Context(), name, 1)) })
+	}
+	until(t, func() bool {
+		return must(coterie.Call(t.Context(), client, api.GetSemaphore{Name: name})).QueueLength == waiters
+	})
+	must(coterie.Call(t.Context(), client, api.SetSemaphore{Name: name, Limit: waiters}))
+	callers.Wait()
+}
+
+func TestFailingJobsAreBuried(t *testing.T) {
+	for _, test := range []struct {
+		fail     func() error
+		attempts int64
+		message  string
+	}{
+		{func() error { return errors.New("no disk") }, 3, "no disk"},
+		{func() error { panic("boom") }, 3, "panic: boom"},
+		{func() error { return fmt.Errorf("x: %w", coterie.Permanent(errors.New("invalid"))) }, 1, "x: invalid"},
+	} {
+		client, tube := setUp(t)
+		body := bytes.Repeat([]byte{255}, 20_000)
+		put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: body}))
+		config := coterie.WorkerConfig{Tubes: []string{tube}, Retries: coterie.Retries{Delay: time.Millisecond, MaxFailures: 3}}
+		go client.NewWorker(config, func(context.Context, *coterie.Job) error { return test.fail() }).Run(t.Context())
+		var job *api.JobView
+		until(t, func() bool {
+			job = must(coterie.Call(t.Context(), client, api.GetJob{Job: put.Job}))
+			return job.State == "buried"
+		})
+		if job.Attempts != test.attempts || !strings.HasPrefix(job.LastError.Message, test.message) || !bytes.Equal(job.Body.Bytes(), body) {
+			t.Errorf("%s: %d attempts, and the error %+v", test.message, job.Attempts, job.LastError)
+		}
+		if (job.Traceback != "") != strings.HasPrefix(test.message, "panic") {
+			t.Errorf("%s: the traceback is %v", test.message, job.Traceback)
+		}
+	}
+}
+
+func TestAKeptJobHasItsResultUnlessThatCannotBeStored(t *testing.T) {
+	for at, result := range []any{"ok", make(chan int), strings.Repeat("x", 20_000), make([]byte, 2<<20)} {
+		client, tube := setUp(t)
+		tube += fmt.Sprint(at)
+		put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: "x", Keep: time.Minute}))
+		go client.NewWorker(coterie.WorkerConfig{Tubes: []string{tube}}, func(_ context.Context, job *coterie.Job) error {
+			job.Result = result
+			return nil
+		}).Run(t.Context())
+		job := must(coterie.Call(t.Context(), client, api.GetJob{Job: put.Job, Wait: 30 * time.Second}))
+		if job.State != "done" || job.Attempts != 1 || (string(job.Result.Bytes()) == "ok") != (at == 0) {
+			t.Errorf("result %d: %+v", at, job)
+		}
+	}
+}
+
+func TestAFailingTaskIsGivenUp(t *testing.T) {
+	client, pool := setUp(t)
+	must(coterie.Call(t.Context(), client, api.PutTasks{Pool: pool, Tasks: []api.TaskToPut{{ID: "a"}}}))
+	config := coterie.RunnerConfig{Pool: pool, Retries: coterie.Retries{Delay: time.Millisecond, MaxFailures: 2}}
+	var calls atomic.Int64
+	go client.NewRunner(config, func(context.Context, *coterie.Task) error { panic(calls.Add(1)) }).Run(t.Context())
+	until(t, func() bool {
+		return must(coterie.Call(t.Context(), client, api.GetTask{Pool: pool, Task: "a"})).State == "failed"
+	})
+	if calls.Load() != 2 {
+		t.Errorf("%d calls", calls.Load())
+	}
+}
+
+func TestCloseEndsEverything(t *testing.T) {
+	other, name := setUp(t)
+	put := must(coterie.Call(t.Context(), other, api.PutJob{Tube: name, Body: "a"}))
+	must(coterie.Call(t.Context(), other, api.PutTasks{Pool: name, Tasks: []api.TaskToPut{{ID: "a"}}}))
+
+	// All goroutines of the client inherit this label.
+	pprof.Do(t.Context(), pprof.Labels("client", name), func(ctx context.Context) {
+		client, _ := setUp(t)
+		var started, ended sync.WaitGroup
+		block := func(ctx context.Context) error { started.Done(); <-ctx.Done(); return nil }
+		expectClosed := func(f func() error) {
+			started.Add(1)
+			ended.Go(func() {
+				if err := f(); !errors.Is(err, coterie.ErrClosed) {
+					t.Errorf("got %v", err)
+				}
+			})
+		}
+		for _, service := range []*coterie.Service{
+			client.NewWorker(coterie.WorkerConfig{Tubes: []string{name}, Concurrency: 2},
+				func(ctx context.Context, _ *coterie.Job) error { return block(ctx) }),
+			client.NewRunner(coterie.RunnerConfig{Pool: name},
+				func(ctx context.Context, _ *coterie.Task) error { return block(ctx) }),
+			client.NewCandidate(coterie.CandidateConfig{Group: name},
+				func(ctx context.Context, _ *coterie.Grant) error { return block(ctx) }),
+		} {
+			expectClosed(func() error { return service.Run(ctx) })
+		}
+		expectClosed(func() (err error) {
+			for _, err = range client.Observe(ctx, name+"/other") {
+				if err == nil {
+					started.Done()
+				}
+			}
+			return err
+		})
+		must(client.RLock(ctx, name))
+		must(client.RLock(ctx, name))
+		expectClosed(func() error { started.Done(); _, err := client.Lock(ctx, name); return err })
+		started.Wait()
+		if err := client.Close(); err != nil {
+			t.Error(err)
+		}
+		ended.Wait()
+	})
+
+	until(t, func() bool {
+		var profile strings.Builder
+		pprof.Lookup("goroutine").WriteTo(&profile, 1)
+		return !strings.Contains(profile.String(), name)
+	})
+	must(other.Lock(t.Context(), name, coterie.MaxWait(0)))
+	must(other.Lock(t.Context(), "election/"+name, coterie.MaxWait(0)))
+	job := must(coterie.Call(t.Context(), other, api.GetJob{Job: put.Job}))
+	task := must(coterie.Call(t.Context(), other, api.GetTask{Pool: name, Task: "a"}))
+	if job.State != "ready" || job.Failures != 0 || task.Holder != "" || task.Failures != 0 {
+		t.Errorf("job: %+v\ntask: %+v", job, task)
+	}
+}
+
+func TestAHandlerThatExitsItsGoroutineHasFailed(t *testing.T) {
+	client, tube := setUp(t)
+	put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: "a"}))
+	config := coterie.WorkerConfig{Tubes: []string{tube}, Retries: coterie.Retries{MaxFailures: 1}}
+	go client.NewWorker(config, func(context.Context, *coterie.Job) error { runtime.Goexit(); return nil }).Run(t.Context())
+	until(t, func() bool {
+		return must(coterie.Call(t.Context(), client, api.GetJob{Job: put.Job})).State == "buried"
+	})
+}
+
+func TestAnInvalidBodyIsRefusedAlone(t *testing.T) {
+	client, tube := setUp(t)
+	for _, body := range []string{`"\ud83d"`, `"\uD83D"`, strings.Repeat("[", 3000) + strings.Repeat("]", 3000)} {
+		_, err := coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: json.RawMessage(body)})
+		if !errors.Is(err, api.ErrBadRequest) {
+			t.Errorf("%.10s: got %v", body, err)
+		}
+	}
+}
+
+func TestCallersDoNotQueueUpForASessionThatCannotBeOpened(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		// Each attempt fails slowly and without a connection, so the clock can be simulated.
+		var attempts atomic.Int64
+		token := func() (string, error) { attempts.Add(1); time.Sleep(time.Minute); return "", errors.New("no token") }
+		client := must(coterie.New(coterie.Config{Endpoints: []string{"http://127.0.0.1:1"}, Token: token}))
+		defer client.Close()
+		var callers sync.WaitGroup
+		for range 10 {
+			callers.Go(func() { client.Lock(t.Context(), "a", coterie.MaxWait(0)) })
+		}
+		callers.Wait()
+		if attempts.Load() != 1 {
+			t.Errorf("%d attempts, one after another", attempts.Load())
+		}
+	})
+}

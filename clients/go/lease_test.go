@@ -1,0 +1,111 @@
+package coterie
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// These tests run in the virtual time of testing/synctest, so their durations are exact.
+
+const ttl = 10 * time.Second
+
+// lifetime returns how long a lease lasts with these renewals.
+func lifetime(t *testing.T, renew renewFunc) time.Duration {
+	start := time.Now()
+	l := newLease(t.Context(), "test", term{start, ttl}, renew)
+	go l.keep()
+	if err := l.watch(); !errors.Is(err, ErrLost) {
+		t.Errorf("the lease ended with %v", err)
+	}
+	return time.Since(start)
+}
+
+func TestALeaseEndsAMarginBeforeItsTTL(t *testing.T) {
+	for name, renew := range map[string]renewFunc{
+		"silence": func(ctx context.Context, _ time.Duration) (term, error) {
+			<-ctx.Done()
+			return term{}, ctx.Err()
+		},
+		"refusals": func(context.Context, time.Duration) (term, error) {
+			return term{time.Now(), ttl}, errors.New("forbidden")
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			if got := lifetime(t, renew); got != 9*time.Second {
+				t.Errorf("%s: lasted %v", name, got)
+			}
+		})
+	}
+}
+
+func TestALeaseCountsFromSending(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		isFirst := true
+		got := lifetime(t, func(ctx context.Context, _ time.Duration) (term, error) {
+			if !isFirst {
+				return term{}, errTimeout
+			}
+			isFirst = false
+			sent := time.Now()
+			time.Sleep(5 * time.Second)
+			return term{sent, ttl}, nil
+		})
+		if got != 2*time.Second+9*time.Second {
+			t.Errorf("lasted %v", got)
+		}
+	})
+}
+
+func TestALeaseIsRenewedRegularlyUntilItIsRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		var seconds []float64
+		got := lifetime(t, func(context.Context, time.Duration) (term, error) {
+			if seconds = append(seconds, time.Since(start).Seconds()); len(seconds) == 6 {
+				return term{}, lost("ended")
+			}
+			return term{time.Now(), ttl}, nil
+		})
+		if got != 12*time.Second || !slices.Equal(seconds, []float64{2, 4, 6, 8, 10, 12}) {
+			t.Errorf("lasted %v, with renewals at %v", got, seconds)
+		}
+	})
+}
+
+// Without watch, no timer ends the lease, as in a process that was suspended.
+func TestALeaseEndsWithoutItsTimer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := newLease(t.Context(), "test", term{time.Now(), ttl}, nil).hold()
+		time.Sleep(9 * time.Second)
+		if err := h.Err(); !errors.Is(err, ErrLost) || context.Cause(h.ctx) != err {
+			t.Errorf("Err is %v, and the cause is %v", err, context.Cause(h.ctx))
+		}
+	})
+}
+
+func TestALateRenewalDoesNotReviveALease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		l := newLease(t.Context(), "test", term{time.Now(), ttl}, func(context.Context, time.Duration) (term, error) {
+			sent := time.Now()
+			time.Sleep(8 * time.Second)
+			return term{sent, ttl}, nil
+		})
+		go l.keep()
+		time.Sleep(10*time.Second + time.Millisecond)
+		if err := l.err(); !errors.Is(err, ErrLost) {
+			t.Errorf("err is %v", err)
+		}
+	})
+}
+
+func TestBackoffDoublesUpToItsLimit(t *testing.T) {
+	for failures, limit := range map[int64]time.Duration{0: time.Second, 3: 8 * time.Second, 1 << 40: time.Hour} {
+		if got := backoff(time.Second, time.Hour, failures); got < limit/2 || got > limit {
+			t.Errorf("after %d failures: %v; want half of %v or more", failures, got, limit)
+		}
+	}
+}

@@ -1,0 +1,242 @@
+package coterie
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"coterie/api"
+)
+
+// tick is how often a busy runner asks for more tasks, and for those that it has to give back.
+const tick = time.Second
+
+// A Task is an attempt at a task, which [api.PutTasks] has put into a pool.
+type Task struct {
+	held
+	ID   string
+	Data api.Payload
+	// Slot is the time for which this run was scheduled. It is zero for a task without a schedule.
+	Slot time.Time
+	// Token is the fencing token of this attempt.
+	Token int64
+	// Attempt is the number of this attempt, from 1. Failures is the number of failed ones.
+	Attempt, Failures int64
+}
+
+// RunnerConfig configures [Client.NewRunner].
+type RunnerConfig struct {
+	// Pool is the pool to take tasks from. It is required, but need not exist yet.
+	Pool string
+	// Only lists the ids of the tasks that this runner can do. The default is all.
+	Only []string
+	// Concurrency is the number of tasks at the same time. The default is 1.
+	Concurrency int
+	// TTL is that of the runner's session. The default is [Config.TTL].
+	TTL     time.Duration
+	Retries Retries
+}
+
+// NewRunner returns a service that takes its share of the tasks of a pool, and calls handle for each
+// in a goroutine. If a task is removed, revoked or moved to another runner, the context is
+// cancelled; the other runner gets the task when handle has returned.
+//
+// If handle returns nil, the run is finished. If it returns an error or panics, the task is attempted
+// again after a pause. It is given up after a [Permanent] error or too many failures. If the context
+// was cancelled, the result does not count, and the task is released for another attempt.
+func (c *Client) NewRunner(config RunnerConfig, handle func(context.Context, *Task) error) *Service {
+	config.Concurrency = max(config.Concurrency, 1)
+	return c.newService(func(ctx, accepting context.Context) error {
+		return c.inSessions(accepting, config.TTL, func(s *Session) (bool, error) {
+			r := &runner{session: s, config: config, handle: handle, ended: newSignal(), runs: map[int64]*run{}}
+			return false, r.run(ctx, accepting)
+		})
+	})
+}
+
+// A runner takes tasks with one session.
+type runner struct {
+	session  *Session
+	config   RunnerConfig
+	handle   func(context.Context, *Task) error
+	attempts sync.WaitGroup
+	ended    signal
+	// runs has each token until the cluster stops listing it: a response that was made before the
+	// task was finished must not start it again.
+	runs map[int64]*run
+}
+
+type run struct {
+	isListed bool
+	done     chan struct{}
+}
+
+func (r *run) isDone() bool {
+	select {
+	case <-r.done:
+		return true
+	default:
+		return false
+	}
+}
+
+func (r *runner) run(ctx, accepting context.Context) error {
+	s := r.session
+	ctx, cancel := either(ctx, s.lease.ctx)
+	defer func() {
+		cancel()
+		r.attempts.Wait()
+		// Unlike the end of the session, this does not count as a failure of tasks that never started.
+		s.client.finish(func() error {
+			_, err := s.client.insist(s.unclosed, requestOf(api.LeavePool{Pool: r.config.Pool, Session: s.id}))
+			return err
+		})
+	}()
+	ticker := time.NewTicker(tick)
+	defer ticker.Stop()
+	for ctx.Err() == nil {
+		running, stopping := r.count()
+		op := api.TakeTasks{Pool: r.config.Pool, Session: s.id, Only: r.config.Only, Confirm: true, Limit: new(int64)}
+		limit, stopped := ctx, accepting.Done()
+		if accepting.Err() == nil {
+			*op.Limit = int64(max(r.config.Concurrency-stopping, 0))
+		} else if stopped = nil; running == 0 {
+			return nil
+		}
+		if running == 0 {
+			op.Wait, limit = pollMax, accepting
+		}
+		if err := r.take(ctx, limit, op); err != nil {
+			return err
+		}
+		select {
+		case <-ticker.C:
+		case <-r.ended:
+		case <-stopped:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// count returns the number of attempts in progress, and of those that the cluster does not count.
+func (r *runner) count() (running, stopping int) {
+	for _, run := range r.runs {
+		if !run.isDone() {
+			running++
+			if !run.isListed {
+				stopping++
+			}
+		}
+	}
+	return running, stopping
+}
+
+// take asks for the tasks of the session until limit is done, starts new ones, and stops the others.
+func (r *runner) take(ctx, limit context.Context, op api.TakeTasks) error {
+	s := r.session
+	limit, cancel := either(limit, ctx)
+	defer cancel()
+	// A repeat returns the same tasks, so the request needs no key.
+	response, err := s.client.send(limit, requestOf(op), attemptTimeout)
+	work, err := decode(response, err, new(api.Worked))
+	if err := s.check(err); err != nil {
+		return err
+	}
+	if revoked, ok := detailsOf[api.Revoked](err, api.ErrRevoked); ok {
+		for _, grant := range revoked.Grants {
+			r.giveBack(limit, api.HeldTask{ID: grant.Part, Token: grant.Token})
+		}
+		return nil
+	}
+	if errors.Is(err, api.ErrPoolNotFound) {
+		work = &api.Worked{}
+	} else if err != nil {
+		return s.client.pauseAfter(limit, err)
+	}
+	for _, run := range r.runs {
+		run.isListed = false
+	}
+	for _, task := range work.Tasks {
+		if r.runs[task.Token] == nil && *op.Limit == 0 {
+			r.giveBack(limit, api.HeldTask{ID: task.ID, Token: task.Token})
+			continue
+		} else if r.runs[task.Token] == nil {
+			r.start(ctx, task)
+		}
+		r.runs[task.Token].isListed = true
+	}
+	for _, task := range work.GivenBack {
+		r.giveBack(limit, api.HeldTask(task))
+	}
+	for token, run := range r.runs {
+		if !run.isListed && run.isDone() {
+			delete(r.runs, token)
+		} else if !run.isListed {
+			s.lose(token, "was taken away")
+		}
+	}
+	return nil
+}
+
+// giveBack releases a task that has no attempt in progress. An attempt releases its task itself.
+func (r *runner) giveBack(ctx context.Context, task api.HeldTask) {
+	if run := r.runs[task.Token]; run == nil || run.isDone() {
+		// After a failure, the next response lists the task again.
+		Call(ctx, r.session.client, api.ReleaseTasks{Pool: r.config.Pool, Session: r.session.id, Tasks: []api.HeldTask{task}})
+	}
+}
+
+func (r *runner) start(ctx context.Context, a api.AssignedTask) {
+	s := r.session
+	grant := &Grant{name: fmt.Sprintf("task %q", a.ID), details: grantOf(a.Token, "")}
+	s.add(grant)
+	task := &Task{held: grant.held, ID: a.ID, Data: a.Data, Token: a.Token, Attempt: a.Attempt, Failures: a.Failures}
+	if a.SlotMs != nil {
+		task.Slot = time.UnixMilli(*a.SlotMs)
+	}
+	done := make(chan struct{})
+	r.runs[a.Token] = &run{done: done}
+	r.attempts.Go(func() {
+		defer r.ended.send()
+		defer close(done)
+		outcome := Permanent(errExhausted)
+		if !r.config.Retries.isExhausted(a.Failures) {
+			outcome = task.attempt(ctx, func(ctx context.Context) error { return r.handle(ctx, task) })
+		}
+		s.remove(grant)
+		cleanup, cancel := linger(ctx)
+		defer cancel()
+		response, err := s.client.insist(cleanup, r.conclusion(a, outcome))
+		ended, err := decode(response, err, new(struct{ Refused []api.RefusedTask }))
+		if err == nil && len(ended.Refused) > 0 {
+			err = api.Code(ended.Refused[0].Code)
+		}
+		if err != nil && outcome != errInterrupted {
+			s.client.config.Logger.Warn("coterie: cannot end an attempt; there may be another", "task", a.ID, "error", err)
+		}
+	})
+}
+
+// conclusion logs the outcome of an attempt, and returns the request that ends it.
+func (r *runner) conclusion(a api.AssignedTask, outcome error) api.Request {
+	c, retries := r.session.client, r.config.Retries
+	op := api.ReleaseTasks{Pool: r.config.Pool, Session: r.session.id, Tasks: []api.HeldTask{{ID: a.ID, Token: a.Token}}}
+	switch outcome {
+	case nil:
+		return requestOf(api.FinishTasks{Pool: op.Pool, Session: op.Session, Tasks: op.Tasks})
+	case errInterrupted:
+		return requestOf(op)
+	}
+	log := c.config.Logger.With("task", a.ID, "pool", op.Pool, "attempt", a.Attempt, "error", outcome)
+	op.Error = c.describe(outcome)
+	if op.Final = isPermanent(outcome) || retries.isExhausted(a.Failures+1); op.Final {
+		log.Error("coterie: gave up a task")
+	} else {
+		op.Delay = retries.delay(a.Failures, 5*time.Minute)
+		log.Error("coterie: a task has failed", "retry_in", op.Delay)
+	}
+	return requestOf(op)
+}

@@ -1,0 +1,315 @@
+package coterie
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptrace"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"coterie/api"
+)
+
+const (
+	clusterHeader = "Coterie-Cluster"
+	// compareTimeout is how long the endpoints have to name their cluster.
+	compareTimeout = 500 * time.Millisecond
+	// redialPause is how long a link uses HTTP before it asks for a channel again.
+	redialPause = 30 * time.Second
+	// responseBytesMax is far above the few megabytes that a node can send.
+	responseBytesMax = 64 << 20
+)
+
+var errTimeout = errors.New("no response in time")
+
+// A listener gets the news of a transport. Its methods must not block.
+type listener interface {
+	connected()
+	pushed(name string, data api.WatchEvent)
+}
+
+// A transport sends single attempts to the current node, and moves to the next one if that fails.
+type transport struct {
+	ctx        context.Context
+	config     Config
+	background *group
+	listener   listener
+	http       *http.Client
+
+	mu       sync.Mutex
+	cluster  string // the id; once it is known, nodes of other clusters refuse our requests
+	position int    // of the current node in the endpoints
+	link     *link  // to the current node; nil until it is needed
+	failures int    // links that have failed since the last response
+}
+
+// A link is the use of one node. When it is dropped, all its attempts fail, so that requests that
+// wait follow the first one that notices a failure.
+type link struct {
+	url     string
+	ctx     context.Context
+	cancel  context.CancelCauseFunc
+	ready   chan struct{} // closed when the first handshake has ended
+	channel atomic.Pointer[channel]
+}
+
+// A reply is a response of any status.
+type reply struct {
+	Response
+	retryAfter string
+}
+
+func newTransport(ctx context.Context, config Config, background *group, listener listener) *transport {
+	return &transport{ctx: ctx, config: config, background: background, listener: listener, http: &http.Client{
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+		Transport: &http.Transport{
+			TLSClientConfig:     config.TLS,
+			TLSHandshakeTimeout: config.Timeout,
+			IdleConnTimeout:     time.Minute,
+			MaxIdleConnsPerHost: 64,
+			Proxy: func(r *http.Request) (*url.URL, error) {
+				if r.URL.Scheme != "https" {
+					return nil, nil // a proxy could read and change the requests
+				}
+				return http.ProxyFromEnvironment(r)
+			},
+		},
+	}}
+}
+
+// attempt sends a message once. The node has timeout, and the wait of the message, to respond.
+func (t *transport) attempt(ctx context.Context, m message, timeout time.Duration) (*Response, *Error) {
+	l := t.current()
+	r, problem := t.exchange(ctx, l, m, timeout)
+	if problem == nil && r.Status/100 != 2 {
+		problem = problemOf(r.Status, r.Body)
+		seconds, _ := strconv.Atoi(r.retryAfter)
+		problem.retryAfter = time.Duration(seconds) * time.Second
+	}
+	switch {
+	case problem == nil:
+		t.responded()
+		return &r.Response, nil
+	case !isNodeFailure(problem):
+		t.responded()
+	case ctx.Err() == nil:
+		t.drop(l, fmt.Errorf("%s: %s", l.url, problem.Detail))
+	}
+	return nil, problem
+}
+
+// isNodeFailure reports whether another node may serve the request.
+func isNodeFailure(e *Error) bool {
+	statuses := []int{0, http.StatusRequestTimeout, http.StatusServiceUnavailable, http.StatusGatewayTimeout}
+	return e.Code == api.ErrWrongCluster || e.Retryable && slices.Contains(statuses, e.Status)
+}
+
+func (t *transport) exchange(ctx context.Context, l *link, m message, timeout time.Duration) (*reply, *Error) {
+	if problem := t.authorize(&m); problem != nil {
+		return nil, problem
+	}
+	ctx, cancel := either(ctx, l.ctx)
+	defer cancel()
+	select {
+	case <-l.ready:
+	case <-ctx.Done():
+	case <-time.After(timeout):
+		return nil, noResponse(errTimeout, false)
+	}
+	if ctx.Err() != nil {
+		return nil, noResponse(context.Cause(ctx), false)
+	}
+	ctx, cancel = context.WithTimeoutCause(ctx, m.wait+timeout, errTimeout)
+	defer cancel()
+	if ch := l.channel.Load(); ch != nil && ch.hasRoomFor(m) && !mayCloseChannel(m.body) {
+		return ch.exchange(ctx, m)
+	}
+	response, problem := t.open(ctx, l.url, m)
+	if problem != nil {
+		return nil, problem
+	}
+	defer response.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(response.Body, responseBytesMax))
+	if err != nil {
+		return nil, noResponse(err, true)
+	}
+	if response.StatusCode/100 == 2 && len(body) > 0 && !json.Valid(body) {
+		return nil, noResponse(errors.New("the response is not JSON"), true)
+	}
+	index, _ := strconv.ParseInt(response.Header.Get("Coterie-Index"), 10, 64)
+	return &reply{Response{Status: response.StatusCode, Body: body, Index: index}, response.Header.Get("Retry-After")}, nil
+}
+
+func (t *transport) authorize(m *message) *Error {
+	if m.authorization != "" {
+		return nil
+	}
+	token, err := t.config.Token()
+	if err != nil {
+		return &Error{Detail: "cannot get the access token", Definite: true, causes: []error{err}}
+	}
+	if token = strings.TrimSpace(token); token != "" {
+		m.authorization = "Bearer " + token
+	}
+	return nil
+}
+
+// open sends a message over HTTP. The caller closes the body of the response.
+func (t *transport) open(ctx context.Context, base string, m message) (*http.Response, *Error) {
+	// The error does not tell whether anything was sent, because net/http may try several connections.
+	var wasSent atomic.Bool
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { wasSent.Store(true) }})
+	request, err := http.NewRequestWithContext(ctx, m.method, base+m.path, bytes.NewReader(m.body))
+	if err != nil {
+		return nil, &Error{Detail: err.Error(), Definite: true}
+	}
+	request.Header = t.header()
+	request.Header.Set("Content-Type", "application/json")
+	for name, value := range map[string]string{"Idempotency-Key": m.key, "Authorization": m.authorization} {
+		if value != "" {
+			request.Header.Set(name, value)
+		}
+	}
+	response, err := t.http.Do(request)
+	if err != nil {
+		return nil, noResponse(err, wasSent.Load())
+	}
+	if m.path != livenessPath {
+		t.learn(response.Header.Get(clusterHeader))
+	}
+	return response, nil
+}
+
+func (t *transport) header() http.Header {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.cluster == "" {
+		return http.Header{}
+	}
+	return http.Header{clusterHeader: {t.cluster}}
+}
+
+// learn notes the id of a cluster, unless one is known, and returns the known id.
+func (t *transport) learn(id string) string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.cluster = cmp.Or(t.cluster, id)
+	return t.cluster
+}
+
+func (t *transport) current() *link {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.link == nil {
+		l := &link{url: t.config.Endpoints[t.position], ready: make(chan struct{})}
+		l.ctx, l.cancel = context.WithCancelCause(t.ctx)
+		t.link = l
+		t.background.start(func() { t.drop(l, t.serve(l)) })
+	}
+	return t.link
+}
+
+// serve runs the channel of a link until it fails. Without a channel, the link uses HTTP.
+func (t *transport) serve(l *link) error {
+	if len(t.config.Endpoints) > 1 && t.learn("") == "" {
+		if err := t.compareClusters(l); err != nil {
+			return err
+		}
+	}
+	setReady := sync.OnceFunc(func() { close(l.ready) })
+	for {
+		ch, err := t.dial(l)
+		if errors.Is(err, context.DeadlineExceeded) {
+			return fmt.Errorf("%s: %w", l.url, errTimeout)
+		}
+		l.channel.Store(ch)
+		setReady()
+		if err == nil {
+			t.listener.connected()
+			return fmt.Errorf("%s: %w", l.url, ch.serve())
+		}
+		t.config.Logger.Debug("coterie: no channel; using HTTP", "node", l.url, "error", err)
+		if !sleep(l.ctx, redialPause) {
+			return context.Cause(l.ctx)
+		}
+	}
+}
+
+const livenessPath = "/livez"
+
+// compareClusters asks all endpoints for their cluster. If there were several, two clients with
+// these endpoints could hold the same lock.
+func (t *transport) compareClusters(l *link) error {
+	ctx, cancel := context.WithTimeout(l.ctx, compareTimeout)
+	defer cancel()
+	ids := make([]string, len(t.config.Endpoints))
+	var probes sync.WaitGroup
+	for i, base := range t.config.Endpoints {
+		probes.Go(func() {
+			if response, problem := t.open(ctx, base, message{method: http.MethodGet, path: livenessPath}); problem == nil {
+				ids[i] = response.Header.Get(clusterHeader)
+				response.Body.Close()
+			}
+		})
+	}
+	probes.Wait()
+	id := cmp.Or(ids...)
+	if slices.ContainsFunc(ids, func(other string) bool { return other != "" && other != id }) {
+		return &Error{Code: api.ErrWrongCluster, Definite: true, Detail: fmt.Sprintf(
+			"the endpoints %q belong to the clusters %q; use those of one cluster", t.config.Endpoints, ids)}
+	}
+	if l.ctx.Err() == nil && t.learn(id) != "" && ids[slices.Index(t.config.Endpoints, l.url)] == "" {
+		return fmt.Errorf("%s: %w", l.url, errTimeout)
+	}
+	return nil
+}
+
+// leave sends new requests to the next node, and reports whether l was the current link.
+func (t *transport) leave(l *link) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.link != l {
+		return false
+	}
+	t.link, t.position = nil, (t.position+1)%len(t.config.Endpoints)
+	return true
+}
+
+// drop leaves a node, and ends all attempts there.
+func (t *transport) drop(l *link, reason error) {
+	wasCurrent := t.leave(l)
+	l.cancel(reason)
+	if !wasCurrent || t.ctx.Err() != nil {
+		return
+	}
+	t.http.CloseIdleConnections()
+	t.config.Logger.Debug("coterie: trying the next node", "error", reason)
+	t.mu.Lock()
+	t.failures++
+	isOutage := t.failures == len(t.config.Endpoints)+1
+	t.mu.Unlock()
+	if isOutage {
+		t.config.Logger.Warn("coterie: the cluster is unavailable", "error", reason)
+	}
+}
+
+func (t *transport) responded() {
+	t.mu.Lock()
+	wasOutage := t.failures > len(t.config.Endpoints)
+	t.failures = 0
+	t.mu.Unlock()
+	if wasOutage {
+		t.config.Logger.Info("coterie: the cluster is available again")
+	}
+}

@@ -1,0 +1,4636 @@
+// Made from the OpenAPI document by `make generate`; do not edit.
+/** A problem document (RFC 9457). `definite`: the request certainly did not take effect. `retryable`: the same request may succeed later. */
+export type ProblemDocument = {
+  type: string;
+  title: string;
+  status: number;
+  detail: string;
+  code: string;
+  retryable: boolean;
+  definite: boolean;
+};
+/** Why a visitor may not pass the gate yet. Ask again after `refresh_ms`, with the cookie. `status`: `early` before the opening; `limited` if the address has joined too often; `busy` if no place could be assigned. `ahead` and `eta_ms` are upper limits, because they include visitors who have left. Before the opening, `eta_ms` is the time until then. `progress` is in percent. */
+export type GateView = {
+  status: "busy" | "early" | "limited" | "paused" | "waiting";
+  /** milliseconds */
+  refresh_ms: number;
+  ahead?: number | null;
+  /** milliseconds */
+  eta_ms?: number | null;
+  progress?: number | null;
+};
+/** No such session. */
+export type SessionNotFound = {
+  session: string;
+};
+/** The session has ended. */
+export type SessionExpired = {
+  session: string;
+};
+/** The token is no longer valid. `token` was sent, `current_token` is of the newest grant. */
+export type StaleToken = {
+  name: string;
+  /** fencing token of the grant */
+  token: number;
+  /** fencing token of the grant */
+  current_token: number;
+  kind: string;
+};
+/** The session is not the holder. */
+export type NotHolder = {
+  name: string;
+  session: string;
+  kind: string;
+};
+/** The request was granted earlier, but the grant has ended since. */
+export type GrantEnded = {
+  kind: string;
+  name: string;
+  /** fencing token of the grant */
+  token: number;
+};
+/** A limit of the cluster is reached. `what` is in the plural, as in "sessions" or "waiters of a lock". */
+export type QueueFull = {
+  what: string;
+  limit: number;
+};
+/** The request was withdrawn. */
+export type Withdrawn = {};
+/** The idempotency key belongs to another request. */
+export type KeyReused = {};
+/** The session was not renewed, because it has not released a revoked grant. Stop using `grants`, release them, and renew again. The release of a grant that was taken by force is refused, but it counts. */
+export type Revoked = {
+  session: string;
+  grants: Array<RevokedGrant>;
+};
+/** A grant that its holder must release. `part` is its ticket or task; else it is empty. `force`: it was taken already, so another session may hold it. If `kind` is `session`, the whole session is revoked, and must be closed. */
+export type RevokedGrant = {
+  kind: string;
+  name: string;
+  /** fencing token of the grant */
+  token: number;
+  reason: string | null;
+  part: string;
+  force: boolean;
+};
+/** The object has too many grants for one revocation. */
+export type TooManyGrants = {
+  kind: string;
+  name: string;
+  limit: number;
+};
+/** The lock is held. `holder` is the session that has held it longest, or null if only waiters are ahead; `holder_note` is its note. `queue_length` does not include this request; `position` is its position in the queue, from 1. `blocked`, if several locks were requested: all that are unavailable; `name` is the first. */
+export type LockHeld = {
+  name: string;
+  holder: string | null;
+  /** milliseconds */
+  held_for_ms: number;
+  /** fencing token of the grant */
+  holder_token: number | null;
+  queue_length: number;
+  position: number;
+  holder_note: string | null;
+  blocked?: Array<string>;
+};
+/** No such semaphore. */
+export type SemaphoreNotFound = {
+  name: string;
+};
+/** Too few units are free. `holders` counts the grants, `holder` is the session of the oldest one, or null, and `holder_note` its note. `missing` units have to be released before this request fits. `queue_length` does not include this request; `position` is its position in the queue, from 1. */
+export type SemaphoreFull = {
+  name: string;
+  units: number;
+  limit: number;
+  holders: number;
+  holder: string | null;
+  /** milliseconds */
+  held_for_ms: number;
+  /** fencing token of the grant */
+  holder_token: number | null;
+  queue_length: number;
+  position: number;
+  holder_note: string | null;
+  free: number;
+  missing: number;
+};
+/** The semaphore has fewer units than requested. */
+export type SemaphoreTooSmall = {
+  name: string;
+  units: number;
+  limit: number;
+};
+/** The semaphore has holders or waiters. `holders` counts the grants, `holder` is the session of the oldest one, or null. */
+export type SemaphoreInUse = {
+  name: string;
+  holders: number;
+  queue_length: number;
+  holder: string | null;
+  /** milliseconds */
+  held_for_ms: number;
+  /** fencing token of the grant */
+  holder_token: number | null;
+};
+/** No such resource. A resource exists while it has tickets or waiters. */
+export type ResourceNotFound = {
+  name: string;
+};
+/** No such ticket. */
+export type TicketNotFound = {
+  name: string;
+  ticket: string;
+};
+/** Another session issued the ticket. */
+export type NotIssuer = {
+  name: string;
+  ticket: string;
+  session: string;
+  issuer: string;
+};
+/** No ticket is free. `claimed` of the `tickets` are held. `holder` has the oldest claim, or the one on the requested `ticket`. `queue_length` does not include this request; `position` counts from 1, among the requests for the same ticket. `holder_note` is the note of that claim. `matching`: the number of tickets that the request could get, if some do not have its labels or are drained, or if it needs several. */
+export type NoTicketFree = {
+  name: string;
+  ticket: string | null;
+  tickets: number;
+  claimed: number;
+  holder: string | null;
+  /** milliseconds */
+  held_for_ms: number;
+  /** fencing token of the grant */
+  holder_token: number | null;
+  queue_length: number;
+  position: number;
+  holder_note: string | null;
+  matching: number | null;
+};
+/** The resource has another kind. `is_lock`: clients of ticketd use it as a lock, so it cannot have tickets. */
+export type WrongKind = {
+  name: string;
+  is_lock: boolean;
+};
+/** The FIFO queue exists with other settings. */
+export type FifoExists = {
+  name: string;
+  /** milliseconds */
+  wait_timeout_ms: number;
+  /** milliseconds */
+  accept_timeout_ms: number;
+  /** milliseconds */
+  done_timeout_ms: number;
+  /** milliseconds */
+  unused_destroy_timeout_ms: number;
+  allow_overrides: boolean;
+};
+/** No such FIFO queue. */
+export type FifoNotFound = {
+  name: string;
+};
+/** The FIFO queue has tickets. */
+export type FifoInUse = {
+  name: string;
+  tickets: number;
+};
+/** The FIFO queue does not allow overrides. */
+export type OverridesNotAllowed = {
+  name: string;
+};
+/** Other tickets are ahead. `eta_ms` is the estimated time until the ticket's turn, from the last `eta_samples` turns. */
+export type NotYourTurn = {
+  name: string;
+  ticket: string;
+  position: number;
+  /** milliseconds */
+  eta_ms: number | null;
+  eta_samples: number;
+  ahead: number;
+};
+/** The turn was not accepted. */
+export type TurnNotAccepted = {
+  name: string;
+  ticket: string;
+  state: string;
+  position: number;
+};
+/** No such waiting room. */
+export type RoomNotFound = {
+  name: string;
+};
+/** Visitors wait in the open room. */
+export type RoomInUse = {
+  name: string;
+};
+/** Another job has this key. */
+export type DuplicateKey = {
+  tube: string;
+  key: string;
+  /** id of the job */
+  job: number;
+  state: "buried" | "delayed" | "ready" | "reserved";
+};
+/** The job is not reserved. */
+export type NotReserved = {
+  /** id of the job */
+  job: number;
+  /** fencing token of the grant */
+  token: number;
+  state: "buried" | "delayed" | "ready" | "reserved";
+};
+/** The job is reserved. `session` is null for a worker without a session. The reservation ends after `expires_in_ms` unless it is touched. */
+export type JobReserved = {
+  /** id of the job */
+  job: number;
+  session: string | null;
+  /** milliseconds */
+  reserved_for_ms: number;
+  /** milliseconds */
+  expires_in_ms: number;
+  /** fencing token of the grant */
+  current_token: number;
+};
+/** No such job. */
+export type JobNotFound = {
+  /** id of the job */
+  job: number;
+};
+/** No such pool. */
+export type PoolNotFound = {
+  pool: string;
+};
+/** No such task. */
+export type TaskNotFound = {
+  pool: string;
+  task: string;
+};
+/** The task has no schedule. */
+export type TaskNotScheduled = {
+  pool: string;
+  task: string;
+};
+/** Not all sessions are at the barrier. `present` sessions wait, without this one. `inside` sessions have not left the previous round. */
+export type BarrierIncomplete = {
+  name: string;
+  size: number;
+  present: number;
+  inside: number;
+};
+/** The barrier has another size. */
+export type BarrierSizeDiffers = {
+  name: string;
+  size: number;
+  current_size: number;
+};
+/** No such barrier. */
+export type BarrierNotFound = {
+  name: string;
+};
+/** No such role. */
+export type RoleNotFound = {
+  role: string;
+};
+/** No such token. */
+export type AccessTokenNotFound = {
+  id: string;
+};
+/** No such quota. */
+export type QuotaNotFound = {
+  objects: string;
+};
+/** `field` is the invalid part of the request. */
+export type BadRequestReason = {
+  field: string;
+};
+/** The right that is missing. An empty `name` stands for all objects of this kind. */
+export type ForbiddenReason = {
+  verb: string;
+  kind: string;
+  name: string;
+};
+/** `at`: index of the command that would be refused. `refusal`: its problem document. */
+export type BatchRefusedReason = {
+  at: number;
+  refusal: Record<string, unknown>;
+};
+/** The watch has the events after the log position `after`. The node is at `applied`. */
+export type WatchOpened = {
+  after: number;
+  applied: number;
+};
+/** The node no longer has the events after `lost_after`; it continues after the position `from`. */
+export type WatchResync = {
+  lost_after: number;
+  from: number;
+};
+/** The node ends the watch; resume it at another node. */
+export type WatchEnded = {
+  why: string;
+};
+/** A change of an object. Later versions may add members, and values of `what`. `index` is the log position, and `seq` the number of the event in that entry. `what`: such as granted, released, lost, revoked, expired, closed or put. `kind`: such as session, lock, semaphore, ticket, tube or task. The members after `token` depend on these two. */
+export type WatchEvent = {
+  index: number;
+  seq: number;
+  what: string;
+  path: string;
+  kind: string;
+  name: string;
+  session: string | null;
+  /** fencing token of the grant */
+  token: number | null;
+  ticket?: string | null;
+  job?: number | null;
+  task?: string | null;
+  key?: string | null;
+  reason?: string | null;
+  force?: boolean | null;
+  why?: string | null;
+  by?: string | null;
+  error?: string | null;
+  came_from?: string | null;
+  units?: number | null;
+  left?: number | null;
+  limit?: number | null;
+  previous_limit?: number | null;
+  for_ms?: number | null;
+  slot_ms?: number | null;
+  slots?: number | null;
+  tasks?: number | null;
+  added?: number | null;
+  updated?: number | null;
+  removed?: number | null;
+  window_end?: number | null;
+  expired_to?: number | null;
+};
+/** Less than a third of the session's TTL is left: renew it now. */
+export type SessionExpiring = {
+  session: string;
+  /** milliseconds */
+  expires_in_ms: number;
+};
+/** The node is shutting down. `nodes`: base URLs of other nodes; may be empty. */
+export type NodeDraining = {
+  nodes: Array<string>;
+};
+/** Open a session; it expires `ttl` after its last keepalive. `name` and `meta` are shown to people who look for the holder of something. */
+export type OpenSessionBody = {
+  /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
+  ttl: string;
+  /** 1..200 bytes of UTF-8 without control characters */
+  name?: string | null;
+  meta?: Record<string, unknown> | null;
+};
+/** The session expires after `expires_in_ms` unless it is renewed. */
+export type SessionOpened = {
+  session: string;
+  /** milliseconds */
+  ttl_ms: number;
+  /** fencing token of the grant */
+  token: number;
+  /** milliseconds */
+  expires_in_ms: number;
+};
+/** Renew several sessions in one step. */
+export type KeepAliveManyBody = {
+  sessions: Array<string>;
+};
+/** `alive`: the renewed sessions, and when they expire. `expired`: all others. `revoked`: those among `expired` that have not ended, but have not released a revoked grant. `holds_revisions`: the `holds_revision` of each renewed session. */
+export type SessionsRenewed = {
+  expired: Array<string>;
+  revoked: Array<string>;
+  alive: Record<string, number>;
+  holds_revisions: Record<string, number>;
+};
+/** Renew a session for its whole TTL. */
+export type KeepAliveBody = {
+  /** the TTL from now on; a shorter one takes effect at once */
+  ttl?: string | null;
+};
+/** The session expires after `expires_in_ms` unless it is renewed again. */
+export type SessionRenewed = {
+  session: string;
+  /** milliseconds */
+  expires_in_ms: number;
+  /** changes whenever the session acquires or loses something; if it differs from the last one, read the session: `holds` also has grants whose responses were lost, and no longer has what was taken away */
+  holds_revision: number;
+};
+/** End a session of another client, without two holders of its grants. Its client is asked to stop, and it cannot be renewed any more. The response comes when it was closed or has expired, or after `wait`. */
+export type RevokeSession = {
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+};
+/** The grants of `holders` are revoked; it is empty if nothing was held. `ended`: all of them have ended. If not, they end within `ends_within_ms` while there is a leader. A repeated request reports on the same grants, and waits for them again. */
+export type RevokeStatus = {
+  ended: boolean;
+  /** milliseconds */
+  ends_within_ms: number;
+  holders: Array<Holder>;
+};
+/** A session, and the token of its grant. */
+export type Holder = {
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+};
+/** Revoke all sessions that a principal has now, without two holders of their grants. They cannot be renewed any more, and end when their clients close them, or after their TTL. If there are many, the last ones are revoked shortly after the response. */
+export type RevokeSessions = {
+  /** whose sessions are revoked */
+  principal: string;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+};
+/** The principal had this number of sessions, which are revoked. */
+export type SessionsRevoked = {
+  principal: string;
+  sessions: number;
+};
+/** An empty body, or `{}`. */
+export type Nothing = {};
+/** One session: what it holds in order of grant, and what it waits for in order of arrival. Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages. `revoked`: the grants that the session must release before it can be renewed; only the first ones if there are more than a page has. `principal`: that has opened it; absent if access control was off. */
+export type SessionView = {
+  session: string;
+  name: string | null;
+  meta: unknown;
+  /** milliseconds */
+  ttl_ms: number;
+  /** milliseconds */
+  expires_in_ms: number;
+  /** fencing token of the grant */
+  token: number;
+  holds: Array<SessionHold>;
+  waits: Array<SessionWait>;
+  /** changes whenever the session acquires or loses something; if it differs from the last one, read the session: `holds` also has grants whose responses were lost, and no longer has what was taken away */
+  holds_revision: number;
+  next?: string | null;
+  more_holds?: number;
+  more_waits?: number;
+  revoked?: Array<RevokedGrant>;
+  principal?: string;
+};
+/** An object that the session holds. `part`: which part of it, such as a ticket of a resource. `units`: of a semaphore. */
+export type SessionHold = {
+  kind: string;
+  name: string;
+  /** fencing token of the grant */
+  token: number;
+  part?: string;
+  units?: number;
+};
+/** An object that the session waits for, and its position in the queue, from 1. */
+export type SessionWait = {
+  kind: string;
+  name: string;
+  position: number;
+};
+/** Live sessions in order of opening; pass `next` as `after` to get the next page. */
+export type SessionPage = {
+  sessions: Array<SessionView>;
+  next?: string | null;
+};
+/** Acquire several locks in one step, all or none, waiting at most `wait`. */
+export type AcquireLocksBody = {
+  /** id of a session */
+  session: string;
+  locks: Array<WantedLock>;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+  /** smaller numbers are served first */
+  priority?: number;
+};
+/** One of several locks to acquire. */
+export type WantedLock = {
+  /** 1..200 bytes of UTF-8 without control characters */
+  name: string;
+  /** exclusive, or shared with other readers; default: exclusive */
+  mode?: "exclusive" | "shared";
+};
+/** The session holds all of the locks, listed by name. */
+export type LocksGranted = {
+  locks: Array<GrantedLock>;
+  session: string;
+};
+/** One of several locks. */
+export type GrantedLock = {
+  name: string;
+  /** fencing token of the grant */
+  token: number;
+  /** exclusive, or shared with other readers; default: exclusive */
+  mode: "exclusive" | "shared";
+};
+/** Release several locks, all or none. */
+export type ReleaseLocksBody = {
+  /** id of a session */
+  session: string;
+  locks: Array<HeldLock>;
+};
+/** One of several locks to release. */
+export type HeldLock = {
+  /** 1..200 bytes of UTF-8 without control characters */
+  name: string;
+  /** fencing token of the grant */
+  token: number;
+};
+/** All of the locks were released, listed by name. */
+export type LocksReleased = {
+  names: Array<string>;
+  released: boolean;
+};
+/** Acquire a lock, waiting at most `wait`. */
+export type AcquireLockBody = {
+  /** id of a session */
+  session?: string | null;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+  /** exclusive, or shared with other readers; default: exclusive */
+  mode?: "exclusive" | "shared";
+  /** smaller numbers are served first */
+  priority?: number;
+  /** what it is held for, such as "deploy 812"; others see it */
+  note?: string | null;
+  /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
+  ttl?: string | null;
+};
+/** The session holds the lock under this fencing token. */
+export type LockGranted = {
+  name: string;
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  /** exclusive, or shared with other readers; default: exclusive */
+  mode: "exclusive" | "shared";
+};
+/** Release a lock, if `token` is still valid. */
+export type ReleaseLock = {
+  /** id of a session */
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+};
+/** The lock was released. */
+export type LockReleased = {
+  released: boolean;
+};
+/** Take a lock away from its holders, without two holders at a time. The holder is asked to stop, and its session cannot be renewed until it has released the grant. The response comes when the grant has ended, or after `wait`. */
+export type RevokeLock = {
+  /** only the grant with this token; default: all */
+  token?: number | null;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+};
+/** Check whether the grant with this token has neither ended nor been replaced. */
+export type CheckToken = {
+  /** fencing token of the grant */
+  token: number;
+};
+/** `valid`: a current grant has the token. `current_token`: of the newest current grant. */
+export type TokenChecked = {
+  valid: boolean;
+  /** fencing token of the grant */
+  current_token: number | null;
+};
+/** One lock: its holders in order of grant, its waiters in order of the queue. `mode` is null if the lock is free. `more_holders`: number of holders after the first 10,000 or `entries`, which are not listed. */
+export type LockView = {
+  name: string;
+  /** exclusive, or shared with other readers; default: exclusive */
+  mode: "exclusive" | "shared" | null;
+  holders: Array<LockHolder>;
+  waiters: Array<LockWaiter>;
+  queue_length: number;
+  /** fencing token of the grant */
+  current_token: number | null;
+  more_holders?: number;
+};
+/** One holder. */
+export type LockHolder = {
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  /** exclusive, or shared with other readers; default: exclusive */
+  mode: "exclusive" | "shared";
+  /** milliseconds */
+  held_for_ms: number;
+  note?: string | null;
+};
+/** One request in the queue. It ends after `expires_in_ms`; its client may then send the next one. `advice`, with `explain=true`: what must happen before it is granted. */
+export type LockWaiter = {
+  session: string;
+  /** exclusive, or shared with other readers; default: exclusive */
+  mode: "exclusive" | "shared";
+  priority: number;
+  position: number;
+  /** milliseconds */
+  waited_ms: number;
+  /** milliseconds */
+  expires_in_ms: number;
+  note?: string | null;
+  advice?: string | null;
+};
+/** Locks with holders or waiters; pass `next` as `after` to get the next page. */
+export type LockPage = {
+  locks: Array<LockView>;
+  next?: string | null;
+};
+/** Grants that this node still has, newest first; pass `next` as `after` to get the next page. `more_held`: more than 5,000 grants are current, and the others are left out; use a longer prefix. */
+export type LockHistory = {
+  grants: Array<GrantPeriod>;
+  complete: Array<HistoryCoverage>;
+  next?: string | null;
+  more_held?: boolean;
+};
+/** A session held a lock. Times are milliseconds since 1970, by the clock of the leader. `end`: the lock was `released`, or `upgraded` to exclusive mode, or the session `expired` or was `closed`, or it was `revoked` by force; null while it is held. `session_name` needs the right to read sessions. */
+export type GrantPeriod = {
+  name: string;
+  /** fencing token of the grant */
+  token: number;
+  /** exclusive, or shared with other readers; default: exclusive */
+  mode: "exclusive" | "shared";
+  session: string;
+  session_name: string | null;
+  note: string | null;
+  /** milliseconds */
+  granted_at_ms: number;
+  /** milliseconds */
+  ended_at_ms: number | null;
+  end: "closed" | "expired" | "released" | "revoked" | "upgraded" | null;
+};
+/** The node has all grants of at least `held_for_ms` that ended after `since_ms` (since 1970). */
+export type HistoryCoverage = {
+  /** milliseconds */
+  held_for_ms: number;
+  /** milliseconds */
+  since_ms: number;
+};
+/** Create a semaphore (201), or change its limit (200). Sessions that hold units keep them, even if they exceed the new limit. */
+export type SetSemaphore = {
+  /** number of units; 0 closes the semaphore */
+  limit: number;
+};
+/** The semaphore has this limit. `held`, `free` and `queue_length` are as of the change. Waiters that fit now are granted in the same step. */
+export type SemaphoreSet = {
+  name: string;
+  limit: number;
+  created: boolean;
+  previous_limit: number | null;
+  held: number;
+  holder_count: number;
+  queue_length: number;
+  resized: boolean;
+  free: number;
+};
+/** The semaphore was deleted. */
+export type SemaphoreDeleted = {
+  deleted: boolean;
+};
+/** Acquire units of a semaphore, waiting at most `wait`. Each request is a separate grant, beside those that the session already has. */
+export type AcquireSemaphore = {
+  /** id of a session */
+  session?: string | null;
+  /** number of units; default: 1 */
+  units?: number;
+  /** smaller numbers are served first */
+  priority?: number;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+  /** what it is held for, such as "deploy 812"; others see it */
+  note?: string | null;
+  /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
+  ttl?: string | null;
+};
+/** The session holds these units under a fencing token of their own. */
+export type UnitsGranted = {
+  name: string;
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  units: number;
+};
+/** Release units of a grant, by default all, if `token` is still valid. The grant keeps the other units. */
+export type ReleaseSemaphore = {
+  /** id of a session */
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  /** number of units; default: all */
+  units?: number | null;
+};
+/** These units of the grant were released. */
+export type UnitsReleased = {
+  units: number;
+  released: boolean;
+};
+/** Take units away from their holders, without exceeding the limit. The holder is asked to stop, and its session cannot be renewed until it has released the grant. The response comes when the grant has ended, or after `wait`. */
+export type RevokeUnits = {
+  /** only the grant with this token; default: all */
+  token?: number | null;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+};
+/** One semaphore: its holders in order of grant, its waiters in order of the queue. `held` may exceed `limit` after the limit was lowered. `more_holders`: number of holders after the first 10,000, which are not listed. */
+export type SemaphoreView = {
+  name: string;
+  limit: number;
+  held: number;
+  free: number;
+  holders: Array<SemaphoreHolder>;
+  waiters: Array<SemaphoreWaiter>;
+  queue_length: number;
+  /** fencing token of the grant */
+  current_token: number | null;
+  more_holders?: number;
+};
+/** One grant. */
+export type SemaphoreHolder = {
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  units: number;
+  /** milliseconds */
+  held_for_ms: number;
+  note?: string | null;
+};
+/** One request in the queue. It is withdrawn after `expires_in_ms`. */
+export type SemaphoreWaiter = {
+  session: string;
+  units: number;
+  priority: number;
+  position: number;
+  /** milliseconds */
+  waited_ms: number;
+  /** milliseconds */
+  expires_in_ms: number;
+  note?: string | null;
+};
+/** Semaphores by name; pass `next` as `after` to get the next page. */
+export type SemaphorePage = {
+  semaphores: Array<SemaphoreView>;
+  next?: string | null;
+};
+/** Issue a ticket, change its data and labels, or take it over from the session that issued it. */
+export type Issue = {
+  /** 1..200 bytes of UTF-8 without control characters */
+  ticket: string;
+  /** the ticket ends with it; default: it is permanent */
+  session?: string | null;
+  /** data for the client that claims the ticket */
+  data?: unknown;
+  /** claims can select tickets by them */
+  labels?: Record<string, string> | null;
+};
+/** The session is the issuer of the ticket under `token`; it is empty for a permanent ticket. `taken_from` is the session that had issued it before, `claimant` the one that holds it. */
+export type TicketIssued = {
+  name: string;
+  ticket: string;
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  created: boolean;
+  taken_from: string | null;
+  claimant: string | null;
+};
+/** The ticket was revoked; `claimant` must release it. */
+export type TicketRevoked = {
+  claimant: string | null;
+  revoked: boolean;
+};
+/** Claim a ticket, or several, waiting at most `wait`. Free tickets are granted in turns: the one whose last claim is the oldest. A session that already has a ticket gets the same one again, unless it asks for `another`, or has `labels` or a `count`. */
+export type ClaimBody = {
+  /** id of a session */
+  session?: string | null;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+  /** only this ticket */
+  ticket?: string | null;
+  /** claim one more if the session already has one */
+  another?: boolean;
+  /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
+  ttl?: string | null;
+  /** only tickets with all these labels */
+  labels?: Record<string, string> | null;
+  /** claim this number of tickets in one step, all or none */
+  count?: number | null;
+  /** smaller numbers are served first */
+  priority?: number;
+  /** what it is held for, such as "deploy 812"; others see it */
+  note?: string | null;
+};
+/** The session holds the ticket under `token`; `data` and `labels` are from its issuer. `issuer` is empty for a permanent ticket. If the claim has a `count`, `tickets` lists all of them, and the other members are those of the first. */
+export type TicketClaimed = {
+  name: string;
+  ticket: string;
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  issuer: string;
+  /** as a payload, or null */
+  data: unknown;
+  tickets: Array<ClaimedTicket> | null;
+  labels: Record<string, string>;
+};
+/** One of several tickets. Release each with its own token. */
+export type ClaimedTicket = {
+  ticket: string;
+  /** fencing token of the grant */
+  token: number;
+  issuer: string;
+  /** as a payload, or null */
+  data: unknown;
+  labels: Record<string, string>;
+};
+/** Release a ticket. `token` is the one that the claim returned. */
+export type ReleaseClaim = {
+  /** id of a session */
+  session: string;
+  /** 1..200 bytes of UTF-8 without control characters */
+  ticket: string;
+  /** fencing token of the grant */
+  token: number;
+};
+/** The ticket was released. */
+export type TicketReleased = {
+  released: boolean;
+};
+/** Let the holder of a ticket finish, and grant it to no other claim. It stays drained until it is resumed, even if it is issued again. */
+export type DrainTicket = {
+  /** of its issuer, which is stopping: drain it only until it is issued again */
+  session?: string | null;
+};
+/** `drained`: no claim gets the ticket. `claimant` still holds it. */
+export type TicketDrained = {
+  name: string;
+  ticket: string;
+  drained: boolean;
+  claimant: string | null;
+};
+/** Take tickets away from their claimants, without two holders at a time. The holder is asked to stop, and its session cannot be renewed until it has released the grant. The response comes when the grant has ended, or after `wait`. */
+export type RevokeClaim = {
+  /** only the grant with this token; default: all */
+  token?: number | null;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+  /** only this ticket */
+  ticket?: string | null;
+};
+/** One ticket: `token` is of its issue, `claim_token` of its claim. The members of the claim are null while the ticket is free. `data_bytes` is the length of the data. A response with many tickets omits `data` above a total size: request the ticket alone. `issuer` is empty for a permanent ticket. `drained`: no further claim gets it. */
+export type TicketView = {
+  ticket: string;
+  issuer: string;
+  /** fencing token of the grant */
+  token: number;
+  /** milliseconds */
+  issued_for_ms: number;
+  /** as a payload, or null */
+  data: unknown;
+  data_bytes: number | null;
+  claimant: string | null;
+  /** fencing token of the grant */
+  claim_token: number | null;
+  /** milliseconds */
+  held_for_ms: number | null;
+  note: string | null;
+  labels: Record<string, string>;
+  drained: boolean;
+};
+/** One resource: its tickets in order of their first issue, its waiters in order of the queue. */
+export type ResourceView = {
+  name: string;
+  tickets: Array<TicketView>;
+  waiters: Array<ClaimWaiter>;
+  ticket_count: number;
+  free_count: number;
+  queue_length: number;
+};
+/** One request in the queue, for any ticket or a certain one. `position` counts from 1, among the requests for the same ticket. The request is withdrawn after `expires_in_ms`. */
+export type ClaimWaiter = {
+  session: string;
+  ticket: string | null;
+  position: number;
+  /** milliseconds */
+  waited_ms: number;
+  /** milliseconds */
+  expires_in_ms: number;
+  labels?: Record<string, string>;
+  count?: number;
+  priority?: number;
+  note?: string | null;
+};
+/** Resources that have tickets or waiters, by name; pass `next` as `after` to get the next page. */
+export type ResourcePage = {
+  resources: Array<ResourceView>;
+  next?: string | null;
+};
+/** Create a FIFO queue. A timeout of 0 means none. */
+export type Create = {
+  /** name of the queue; default: a random name */
+  name?: string | null;
+  /** maximum length of one wait for the turn; the ticket stays in the queue */
+  wait_timeout?: string;
+  /** how long the client has to accept its turn */
+  accept_timeout?: string;
+  /** maximum length of an accepted turn */
+  done_timeout?: string;
+  /** delete the queue after this time without tickets */
+  unused_destroy_timeout?: string;
+  /** allow tickets to set their own timeouts */
+  allow_overrides?: boolean;
+};
+/** The FIFO queue has these settings. A timeout of 0 means none. */
+export type FifoCreated = {
+  fifo: string;
+  /** milliseconds */
+  wait_timeout_ms: number;
+  /** milliseconds */
+  accept_timeout_ms: number;
+  /** milliseconds */
+  done_timeout_ms: number;
+  /** milliseconds */
+  unused_destroy_timeout_ms: number;
+  allow_overrides: boolean;
+};
+/** Take a ticket. Timeouts of its own require a queue with `allow_overrides`. */
+export type Take = {
+  /** maximum length of one wait for the turn; the ticket stays in the queue */
+  wait_timeout?: string | null;
+  /** how long the client has to accept its turn */
+  accept_timeout?: string | null;
+  /** maximum length of an accepted turn */
+  done_timeout?: string | null;
+};
+/** The ticket is in the queue; the one at `position` 1 has its turn. `eta_ms` is the estimated time until its turn, from the last `eta_samples` turns; null if there were none. */
+export type FifoJoined = {
+  fifo: string;
+  ticket: string;
+  state: "accepted" | "notified" | "waiting";
+  position: number;
+  /** milliseconds */
+  eta_ms: number | null;
+  eta_samples: number;
+  ahead: number;
+};
+/** Wait for the ticket's turn and accept it; a repeat returns the same turn. */
+export type AwaitTurn = {
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+};
+/** It is the ticket's turn; `token` is its fencing token. */
+export type TurnAccepted = {
+  fifo: string;
+  ticket: string;
+  /** fencing token of the grant */
+  token: number;
+  state: "accepted" | "notified" | "waiting";
+};
+/** End the accepted turn; the next ticket gets its turn in the same step. */
+export type FinishTurn = {
+  /** only if this is still the token of the turn */
+  token?: number | null;
+};
+/** The turn has ended, and the next ticket has its turn. */
+export type TurnFinished = {
+  done: boolean;
+};
+/** One ticket. `token` is present once its turn is accepted. `ends_in_ms` is the time until the ticket loses its turn, or its accepted turn ends; null if it has no timeout. `waiters` is the number of requests that wait for its turn. */
+export type FifoTicketView = {
+  fifo: string;
+  ticket: string;
+  state: "accepted" | "notified" | "waiting";
+  position: number;
+  ahead: number;
+  /** milliseconds */
+  eta_ms: number | null;
+  eta_samples: number;
+  waiters: number;
+  /** milliseconds */
+  age_ms: number;
+  /** milliseconds */
+  in_state_for_ms: number;
+  /** milliseconds */
+  ends_in_ms: number | null;
+  /** fencing token of the grant */
+  token?: number | null;
+};
+/** One FIFO queue with a page of its tickets, in order; pass `next` as `after` to get the next. */
+export type FifoView = {
+  fifo: string;
+  /** milliseconds */
+  wait_timeout_ms: number;
+  /** milliseconds */
+  accept_timeout_ms: number;
+  /** milliseconds */
+  done_timeout_ms: number;
+  /** milliseconds */
+  unused_destroy_timeout_ms: number;
+  allow_overrides: boolean;
+  length: number;
+  hold_times: HoldTimes;
+  /** milliseconds */
+  destroyed_in_ms: number | null;
+  tickets?: Array<FifoTicketView>;
+  next?: string | null;
+};
+/** How long turns last from acceptance to end; null before the first. Later turns count more in `mean_ms`. 90% of the last turns were not longer than `p90_ms`. */
+export type HoldTimes = {
+  count: number;
+  /** milliseconds */
+  mean_ms: number | null;
+  /** milliseconds */
+  p90_ms: number | null;
+};
+/** FIFO queues by name; pass `next` as `after` to get the next page. */
+export type FifoPage = {
+  fifos: Array<FifoSummary>;
+  next?: string | null;
+};
+/** One FIFO queue without its tickets. `destroyed_in_ms` is null while it is in use. */
+export type FifoSummary = {
+  fifo: string;
+  /** milliseconds */
+  wait_timeout_ms: number;
+  /** milliseconds */
+  accept_timeout_ms: number;
+  /** milliseconds */
+  done_timeout_ms: number;
+  /** milliseconds */
+  unused_destroy_timeout_ms: number;
+  allow_overrides: boolean;
+  length: number;
+  hold_times: HoldTimes;
+  /** milliseconds */
+  destroyed_in_ms: number | null;
+};
+/** Create a waiting room (201), or change its settings (200). While visitors wait, it admits `window_size` of them every `window_interval`. They stay active until `active_windows` further groups were admitted, but at least 15 seconds. With 1, a visitor who joins right before an admission is active for one interval less than others. Visitors who join before `opens_at` get a random order at that time. A later `opens_at` closes an open room again, and its places expire. `opens_at` and `paused` stay as they are if they are left out. */
+export type SetRoomBody = {
+  /** number of visitors admitted at a time */
+  window_size: number;
+  /** time between admissions */
+  window_interval: string;
+  /** number of admitted groups that are active at the same time */
+  active_windows: number;
+  /** a time with its zone, as in "2026-03-01T08:00:00Z" */
+  opens_at?: string | null;
+  /** visitors can join, but none is admitted */
+  paused?: boolean | null;
+};
+/** The waiting room has these settings. `room_token` differs from that of a deleted room of the same name. `opens_at_ms` is in milliseconds since 1970; null if the room has opened. */
+export type RoomSet = {
+  room: string;
+  window_size: number;
+  /** milliseconds */
+  window_interval_ms: number;
+  active_windows: number;
+  /** fencing token of the grant */
+  room_token: number;
+  opens_at_ms: number | null;
+  paused: boolean;
+};
+/** A place in the queue. `token` is the pass, a signed JWT: send it to get the status. `ahead` counts the visitors who wait before this one, `eta_ms` is the estimated time until it is admitted. */
+export type RoomJoined = {
+  room: string;
+  position: number;
+  status: "active" | "expired" | "waiting";
+  ahead: number;
+  /** milliseconds */
+  eta_ms: number;
+  token: string;
+};
+/** The status of a place. `ahead` counts the visitors who wait before this one. For a visitor who joined before the opening, `position` changes at that time. Until then, `ahead` counts all other visitors, and `eta_ms` is the time until the opening. */
+export type PlaceView = {
+  position: number;
+  status: "active" | "expired" | "waiting";
+  ahead: number;
+  /** milliseconds */
+  eta_ms: number;
+};
+/** The key that signs the admission tokens of one room (HS256). Use the text as it is. */
+export type AdmissionKey = {
+  room: string;
+  key: string;
+};
+/** One waiting room: its settings, and the number of visitors by status. `joined` counts all visitors; the places up to `window_end` are admitted, or will be at once. `next_slide_in_ms` is the time until the next admission; null if no visitor waits, or the room is closed. `opens_at_ms` is in milliseconds since 1970; null if the room has opened. `gated`: a visitor has joined at its gate, so it skips abandoned places. */
+export type RoomView = {
+  room: string;
+  window_size: number;
+  /** milliseconds */
+  window_interval_ms: number;
+  active_windows: number;
+  /** fencing token of the grant */
+  room_token: number;
+  joined: number;
+  waiting: number;
+  active: number;
+  expired: number;
+  window_end: number;
+  /** milliseconds */
+  next_slide_in_ms: number | null;
+  opens_at_ms?: number | null;
+  paused?: boolean;
+  gated?: boolean;
+};
+/** Waiting rooms by name; pass `next` as `after` to get the next page. */
+export type RoomPage = {
+  rooms: Array<RoomView>;
+  next?: string | null;
+};
+/** Put a job into the tube, ready immediately, after a `delay`, or `at` a time. `ttr`: how long a reservation lasts, at least 1s (0 means 1s). `key`: refused while the tube has another job with this key. */
+export type PutJobBody = {
+  /** text, {"base64": "…"} for bytes (in CBOR also a byte string), or other JSON */
+  body: unknown;
+  /** smaller numbers are served first */
+  priority?: number;
+  /** time until the job is ready; default: 0s */
+  delay?: string;
+  /** how long a reservation lasts; default: 60s */
+  ttr?: string;
+  /** 1..200 bytes of UTF-8 without control characters */
+  key?: string | null;
+  dead_letter?: DeadLetterRule | null;
+  /** time at which the job is ready, with its zone: "2026-03-01T08:00:00Z" */
+  at?: string | null;
+  /** such as a tenant or an account; the groups of a tube take turns */
+  group?: string | null;
+  /** how long the job stays after it is done or cancelled; default: as its tube */
+  keep?: string | null;
+  /** cancel the job that has the key; if it is reserved, it continues without the key */
+  replace?: boolean;
+};
+/** Move the job to `tube`, with its history, after `after` failed attempts. An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if the session of its worker expires. */
+export type DeadLetterRule = {
+  /** 1..200 bytes of UTF-8 without control characters */
+  tube: string;
+  after: number;
+};
+/** The job is in its tube, or already reserved by a waiting worker. */
+export type JobPut = {
+  /** id of the job */
+  job: number;
+  tube: string;
+  state: "buried" | "delayed" | "ready" | "reserved";
+};
+/** Reserve up to `limit` jobs, waiting at most `wait` for the first one. With a session, the jobs return to their tubes when it ends. */
+export type ReserveJobsBody = {
+  /** id of a session */
+  session?: string | null;
+  /** maximum number of jobs; default: 1 */
+  limit?: number;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+  /** name of the worker, shown with its reserved jobs */
+  worker?: string | null;
+};
+/** The reserved jobs, in order; none if no job became ready in time. */
+export type Reserved = {
+  jobs: Array<Reservation>;
+};
+/** A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched. `attempt` counts the reservations of the job, including this one. `failures` counts its failed attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job stays with its result after it is done. */
+export type Reservation = {
+  /** id of the job */
+  job: number;
+  tube: string;
+  /** text, {"base64": "…"} for bytes (in CBOR also a byte string), or other JSON */
+  body: unknown;
+  /** fencing token of the grant */
+  token: number;
+  /** milliseconds */
+  ttr_ms: number;
+  priority: number;
+  attempt: number;
+  key: string | null;
+  failures: number;
+  dead_letter: DeadLetter | null;
+  group: string | null;
+  /** milliseconds */
+  keep_ms: number;
+};
+/** The tube that the job is moved to after `after` failed attempts. */
+export type DeadLetter = {
+  /** 1..200 bytes of UTF-8 without control characters */
+  tube: string;
+  after: number;
+};
+/** Reserve jobs of several tubes, in order of priority and id over all of them. */
+export type ReserveFromTubesBody = {
+  /** id of a session */
+  session?: string | null;
+  /** maximum number of jobs; default: 1 */
+  limit?: number;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+  /** name of the worker, shown with its reserved jobs */
+  worker?: string | null;
+  tubes: Array<string>;
+};
+/** Reserve this job if it is ready, delayed or buried. The pause, the group limit and the rate of its tube do not prevent this. With a session, the reservation ends when the session does. */
+export type ReserveJob = {
+  /** id of a session */
+  session?: string | null;
+};
+/** The job is reserved. */
+export type OneReserved = {
+  /** id of the job */
+  job: number;
+  tube: string;
+  /** text, {"base64": "…"} for bytes (in CBOR also a byte string), or other JSON */
+  body: unknown;
+  /** fencing token of the grant */
+  token: number;
+  /** milliseconds */
+  ttr_ms: number;
+  priority: number;
+  attempt: number;
+  key: string | null;
+  failures: number;
+  dead_letter: DeadLetter | null;
+  group: string | null;
+  /** milliseconds */
+  keep_ms: number;
+};
+/** Delete a job, usually after processing it. If the job is reserved, `token` must be that of the reservation; otherwise, leave it out. A job with `keep` is then `done`, or `cancelled` without a token. `result`, of at most 16 KiB, is stored only with such a job. */
+export type DeleteJobBody = {
+  /** fencing token of the grant */
+  token?: number | null;
+  /** as a payload, or null */
+  result?: unknown;
+};
+/** The job was deleted. */
+export type JobDeleted = {
+  /** id of the job */
+  job: number;
+  tube: string;
+  state: "deleted";
+};
+/** Return the job to its tube, ready immediately, after a `delay`, or `at` a time. The attempt counts as failed only if there is an `error`. */
+export type ReleaseJobBody = {
+  /** fencing token of the grant */
+  token: number;
+  /** new priority; smaller numbers are served first; default: as before */
+  priority?: number | null;
+  /** time until the job is ready; default: 0s */
+  delay?: string;
+  error?: AttemptError | null;
+  /** time at which the job is ready, with its zone: "2026-03-01T08:00:00Z" */
+  at?: string | null;
+  /** where the error occurred; the last 4,000 characters are stored */
+  traceback?: string | null;
+};
+/** Why the attempt failed. Long texts are truncated. */
+export type AttemptError = {
+  /** class of the error */
+  type: string;
+  message?: string;
+  /** default: the name or id of the session */
+  worker?: string | null;
+};
+/** The job's tube and state. The tube is its dead letter tube after too many failed attempts. */
+export type JobMoved = {
+  /** id of the job */
+  job: number;
+  tube: string;
+  state: "buried" | "delayed" | "ready" | "reserved";
+};
+/** Bury the job until it is kicked. The attempt counts as failed only if there is an `error`. */
+export type BuryJobBody = {
+  /** fencing token of the grant */
+  token: number;
+  /** new priority; smaller numbers are served first; default: as before */
+  priority?: number | null;
+  error?: AttemptError | null;
+  /** where the error occurred; the last 4,000 characters are stored */
+  traceback?: string | null;
+};
+/** Restart the time-to-run of a reservation. A reservation that was made for longer is not shortened. */
+export type TouchJob = {
+  /** fencing token of the grant */
+  token: number;
+};
+/** The reservation ends after `expires_in_ms` unless it is touched again. */
+export type Touched = {
+  /** id of the job */
+  job: number;
+  tube: string;
+  /** milliseconds */
+  expires_in_ms: number;
+  state: "reserved";
+};
+/** Make the job ready. `token` is accepted as in other requests, and ignored. */
+export type KickJobBody = {
+  /** fencing token of the grant */
+  token?: number | null;
+};
+/** The job is ready. `kicked` is false if it was ready before. */
+export type JobKicked = {
+  /** id of the job */
+  job: number;
+  tube: string;
+  kicked: boolean;
+  state: "ready";
+};
+/** `cancelled`: the job was not reserved, and never will be. Otherwise, it is reserved, for at most `expires_in_ms` unless its worker touches it, or it does not exist. `job` is null if no job has the key. */
+export type Cancelled = {
+  /** id of the job */
+  job: number | null;
+  cancelled: boolean;
+  state: "gone" | "reserved";
+  /** milliseconds */
+  expires_in_ms: number | null;
+};
+/** One job. `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `token`, `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. */
+export type JobView = {
+  /** id of the job */
+  job: number;
+  tube: string;
+  state: "buried" | "cancelled" | "delayed" | "done" | "ready" | "reserved";
+  /** text, {"base64": "…"} for bytes (in CBOR also a byte string), or other JSON */
+  body: unknown;
+  key: string | null;
+  priority: number;
+  /** milliseconds */
+  age_ms: number;
+  /** milliseconds */
+  delay_ms: number;
+  /** milliseconds */
+  ttr_ms: number;
+  /** milliseconds */
+  time_left_ms: number;
+  /** milliseconds */
+  at_ms: number | null;
+  attempts: number;
+  failures: number;
+  last_error: LastError | null;
+  timeouts: number;
+  releases: number;
+  buries: number;
+  kicks: number;
+  came_from: string | null;
+  dead_letter: DeadLetter | null;
+  /** fencing token of the grant */
+  token: number | null;
+  session: string | null;
+  /** milliseconds */
+  reserved_for_ms: number | null;
+  worker: string | null;
+  group: string | null;
+  /** milliseconds */
+  keep_ms: number;
+  traceback: string | null;
+  /** as a payload, or null */
+  result: unknown;
+};
+/** The last failed attempt. `type`: class of the error, or `time_to_run_exceeded` or `session_expired`; `released` or `buried` by a client of beanstalkd's protocol. `worker`: null for a worker without a name or a session. `at_ms`: when, in milliseconds since 1970. */
+export type LastError = {
+  type: string;
+  message: string;
+  worker: string | null;
+  /** milliseconds */
+  at_ms: number;
+};
+/** Jobs of a tube in one state, in order; pass `next` as `after` to get the next page. */
+export type JobPage = {
+  jobs: Array<JobView>;
+  next?: string | null;
+};
+/** The first job of the tube in the requested state, or null. */
+export type FirstJob = {
+  job: JobView | null;
+};
+/** Make buried jobs ready, or delayed ones if none is buried. */
+export type KickTubeBody = {
+  /** maximum number of jobs; default: 1 */
+  bound?: number;
+};
+/** `kicked` jobs were made ready; `left` others are still buried, or delayed if none was buried. */
+export type TubeKicked = {
+  tube: string;
+  kicked: number;
+  left: number;
+};
+/** Delete the jobs of a tube, including reserved ones; at most 2,000 per request. */
+export type PurgeTube = {
+  /** only jobs in this state */
+  state?: "buried" | "delayed" | "ready" | "reserved" | null;
+};
+/** `purged` jobs were deleted; repeat the request if some are `left`. */
+export type TubePurged = {
+  tube: string;
+  purged: number;
+  left: number;
+};
+/** Make the buried or the dead jobs of a tube ready again; at most 2,000 per request. */
+export type RetryJobs = {
+  /** instead of buried jobs, bring back those that were moved to this tube */
+  dead_letter?: string | null;
+  /** only the job with this id, if it is among them */
+  only?: number | null;
+};
+/** `retried` jobs are ready again; repeat the request if some are `left`. */
+export type JobsRetried = {
+  tube: string;
+  retried: number;
+  left: number;
+};
+/** All settings of the tube. A tube exists while it has settings; `{}` removes them. */
+export type SetTubeBody = {
+  /** maximum number of reserved jobs per group; with 1, each group runs in order */
+  group_limit?: number | null;
+  rate?: RateRule | null;
+  /** how long new jobs stay after they are done or cancelled; default: 0s */
+  keep?: string;
+};
+/** At most `limit` jobs are reserved in any period of the length `per`, by all workers together. */
+export type RateRule = {
+  limit: number;
+  /** length of the period */
+  per: string;
+};
+/** The tube has these settings. */
+export type TubeSet = {
+  tube: string;
+  group_limit: number | null;
+  rate: Rate | null;
+  /** milliseconds */
+  keep_ms: number;
+};
+/** At most `limit` jobs are reserved in any period of `per_ms`. */
+export type Rate = {
+  limit: number;
+  per_ms: number;
+};
+/** Pause a tube for a time; 0 ends the pause. */
+export type PauseTube = {
+  /** how long; 0 ends the pause */
+  for: string;
+};
+/** The tube is paused for `resumes_in_ms`, or not paused. */
+export type TubePaused = {
+  tube: string;
+  /** milliseconds */
+  resumes_in_ms: number;
+  paused: boolean;
+};
+/** One tube. A tube without jobs, waiters, pause and settings loses its counters. `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created. `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: the longest time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs. `throttled_for_ms`: time until the `rate` allows the next reservation. */
+export type TubeView = {
+  tube: string;
+  ready: number;
+  delayed: number;
+  reserved: number;
+  buried: number;
+  urgent: number;
+  waiting: number;
+  total_jobs: number;
+  deletes: number;
+  pauses: number;
+  /** milliseconds */
+  paused_for_ms: number;
+  /** milliseconds */
+  resumes_in_ms: number;
+  /** milliseconds */
+  oldest_wait_ms: number | null;
+  dead: number;
+  /** milliseconds */
+  oldest_ready_ms: number | null;
+  group_limit: number | null;
+  rate: Rate | null;
+  /** milliseconds */
+  keep_ms: number;
+  groups: number;
+  /** milliseconds */
+  throttled_for_ms: number;
+  paused: boolean;
+};
+/** Tubes by name; pass `next` as `after` to get the next page. `totals` are those of all tubes, and missing unless the client may read all of them. */
+export type TubePage = {
+  tubes: Array<TubeView>;
+  totals?: JobTotals | null;
+  next?: string | null;
+};
+/** Sums over all tubes; `put` and `timeouts` count since the cluster was created. */
+export type JobTotals = {
+  jobs: number;
+  bytes: number;
+  tubes: number;
+  waiting: number;
+  ready: number;
+  delayed: number;
+  reserved: number;
+  buried: number;
+  urgent: number;
+  put: number;
+  timeouts: number;
+};
+/** Add or update tasks. `cap` and `give_back` are settings of the pool. The default is to leave them as they are. */
+export type PutTasksBody = {
+  tasks: Array<TaskToPut>;
+  /** remove all other tasks of the pool */
+  replace?: boolean;
+  /** maximum number of tasks per session; 0: only its share */
+  cap?: number | null;
+  /** take tasks away from sessions that are over their share */
+  give_back?: boolean | null;
+};
+/** A task to add or update. Without a `schedule`, it runs once. A schedule can also be a text: an interval or a cron expression. After `max_failures` failed attempts, the task is given up until it is run manually, put again, or its next slot is due; 0: no limit. */
+export type TaskToPut = {
+  /** 1..200 bytes of UTF-8 without control characters */
+  id: string;
+  /** as a payload, or null */
+  data?: unknown;
+  /** "30s" or "@every 30s" for an interval, else a cron expression in UTC: "0 6 * * MON", "@daily" */
+  schedule?: string | TaskSchedule | null;
+  max_failures?: number;
+  job?: TaskJob | null;
+};
+/** When a task runs: at an interval (`every`), or by `cron` in a `timezone`. The slots of an interval are multiples since 1970, or counted from `start`. Cron has five fields, or six with seconds first, and may start with `CRON_TZ=Europe/Berlin`. `overlap`: if a run is still in progress, the next one is skipped, waits for its end (at most one does), or runs at the same time. `jitter`: each run starts up to this much later. A run that would start later than `catchup_window` after its slot, because of an outage, is missed. The default is the time to the next slot, at least a minute and at most a day. */
+export type TaskSchedule = {
+  /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
+  every?: string | null;
+  /** a time with its zone, as in "2026-03-01T08:00:00Z" */
+  start?: string | null;
+  cron?: string | null;
+  timezone?: string | null;
+  overlap?: "allow" | "buffer" | "skip";
+  /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
+  catchup_window?: string | null;
+  /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
+  jitter?: string;
+  paused?: boolean | null;
+};
+/** Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply. The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while the previous job exists. A slot is also skipped if a limit or a quota refuses its job. */
+export type TaskJob = {
+  /** 1..200 bytes of UTF-8 without control characters */
+  tube: string;
+  /** smaller numbers are served first */
+  priority?: number;
+  /** how long a reservation lasts; default: 60s */
+  ttr?: string;
+  /** 1..200 bytes of UTF-8 without control characters */
+  key?: string | null;
+  /** such as a tenant or an account; the groups of a tube take turns */
+  group?: string | null;
+  /** how long the job stays after it is done or cancelled; default: as its tube */
+  keep?: string | null;
+  dead_letter?: DeadLetterRule | null;
+};
+/** The number of tasks by what changed; `total` is the number of tasks in the pool now. */
+export type TasksPut = {
+  pool: string;
+  added: number;
+  updated: number;
+  unchanged: number;
+  removed: number;
+  total: number;
+};
+/** The task was removed; the sessions in `holders` have lost it. */
+export type TaskRemoved = {
+  holders: Array<string>;
+  removed: boolean;
+};
+/** The pool was deleted with this number of tasks. */
+export type PoolRemoved = {
+  tasks: number;
+  removed: boolean;
+};
+/** Get the session's share of a pool's tasks, old and new. Also renews the session. The first request makes the session a worker of the pool. If it holds nothing and nothing is free, it waits at most `wait`. Without `confirm`, other workers can get the tasks in `given_back` as soon as this request is answered. With it, they get them when this worker has released them. */
+export type Work = {
+  /** id of a session */
+  session: string;
+  /** maximum number of tasks held; 0: get no new ones */
+  limit?: number | null;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+  /** ids of the tasks that this worker can do; default: all */
+  only?: Array<string> | null;
+  /** keep the tasks in given_back until this worker has released them */
+  confirm?: boolean;
+};
+/** All tasks that the session holds in the pool, in order of grant. `share`: its fair share. The session must stop the tasks in `given_back`: they were removed, or are for other workers. */
+export type Worked = {
+  pool: string;
+  session: string;
+  share: number;
+  tasks: Array<AssignedTask>;
+  given_back: Array<TaskToken>;
+};
+/** A task that the session holds. `slot_ms`: time for which the run was scheduled, in milliseconds since 1970. `attempt` counts from 1. `failures`: number of failed attempts before. */
+export type AssignedTask = {
+  id: string;
+  /** as a payload, or null */
+  data: unknown;
+  /** fencing token of the grant */
+  token: number;
+  slot_ms: number | null;
+  attempt: number;
+  failures: number;
+};
+/** A task and the token under which it was held. */
+export type TaskToken = {
+  id: string;
+  /** fencing token of the grant */
+  token: number;
+};
+/** Tasks that the session holds, each with its token. */
+export type FinishTasksBody = {
+  /** id of a session */
+  session: string;
+  tasks: Array<HeldTask>;
+};
+/** A task and the token of its grant. */
+export type HeldTask = {
+  /** 1..200 bytes of UTF-8 without control characters */
+  id: string;
+  /** fencing token of the grant */
+  token: number;
+};
+/** The ids of the finished tasks, and the refused ones. */
+export type TasksFinished = {
+  finished: Array<string>;
+  refused: Array<RefusedTask>;
+};
+/** A task that was refused. `current_token` is that of its newest grant, or null. */
+export type RefusedTask = {
+  id: string;
+  code: string;
+  /** fencing token of the grant */
+  current_token: number | null;
+};
+/** Tasks that the session holds and does not finish. The attempt counts as failed only if there is an `error`. */
+export type ReleaseTasksBody = {
+  /** id of a session */
+  session: string;
+  tasks: Array<HeldTask>;
+  /** time until other workers can get the tasks; default: 0s */
+  delay?: string;
+  error?: AttemptError | null;
+  /** give the tasks up, as after too many failed attempts */
+  final?: boolean;
+};
+/** The ids of the released tasks, and the refused ones. */
+export type TasksReleased = {
+  released: Array<string>;
+  refused: Array<RefusedTask>;
+};
+/** Take tasks of a pool away from their workers, without two workers at a time. The holder is asked to stop, and its session cannot be renewed until it has released the grant. The response comes when the grant has ended, or after `wait`. */
+export type RevokeTasks = {
+  /** only the grant with this token; default: all */
+  token?: number | null;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+  /** only this task */
+  task?: string | null;
+};
+/** Stop working in a pool, and release the session's tasks. */
+export type LeavePool = {
+  /** id of a session */
+  session: string;
+};
+/** The session no longer works in the pool; `freed` tasks were released. */
+export type PoolLeft = {
+  freed: number;
+  left: boolean;
+};
+/** Whether the schedule is paused. */
+export type TaskPaused = {
+  paused: boolean;
+};
+/** The run was started, buffered until the current one ends, or skipped. */
+export type TaskRan = {
+  run: "buffered" | "skipped" | "started";
+};
+/** One task with its runs, oldest first. `holder`, `token` and `held_for_ms` are those of the oldest run that is held, `attempts` and `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in the pool that can do the task. `job`: each slot puts this job instead of starting a run. */
+export type TaskView = {
+  id: string;
+  state: "blocked" | "delayed" | "failed" | "free" | "held" | "over" | "paused" | "scheduled";
+  /** as a payload, or null */
+  data: unknown;
+  holder: string | null;
+  /** fencing token of the grant */
+  token: number | null;
+  /** milliseconds */
+  held_for_ms: number | null;
+  runs: Array<RunView>;
+  schedule: ScheduleView | null;
+  next_slot_ms: number | null;
+  next_due_ms: number | null;
+  buffered_slot_ms: number | null;
+  fired: number;
+  skipped: number;
+  missed: number;
+  attempts: number;
+  failures: number;
+  max_failures: number;
+  last_error: LastError | null;
+  worker_count: number;
+  last_run: LastRun | null;
+  job: JobTemplate | null;
+};
+/** One run of a task, scheduled for `slot_ms`. A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts` counts the grants, `failures` those that failed. */
+export type RunView = {
+  state: "blocked" | "delayed" | "failed" | "free" | "held";
+  slot_ms: number | null;
+  holder: string | null;
+  /** fencing token of the grant */
+  token: number | null;
+  /** milliseconds */
+  held_for_ms: number | null;
+  /** milliseconds */
+  delayed_for_ms: number | null;
+  attempts: number;
+  failures: number;
+};
+/** A schedule, with durations in milliseconds. The default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one. */
+export type ScheduleView = {
+  /** milliseconds */
+  every_ms: number | null;
+  start_ms: number | null;
+  cron: string | null;
+  timezone: string | null;
+  overlap: "allow" | "buffer" | "skip";
+  /** milliseconds */
+  catchup_window_ms: number;
+  /** milliseconds */
+  jitter_ms: number;
+  paused: boolean;
+};
+/** An attempt of a scheduled task that has ended, at `ended_at_ms` since 1970. `result`: `finished`, `failed`, or the event by which the worker lost it, such as `released`. `worker`: the name or id of the session. */
+export type LastRun = {
+  result: string;
+  worker: string;
+  /** milliseconds */
+  ended_at_ms: number;
+  /** milliseconds */
+  duration_ms: number;
+};
+/** The job that each slot of a schedule puts. Its body is the data of the task, or else its id. */
+export type JobTemplate = {
+  /** 1..200 bytes of UTF-8 without control characters */
+  tube: string;
+  /** smaller numbers are served first */
+  priority: number;
+  ttr_ms: number;
+  /** 1..200 bytes of UTF-8 without control characters */
+  key: string | null;
+  /** 1..200 bytes of UTF-8 without control characters */
+  group: string | null;
+  keep_ms: number | null;
+  dead_letter: DeadLetter | null;
+};
+/** The last attempts of a scheduled task, newest first. A node keeps 20 for each of the 1,000 tasks that ran last, in its memory. After a restart, it has those since its last snapshot, and at least the last one. */
+export type TaskHistory = {
+  runs: Array<LastRun>;
+};
+/** One pool with its sessions, in order of joining, and a page of its tasks, by id. */
+export type PoolView = {
+  pool: string;
+  cap: number | null;
+  give_back: boolean;
+  task_count: number;
+  run_count: number;
+  free_count: number;
+  delayed_count: number;
+  failed_count: number;
+  share: number;
+  sessions: Array<PoolSession>;
+  tasks: Array<TaskView>;
+  next?: string | null;
+};
+/** A session that works in the pool: the number of tasks that it holds, and its fair share. */
+export type PoolSession = {
+  session: string;
+  held: number;
+  share: number;
+  /** milliseconds */
+  joined_for_ms: number;
+  waiting: boolean;
+};
+/** Pools by name; pass `next` as `after` to get the next page. */
+export type PoolPage = {
+  pools: Array<PoolSummary>;
+  next?: string | null;
+};
+/** One pool. Of its `run_count` runs, `free_count` can be assigned now and `delayed_count` later; `failed_count` were given up. `share` is that of a worker that can do all tasks. */
+export type PoolSummary = {
+  pool: string;
+  cap: number | null;
+  give_back: boolean;
+  task_count: number;
+  run_count: number;
+  free_count: number;
+  delayed_count: number;
+  failed_count: number;
+  share: number;
+  session_count: number;
+};
+/** Enter a barrier together with others, waiting at most `wait` until `size` sessions are there. All of them enter in the same step. A session that is inside gets the same response again. While a round is not over, further sessions wait for the next one. */
+export type EnterBarrier = {
+  /** id of a session */
+  session: string;
+  /** number of sessions that have to be there */
+  size: number;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+};
+/** All sessions are there, and have entered. Each has a fencing token of its own. */
+export type BarrierEntered = {
+  name: string;
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  size: number;
+};
+/** Leave a barrier if `token` is still valid, and wait at most `wait` until all have left. The session has left even if others remain: repeat the request to wait longer. When all have left, the round is over, and the next one can begin. */
+export type LeaveBarrier = {
+  /** id of a session */
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+};
+/** The session has left; `remaining` sessions are still inside. */
+export type BarrierLeft = {
+  remaining: number;
+};
+/** Make members leave a barrier, so that the others can continue. The holder is asked to stop, and its session cannot be renewed until it has released the grant. The response comes when the grant has ended, or after `wait`. */
+export type RevokeMember = {
+  /** only the grant with this token; default: all */
+  token?: number | null;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+  /** maximum time to wait; default: do not wait */
+  wait?: string | null;
+};
+/** One barrier: the sessions of the current round, and those that wait, by arrival. */
+export type BarrierView = {
+  name: string;
+  size: number;
+  inside: number;
+  members: Array<BarrierMember>;
+  waiters: Array<BarrierWaiter>;
+};
+/** A session of the current round. */
+export type BarrierMember = {
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  /** milliseconds */
+  entered_for_ms: number;
+  has_left: boolean;
+};
+/** A session that waits to enter. Its request is withdrawn after `expires_in_ms`. */
+export type BarrierWaiter = {
+  session: string;
+  /** milliseconds */
+  waited_ms: number;
+  /** milliseconds */
+  expires_in_ms: number;
+};
+/** Barriers by name; pass `next` as `after` to get the next page. */
+export type BarrierPage = {
+  barriers: Array<BarrierView>;
+  next?: string | null;
+};
+/** Set the rights of a role. Tokens with this role have them immediately. */
+export type SetRole = {
+  /** such as "use locks/orders" for all locks whose names begin with orders, or "read *" */
+  rights: Array<string>;
+  /** requests per second that each principal with this role may send to each node, without keepalives and releases; default: no limit */
+  rate?: number | null;
+};
+/** The role has these rights. */
+export type RoleSet = {
+  role: string;
+  rights: Array<string>;
+  rate: number | null;
+};
+/** Roles by name; pass `next` as `after` to get the next page. */
+export type RolePage = {
+  roles: Array<RoleView>;
+  next?: string | null;
+};
+/** A role and its rights. `rate`: requests per second, or null. */
+export type RoleView = {
+  role: string;
+  rights: Array<string>;
+  rate?: number | null;
+};
+/** Create or replace a token, which is then `ct_<id>_<secret>`. The secret is a random text that only the client knows. `coterie tokens create` chooses it. */
+export type SetToken = {
+  /** SHA-256 of the secret in hexadecimal */
+  digest: string;
+  /** who uses the token; sessions belong to it */
+  principal: string;
+  /** names of existing roles */
+  roles: Array<string>;
+  /** the token expires after this time; default: never */
+  ttl?: string | null;
+};
+/** The token can be used. `expires_ms`: milliseconds since 1970, or null. */
+export type TokenSet = {
+  id: string;
+  principal: string;
+  roles: Array<string>;
+  expires_ms: number | null;
+};
+/** Tokens by id; pass `next` as `after` to get the next page. */
+export type TokenPage = {
+  tokens: Array<TokenView>;
+  next?: string | null;
+};
+/** A token without its secret. `expires_ms`: milliseconds since 1970, or null. */
+export type TokenView = {
+  id: string;
+  principal: string;
+  roles: Array<string>;
+  expires_ms: number | null;
+};
+/** Set how many objects of a kind can exist with names that begin in the same way. Existing objects remain, even if they are more. */
+export type SetQuota = {
+  /** maximum number of objects or bytes */
+  limit: number;
+};
+/** The quota is in force. */
+export type QuotaSet = {
+  objects: string;
+  limit: number;
+};
+/** Quotas by the objects that they limit; pass `next` as `after` to get the next page. */
+export type QuotaPage = {
+  quotas: Array<QuotaView>;
+  next?: string | null;
+};
+/** A quota. `used`: number of such objects or bytes; if it is for each kind, of the kind with the most. */
+export type QuotaView = {
+  objects: string;
+  limit: number;
+  used: number;
+};
+/** Who sends the request. `principal` is empty if access control is off and there is no token. */
+export type PrincipalView = {
+  principal: string;
+  roles: Array<string>;
+  rights: Array<string>;
+};
+/** The shares at one node; only the pool `memory-bytes` is the same at all nodes. `rate`: requests per second that the client may send to each node, or null. */
+export type UsageView = {
+  node: string;
+  rate: number | null;
+  shares: Array<ShareView>;
+};
+/** How much of a pool a principal uses. `limit` changes with the use of the others. For clients without a valid token, `principal` is empty, and `address` is set. */
+export type ShareView = {
+  pool: string;
+  principal: string;
+  address: string | null;
+  used: number;
+  limit: number;
+};
+/** Execute several commands in one step. `atomic`: all of them or none. */
+export type BatchBody = {
+  commands: Array<BatchCommand>;
+  atomic?: boolean;
+};
+/** The commands were executed. `answers` are in their order. */
+export type BatchDone = {
+  answers: Array<BatchResult>;
+};
+/** Status and body of the response to one command. */
+export type BatchResult = {
+  status: number;
+  /** as in the response to the command alone */
+  body: unknown;
+};
+/** Events in order. Log entries are complete, so there may be more events than `limit`. Pass `next` as `after` to get the next page. `lost`: this node no longer has all events since `after`; read the state instead. `more`: there are more events now. */
+export type EventPage = {
+  events: Array<WatchEvent>;
+  next: number;
+  lost: boolean;
+  more: boolean;
+};
+/** What the session waits for, or the requested object, and a deadlock if there is one. `looked_at`: number of sessions examined for deadlocks; `complete`: no limit was reached. */
+export type Explained = {
+  session: string;
+  wants: Array<ExplainedWait>;
+  deadlock: Deadlock | null;
+  looked_at: number;
+  complete: boolean;
+};
+/** An object that the session wants, and what blocks it. `holds`: the session already holds it, or a part of it. `granted_when`: `now` if a request would be granted; `all_gone` after all blockers have left; `some_gone` after some holders have left; `later` if something else has to happen first (a job is put, a pause ends, a limit is raised); `never` if the object does not exist. `advice` has the details. `free_in_ms`: time until all holders have expired if none of their sessions is renewed; null if this is unknown. */
+export type ExplainedWait = {
+  want: string;
+  kind: string;
+  name: string;
+  waits: boolean;
+  holds: boolean;
+  position: number;
+  /** milliseconds */
+  waited_ms: number | null;
+  /** milliseconds */
+  wait_ends_in_ms: number | null;
+  holders: Array<BlockerView>;
+  ahead: Array<BlockerView>;
+  shown_all: boolean;
+  granted_when: string;
+  /** milliseconds */
+  free_in_ms: number | null;
+  advice: string;
+};
+/** A holder, or a waiter that is ahead. `session` is null for clients without a session. `since_ms_ago`: time since its grant, or since it waits. `session_expires_in_ms`: time until its session expires unless it is renewed. `note`: what a holder holds it for. */
+export type BlockerView = {
+  session: string | null;
+  /** fencing token of the grant */
+  token: number | null;
+  position: number | null;
+  /** milliseconds */
+  since_ms_ago: number;
+  /** milliseconds */
+  session_expires_in_ms: number | null;
+  note?: string | null;
+};
+/** Sessions that wait for each other. `likely`: all sessions that could release the objects are waiting. Only another thread of one of them can still release something. */
+export type Deadlock = {
+  likely: boolean;
+  sessions: Array<string>;
+  circle: Array<DeadlockStep>;
+  advice: string;
+};
+/** `session` waits for `want`, and `blocked_by` holds it or waits ahead. The name in `want` is … if the client may not read it. */
+export type DeadlockStep = {
+  session: string;
+  want: string;
+  blocked_by: string;
+};
+/** Cycles of waiting sessions. `complete`: the search reached no limit. */
+export type Deadlocks = {
+  deadlocks: Array<Deadlock>;
+  complete: boolean;
+};
+/** The problems of the objects that the client may read. `incomplete`: `tubes`, `pools` or `locks` if only the first 5,000 of them were examined; use a prefix. Only locks with waiters count. */
+export type Warnings = {
+  warnings: Array<WarningGroup>;
+  incomplete: Array<string>;
+};
+/** The number of objects with the same problem, and the five with the highest values. `jobs_dead`, `jobs_buried`: the number of such jobs in a tube. `runs_failed`: runs of a pool that were given up. `schedule_late`: milliseconds for which a scheduled run has had no worker, from 5 minutes. `tube_behind`: milliseconds for which a job has been ready, from 10 minutes, unless all ready jobs may be dead ones. `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for elections. */
+export type WarningGroup = {
+  reason: "jobs_buried" | "jobs_dead" | "lock_wait" | "runs_failed" | "schedule_late" | "tube_behind";
+  count: number;
+  worst: Array<AffectedObject>;
+};
+/** A tube, pool or lock. The reason of the warning says what `value` is. */
+export type AffectedObject = {
+  name: string;
+  value: number;
+};
+/** The work in progress, and then the waiting workers, in tubes and pools that the client may read. `complete` is false if there are more than 1,000 activities, or 5,000 tubes or pools; use a prefix. */
+export type Workers = {
+  activities: Array<WorkerActivity>;
+  complete: boolean;
+};
+/** A worker has had a `job` or a `task` for `held_for_ms`. Without both, it waits for work. It has either a `tube` or a `pool`. `worker` is the name that it has sent to reserve jobs. */
+export type WorkerActivity = {
+  tube?: string | null;
+  pool?: string | null;
+  session?: string | null;
+  worker?: string | null;
+  job?: number | null;
+  task?: string | null;
+  /** milliseconds */
+  held_for_ms?: number | null;
+};
+/** Series of at most 120 points, `step_ms` apart, from `start_ms` since 1970 until now. A point is the mean of the samples that this node took, or null if it took none. Without a name, it is the sum over the `objects` that the client may read, or their maximum if the series ends with `_ms`. `complete` is false if the node has no samples of some of them, because there are too many. */
+export type Trends = {
+  start_ms: number;
+  /** milliseconds */
+  step_ms: number;
+  series: Record<string, Array<number | null>>;
+  objects: number;
+  complete: boolean;
+};
+/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. */
+export type ClusterView = {
+  cluster: string;
+  cluster_id: string | null;
+  node: string;
+  leader: string | null;
+  role: string;
+  term: number;
+  commit: number;
+  applied: number;
+  digest: string;
+  ready: boolean;
+  why_not_ready: string | null;
+  level: number;
+  voters: Array<string>;
+  failures_tolerated: number;
+  missing_connections: Array<Array<string>>;
+  refusals: Record<string, string>;
+  nodes: Array<NodeView>;
+};
+/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `replaces` is the node that is removed when this one is a voter. `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete backup since its process started, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported. */
+export type NodeView = {
+  id: string;
+  http: string;
+  state: string;
+  applied: number;
+  lag: number;
+  connected: boolean;
+  last_heard_ms: number | null;
+  digest: string;
+  version: string;
+  fronts: Record<string, string>;
+  newest_level: number | null;
+  diverged: boolean;
+  member: string;
+  address: string;
+  replaces: string | null;
+  memory: number | null;
+  storage: Storage | null;
+  backup_at_ms: number | null;
+  access: boolean | null;
+  expired_certificates: Array<string>;
+  round_trip_ms: number | null;
+  measured_round_trip_ms: number | null;
+  leader_priority: number | null;
+};
+/** The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970. */
+export type Storage = {
+  disk_bytes: number;
+  disk_free_bytes: number;
+  log_bytes: number;
+  snapshot_bytes: number | null;
+  snapshot_at_ms: number | null;
+};
+/** Found a cluster of this node and its `peers`, which must all run and be empty. To restore a backup, upload it to this node, and give the name of the upload in `backup`. Fencing tokens then continue above `above`. If the backup has access tokens, `keep_tokens` must list the ids of those that stay valid, or `*` for all. */
+export type Init = {
+  backup?: string | null;
+  above?: number;
+  keep_tokens?: Array<string> | null;
+};
+/** The bytes of a backup from `offset` on, at most 1 MiB. The client chooses the name `backup`. */
+export type UploadPiece = {
+  backup: string;
+  offset: number;
+  /** text, {"base64": "…"} for bytes (in CBOR also a byte string), or other JSON */
+  data: unknown;
+};
+/** The feature level of the cluster. */
+export type LevelView = {
+  level: number;
+};
+/** Transfer leadership to the node `to`, or to the one with the longest log. */
+export type Transfer = {
+  to?: string | null;
+};
+/** The leader after the transfer, as seen by this node. */
+export type LeaderView = {
+  leader: string | null;
+  term: number;
+};
+/** Add the node `name`, which its peers reach at `address` (host:port). It becomes a voter when it has the log, unless `voter` is false. Then the node `replaces` is removed. */
+export type AddMember = {
+  name: string;
+  address: string;
+  voter?: boolean;
+  replaces?: string | null;
+};
+/** The new `address` (host:port) at which its peers reach a node. */
+export type UpdateMember = {
+  address: string;
+};
+/** Replace a node that has lost its data, by itself or by the new node `by` at `address`. The replacement of a learner is a learner. */
+export type ReplaceMember = {
+  by?: string | null;
+  address?: string | null;
+};
+/** `call`: method and path of a request; further members: fields of its body */
+export type PathCommand = {
+  call: string;
+  [member: string]: unknown;
+};
+/** Open a session; it expires `ttl` after its last keepalive. */
+export type OpenSessionCommand = {
+  call: "openSession";
+  /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
+  ttl: string;
+  /** 1..200 bytes of UTF-8 without control characters */
+  name?: string | null;
+  meta?: Record<string, unknown> | null;
+};
+/** Renew several sessions in one step. */
+export type RenewSessionsCommand = {
+  call: "renewSessions";
+  sessions: Array<string>;
+};
+/** Renew a session for its whole TTL. */
+export type RenewSessionCommand = {
+  call: "renewSession";
+  session: string;
+  /** the TTL from now on; a shorter one takes effect at once */
+  ttl?: string | null;
+};
+/** End a session of another client, without two holders of its grants. */
+export type RevokeSessionCommand = {
+  call: "revokeSession";
+  session: string;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+};
+/** Revoke all sessions that a principal has now, without two holders of their grants. */
+export type RevokeSessionsCommand = {
+  call: "revokeSessions";
+  /** whose sessions are revoked */
+  principal: string;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+};
+/** Close a session; everything it holds is released before the response. */
+export type CloseSessionCommand = {
+  call: "closeSession";
+  session: string;
+};
+/** Acquire several locks in one step, all or none, waiting at most `wait`. */
+export type AcquireLocksCommand = {
+  call: "acquireLocks";
+  /** id of a session */
+  session: string;
+  locks: Array<WantedLock>;
+  /** smaller numbers are served first */
+  priority?: number;
+};
+/** Release several locks, all or none. */
+export type ReleaseLocksCommand = {
+  call: "releaseLocks";
+  /** id of a session */
+  session: string;
+  locks: Array<HeldLock>;
+};
+/** Acquire a lock, waiting at most `wait`. */
+export type AcquireLockCommand = {
+  call: "acquireLock";
+  name: string;
+  /** id of a session */
+  session?: string | null;
+  /** exclusive, or shared with other readers; default: exclusive */
+  mode?: "exclusive" | "shared";
+  /** smaller numbers are served first */
+  priority?: number;
+  /** what it is held for, such as "deploy 812"; others see it */
+  note?: string | null;
+  /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
+  ttl?: string | null;
+};
+/** Release a lock, if `token` is still valid. */
+export type ReleaseLockCommand = {
+  call: "releaseLock";
+  name: string;
+  /** id of a session */
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+};
+/** Take a lock away from its holders, without two holders at a time. */
+export type RevokeLockCommand = {
+  call: "revokeLock";
+  name: string;
+  /** only the grant with this token; default: all */
+  token?: number | null;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+};
+/** Create a semaphore (201), or change its limit (200). */
+export type SetSemaphoreCommand = {
+  call: "setSemaphore";
+  name: string;
+  /** number of units; 0 closes the semaphore */
+  limit: number;
+};
+/** Delete a semaphore without holders and waiters. */
+export type DeleteSemaphoreCommand = {
+  call: "deleteSemaphore";
+  name: string;
+};
+/** Acquire units of a semaphore, waiting at most `wait`. */
+export type AcquireSemaphoreCommand = {
+  call: "acquireSemaphore";
+  name: string;
+  /** id of a session */
+  session?: string | null;
+  /** number of units; default: 1 */
+  units?: number;
+  /** smaller numbers are served first */
+  priority?: number;
+  /** what it is held for, such as "deploy 812"; others see it */
+  note?: string | null;
+  /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
+  ttl?: string | null;
+};
+/** Release units of a grant, by default all, if `token` is still valid. */
+export type ReleaseSemaphoreCommand = {
+  call: "releaseSemaphore";
+  name: string;
+  /** id of a session */
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+  /** number of units; default: all */
+  units?: number | null;
+};
+/** Take units away from their holders, without exceeding the limit. */
+export type RevokeSemaphoreCommand = {
+  call: "revokeSemaphore";
+  name: string;
+  /** only the grant with this token; default: all */
+  token?: number | null;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+};
+/** Issue a ticket, or change its data; a claim on it is kept. */
+export type IssueTicketCommand = {
+  call: "issueTicket";
+  name: string;
+  /** 1..200 bytes of UTF-8 without control characters */
+  ticket: string;
+  /** the ticket ends with it; default: it is permanent */
+  session?: string | null;
+  /** data for the client that claims the ticket */
+  data?: unknown;
+  /** claims can select tickets by them */
+  labels?: Record<string, string> | null;
+};
+/** Revoke a ticket. A claim on it is revoked too, and the ticket ends with that claim. */
+export type RevokeTicketCommand = {
+  call: "revokeTicket";
+  name: string;
+  ticket: string;
+  session?: string;
+};
+/** Claim a ticket, or several, waiting at most `wait`. */
+export type ClaimTicketCommand = {
+  call: "claimTicket";
+  name: string;
+  /** id of a session */
+  session?: string | null;
+  /** only this ticket */
+  ticket?: string | null;
+  /** claim one more if the session already has one */
+  another?: boolean;
+  /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
+  ttl?: string | null;
+  /** only tickets with all these labels */
+  labels?: Record<string, string> | null;
+  /** claim this number of tickets in one step, all or none */
+  count?: number | null;
+  /** smaller numbers are served first */
+  priority?: number;
+  /** what it is held for, such as "deploy 812"; others see it */
+  note?: string | null;
+};
+/** Release a ticket, if `token` is still valid. */
+export type ReleaseTicketCommand = {
+  call: "releaseTicket";
+  name: string;
+  /** id of a session */
+  session: string;
+  /** 1..200 bytes of UTF-8 without control characters */
+  ticket: string;
+  /** fencing token of the grant */
+  token: number;
+};
+/** Let the holder of a ticket finish, and grant it to no other claim. */
+export type DrainTicketCommand = {
+  call: "drainTicket";
+  name: string;
+  ticket: string;
+  /** of its issuer, which is stopping: drain it only until it is issued again */
+  session?: string | null;
+};
+/** Let a drained ticket be claimed again. */
+export type ResumeTicketCommand = {
+  call: "resumeTicket";
+  name: string;
+  ticket: string;
+};
+/** Take tickets away from their claimants, without two holders at a time. */
+export type RevokeClaimCommand = {
+  call: "revokeClaim";
+  name: string;
+  /** only the grant with this token; default: all */
+  token?: number | null;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+  /** only this ticket */
+  ticket?: string | null;
+};
+/** Create a FIFO queue; 200 if one with the same name and settings exists. */
+export type CreateFifoCommand = {
+  call: "createFifo";
+  /** name of the queue; default: a random name */
+  name?: string | null;
+  /** maximum length of one wait for the turn; the ticket stays in the queue */
+  wait_timeout?: string;
+  /** how long the client has to accept its turn */
+  accept_timeout?: string;
+  /** maximum length of an accepted turn */
+  done_timeout?: string;
+  /** delete the queue after this time without tickets */
+  unused_destroy_timeout?: string;
+  /** allow tickets to set their own timeouts */
+  allow_overrides?: boolean;
+};
+/** Delete a FIFO queue. */
+export type DeleteFifoCommand = {
+  call: "deleteFifo";
+  fifo: string;
+  force?: boolean;
+};
+/** Take a ticket at the end of the queue. */
+export type JoinFifoCommand = {
+  call: "joinFifo";
+  fifo: string;
+  /** maximum length of one wait for the turn; the ticket stays in the queue */
+  wait_timeout?: string | null;
+  /** how long the client has to accept its turn */
+  accept_timeout?: string | null;
+  /** maximum length of an accepted turn */
+  done_timeout?: string | null;
+};
+/** Wait for the ticket's turn and accept it; a repeat returns the same turn. */
+export type AwaitTurnCommand = {
+  call: "awaitTurn";
+  fifo: string;
+  ticket: string;
+};
+/** End the accepted turn; the next ticket gets its turn in the same step. */
+export type FinishTurnCommand = {
+  call: "finishTurn";
+  fifo: string;
+  ticket: string;
+  /** only if this is still the token of the turn */
+  token?: number | null;
+};
+/** Give up a ticket, whatever its state. */
+export type LeaveFifoCommand = {
+  call: "leaveFifo";
+  fifo: string;
+  ticket: string;
+};
+/** Create a waiting room (201), or change its settings (200). */
+export type SetRoomCommand = {
+  call: "setRoom";
+  room: string;
+  /** number of visitors admitted at a time */
+  window_size: number;
+  /** time between admissions */
+  window_interval: string;
+  /** number of admitted groups that are active at the same time */
+  active_windows: number;
+  /** a time with its zone, as in "2026-03-01T08:00:00Z" */
+  opens_at?: string | null;
+  /** visitors can join, but none is admitted */
+  paused?: boolean | null;
+};
+/** Delete a waiting room; its passes become invalid. */
+export type DeleteRoomCommand = {
+  call: "deleteRoom";
+  room: string;
+};
+/** Join the queue and get a pass. */
+export type JoinRoomCommand = {
+  call: "joinRoom";
+  room: string;
+};
+/** Put a job into a tube, ready immediately or later. */
+export type PutJobCommand = {
+  call: "putJob";
+  tube: string;
+  /** text, {"base64": "…"} for bytes (in CBOR also a byte string), or other JSON */
+  body: unknown;
+  /** smaller numbers are served first */
+  priority?: number;
+  /** time until the job is ready; default: 0s */
+  delay?: string;
+  /** how long a reservation lasts; default: 60s */
+  ttr?: string;
+  /** 1..200 bytes of UTF-8 without control characters */
+  key?: string | null;
+  dead_letter?: DeadLetterRule | null;
+  /** time at which the job is ready, with its zone: "2026-03-01T08:00:00Z" */
+  at?: string | null;
+  /** such as a tenant or an account; the groups of a tube take turns */
+  group?: string | null;
+  /** how long the job stays after it is done or cancelled; default: as its tube */
+  keep?: string | null;
+  /** cancel the job that has the key; if it is reserved, it continues without the key */
+  replace?: boolean;
+};
+/** Reserve ready jobs of a tube, or wait for one; the list is empty if there is none. */
+export type ReserveJobsCommand = {
+  call: "reserveJobs";
+  tube: string;
+  /** id of a session */
+  session?: string | null;
+  /** maximum number of jobs; default: 1 */
+  limit?: number;
+  /** name of the worker, shown with its reserved jobs */
+  worker?: string | null;
+};
+/** Reserve ready jobs from several tubes, ordered as if they were one. */
+export type ReserveFromTubesCommand = {
+  call: "reserveFromTubes";
+  /** id of a session */
+  session?: string | null;
+  /** maximum number of jobs; default: 1 */
+  limit?: number;
+  /** name of the worker, shown with its reserved jobs */
+  worker?: string | null;
+  tubes: Array<string>;
+};
+/** Reserve this job if it is ready, delayed or buried. */
+export type ReserveJobCommand = {
+  call: "reserveJob";
+  job: number;
+  /** id of a session */
+  session?: string | null;
+};
+/** Delete a job, usually after processing it. */
+export type DeleteJobCommand = {
+  call: "deleteJob";
+  job: number;
+  /** fencing token of the grant */
+  token?: number | null;
+  /** as a payload, or null */
+  result?: unknown;
+};
+/** Return a reserved job to its tube, ready immediately or later. */
+export type ReleaseJobCommand = {
+  call: "releaseJob";
+  job: number;
+  /** fencing token of the grant */
+  token: number;
+  /** new priority; smaller numbers are served first; default: as before */
+  priority?: number | null;
+  /** time until the job is ready; default: 0s */
+  delay?: string;
+  error?: AttemptError | null;
+  /** time at which the job is ready, with its zone: "2026-03-01T08:00:00Z" */
+  at?: string | null;
+  /** where the error occurred; the last 4,000 characters are stored */
+  traceback?: string | null;
+};
+/** Bury a reserved job until it is kicked. */
+export type BuryJobCommand = {
+  call: "buryJob";
+  job: number;
+  /** fencing token of the grant */
+  token: number;
+  /** new priority; smaller numbers are served first; default: as before */
+  priority?: number | null;
+  error?: AttemptError | null;
+  /** where the error occurred; the last 4,000 characters are stored */
+  traceback?: string | null;
+};
+/** Restart the time-to-run of a reservation. */
+export type TouchJobCommand = {
+  call: "touchJob";
+  job: number;
+  /** fencing token of the grant */
+  token: number;
+};
+/** Make a buried or delayed job ready. */
+export type KickJobCommand = {
+  call: "kickJob";
+  job: number;
+  /** fencing token of the grant */
+  token?: number | null;
+};
+/** Cancel a job unless it is reserved; the response shows which of the two was the case. */
+export type CancelJobCommand = {
+  call: "cancelJob";
+  job: number;
+};
+/** Cancel the job with this key in a tube. */
+export type CancelJobByKeyCommand = {
+  call: "cancelJobByKey";
+  tube: string;
+  key: string;
+};
+/** Make buried jobs of a tube ready, or delayed ones if none is buried. */
+export type KickTubeCommand = {
+  call: "kickTube";
+  tube: string;
+  /** maximum number of jobs; default: 1 */
+  bound?: number;
+};
+/** Delete the jobs of a tube, including reserved ones; at most 2,000 per request. */
+export type PurgeTubeCommand = {
+  call: "purgeTube";
+  tube: string;
+  /** only jobs in this state */
+  state?: "buried" | "delayed" | "ready" | "reserved" | null;
+};
+/** Make the buried or the dead jobs of a tube ready again; at most 2,000 per request. */
+export type RetryJobsCommand = {
+  call: "retryJobs";
+  tube: string;
+  /** instead of buried jobs, bring back those that were moved to this tube */
+  dead_letter?: string | null;
+  /** only the job with this id, if it is among them */
+  only?: number | null;
+};
+/** Replace the settings of a tube; those that are left out are removed. */
+export type SetTubeCommand = {
+  call: "setTube";
+  tube: string;
+  /** maximum number of reserved jobs per group; with 1, each group runs in order */
+  group_limit?: number | null;
+  rate?: RateRule | null;
+  /** how long new jobs stay after they are done or cancelled; default: 0s */
+  keep?: string;
+};
+/** Pause a tube for a time; 0 ends the pause. */
+export type PauseTubeCommand = {
+  call: "pauseTube";
+  tube: string;
+  /** how long; 0 ends the pause */
+  for: string;
+};
+/** Put tasks into a pool: add new ones, update existing ones. */
+export type PutTasksCommand = {
+  call: "putTasks";
+  pool: string;
+  tasks: Array<TaskToPut>;
+  /** remove all other tasks of the pool */
+  replace?: boolean;
+  /** maximum number of tasks per session; 0: only its share */
+  cap?: number | null;
+  /** take tasks away from sessions that are over their share */
+  give_back?: boolean | null;
+};
+/** Remove a task from its pool; its worker loses it and is notified. */
+export type DeleteTaskCommand = {
+  call: "deleteTask";
+  pool: string;
+  task: string;
+};
+/** Delete a pool with all its tasks. */
+export type DeletePoolCommand = {
+  call: "deletePool";
+  pool: string;
+};
+/** Get the session's share of a pool's tasks, old and new. Also renews the session. */
+export type TakeTasksCommand = {
+  call: "takeTasks";
+  pool: string;
+  /** id of a session */
+  session: string;
+  /** maximum number of tasks held; 0: get no new ones */
+  limit?: number | null;
+  /** ids of the tasks that this worker can do; default: all */
+  only?: Array<string> | null;
+  /** keep the tasks in given_back until this worker has released them */
+  confirm?: boolean;
+};
+/** Report finished tasks; each is accepted if its `token` is still valid. */
+export type FinishTasksCommand = {
+  call: "finishTasks";
+  pool: string;
+  /** id of a session */
+  session: string;
+  tasks: Array<HeldTask>;
+};
+/** Return unfinished or failed tasks; they go to the end of the queue. */
+export type ReleaseTasksCommand = {
+  call: "releaseTasks";
+  pool: string;
+  /** id of a session */
+  session: string;
+  tasks: Array<HeldTask>;
+  /** time until other workers can get the tasks; default: 0s */
+  delay?: string;
+  error?: AttemptError | null;
+  /** give the tasks up, as after too many failed attempts */
+  final?: boolean;
+};
+/** Take tasks of a pool away from their workers, without two workers at a time. */
+export type RevokeTasksCommand = {
+  call: "revokeTasks";
+  name: string;
+  /** only the grant with this token; default: all */
+  token?: number | null;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+  /** only this task */
+  task?: string | null;
+};
+/** Stop working in a pool, and release the session's tasks. */
+export type LeavePoolCommand = {
+  call: "leavePool";
+  pool: string;
+  /** id of a session */
+  session: string;
+};
+/** Pause the schedule of a task; the runs of that time are not caught up. */
+export type PauseTaskCommand = {
+  call: "pauseTask";
+  pool: string;
+  task: string;
+};
+/** Resume the schedule of a task, with the next slot. */
+export type ResumeTaskCommand = {
+  call: "resumeTask";
+  pool: string;
+  task: string;
+};
+/** Run a scheduled task now, or retry a failed one. */
+export type RunTaskCommand = {
+  call: "runTask";
+  pool: string;
+  task: string;
+};
+/** Enter a barrier together with others, waiting at most `wait` until `size` sessions are there. */
+export type EnterBarrierCommand = {
+  call: "enterBarrier";
+  name: string;
+  /** id of a session */
+  session: string;
+  /** number of sessions that have to be there */
+  size: number;
+};
+/** Leave a barrier if `token` is still valid, and wait at most `wait` until all have left. */
+export type LeaveBarrierCommand = {
+  call: "leaveBarrier";
+  name: string;
+  /** id of a session */
+  session: string;
+  /** fencing token of the grant */
+  token: number;
+};
+/** Make members leave a barrier, so that the others can continue. */
+export type RevokeBarrierCommand = {
+  call: "revokeBarrier";
+  name: string;
+  /** only the grant with this token; default: all */
+  token?: number | null;
+  /** why, such as "deploy 812"; the holder sees it */
+  reason?: string | null;
+  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
+  force?: boolean;
+};
+/** Set the rights of a role. Tokens with this role have them immediately. */
+export type SetRoleCommand = {
+  call: "setRole";
+  role: string;
+  /** such as "use locks/orders" for all locks whose names begin with orders, or "read *" */
+  rights: Array<string>;
+  /** requests per second that each principal with this role may send to each node, without keepalives and releases; default: no limit */
+  rate?: number | null;
+};
+/** Delete a role. Tokens with this role lose its rights. */
+export type DeleteRoleCommand = {
+  call: "deleteRole";
+  role: string;
+};
+/** Delete a token. Nodes refuse it as soon as they apply this. */
+export type DeleteTokenCommand = {
+  call: "deleteToken";
+  id: string;
+  revoke_sessions?: boolean;
+};
+/** Set how many objects of a kind can exist with names that begin in the same way. */
+export type SetQuotaCommand = {
+  call: "setQuota";
+  objects: string;
+  /** maximum number of objects or bytes */
+  limit: number;
+};
+/** Delete a quota. */
+export type DeleteQuotaCommand = {
+  call: "deleteQuota";
+  objects: string;
+};
+/** A command of a batch. Its `call` is an operation id, or method and path. */
+export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RevokeTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | EnterBarrierCommand | LeaveBarrierCommand | RevokeBarrierCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand | SetQuotaCommand | DeleteQuotaCommand;
+export type BadRequestProblem = ProblemDocument & BadRequestReason & {
+  code?: "bad_request";
+};
+export type PassMissingProblem = ProblemDocument & {
+  code?: "pass_missing";
+};
+export type PassInvalidProblem = ProblemDocument & {
+  code?: "pass_invalid";
+};
+export type CrossSiteProblem = ProblemDocument & {
+  code?: "cross_site";
+};
+export type CertificateMissingProblem = ProblemDocument & {
+  code?: "certificate_missing";
+};
+export type AccessTokenMissingProblem = ProblemDocument & {
+  code?: "access_token_missing";
+};
+export type AccessTokenInvalidProblem = ProblemDocument & {
+  code?: "access_token_invalid";
+};
+export type ForbiddenProblem = ProblemDocument & ForbiddenReason & {
+  code?: "forbidden";
+};
+export type NotFoundProblem = ProblemDocument & {
+  code?: "not_found";
+};
+export type NodeNotFoundProblem = ProblemDocument & {
+  code?: "node_not_found";
+};
+export type MethodNotAllowedProblem = ProblemDocument & {
+  code?: "method_not_allowed";
+};
+export type RequestTimeoutProblem = ProblemDocument & {
+  code?: "request_timeout";
+};
+export type NoCandidateProblem = ProblemDocument & {
+  code?: "no_candidate";
+};
+export type TransferRunningProblem = ProblemDocument & {
+  code?: "transfer_running";
+};
+export type TransferTimedOutProblem = ProblemDocument & {
+  code?: "transfer_timed_out";
+};
+export type AlreadyInitializedProblem = ProblemDocument & {
+  code?: "already_initialized";
+};
+export type InitRunningProblem = ProblemDocument & {
+  code?: "init_running";
+};
+export type PeersMissingProblem = ProblemDocument & {
+  code?: "peers_missing";
+};
+export type PeersDifferProblem = ProblemDocument & {
+  code?: "peers_differ";
+};
+export type BackupInvalidProblem = ProblemDocument & {
+  code?: "backup_invalid";
+};
+export type TokensUndecidedProblem = ProblemDocument & {
+  code?: "tokens_undecided";
+};
+export type MemberExistsProblem = ProblemDocument & {
+  code?: "member_exists";
+};
+export type LastVoterProblem = ProblemDocument & {
+  code?: "last_voter";
+};
+export type MembersChangingProblem = ProblemDocument & {
+  code?: "members_changing";
+};
+export type NoMajorityProblem = ProblemDocument & {
+  code?: "no_majority";
+};
+export type NotLeaderProblem = ProblemDocument & {
+  code?: "not_leader";
+};
+export type UpgradeNotFinishedProblem = ProblemDocument & {
+  code?: "upgrade_not_finished";
+};
+export type NodesNotUpgradedProblem = ProblemDocument & {
+  code?: "nodes_not_upgraded";
+};
+export type WrongClusterProblem = ProblemDocument & {
+  code?: "wrong_cluster";
+};
+export type TooLargeProblem = ProblemDocument & {
+  code?: "too_large";
+};
+export type UnsupportedMediaTypeProblem = ProblemDocument & {
+  code?: "unsupported_media_type";
+};
+export type ExpectationFailedProblem = ProblemDocument & {
+  code?: "expectation_failed";
+};
+export type ShareExceededProblem = ProblemDocument & {
+  code?: "share_exceeded";
+};
+export type RateLimitedProblem = ProblemDocument & {
+  code?: "rate_limited";
+};
+export type MemoryShareExceededProblem = ProblemDocument & {
+  code?: "memory_share_exceeded";
+};
+export type HeadTooLargeProblem = ProblemDocument & {
+  code?: "head_too_large";
+};
+export type InternalProblem = ProblemDocument & {
+  code?: "internal";
+};
+export type NotSupportedProblem = ProblemDocument & {
+  code?: "not_supported";
+};
+export type NoLeaderProblem = ProblemDocument & {
+  code?: "no_leader";
+};
+export type OverloadedProblem = ProblemDocument & {
+  code?: "overloaded";
+};
+export type ShuttingDownProblem = ProblemDocument & {
+  code?: "shutting_down";
+};
+export type NotReadyProblem = ProblemDocument & {
+  code?: "not_ready";
+};
+export type TimeoutProblem = ProblemDocument & {
+  code?: "timeout";
+};
+export type ConnectionLostProblem = ProblemDocument & {
+  code?: "connection_lost";
+};
+export type DiskFullProblem = ProblemDocument & {
+  code?: "disk_full";
+};
+export type MemoryFullProblem = ProblemDocument & {
+  code?: "memory_full";
+};
+export type BatchRefusedProblem = ProblemDocument & BatchRefusedReason & {
+  code?: "batch_refused";
+};
+export type SessionNotFoundProblem = ProblemDocument & SessionNotFound & {
+  code?: "session_not_found";
+};
+export type SessionExpiredProblem = ProblemDocument & SessionExpired & {
+  code?: "session_expired";
+};
+export type StaleTokenProblem = ProblemDocument & StaleToken & {
+  code?: "stale_token";
+};
+export type NotHolderProblem = ProblemDocument & NotHolder & {
+  code?: "not_holder";
+};
+export type GrantEndedProblem = ProblemDocument & GrantEnded & {
+  code?: "grant_ended";
+};
+export type QueueFullProblem = ProblemDocument & QueueFull & {
+  code?: "queue_full";
+};
+export type WithdrawnProblem = ProblemDocument & Withdrawn & {
+  code?: "withdrawn";
+};
+export type IdempotencyKeyReusedProblem = ProblemDocument & KeyReused & {
+  code?: "idempotency_key_reused";
+};
+export type RevokedProblem = ProblemDocument & Revoked & {
+  code?: "revoked";
+};
+export type TooManyGrantsProblem = ProblemDocument & TooManyGrants & {
+  code?: "too_many_grants";
+};
+export type LockHeldProblem = ProblemDocument & LockHeld & {
+  code?: "lock_held";
+};
+export type SemaphoreNotFoundProblem = ProblemDocument & SemaphoreNotFound & {
+  code?: "semaphore_not_found";
+};
+export type SemaphoreFullProblem = ProblemDocument & SemaphoreFull & {
+  code?: "semaphore_full";
+};
+export type SemaphoreTooSmallProblem = ProblemDocument & SemaphoreTooSmall & {
+  code?: "semaphore_too_small";
+};
+export type SemaphoreInUseProblem = ProblemDocument & SemaphoreInUse & {
+  code?: "semaphore_in_use";
+};
+export type ResourceNotFoundProblem = ProblemDocument & ResourceNotFound & {
+  code?: "resource_not_found";
+};
+export type TicketNotFoundProblem = ProblemDocument & TicketNotFound & {
+  code?: "ticket_not_found";
+};
+export type NotIssuerProblem = ProblemDocument & NotIssuer & {
+  code?: "not_issuer";
+};
+export type NoTicketFreeProblem = ProblemDocument & NoTicketFree & {
+  code?: "no_ticket_free";
+};
+export type WrongKindProblem = ProblemDocument & WrongKind & {
+  code?: "wrong_kind";
+};
+export type FifoExistsProblem = ProblemDocument & FifoExists & {
+  code?: "fifo_exists";
+};
+export type FifoNotFoundProblem = ProblemDocument & FifoNotFound & {
+  code?: "fifo_not_found";
+};
+export type FifoInUseProblem = ProblemDocument & FifoInUse & {
+  code?: "fifo_in_use";
+};
+export type OverridesNotAllowedProblem = ProblemDocument & OverridesNotAllowed & {
+  code?: "overrides_not_allowed";
+};
+export type NotYourTurnProblem = ProblemDocument & NotYourTurn & {
+  code?: "not_your_turn";
+};
+export type NotAcceptedProblem = ProblemDocument & TurnNotAccepted & {
+  code?: "not_accepted";
+};
+export type RoomNotFoundProblem = ProblemDocument & RoomNotFound & {
+  code?: "room_not_found";
+};
+export type RoomInUseProblem = ProblemDocument & RoomInUse & {
+  code?: "room_in_use";
+};
+export type DuplicateKeyProblem = ProblemDocument & DuplicateKey & {
+  code?: "duplicate_key";
+};
+export type NotReservedProblem = ProblemDocument & NotReserved & {
+  code?: "not_reserved";
+};
+export type JobReservedProblem = ProblemDocument & JobReserved & {
+  code?: "job_reserved";
+};
+export type JobNotFoundProblem = ProblemDocument & JobNotFound & {
+  code?: "job_not_found";
+};
+export type PoolNotFoundProblem = ProblemDocument & PoolNotFound & {
+  code?: "pool_not_found";
+};
+export type TaskNotFoundProblem = ProblemDocument & TaskNotFound & {
+  code?: "task_not_found";
+};
+export type TaskNotScheduledProblem = ProblemDocument & TaskNotScheduled & {
+  code?: "task_not_scheduled";
+};
+export type BarrierIncompleteProblem = ProblemDocument & BarrierIncomplete & {
+  code?: "barrier_incomplete";
+};
+export type BarrierSizeDiffersProblem = ProblemDocument & BarrierSizeDiffers & {
+  code?: "barrier_size_differs";
+};
+export type BarrierNotFoundProblem = ProblemDocument & BarrierNotFound & {
+  code?: "barrier_not_found";
+};
+export type RoleNotFoundProblem = ProblemDocument & RoleNotFound & {
+  code?: "role_not_found";
+};
+export type AccessTokenNotFoundProblem = ProblemDocument & AccessTokenNotFound & {
+  code?: "access_token_not_found";
+};
+export type QuotaNotFoundProblem = ProblemDocument & QuotaNotFound & {
+  code?: "quota_not_found";
+};
+/** The problem documents, by their code. */
+export interface Problems {
+  "bad_request": BadRequestProblem;
+  "pass_missing": PassMissingProblem;
+  "pass_invalid": PassInvalidProblem;
+  "cross_site": CrossSiteProblem;
+  "certificate_missing": CertificateMissingProblem;
+  "access_token_missing": AccessTokenMissingProblem;
+  "access_token_invalid": AccessTokenInvalidProblem;
+  "forbidden": ForbiddenProblem;
+  "not_found": NotFoundProblem;
+  "node_not_found": NodeNotFoundProblem;
+  "method_not_allowed": MethodNotAllowedProblem;
+  "request_timeout": RequestTimeoutProblem;
+  "no_candidate": NoCandidateProblem;
+  "transfer_running": TransferRunningProblem;
+  "transfer_timed_out": TransferTimedOutProblem;
+  "already_initialized": AlreadyInitializedProblem;
+  "init_running": InitRunningProblem;
+  "peers_missing": PeersMissingProblem;
+  "peers_differ": PeersDifferProblem;
+  "backup_invalid": BackupInvalidProblem;
+  "tokens_undecided": TokensUndecidedProblem;
+  "member_exists": MemberExistsProblem;
+  "last_voter": LastVoterProblem;
+  "members_changing": MembersChangingProblem;
+  "no_majority": NoMajorityProblem;
+  "not_leader": NotLeaderProblem;
+  "upgrade_not_finished": UpgradeNotFinishedProblem;
+  "nodes_not_upgraded": NodesNotUpgradedProblem;
+  "wrong_cluster": WrongClusterProblem;
+  "too_large": TooLargeProblem;
+  "unsupported_media_type": UnsupportedMediaTypeProblem;
+  "expectation_failed": ExpectationFailedProblem;
+  "share_exceeded": ShareExceededProblem;
+  "rate_limited": RateLimitedProblem;
+  "memory_share_exceeded": MemoryShareExceededProblem;
+  "head_too_large": HeadTooLargeProblem;
+  "internal": InternalProblem;
+  "not_supported": NotSupportedProblem;
+  "no_leader": NoLeaderProblem;
+  "overloaded": OverloadedProblem;
+  "shutting_down": ShuttingDownProblem;
+  "not_ready": NotReadyProblem;
+  "timeout": TimeoutProblem;
+  "connection_lost": ConnectionLostProblem;
+  "disk_full": DiskFullProblem;
+  "memory_full": MemoryFullProblem;
+  "batch_refused": BatchRefusedProblem;
+  "session_not_found": SessionNotFoundProblem;
+  "session_expired": SessionExpiredProblem;
+  "stale_token": StaleTokenProblem;
+  "not_holder": NotHolderProblem;
+  "grant_ended": GrantEndedProblem;
+  "queue_full": QueueFullProblem;
+  "withdrawn": WithdrawnProblem;
+  "idempotency_key_reused": IdempotencyKeyReusedProblem;
+  "revoked": RevokedProblem;
+  "too_many_grants": TooManyGrantsProblem;
+  "lock_held": LockHeldProblem;
+  "semaphore_not_found": SemaphoreNotFoundProblem;
+  "semaphore_full": SemaphoreFullProblem;
+  "semaphore_too_small": SemaphoreTooSmallProblem;
+  "semaphore_in_use": SemaphoreInUseProblem;
+  "resource_not_found": ResourceNotFoundProblem;
+  "ticket_not_found": TicketNotFoundProblem;
+  "not_issuer": NotIssuerProblem;
+  "no_ticket_free": NoTicketFreeProblem;
+  "wrong_kind": WrongKindProblem;
+  "fifo_exists": FifoExistsProblem;
+  "fifo_not_found": FifoNotFoundProblem;
+  "fifo_in_use": FifoInUseProblem;
+  "overrides_not_allowed": OverridesNotAllowedProblem;
+  "not_your_turn": NotYourTurnProblem;
+  "not_accepted": NotAcceptedProblem;
+  "room_not_found": RoomNotFoundProblem;
+  "room_in_use": RoomInUseProblem;
+  "duplicate_key": DuplicateKeyProblem;
+  "not_reserved": NotReservedProblem;
+  "job_reserved": JobReservedProblem;
+  "job_not_found": JobNotFoundProblem;
+  "pool_not_found": PoolNotFoundProblem;
+  "task_not_found": TaskNotFoundProblem;
+  "task_not_scheduled": TaskNotScheduledProblem;
+  "barrier_incomplete": BarrierIncompleteProblem;
+  "barrier_size_differs": BarrierSizeDiffersProblem;
+  "barrier_not_found": BarrierNotFoundProblem;
+  "role_not_found": RoleNotFoundProblem;
+  "access_token_not_found": AccessTokenNotFoundProblem;
+  "quota_not_found": QuotaNotFoundProblem;
+}
+/** The operations. A request has the parameters of path and query, and the members of the body. */
+export interface Operations {
+  /** Open a session; it expires `ttl` after its last keepalive. */
+  openSession: {
+    call: "POST /v1/sessions";
+    request: {} & OpenSessionBody;
+    response: SessionOpened;
+  };
+  /** List the live sessions, in order of opening. */
+  listSessions: {
+    call: "GET /v1/sessions";
+    request: {
+      /** only these sessions, separated by commas */
+      ids?: string;
+      /** only those of this principal. A page can be empty and still have `next` */
+      principal?: string;
+      /** only results with this text in their name, or in the id, name or meta of a session; ignores case. A page can be empty and still have `next` */
+      search?: string;
+      /** maximum number of grants, and of queue entries, in each result */
+      entries?: number;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: SessionPage;
+  };
+  /** Renew several sessions in one step. */
+  renewSessions: {
+    call: "POST /v1/sessions/keepalive";
+    request: {} & KeepAliveManyBody;
+    response: SessionsRenewed;
+  };
+  /** Renew a session for its whole TTL. */
+  renewSession: {
+    call: "POST /v1/sessions/{session}/keepalive";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      session: string;
+    } & KeepAliveBody;
+    response: SessionRenewed;
+  };
+  /** End a session of another client, without two holders of its grants. */
+  revokeSession: {
+    call: "POST /v1/sessions/{session}/revoke";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      session: string;
+    } & RevokeSession;
+    response: RevokeStatus;
+  };
+  /** Revoke all sessions that a principal has now, without two holders of their grants. */
+  revokeSessions: {
+    call: "POST /v1/sessions/revoke";
+    request: {} & RevokeSessions;
+    response: SessionsRevoked;
+  };
+  /** Close a session; everything it holds is released before the response. */
+  closeSession: {
+    call: "DELETE /v1/sessions/{session}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      session: string;
+    };
+    response: null;
+  };
+  /** Show a session: its name, its TTL, everything it holds and waits for. */
+  getSession: {
+    call: "GET /v1/sessions/{session}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      session: string;
+      /** maximum number of grants, and of queue entries, in each result */
+      entries?: number;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: SessionView;
+  };
+  /** Acquire several locks in one step, all or none, waiting at most `wait`. */
+  acquireLocks: {
+    call: "POST /v1/locks/acquire";
+    request: {} & AcquireLocksBody;
+    response: LocksGranted;
+  };
+  /** Release several locks, all or none. */
+  releaseLocks: {
+    call: "POST /v1/locks/release";
+    request: {} & ReleaseLocksBody;
+    response: LocksReleased;
+  };
+  /** Acquire a lock, waiting at most `wait`. */
+  acquireLock: {
+    call: "POST /v1/locks/{name}/acquire";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & AcquireLockBody;
+    response: LockGranted;
+  };
+  /** Release a lock, if `token` is still valid. */
+  releaseLock: {
+    call: "POST /v1/locks/{name}/release";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & ReleaseLock;
+    response: LockReleased;
+  };
+  /** Take a lock away from its holders, without two holders at a time. */
+  revokeLock: {
+    call: "POST /v1/locks/{name}/revoke";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & RevokeLock;
+    response: RevokeStatus;
+  };
+  /** Check whether a token of a lock is still valid. */
+  checkLock: {
+    call: "POST /v1/locks/{name}/check";
+    request: ({
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    }) & CheckToken;
+    response: TokenChecked;
+  };
+  /** Show the holders of a lock and its waiters, in order. */
+  getLock: {
+    call: "GET /v1/locks/{name}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** maximum number of grants, and of queue entries, in each result */
+      entries?: number;
+      /** add `advice` to the first 50 waiters, if you may read sessions */
+      explain?: boolean;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: LockView;
+  };
+  /** List the locks that have holders or waiters. */
+  listLocks: {
+    call: "GET /v1/locks";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** only results with this text in their name, or in the id, name or meta of a session; ignores case. A page can be empty and still have `next` */
+      search?: string;
+      /** by name, or longest queue first */
+      order?: "name" | "queue";
+      /** maximum number of grants, and of queue entries, in each result */
+      entries?: number;
+      /** add `advice` to the first 50 waiters, if you may read sessions */
+      explain?: boolean;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: LockPage;
+  };
+  /** List the current and earlier holders of a lock, newest first. */
+  getLockHistory: {
+    call: "GET /v1/locks/{name}/history";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** only grants that were held at this time or later */
+      since?: string;
+      /** only grants that were held at this time or earlier */
+      until?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: number | string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: LockHistory;
+  };
+  /** List the current and earlier holders of all locks, newest first. */
+  listLockHistory: {
+    call: "GET /v1/lock-history";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** only grants that were held at this time or later */
+      since?: string;
+      /** only grants that were held at this time or earlier */
+      until?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: number | string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: LockHistory;
+  };
+  /** Create a semaphore (201), or change its limit (200). */
+  setSemaphore: {
+    call: "PUT /v1/semaphores/{name}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & SetSemaphore;
+    response: SemaphoreSet;
+  };
+  /** Delete a semaphore without holders and waiters. */
+  deleteSemaphore: {
+    call: "DELETE /v1/semaphores/{name}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    };
+    response: SemaphoreDeleted;
+  };
+  /** Show a semaphore: its limit, its holders and waiters, in order. */
+  getSemaphore: {
+    call: "GET /v1/semaphores/{name}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: SemaphoreView;
+  };
+  /** Acquire units of a semaphore, waiting at most `wait`. */
+  acquireSemaphore: {
+    call: "POST /v1/semaphores/{name}/acquire";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & AcquireSemaphore;
+    response: UnitsGranted;
+  };
+  /** Release units of a grant, by default all, if `token` is still valid. */
+  releaseSemaphore: {
+    call: "POST /v1/semaphores/{name}/release";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & ReleaseSemaphore;
+    response: UnitsReleased;
+  };
+  /** Take units away from their holders, without exceeding the limit. */
+  revokeSemaphore: {
+    call: "POST /v1/semaphores/{name}/revoke";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & RevokeUnits;
+    response: RevokeStatus;
+  };
+  /** Check whether a token of a semaphore is still valid. */
+  checkSemaphore: {
+    call: "POST /v1/semaphores/{name}/check";
+    request: ({
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    }) & CheckToken;
+    response: TokenChecked;
+  };
+  /** List the semaphores by name. */
+  listSemaphores: {
+    call: "GET /v1/semaphores";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** only results with this text in their name, or in the id, name or meta of a session; ignores case. A page can be empty and still have `next` */
+      search?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: SemaphorePage;
+  };
+  /** Issue a ticket, or change its data; a claim on it is kept. */
+  issueTicket: {
+    call: "POST /v1/resources/{name}/tickets";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & Issue;
+    response: TicketIssued;
+  };
+  /** Revoke a ticket. A claim on it is revoked too, and the ticket ends with that claim. */
+  revokeTicket: {
+    call: "DELETE /v1/resources/{name}/tickets/{ticket}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+      /** the session that issued the ticket; administrators need none */
+      session?: string;
+    };
+    response: TicketRevoked;
+  };
+  /** Show a ticket: its issuer, its holder, its data. */
+  getTicket: {
+    call: "GET /v1/resources/{name}/tickets/{ticket}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: TicketView;
+  };
+  /** Claim a ticket, or several, waiting at most `wait`. */
+  claimTicket: {
+    call: "POST /v1/resources/{name}/claim";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & ClaimBody;
+    response: TicketClaimed;
+  };
+  /** Release a ticket, if `token` is still valid. */
+  releaseTicket: {
+    call: "POST /v1/resources/{name}/release";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & ReleaseClaim;
+    response: TicketReleased;
+  };
+  /** Let the holder of a ticket finish, and grant it to no other claim. */
+  drainTicket: {
+    call: "POST /v1/resources/{name}/tickets/{ticket}/drain";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+    } & DrainTicket;
+    response: TicketDrained;
+  };
+  /** Let a drained ticket be claimed again. */
+  resumeTicket: {
+    call: "POST /v1/resources/{name}/tickets/{ticket}/resume";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+    };
+    response: TicketDrained;
+  };
+  /** Take tickets away from their claimants, without two holders at a time. */
+  revokeClaim: {
+    call: "POST /v1/resources/{name}/revoke";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & RevokeClaim;
+    response: RevokeStatus;
+  };
+  /** Check whether a token of a ticket is still valid. */
+  checkTicket: {
+    call: "POST /v1/resources/{name}/tickets/{ticket}/check";
+    request: ({
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    }) & CheckToken;
+    response: TokenChecked;
+  };
+  /** Show a resource: its tickets and waiters. */
+  getResource: {
+    call: "GET /v1/resources/{name}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: ResourceView;
+  };
+  /** List the resources that have tickets or waiters, by name. */
+  listResources: {
+    call: "GET /v1/resources";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** only results with this text in their name, or in the id, name or meta of a session; ignores case. A page can be empty and still have `next` */
+      search?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: ResourcePage;
+  };
+  /** Create a FIFO queue; 200 if one with the same name and settings exists. */
+  createFifo: {
+    call: "POST /v1/fifos";
+    request: {} & Create;
+    response: FifoCreated;
+  };
+  /** List the FIFO queues by name. */
+  listFifos: {
+    call: "GET /v1/fifos";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: FifoPage;
+  };
+  /** Delete a FIFO queue. */
+  deleteFifo: {
+    call: "DELETE /v1/fifos/{fifo}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      fifo: string;
+      /** true: also if it has tickets */
+      force?: boolean;
+    };
+    response: null;
+  };
+  /** Show a FIFO queue: its settings, its hold times, its tickets in order. */
+  getFifo: {
+    call: "GET /v1/fifos/{fifo}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      fifo: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: FifoView;
+  };
+  /** Take a ticket at the end of the queue. */
+  joinFifo: {
+    call: "POST /v1/fifos/{fifo}/tickets";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      fifo: string;
+    } & Take;
+    response: FifoJoined;
+  };
+  /** Wait for the ticket's turn and accept it; a repeat returns the same turn. */
+  awaitTurn: {
+    call: "POST /v1/fifos/{fifo}/tickets/{ticket}/wait";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      fifo: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+    } & AwaitTurn;
+    response: TurnAccepted;
+  };
+  /** End the accepted turn; the next ticket gets its turn in the same step. */
+  finishTurn: {
+    call: "POST /v1/fifos/{fifo}/tickets/{ticket}/done";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      fifo: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+    } & FinishTurn;
+    response: TurnFinished;
+  };
+  /** Give up a ticket, whatever its state. */
+  leaveFifo: {
+    call: "DELETE /v1/fifos/{fifo}/tickets/{ticket}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      fifo: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+    };
+    response: null;
+  };
+  /** Show a ticket: its state, its position, the estimated time of its turn. */
+  getFifoTicket: {
+    call: "GET /v1/fifos/{fifo}/tickets/{ticket}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      fifo: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: FifoTicketView;
+  };
+  /** Create a waiting room (201), or change its settings (200). */
+  setRoom: {
+    call: "PUT /v1/rooms/{room}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      room: string;
+    } & SetRoomBody;
+    response: RoomSet;
+  };
+  /** Delete a waiting room; its passes become invalid. */
+  deleteRoom: {
+    call: "DELETE /v1/rooms/{room}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      room: string;
+    };
+    response: null;
+  };
+  /** Show a waiting room: its settings and the number of visitors. */
+  getRoom: {
+    call: "GET /v1/rooms/{room}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      room: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: RoomView;
+  };
+  /** Join the queue and get a pass. */
+  joinRoom: {
+    call: "POST /v1/rooms/{room}/join";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      room: string;
+    };
+    response: RoomJoined;
+  };
+  /** Show the position and status of a pass. */
+  getPlace: {
+    call: "GET /v1/rooms/{room}/status";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      room: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: PlaceView;
+  };
+  /** Show the key with which a site verifies admission tokens. */
+  getAdmissionKey: {
+    call: "GET /v1/rooms/{room}/key";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      room: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: AdmissionKey;
+  };
+  /** List the waiting rooms by name. */
+  listRooms: {
+    call: "GET /v1/rooms";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: RoomPage;
+  };
+  /** Put a job into a tube, ready immediately or later. */
+  putJob: {
+    call: "POST /v1/tubes/{tube}/jobs";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+    } & PutJobBody;
+    response: JobPut;
+  };
+  /** Cancel the job with this key in a tube. */
+  cancelJobByKey: {
+    call: "DELETE /v1/tubes/{tube}/jobs";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+      /** key of the job */
+      key: string;
+    };
+    response: Cancelled;
+  };
+  /** List the jobs of a tube in one state, in order, or find one by its key. */
+  listJobs: {
+    call: "GET /v1/tubes/{tube}/jobs";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+      /** state of the jobs */
+      state?: "ready" | "delayed" | "reserved" | "buried";
+      /** key of the job */
+      key?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: JobPage;
+  };
+  /** Reserve ready jobs of a tube, or wait for one; the list is empty if there is none. */
+  reserveJobs: {
+    call: "POST /v1/tubes/{tube}/reserve";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+    } & ReserveJobsBody;
+    response: Reserved;
+  };
+  /** Reserve ready jobs from several tubes, ordered as if they were one. */
+  reserveFromTubes: {
+    call: "POST /v1/reserve";
+    request: {} & ReserveFromTubesBody;
+    response: Reserved;
+  };
+  /** Reserve this job if it is ready, delayed or buried. */
+  reserveJob: {
+    call: "POST /v1/jobs/{job}/reserve";
+    request: ({
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      job: number | string;
+    }) & ReserveJob;
+    response: OneReserved;
+  };
+  /** Delete a job, usually after processing it. */
+  deleteJob: {
+    call: "POST /v1/jobs/{job}/delete";
+    request: ({
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      job: number | string;
+    }) & DeleteJobBody;
+    response: JobDeleted;
+  };
+  /** Return a reserved job to its tube, ready immediately or later. */
+  releaseJob: {
+    call: "POST /v1/jobs/{job}/release";
+    request: ({
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      job: number | string;
+    }) & ReleaseJobBody;
+    response: JobMoved;
+  };
+  /** Bury a reserved job until it is kicked. */
+  buryJob: {
+    call: "POST /v1/jobs/{job}/bury";
+    request: ({
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      job: number | string;
+    }) & BuryJobBody;
+    response: JobMoved;
+  };
+  /** Restart the time-to-run of a reservation. */
+  touchJob: {
+    call: "POST /v1/jobs/{job}/touch";
+    request: ({
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      job: number | string;
+    }) & TouchJob;
+    response: Touched;
+  };
+  /** Make a buried or delayed job ready. */
+  kickJob: {
+    call: "POST /v1/jobs/{job}/kick";
+    request: ({
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      job: number | string;
+    }) & KickJobBody;
+    response: JobKicked;
+  };
+  /** Cancel a job unless it is reserved; the response shows which of the two was the case. */
+  cancelJob: {
+    call: "DELETE /v1/jobs/{job}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      job: number | string;
+    };
+    response: Cancelled;
+  };
+  /** Show a job: its state, its body, its history, its result. */
+  getJob: {
+    call: "GET /v1/jobs/{job}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      job: number | string;
+      /** wait at most this long, up to 1h, until the job is done, cancelled, buried or dead */
+      wait?: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: JobView;
+  };
+  /** Show the first job of a tube in one state, without reserving it. */
+  peekJob: {
+    call: "GET /v1/tubes/{tube}/peek";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+      /** state of the jobs */
+      state?: "ready" | "delayed" | "reserved" | "buried";
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: FirstJob;
+  };
+  /** Make buried jobs of a tube ready, or delayed ones if none is buried. */
+  kickTube: {
+    call: "POST /v1/tubes/{tube}/kick";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+    } & KickTubeBody;
+    response: TubeKicked;
+  };
+  /** Delete the jobs of a tube, including reserved ones; at most 2,000 per request. */
+  purgeTube: {
+    call: "POST /v1/tubes/{tube}/purge";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+    } & PurgeTube;
+    response: TubePurged;
+  };
+  /** Make the buried or the dead jobs of a tube ready again; at most 2,000 per request. */
+  retryJobs: {
+    call: "POST /v1/tubes/{tube}/retry";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+    } & RetryJobs;
+    response: JobsRetried;
+  };
+  /** Replace the settings of a tube; those that are left out are removed. */
+  setTube: {
+    call: "PUT /v1/tubes/{tube}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+    } & SetTubeBody;
+    response: TubeSet;
+  };
+  /** Show a tube: the number of its jobs by state, and the waiting workers. */
+  getTube: {
+    call: "GET /v1/tubes/{tube}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: TubeView;
+  };
+  /** Pause a tube for a time; 0 ends the pause. */
+  pauseTube: {
+    call: "PUT /v1/tubes/{tube}/pause";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+    } & PauseTube;
+    response: TubePaused;
+  };
+  /** List the tubes by name, with totals. */
+  listTubes: {
+    call: "GET /v1/tubes";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: TubePage;
+  };
+  /** Put tasks into a pool: add new ones, update existing ones. */
+  putTasks: {
+    call: "PUT /v1/pools/{pool}/tasks";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+    } & PutTasksBody;
+    response: TasksPut;
+  };
+  /** Remove a task from its pool; its worker loses it and is notified. */
+  deleteTask: {
+    call: "DELETE /v1/pools/{pool}/tasks/{task}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      task: string;
+    };
+    response: TaskRemoved;
+  };
+  /** Show a task: its workers, and when it is due next. */
+  getTask: {
+    call: "GET /v1/pools/{pool}/tasks/{task}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      task: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: TaskView;
+  };
+  /** Delete a pool with all its tasks. */
+  deletePool: {
+    call: "DELETE /v1/pools/{pool}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+    };
+    response: PoolRemoved;
+  };
+  /** Show a pool: its workers with their shares, and a page of its tasks. */
+  getPool: {
+    call: "GET /v1/pools/{pool}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: PoolView;
+  };
+  /** Get the session's share of a pool's tasks, old and new. Also renews the session. */
+  takeTasks: {
+    call: "POST /v1/pools/{pool}/work";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+    } & Work;
+    response: Worked;
+  };
+  /** Report finished tasks; each is accepted if its `token` is still valid. */
+  finishTasks: {
+    call: "POST /v1/pools/{pool}/finish";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+    } & FinishTasksBody;
+    response: TasksFinished;
+  };
+  /** Return unfinished or failed tasks; they go to the end of the queue. */
+  releaseTasks: {
+    call: "POST /v1/pools/{pool}/release";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+    } & ReleaseTasksBody;
+    response: TasksReleased;
+  };
+  /** Take tasks of a pool away from their workers, without two workers at a time. */
+  revokeTasks: {
+    call: "POST /v1/pools/{name}/revoke";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & RevokeTasks;
+    response: RevokeStatus;
+  };
+  /** Stop working in a pool, and release the session's tasks. */
+  leavePool: {
+    call: "POST /v1/pools/{pool}/leave";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+    } & LeavePool;
+    response: PoolLeft;
+  };
+  /** Pause the schedule of a task; the runs of that time are not caught up. */
+  pauseTask: {
+    call: "POST /v1/pools/{pool}/tasks/{task}/pause";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      task: string;
+    };
+    response: TaskPaused;
+  };
+  /** Resume the schedule of a task, with the next slot. */
+  resumeTask: {
+    call: "POST /v1/pools/{pool}/tasks/{task}/resume";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      task: string;
+    };
+    response: TaskPaused;
+  };
+  /** Run a scheduled task now, or retry a failed one. */
+  runTask: {
+    call: "POST /v1/pools/{pool}/tasks/{task}/run";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      task: string;
+    };
+    response: TaskRan;
+  };
+  /** List the last runs of a scheduled task that this node has, newest first. */
+  getTaskHistory: {
+    call: "GET /v1/pools/{pool}/tasks/{task}/history";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      pool: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      task: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: TaskHistory;
+  };
+  /** List the pools by name. */
+  listPools: {
+    call: "GET /v1/pools";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: PoolPage;
+  };
+  /** Enter a barrier together with others, waiting at most `wait` until `size` sessions are there. */
+  enterBarrier: {
+    call: "POST /v1/barriers/{name}/enter";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & EnterBarrier;
+    response: BarrierEntered;
+  };
+  /** Leave a barrier if `token` is still valid, and wait at most `wait` until all have left. */
+  leaveBarrier: {
+    call: "POST /v1/barriers/{name}/leave";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & LeaveBarrier;
+    response: BarrierLeft;
+  };
+  /** Make members leave a barrier, so that the others can continue. */
+  revokeBarrier: {
+    call: "POST /v1/barriers/{name}/revoke";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & RevokeMember;
+    response: RevokeStatus;
+  };
+  /** Show a barrier: the sessions inside, and those that wait. */
+  getBarrier: {
+    call: "GET /v1/barriers/{name}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: BarrierView;
+  };
+  /** List the barriers that are in use, by name. */
+  listBarriers: {
+    call: "GET /v1/barriers";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** only results with this text in their name, or in the id, name or meta of a session; ignores case. A page can be empty and still have `next` */
+      search?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: BarrierPage;
+  };
+  /** Set the rights of a role. Tokens with this role have them immediately. */
+  setRole: {
+    call: "PUT /v1/roles/{role}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      role: string;
+    } & SetRole;
+    response: RoleSet;
+  };
+  /** Delete a role. Tokens with this role lose its rights. */
+  deleteRole: {
+    call: "DELETE /v1/roles/{role}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      role: string;
+    };
+    response: null;
+  };
+  /** List the roles by name. */
+  listRoles: {
+    call: "GET /v1/roles";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: RolePage;
+  };
+  /** Create or replace a token, which is then `ct_<id>_<secret>`. */
+  setToken: {
+    call: "PUT /v1/tokens/{id}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      id: string;
+    } & SetToken;
+    response: TokenSet;
+  };
+  /** Delete a token. Nodes refuse it as soon as they apply this. */
+  deleteToken: {
+    call: "DELETE /v1/tokens/{id}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      id: string;
+      /** true: also revoke all sessions of its principal, including those of its other tokens */
+      revoke_sessions?: boolean;
+    };
+    response: null;
+  };
+  /** List the tokens by id. */
+  listTokens: {
+    call: "GET /v1/tokens";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: TokenPage;
+  };
+  /** Set how many objects of a kind can exist with names that begin in the same way. */
+  setQuota: {
+    call: "PUT /v1/quotas/{objects}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      objects: string;
+    } & SetQuota;
+    response: QuotaSet;
+  };
+  /** Delete a quota. */
+  deleteQuota: {
+    call: "DELETE /v1/quotas/{objects}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      objects: string;
+    };
+    response: null;
+  };
+  /** List the quotas, and how much of them is used. */
+  listQuotas: {
+    call: "GET /v1/quotas";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: QuotaPage;
+  };
+  /** Show who you are, and your rights. */
+  getIdentity: {
+    call: "GET /v1/whoami";
+    request: {
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: PrincipalView;
+  };
+  /** Show how much of a node's capacity you use, and your limits. */
+  getUsage: {
+    call: "GET /v1/usage";
+    request: {
+      /** the 20 largest users of each pool instead of your own shares; needs "read cluster" */
+      all?: boolean;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: UsageView;
+  };
+  /** Run several commands in one step, optionally all or none. */
+  runBatch: {
+    call: "POST /v1/batch";
+    request: {} & BatchBody;
+    response: BatchDone;
+  };
+  /** List the events after a log position, for polling. */
+  listEvents: {
+    call: "GET /v1/events";
+    request: {
+      /** only events of this object (/locks/orders); with / or * at the end, of all objects with this prefix; can be repeated */
+      path?: string;
+      /** only events of paths with this prefix (/locks/orders); can be repeated */
+      prefix?: string;
+      /** only events of this session, such as grants, lost locks, and its end */
+      session?: string;
+      /** start after this log position; same as the header Last-Event-ID */
+      after?: number | string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: EventPage;
+  };
+  /** Explain why a session waits: the holders, the waiters ahead, and deadlocks. */
+  explainWait: {
+    call: "GET /v1/explain";
+    request: {
+      /** the session to explain */
+      session: string;
+      /** only this object, even if the session does not wait for it: /locks/…, /semaphores/…, … */
+      want?: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: Explained;
+  };
+  /** List the sessions that wait for each other. */
+  listDeadlocks: {
+    call: "GET /v1/deadlocks";
+    request: {
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: Deadlocks;
+  };
+  /** List the tubes, pools and locks that need attention. */
+  listWarnings: {
+    call: "GET /v1/warnings";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: Warnings;
+  };
+  /** List the workers of tubes and pools, with their jobs and runs. */
+  listWorkers: {
+    call: "GET /v1/workers";
+    request: {
+      /** only names with this prefix */
+      prefix?: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: Workers;
+  };
+  /** Show the recent values of tubes, pools or rooms, as this node has sampled them. */
+  listTrends: {
+    call: "GET /v1/trends";
+    request: {
+      /** the kind of object */
+      kind?: "tube" | "pool" | "room";
+      /** only this object; default: all */
+      name?: string;
+      /** the last hour, or the last day */
+      period?: "hour" | "day";
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: Trends;
+  };
+  /** Show the leader and the progress of each node, as seen by this node. */
+  getCluster: {
+    call: "GET /v1/cluster";
+    request: {
+      /** has no effect: the response is always the current state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: ClusterView;
+  };
+  /** Found a cluster from running empty nodes, or restore one. */
+  initCluster: {
+    call: "POST /v1/cluster/init";
+    request: {} & Init;
+    response: ClusterView;
+  };
+  /** Send a piece of a backup to an empty node, to restore it. */
+  uploadBackup: {
+    call: "POST /v1/cluster/upload";
+    request: {} & UploadPiece;
+    response: null;
+  };
+  /** Raise the feature level of the cluster after all nodes have a new version. */
+  finishUpgrade: {
+    call: "POST /v1/cluster/upgrade/finish";
+    request: {};
+    response: LevelView;
+  };
+  /** Transfer leadership to another node. */
+  transferLeadership: {
+    call: "POST /v1/cluster/transfer";
+    request: {} & Transfer;
+    response: LeaderView;
+  };
+  /** Add a node; it becomes a voter when it has the log. */
+  addMember: {
+    call: "POST /v1/cluster/members";
+    request: {} & AddMember;
+    response: null;
+  };
+  /** Remove a node. */
+  removeMember: {
+    call: "DELETE /v1/cluster/members/{name}";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    };
+    response: null;
+  };
+  /** Change the address of a node. */
+  updateMember: {
+    call: "POST /v1/cluster/members/{name}/update";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & UpdateMember;
+    response: null;
+  };
+  /** Make a learner a voter when it has the log. */
+  promoteMember: {
+    call: "POST /v1/cluster/members/{name}/promote";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    };
+    response: null;
+  };
+  /** Make a voter a learner, which does not count in majorities. */
+  demoteMember: {
+    call: "POST /v1/cluster/members/{name}/demote";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    };
+    response: null;
+  };
+  /** Replace a node that has lost its data. */
+  replaceMember: {
+    call: "POST /v1/cluster/members/{name}/replace";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+    } & ReplaceMember;
+    response: null;
+  };
+}
+export const routes = {
+  openSession: {"call": "POST /v1/sessions"},
+  listSessions: {"call": "GET /v1/sessions", "query": ["ids", "principal", "search", "entries", "after", "limit", "consistency"]},
+  renewSessions: {"call": "POST /v1/sessions/keepalive", "renews": true},
+  renewSession: {"call": "POST /v1/sessions/{session}/keepalive", "renews": true},
+  revokeSession: {"call": "POST /v1/sessions/{session}/revoke"},
+  revokeSessions: {"call": "POST /v1/sessions/revoke"},
+  closeSession: {"call": "DELETE /v1/sessions/{session}"},
+  getSession: {"call": "GET /v1/sessions/{session}", "query": ["entries", "after", "consistency"]},
+  acquireLocks: {"call": "POST /v1/locks/acquire"},
+  releaseLocks: {"call": "POST /v1/locks/release"},
+  acquireLock: {"call": "POST /v1/locks/{name}/acquire"},
+  releaseLock: {"call": "POST /v1/locks/{name}/release"},
+  revokeLock: {"call": "POST /v1/locks/{name}/revoke"},
+  checkLock: {"call": "POST /v1/locks/{name}/check", "query": ["consistency"]},
+  getLock: {"call": "GET /v1/locks/{name}", "query": ["entries", "explain", "consistency"]},
+  listLocks: {"call": "GET /v1/locks", "query": ["prefix", "search", "order", "entries", "explain", "after", "limit", "consistency"]},
+  getLockHistory: {"call": "GET /v1/locks/{name}/history", "query": ["since", "until", "after", "limit", "consistency"]},
+  listLockHistory: {"call": "GET /v1/lock-history", "query": ["prefix", "since", "until", "after", "limit", "consistency"]},
+  setSemaphore: {"call": "PUT /v1/semaphores/{name}"},
+  deleteSemaphore: {"call": "DELETE /v1/semaphores/{name}"},
+  getSemaphore: {"call": "GET /v1/semaphores/{name}", "query": ["consistency"]},
+  acquireSemaphore: {"call": "POST /v1/semaphores/{name}/acquire"},
+  releaseSemaphore: {"call": "POST /v1/semaphores/{name}/release"},
+  revokeSemaphore: {"call": "POST /v1/semaphores/{name}/revoke"},
+  checkSemaphore: {"call": "POST /v1/semaphores/{name}/check", "query": ["consistency"]},
+  listSemaphores: {"call": "GET /v1/semaphores", "query": ["prefix", "search", "after", "limit", "consistency"]},
+  issueTicket: {"call": "POST /v1/resources/{name}/tickets"},
+  revokeTicket: {"call": "DELETE /v1/resources/{name}/tickets/{ticket}", "query": ["session"]},
+  getTicket: {"call": "GET /v1/resources/{name}/tickets/{ticket}", "query": ["consistency"]},
+  claimTicket: {"call": "POST /v1/resources/{name}/claim"},
+  releaseTicket: {"call": "POST /v1/resources/{name}/release"},
+  drainTicket: {"call": "POST /v1/resources/{name}/tickets/{ticket}/drain"},
+  resumeTicket: {"call": "POST /v1/resources/{name}/tickets/{ticket}/resume"},
+  revokeClaim: {"call": "POST /v1/resources/{name}/revoke"},
+  checkTicket: {"call": "POST /v1/resources/{name}/tickets/{ticket}/check", "query": ["consistency"]},
+  getResource: {"call": "GET /v1/resources/{name}", "query": ["consistency"]},
+  listResources: {"call": "GET /v1/resources", "query": ["prefix", "search", "after", "limit", "consistency"]},
+  createFifo: {"call": "POST /v1/fifos"},
+  listFifos: {"call": "GET /v1/fifos", "query": ["prefix", "after", "limit", "consistency"]},
+  deleteFifo: {"call": "DELETE /v1/fifos/{fifo}", "query": ["force"]},
+  getFifo: {"call": "GET /v1/fifos/{fifo}", "query": ["after", "limit", "consistency"]},
+  joinFifo: {"call": "POST /v1/fifos/{fifo}/tickets"},
+  awaitTurn: {"call": "POST /v1/fifos/{fifo}/tickets/{ticket}/wait"},
+  finishTurn: {"call": "POST /v1/fifos/{fifo}/tickets/{ticket}/done"},
+  leaveFifo: {"call": "DELETE /v1/fifos/{fifo}/tickets/{ticket}"},
+  getFifoTicket: {"call": "GET /v1/fifos/{fifo}/tickets/{ticket}", "query": ["consistency"]},
+  setRoom: {"call": "PUT /v1/rooms/{room}"},
+  deleteRoom: {"call": "DELETE /v1/rooms/{room}"},
+  getRoom: {"call": "GET /v1/rooms/{room}", "query": ["consistency"]},
+  joinRoom: {"call": "POST /v1/rooms/{room}/join"},
+  getPlace: {"call": "GET /v1/rooms/{room}/status", "query": ["consistency"]},
+  getAdmissionKey: {"call": "GET /v1/rooms/{room}/key", "query": ["consistency"]},
+  listRooms: {"call": "GET /v1/rooms", "query": ["prefix", "after", "limit", "consistency"]},
+  putJob: {"call": "POST /v1/tubes/{tube}/jobs"},
+  cancelJobByKey: {"call": "DELETE /v1/tubes/{tube}/jobs", "query": ["key"]},
+  listJobs: {"call": "GET /v1/tubes/{tube}/jobs", "query": ["state", "key", "after", "limit", "consistency"]},
+  reserveJobs: {"call": "POST /v1/tubes/{tube}/reserve"},
+  reserveFromTubes: {"call": "POST /v1/reserve"},
+  reserveJob: {"call": "POST /v1/jobs/{job}/reserve"},
+  deleteJob: {"call": "POST /v1/jobs/{job}/delete"},
+  releaseJob: {"call": "POST /v1/jobs/{job}/release"},
+  buryJob: {"call": "POST /v1/jobs/{job}/bury"},
+  touchJob: {"call": "POST /v1/jobs/{job}/touch", "renews": true},
+  kickJob: {"call": "POST /v1/jobs/{job}/kick"},
+  cancelJob: {"call": "DELETE /v1/jobs/{job}"},
+  getJob: {"call": "GET /v1/jobs/{job}", "query": ["wait", "consistency"]},
+  peekJob: {"call": "GET /v1/tubes/{tube}/peek", "query": ["state", "consistency"]},
+  kickTube: {"call": "POST /v1/tubes/{tube}/kick"},
+  purgeTube: {"call": "POST /v1/tubes/{tube}/purge"},
+  retryJobs: {"call": "POST /v1/tubes/{tube}/retry"},
+  setTube: {"call": "PUT /v1/tubes/{tube}"},
+  getTube: {"call": "GET /v1/tubes/{tube}", "query": ["consistency"]},
+  pauseTube: {"call": "PUT /v1/tubes/{tube}/pause"},
+  listTubes: {"call": "GET /v1/tubes", "query": ["prefix", "after", "limit", "consistency"]},
+  putTasks: {"call": "PUT /v1/pools/{pool}/tasks"},
+  deleteTask: {"call": "DELETE /v1/pools/{pool}/tasks/{task}"},
+  getTask: {"call": "GET /v1/pools/{pool}/tasks/{task}", "query": ["consistency"]},
+  deletePool: {"call": "DELETE /v1/pools/{pool}"},
+  getPool: {"call": "GET /v1/pools/{pool}", "query": ["after", "limit", "consistency"]},
+  takeTasks: {"call": "POST /v1/pools/{pool}/work", "renews": true},
+  finishTasks: {"call": "POST /v1/pools/{pool}/finish"},
+  releaseTasks: {"call": "POST /v1/pools/{pool}/release"},
+  revokeTasks: {"call": "POST /v1/pools/{name}/revoke"},
+  leavePool: {"call": "POST /v1/pools/{pool}/leave"},
+  pauseTask: {"call": "POST /v1/pools/{pool}/tasks/{task}/pause"},
+  resumeTask: {"call": "POST /v1/pools/{pool}/tasks/{task}/resume"},
+  runTask: {"call": "POST /v1/pools/{pool}/tasks/{task}/run"},
+  getTaskHistory: {"call": "GET /v1/pools/{pool}/tasks/{task}/history", "query": ["consistency"]},
+  listPools: {"call": "GET /v1/pools", "query": ["prefix", "after", "limit", "consistency"]},
+  enterBarrier: {"call": "POST /v1/barriers/{name}/enter"},
+  leaveBarrier: {"call": "POST /v1/barriers/{name}/leave"},
+  revokeBarrier: {"call": "POST /v1/barriers/{name}/revoke"},
+  getBarrier: {"call": "GET /v1/barriers/{name}", "query": ["consistency"]},
+  listBarriers: {"call": "GET /v1/barriers", "query": ["prefix", "search", "after", "limit", "consistency"]},
+  setRole: {"call": "PUT /v1/roles/{role}"},
+  deleteRole: {"call": "DELETE /v1/roles/{role}"},
+  listRoles: {"call": "GET /v1/roles", "query": ["prefix", "after", "limit", "consistency"]},
+  setToken: {"call": "PUT /v1/tokens/{id}"},
+  deleteToken: {"call": "DELETE /v1/tokens/{id}", "query": ["revoke_sessions"]},
+  listTokens: {"call": "GET /v1/tokens", "query": ["prefix", "after", "limit", "consistency"]},
+  setQuota: {"call": "PUT /v1/quotas/{objects}"},
+  deleteQuota: {"call": "DELETE /v1/quotas/{objects}"},
+  listQuotas: {"call": "GET /v1/quotas", "query": ["prefix", "after", "limit", "consistency"]},
+  getIdentity: {"call": "GET /v1/whoami", "query": ["consistency"]},
+  getUsage: {"call": "GET /v1/usage", "query": ["all", "consistency"]},
+  runBatch: {"call": "POST /v1/batch"},
+  listEvents: {"call": "GET /v1/events", "query": ["path", "prefix", "session", "after", "limit", "consistency"]},
+  explainWait: {"call": "GET /v1/explain", "query": ["session", "want", "consistency"]},
+  listDeadlocks: {"call": "GET /v1/deadlocks", "query": ["consistency"]},
+  listWarnings: {"call": "GET /v1/warnings", "query": ["prefix", "consistency"]},
+  listWorkers: {"call": "GET /v1/workers", "query": ["prefix", "consistency"]},
+  listTrends: {"call": "GET /v1/trends", "query": ["kind", "name", "period", "consistency"]},
+  getCluster: {"call": "GET /v1/cluster", "query": ["consistency"]},
+  initCluster: {"call": "POST /v1/cluster/init"},
+  uploadBackup: {"call": "POST /v1/cluster/upload"},
+  finishUpgrade: {"call": "POST /v1/cluster/upgrade/finish"},
+  transferLeadership: {"call": "POST /v1/cluster/transfer"},
+  addMember: {"call": "POST /v1/cluster/members"},
+  removeMember: {"call": "DELETE /v1/cluster/members/{name}"},
+  updateMember: {"call": "POST /v1/cluster/members/{name}/update"},
+  promoteMember: {"call": "POST /v1/cluster/members/{name}/promote"},
+  demoteMember: {"call": "POST /v1/cluster/members/{name}/demote"},
+  replaceMember: {"call": "POST /v1/cluster/members/{name}/replace"},
+};

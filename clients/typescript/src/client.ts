@@ -1,0 +1,294 @@
+import { createPlatform } from "#platform";
+import type { JobPut, TaskSchedule, TasksPut, WatchEvent } from "./api.js";
+import { ClosedError, LostError, messageOf, UnavailableError } from "./errors.js";
+import type { Held } from "./lease.js";
+import {
+  type Operation,
+  operation,
+  type OperationName,
+  rawOperation,
+  type RequestOf,
+  type ResponseOf,
+  toPayload,
+} from "./operations.js";
+import type { ConnectionOptions } from "./platform/types.js";
+import { type CallOptions, CLEAN_UP_MS, Connection } from "./rpc/connection.js";
+import { elect, type ElectionOptions, type Leader, observe } from "./services/election.js";
+import { runInSession, type RunnerOptions, type Task } from "./services/runner.js";
+import {
+  type AttemptOptions,
+  type Handler,
+  Retries,
+  type Service,
+  ServiceLoop,
+  type ServiceOptions,
+} from "./services/service.js";
+import { type Job, work } from "./services/worker.js";
+import { type SessionOptions, SessionState } from "./session-state.js";
+import {
+  type Claim,
+  type ClaimOptions,
+  deadlineOf,
+  type Grant,
+  type LockOptions,
+  type SemaphoreOptions,
+  Session,
+  type WaitOptions,
+} from "./session.js";
+import { abortable, onAbort, Scope, settled } from "./signals.js";
+import { now, toDuration } from "./time.js";
+import { type Resync, watch, type WatchOptions } from "./watch.js";
+
+export interface ClientOptions extends ConnectionOptions {
+  /** The time for all attempts of a call, in addition to its wait. Default: 10,000. */
+  timeoutMs?: number;
+  /** The client's own session, which `lock`, `semaphore` and `claim` use. */
+  session?: Omit<SessionOptions, "signal">;
+  /** Receives errors of handlers and of work in the background, as `cause`. Default: `console.warn`. */
+  onError?: (error: Error) => void;
+}
+
+export interface PutOptions extends CallOptions {
+  /** Jobs with smaller numbers come first. Default: 0. */
+  priority?: number;
+  /** The time until the job is ready. */
+  delayMs?: number;
+  /** When the job is ready, instead of `delayMs`. */
+  at?: Date;
+  /** If the worker dies, the job is ready again after this time. Default: 60,000. */
+  ttrMs?: number;
+  /** While the tube has a job with this key, another one is refused with `duplicate_key`. */
+  key?: string;
+  /** Move the job to another tube after this many failed attempts. */
+  deadLetter?: { tube: string; after: number };
+  /** Such as a tenant or an account. The groups of a tube take turns; `setTube` limits them. */
+  group?: string;
+  /** How long the job stays after it is done, with the return value of its handler, for `getJob`. */
+  keepMs?: number;
+  /** Cancel the job that has the same `key`. If that job is reserved, it continues without the key. */
+  replace?: boolean;
+}
+
+export interface TaskDefinition {
+  id: string;
+  /** A JSON value or bytes. */
+  data?: unknown;
+  /** An interval such as `"30s"`, or a cron expression in UTC. Without a schedule, the task runs once. */
+  schedule?: string | TaskSchedule;
+}
+
+/**
+ * A client of one cluster. It connects at its first call, and moves to another node when one fails.
+ * Close it to let the process exit.
+ */
+export class Client implements AsyncDisposable {
+  readonly #connection: Connection;
+  readonly #sessionOptions: SessionOptions;
+  readonly #services = new Set<Service>();
+  /** Ends calls of the application, while releases can still be sent. */
+  readonly #closed = new AbortController();
+  #closing?: Promise<void>;
+  #session?: Promise<Session>;
+
+  constructor(options: ClientOptions = {}) {
+    const { timeoutMs = 10_000, session = {}, onError = console.warn } = options;
+    // An error of `onError` must not interrupt the library.
+    const report = (message: string, cause: unknown) =>
+      queueMicrotask(() => onError(new Error(`${message}: ${messageOf(cause)}`, { cause })));
+    this.#connection = new Connection(createPlatform(options), timeoutMs, report);
+    this.#sessionOptions = session;
+  }
+
+  /**
+   * Run any operation of the HTTP API, exactly once. The request has the parameters of its path and query, and the
+   * members of its body.
+   *
+   * @example
+   * const { holders } = await client.call("getLock", { name: "orders" });
+   */
+  async call<Name extends OperationName>(
+    name: Name,
+    request: RequestOf<Name>,
+    options: CallOptions = {},
+  ): Promise<ResponseOf<Name>> {
+    return this.#send(operation(name, request), options);
+  }
+
+  /** Like {@link call}, but without types: `client.request("GET /v1/locks/a%2Fb")`. */
+  async request(call: string, body?: object, options: CallOptions = {}): Promise<unknown> {
+    return this.#send(rawOperation(call, body), options);
+  }
+
+  /** Open a session, and renew it until it is closed. */
+  async session(options: SessionOptions = {}): Promise<Session> {
+    using scope = new Scope(options.signal, this.#closed.signal);
+    const state = await SessionState.open(this.#connection, { ...options, signal: scope.signal });
+    // The sessions of runners and elections are not closed this way: their handlers must return first.
+    onAbort(
+      state.closed,
+      onAbort(this.#closed.signal, () => void state.close()),
+    );
+    return new Session(state);
+  }
+
+  /** Acquire a lock in the client's own session; see {@link Session.lock}. */
+  lock(name: string, options: LockOptions = {}): Promise<Grant> {
+    return this.#inOwnSession(options, (session, each) => session.lock(name, each));
+  }
+
+  /** Acquire units of a semaphore in the client's own session; see {@link Session.semaphore}. */
+  semaphore(name: string, options: SemaphoreOptions = {}): Promise<Grant> {
+    return this.#inOwnSession(options, (session, each) => session.semaphore(name, each));
+  }
+
+  /** Claim a ticket in the client's own session; see {@link Session.claim}. */
+  claim(resource: string, options: ClaimOptions = {}): Promise<Claim> {
+    return this.#inOwnSession(options, (session, each) => session.claim(resource, each));
+  }
+
+  /** Put a job. Its body is a JSON value or a `Uint8Array`. */
+  async put(tube: string, body: unknown, options: PutOptions = {}): Promise<JobPut> {
+    const { priority, key, deadLetter, delayMs, ttrMs, at, group, keepMs, replace } = options;
+    const [delay, ttr, keep] = [delayMs, ttrMs, keepMs].map((ms) =>
+      ms === undefined ? undefined : toDuration(ms),
+    );
+    const job = {
+      body: toPayload(body),
+      priority,
+      key,
+      dead_letter: deadLetter,
+      delay,
+      ttr,
+      at: at?.toISOString(),
+      group,
+      keep,
+      replace,
+    };
+    return this.call("putJob", { tube, ...job }, options);
+  }
+
+  /**
+   * Start a worker. If the handler returns, its job is deleted. If it throws, the job is retried later, or buried
+   * after `maxFailures`. If its signal was aborted, the job runs again.
+   */
+  worker<Body = unknown>(
+    tubes: string | readonly string[],
+    handler: Handler<Job<Body>>,
+    options: AttemptOptions = {},
+  ): Service {
+    const [names, retries] = [[tubes].flat(), new Retries(options)];
+    return this.#start(`the worker of "${names.join('", "')}"`, options, (loop) =>
+      work(loop, names, handler, retries),
+    );
+  }
+
+  /** Add tasks to a pool, or update them. */
+  async putTasks(
+    pool: string,
+    tasks: readonly TaskDefinition[],
+    options: CallOptions = {},
+  ): Promise<TasksPut> {
+    return this.call(
+      "putTasks",
+      { pool, tasks: tasks.map((task) => ({ ...task, data: toPayload(task.data) })) },
+      options,
+    );
+  }
+
+  /**
+   * Start a runner, which gets a share of the tasks of a pool. If the handler returns, the run is finished. If it
+   * throws, the task is retried later, or given up after `maxFailures`. If its signal was aborted, it runs again.
+   */
+  runner<Data = unknown>(pool: string, handler: Handler<Task<Data>>, options: RunnerOptions = {}): Service {
+    const retries = new Retries(options);
+    return this.#start(`the runner of "${pool}"`, options, (loop) =>
+      loop.repeat(() => runInSession(loop, pool, handler, retries, options)),
+    );
+  }
+
+  /**
+   * Become a candidate, and call `lead` when elected. If it returns or throws, the leader resigns, and the election
+   * is done. If its signal was aborted, the client is a candidate again after it has returned.
+   */
+  election(group: string, lead: Handler<Held>, options: ElectionOptions = {}): Service {
+    const { signal, graceMs = 0 } = options;
+    return this.#start(`the election of "${group}"`, { signal, graceMs }, (loop) =>
+      elect(loop, group, lead, options),
+    );
+  }
+
+  /** Yield the leader of a group, and then each change; null while there is none. Short terms may be skipped. */
+  observe(group: string, { signal }: { signal?: AbortSignal } = {}): AsyncGenerator<Leader | null, void> {
+    return observe(this.#connection, group, signal);
+  }
+
+  /** Yield events in log order, without gaps and duplicates. The watch starts with the iteration. */
+  watch(options: WatchOptions = {}): AsyncGenerator<WatchEvent | Resync, void> {
+    return watch(this.#connection, options);
+  }
+
+  /**
+   * Stop all workers, runners and elections without a grace time, close all sessions, and disconnect.
+   * It waits at most 3 s for handlers, and 3 s for the cluster. Whatever is left then expires.
+   */
+  close(): Promise<void> {
+    return (this.#closing ??= this.#close());
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  async #close(): Promise<void> {
+    const stopped = [...this.#services].map((service) => service.stop({ graceMs: 0 }));
+    this.#closed.abort(new ClosedError("the client is closed"));
+    await settled(Promise.all(stopped), CLEAN_UP_MS);
+    await this.#connection.close();
+  }
+
+  async #send<Body>(encoded: Operation<Body>, options: CallOptions): Promise<Body> {
+    using scope = new Scope(options.signal, this.#closed.signal);
+    const { timeoutMs, idempotencyKey, token } = options;
+    return (await this.#connection.send(encoded, { timeoutMs, idempotencyKey, token, signal: scope.signal }))
+      .body;
+  }
+
+  #start(subject: string, options: ServiceOptions, run: (loop: ServiceLoop) => Promise<void>): Service {
+    this.#closed.signal.throwIfAborted();
+    const service = new ServiceLoop(this.#connection, subject, options, run);
+    const forget = () => this.#services.delete(service);
+    this.#services.add(service);
+    service.done.then(forget, forget);
+    return service;
+  }
+
+  /** Nothing has used a session that is lost during the wait, so the wait continues in a new one. */
+  async #inOwnSession<Options extends WaitOptions, T>(
+    options: Options,
+    acquire: (session: Session, options: Options) => Promise<T>,
+  ): Promise<T> {
+    const until = deadlineOf(options);
+    using scope = new Scope(options.signal, this.#closed.signal);
+    for (let isFirst = true; ; isFirst = false) {
+      scope.signal.throwIfAborted();
+      try {
+        const session = await abortable(this.#ownSession(), scope.signal);
+        return await acquire(session, { ...options, waitMs: until - now() });
+      } catch (error) {
+        const mayRepeat =
+          error instanceof LostError
+            ? isFirst || now() < until
+            : error instanceof UnavailableError && now() < until;
+        if (!mayRepeat) throw error;
+      }
+    }
+  }
+
+  #ownSession(): Promise<Session> {
+    if (this.#session) return this.#session;
+    const forget = () => (this.#session = undefined);
+    this.#session = this.session(this.#sessionOptions);
+    this.#session.then((session) => onAbort(session.signal, forget), forget);
+    return this.#session;
+  }
+}

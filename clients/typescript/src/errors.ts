@@ -1,0 +1,95 @@
+import type { ProblemDocument, Problems } from "./api.js";
+
+/** The base class of all errors of this library, except those for invalid arguments. */
+export class CoterieError extends Error {
+  override name = "CoterieError";
+  /** The code of the problem document, or `unavailable`, `lost` or `closed`. */
+  readonly code: string;
+  /** True if the operation certainly had no effect. */
+  readonly definite: boolean;
+  /** True if the same call may succeed later. */
+  readonly retryable: boolean;
+
+  constructor(
+    message: string,
+    options: { code: string; definite: boolean; retryable: boolean } & ErrorOptions,
+  ) {
+    super(message, options);
+    this.code = options.code;
+    this.definite = options.definite;
+    this.retryable = options.retryable;
+  }
+}
+
+/** An error response. Use {@link isProblem} to test its code, and to get the types of its members. */
+export class ProblemError<Problem extends ProblemDocument = ProblemDocument> extends CoterieError {
+  override name = "ProblemError";
+
+  constructor(
+    readonly problem: Problem,
+    definite = problem.definite,
+  ) {
+    super(problem.detail, { code: problem.code, definite, retryable: problem.retryable });
+  }
+}
+
+/** No node has executed the operation in time. `cause` is the last failure. */
+export class UnavailableError extends CoterieError {
+  override name = "UnavailableError";
+
+  constructor(message: string, options: { definite: boolean } & ErrorOptions) {
+    super(message, { ...options, code: "unavailable", retryable: true });
+  }
+}
+
+/** A session or a grant is no longer held. Stop the work that it protects. */
+export class LostError extends CoterieError {
+  override name = "LostError";
+
+  constructor(message: string, options?: ErrorOptions) {
+    super(message, { ...options, code: "lost", definite: false, retryable: false });
+  }
+}
+
+/** The client or the session was closed. */
+export class ClosedError extends CoterieError {
+  override name = "ClosedError";
+
+  constructor(message: string) {
+    super(message, { code: "closed", definite: false, retryable: false });
+  }
+}
+
+/**
+ * Return whether an error is a response with one of these codes.
+ *
+ * @example
+ * if (isProblem(error, "lock_held")) console.log(error.problem.holder);
+ */
+export function isProblem<Code extends keyof Problems>(
+  error: unknown,
+  ...codes: [Code, ...Code[]]
+): error is ProblemError<Problems[Code]> {
+  return error instanceof ProblemError && codes.includes(error.code as Code);
+}
+
+/** Return whether an error is caused by an outage or by load, and not by the request. */
+export function isTemporary(error: unknown): boolean {
+  if (error instanceof ProblemError) return error.problem.status === 429 || error.problem.status >= 500;
+  return error instanceof UnavailableError;
+}
+
+/** Return whether the state machine has refused a request. All copies of the request then have this outcome. */
+export function isRefusal(error: unknown): boolean {
+  if (!(error instanceof ProblemError)) return false;
+  const byOneNode = isProblem(error, "not_found", "wrong_cluster", "upgrade_not_finished");
+  return !byOneNode && [404, 409, 410].includes(error.problem.status);
+}
+
+export function messageOf(error: unknown): string {
+  try {
+    return String(error instanceof Error ? error.message : error);
+  } catch {
+    return "(the error cannot be converted to text)";
+  }
+}

@@ -1,0 +1,24 @@
+/// <reference lib="esnext.disposable" preserve="true" />
+
+export type * as Api from "./api.js";
+export { Client, type ClientOptions, type PutOptions, type TaskDefinition } from "./client.js";
+export { ClosedError, CoterieError, isProblem, LostError, ProblemError, UnavailableError } from "./errors.js";
+export type { Held } from "./lease.js";
+export type { OperationName, RequestOf, ResponseOf } from "./operations.js";
+export type { CallOptions } from "./rpc/connection.js";
+export type { ElectionOptions, Leader } from "./services/election.js";
+export type { RunnerOptions, Task } from "./services/runner.js";
+export type { AttemptOptions, Handler, Service } from "./services/service.js";
+export type { Job } from "./services/worker.js";
+export type { SessionOptions } from "./session-state.js";
+export type {
+  Claim,
+  ClaimOptions,
+  Grant,
+  LockOptions,
+  SemaphoreOptions,
+  Ticket,
+  Session,
+  WaitOptions,
+} from "./session.js";
+export type { Resync, WatchOptions } from "./watch.js";

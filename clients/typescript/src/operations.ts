@@ -1,0 +1,101 @@
+import { type Operations, routes } from "./api.js";
+import { fromDuration } from "./time.js";
+
+/** The name of an operation, such as `getLock`: its `operationId` in the OpenAPI document. */
+export type OperationName = keyof Operations;
+export type RequestOf<Name extends OperationName> = Operations[Name]["request"];
+export type ResponseOf<Name extends OperationName> = Operations[Name]["response"];
+
+/** A node closes the channel after a longer call, and all operations on it would fail. */
+const CALL_LENGTH_MAX = 8192;
+
+/** An encoded operation. */
+export interface Operation<Response = unknown> {
+  /** Method, path and query, as on the channel. */
+  call: string;
+  /** The body as JSON. */
+  body?: string;
+  /** How long the cluster may wait before it responds. */
+  waitMs: number;
+  /** True if it may be executed several times, and so needs no idempotency key. */
+  repeatable: boolean;
+  /** Never set; it carries the type. */
+  response?: Response;
+}
+
+/** Encode an operation: distribute the members of a request to path, query and body. */
+export function operation<Name extends OperationName>(
+  name: Name,
+  request: RequestOf<Name>,
+): Operation<ResponseOf<Name>> {
+  const route: { call: string; query?: string[]; renews?: boolean } = routes[name];
+  const members = new Map<string, unknown>(
+    Object.entries(request).filter(([, value]) => value !== undefined),
+  );
+  const take = (member: string) => {
+    const value = members.get(member);
+    if (!members.delete(member)) throw new TypeError(`${member} is missing in the request of ${name}`);
+    return encodeURIComponent(wellFormed(String(value)));
+  };
+  const path = route.call.replace(/\{(\w+)\}/g, (_, member: string) => take(member));
+  const query = route.query
+    ?.filter((member) => members.has(member))
+    .map((member) => `${member}=${take(member)}`);
+  const body = members.size > 0 ? Object.fromEntries(members) : undefined;
+  const encoded = rawOperation<ResponseOf<Name>>(query?.length ? `${path}?${query.join("&")}` : path, body);
+  // A late copy must not undo a later change of the TTL.
+  return route.renews && !members.has("ttl") ? { ...encoded, repeatable: true } : encoded;
+}
+
+/** Encode an operation that is given by method and path. */
+export function rawOperation<Response = unknown>(call: string, body?: object): Operation<Response> {
+  if (!/^[A-Z]+ \/[!-~]*$/.test(call) || call.length > CALL_LENGTH_MAX) {
+    throw new TypeError(
+      `invalid call "${call.slice(0, 100)}"; expected a method and an encoded path: "GET /v1/locks"`,
+    );
+  }
+  const json = body && JSON.stringify(body, checked);
+  const wait = body && "wait" in body ? body.wait : new URLSearchParams(call.split("?")[1]).get("wait");
+  return { call, body: json, waitMs: fromDuration(String(wait ?? 0)), repeatable: call.startsWith("GET ") };
+}
+
+/** Reject values that `JSON.stringify` would change silently, or that a node cannot decode. */
+function checked(key: string, value: unknown): unknown {
+  wellFormed(key);
+  if (typeof value === "string") return wellFormed(value);
+  // Maps, sets, buffers, blobs and promises have such a tag, and would lose their content.
+  const isLossy = typeof value === "object" && value !== null && Symbol.toStringTag in value;
+  if (isLossy || (typeof value === "number" && !Number.isFinite(value))) {
+    throw new TypeError(`the value of "${key}" is not supported by JSON; convert it first`);
+  }
+  return value;
+}
+
+function wellFormed(text: string): string {
+  if (!text.isWellFormed())
+    throw new TypeError("text with a lone surrogate is not valid Unicode; use toWellFormed()");
+  return text;
+}
+
+/** Convert the data of a job, a task or a ticket for a request: bytes become `{base64}`. */
+export function toPayload(data: unknown): unknown {
+  if (isBytes(data))
+    throw new TypeError("an object with only the member base64 would be read as bytes; pass the bytes");
+  if (!(data instanceof Uint8Array)) return data;
+  return { base64: btoa(Array.from(data, (byte) => String.fromCharCode(byte)).join("")) };
+}
+
+/** The reverse of {@link toPayload}. */
+export function fromPayload(payload: unknown): unknown {
+  return isBytes(payload) ? Uint8Array.from(atob(payload.base64), (char) => char.charCodeAt(0)) : payload;
+}
+
+function isBytes(value: unknown): value is { base64: string } {
+  return typeof value === "object" && value !== null && "base64" in value && Object.keys(value).length === 1;
+}
+
+/** Return an idempotency key. With the prefix `~`, a refusal is final for all copies of the request. */
+export function newKey(): string {
+  const bytes = crypto.getRandomValues(new Uint8Array(16));
+  return `~${Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
+}

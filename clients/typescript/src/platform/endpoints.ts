@@ -1,0 +1,19 @@
+/** Return the base URLs for addresses or URLs. With `secure`, `host:port` means HTTPS, and HTTP is rejected. */
+export function parseEndpoints(endpoints: string | readonly string[], secure: boolean): string[] {
+  const words = [endpoints]
+    .flat()
+    .join(",")
+    .match(/[^\s,]+/g);
+  if (!words) throw new TypeError("no endpoints; expected host:port such as 127.0.0.1:7101");
+  const urls = words.map((word) => {
+    const text = word.includes("://") ? word : `${secure ? "https" : "http"}://${word}`;
+    if (!/^https?:\/\/[^/?#@]+\/?$/.test(text)) {
+      throw new TypeError(`invalid endpoint "${word}"; expected host:port such as 127.0.0.1:7101`);
+    }
+    if (secure && text.startsWith("http:")) {
+      throw new TypeError(`endpoint "${word}" is not encrypted, but tls is set; use https://`);
+    }
+    return new URL(text).origin;
+  });
+  return [...new Set(urls)];
+}

@@ -1,0 +1,82 @@
+import { readFileSync } from "node:fs";
+import http from "node:http";
+import https from "node:https";
+import { hostname } from "node:os";
+import { WebSocket } from "ws";
+import { onAbort } from "../signals.js";
+import { parseEndpoints } from "./endpoints.js";
+import type { ConnectionOptions, Platform } from "./types.js";
+
+const DEFAULT_ENDPOINTS = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
+
+export function createPlatform({
+  endpoints,
+  token = tokenOfEnvironment(),
+  tls,
+}: ConnectionOptions): Platform {
+  // If the program has chosen HTTP, the variables are for another cluster.
+  if (!String(endpoints).includes("http://")) tls ??= tlsOfEnvironment();
+  const agents = {
+    http: new http.Agent({ keepAlive: true }),
+    https: new https.Agent({ keepAlive: true, ...tls }),
+  };
+
+  return {
+    endpoints: parseEndpoints(
+      endpoints ?? (process.env.COTERIE_ENDPOINTS || DEFAULT_ENDPOINTS),
+      tls !== undefined,
+    ),
+    processName: `${hostname()}:${process.pid}`,
+    token: typeof token === "function" ? token : () => token,
+
+    connect: (endpoint, headers, signal) =>
+      new Promise((resolve, reject) => {
+        const url = `${endpoint.replace("http", "ws")}/v1/channel`;
+        const socket = new WebSocket(url, "coterie.v1.json", { ...tls, headers, perMessageDeflate: false });
+        // A closing handshake could keep the process alive for a long time.
+        onAbort(signal, () => socket.terminate());
+        socket.on("error", reject);
+        socket.on("upgrade", (response) => {
+          socket.on("open", () => resolve({ socket, clusterId: headerOf(response, "coterie-cluster") }));
+        });
+        socket.on("unexpected-response", (_, response) => {
+          resolve({ clusterId: headerOf(response, "coterie-cluster") });
+          socket.terminate();
+        });
+      }),
+
+    // The global `fetch` has no options for TLS, and changes paths with the names "." and "..".
+    fetch: (endpoint, { body, ...options }, signal) =>
+      new Promise((resolve, reject) => {
+        const [module, agent] = endpoint.startsWith("https:") ? [https, agents.https] : [http, agents.http];
+        if (body) options.headers = { ...options.headers, "content-length": String(Buffer.byteLength(body)) };
+        const request = module.request(endpoint, { ...options, agent, signal }, (response) => {
+          const header = (name: string) => headerOf(response, name);
+          resolve({ status: response.statusCode ?? 0, header, text: response.setEncoding("utf8") });
+        });
+        request.on("error", reject).end(body);
+      }),
+
+    close() {
+      agents.http.destroy();
+      agents.https.destroy();
+    },
+  };
+}
+
+function headerOf(response: http.IncomingMessage, name: string): string | undefined {
+  return response.headers[name]?.toString();
+}
+
+function tokenOfEnvironment(): ConnectionOptions["token"] {
+  const { COTERIE_ACCESS_TOKEN: token, COTERIE_ACCESS_TOKEN_FILE: file } = process.env;
+  // The file is read for each request, so that the token can be replaced.
+  return token || (file && (() => readFileSync(file, "utf8")));
+}
+
+function tlsOfEnvironment(): ConnectionOptions["tls"] {
+  const read = (file?: string) => (file ? readFileSync(file, "utf8") : undefined);
+  const [ca, cert] = [read(process.env.COTERIE_CA), read(process.env.COTERIE_CERT)];
+  // The file of the certificate may contain its key.
+  return ca || cert ? { ca, cert, key: cert && (read(process.env.COTERIE_CERT_KEY) ?? cert) } : undefined;
+}

@@ -1,0 +1,55 @@
+/** How to reach a cluster. In Node.js, the defaults come from the same variables as in the Python SDK. */
+export interface ConnectionOptions {
+  /**
+   * The nodes, as `host:port` or as URLs.
+   * Default: `COTERIE_ENDPOINTS`, or the ports 7101 to 7103 of this machine; in a browser, the origin of the page.
+   */
+  endpoints?: string | readonly string[];
+  /**
+   * The access token, or a function that returns the current one for each request.
+   * Default: `COTERIE_ACCESS_TOKEN`, or the content of the file `COTERIE_ACCESS_TOKEN_FILE`.
+   */
+  token?: string | (() => string | Promise<string>);
+  /**
+   * Certificates and key in PEM format; only in Node.js.
+   * Default: the contents of the files `COTERIE_CA`, `COTERIE_CERT` and `COTERIE_CERT_KEY`.
+   */
+  tls?: { ca?: string; cert?: string; key?: string };
+}
+
+/** The part of a WebSocket that browsers and the package `ws` have in common. */
+export interface Socket {
+  send(message: string): void;
+  addEventListener(type: "message", listener: (event: { data: unknown }) => void): void;
+  addEventListener(type: "close", listener: () => void): void;
+}
+
+export interface HttpRequest {
+  method: string;
+  path: string;
+  headers: Record<string, string>;
+  body?: string;
+}
+
+export interface HttpResponse {
+  status: number;
+  header(name: string): string | undefined;
+  text: AsyncIterable<string>;
+}
+
+/** The parts of the client that differ between Node.js and browsers. */
+export interface Platform {
+  endpoints: string[];
+  /** The default name of sessions. */
+  processName?: string;
+  token(): string | undefined | Promise<string>;
+  /** Open a channel, which lasts until `signal` is aborted. `socket` is missing if the upgrade was refused. */
+  connect(
+    endpoint: string,
+    headers: Record<string, string>,
+    signal: AbortSignal,
+  ): Promise<{ socket?: Socket; clusterId?: string }>;
+  /** Throws `RangeError` if the request can never be sent. */
+  fetch(endpoint: string, request: HttpRequest, signal: AbortSignal): Promise<HttpResponse>;
+  close(): void;
+}

@@ -1,0 +1,85 @@
+import type { Socket } from "../platform/types.js";
+import { abortable } from "../signals.js";
+import type { Attempt, Push, Reply, Transport } from "./transport.js";
+
+/** A message may have 1,024 items and 1,152 KiB. A character takes up to three bytes. */
+const MESSAGE_ITEMS_MAX = 1000;
+const MESSAGE_LENGTH_MAX = 300_000;
+const NESTING_MAX = 500;
+
+/** Return whether a node may close the channel after this body. Over HTTP, it refuses only one operation. */
+export function mayCloseChannel(body = ""): boolean {
+  return body.length > MESSAGE_LENGTH_MAX || body.split(/[[{]/, NESTING_MAX).length === NESTING_MAX;
+}
+
+/** A response has a status, a push has a name. */
+type Item = [
+  id: number,
+  kind: number | string,
+  body: unknown,
+  index: number | null,
+  headers?: Record<string, string>,
+];
+
+/** The channel protocol: many operations at the same time on one WebSocket. */
+export class Channel implements Transport {
+  readonly #socket: Socket;
+  readonly #pending = new Map<number, { resolve(reply: Reply): void; onPush?(push: Push): void }>();
+  #outbox: string[] = [];
+  #outboxLength = 0;
+  #lastId = 0;
+
+  constructor(socket: Socket, onPush: (push: Push) => void, onBroken: (error: unknown) => void) {
+    this.#socket = socket;
+    socket.addEventListener("close", () => onBroken(new Error("the connection was closed")));
+    socket.addEventListener("message", ({ data }) => {
+      try {
+        for (const [id, kind, body, index, headers] of JSON.parse(String(data)) as Item[]) {
+          const pending = this.#pending.get(id);
+          if (typeof kind === "string")
+            (id === 0 ? onPush : pending?.onPush)?.({ name: kind, data: body, index });
+          else
+            pending?.resolve({
+              status: kind,
+              body,
+              index,
+              retryAfterS: Number(headers?.["retry-after"]) || 0,
+            });
+        }
+      } catch (error) {
+        onBroken(error);
+      }
+    });
+  }
+
+  async send({ call, body, key, authorization, onPush }: Attempt, signal: AbortSignal): Promise<Reply> {
+    const id = ++this.#lastId;
+    const json = JSON.stringify;
+    this.#write(`[${id},${json(call)},${body ?? null},${json(key ?? null)},${json({ authorization })}]`);
+    try {
+      return await abortable(
+        new Promise<Reply>((resolve) => this.#pending.set(id, { resolve, onPush })),
+        signal,
+      );
+    } catch (error) {
+      this.#write(`[${id},"cancel"]`);
+      throw error;
+    } finally {
+      this.#pending.delete(id);
+    }
+  }
+
+  /** Collect the items of one turn of the event loop in one message. */
+  #write(item: string): void {
+    if (this.#outbox.length === MESSAGE_ITEMS_MAX || this.#outboxLength + item.length > MESSAGE_LENGTH_MAX)
+      this.#flush();
+    if (this.#outbox.push(item) === 1) queueMicrotask(() => this.#flush());
+    this.#outboxLength += item.length;
+  }
+
+  #flush(): void {
+    if (this.#outbox.length > 0) this.#socket.send(`[${this.#outbox.join(",")}]`);
+    this.#outbox = [];
+    this.#outboxLength = 0;
+  }
+}

@@ -1,0 +1,229 @@
+import type { ProblemDocument } from "../api.js";
+import {
+  ClosedError,
+  isProblem,
+  isRefusal,
+  isTemporary,
+  LostError,
+  messageOf,
+  ProblemError,
+  UnavailableError,
+} from "../errors.js";
+import { newKey, type Operation } from "../operations.js";
+import type { Platform } from "../platform/types.js";
+import { abortable, Scope, settled, sleep } from "../signals.js";
+import { after, backoffMs, now } from "../time.js";
+import type { Link } from "./link.js";
+import { Nodes } from "./nodes.js";
+import type { Attempt, Reply } from "./transport.js";
+
+const ATTEMPT_MS = 5000;
+/** How long a release or a close delays its caller. It then continues in the background. */
+export const CLEAN_UP_MS = 3000;
+const PAUSE_FIRST_MS = 50;
+const PAUSE_MAX_MS = 1000;
+
+export interface CallOptions {
+  /** Cancels the call, which then throws the reason of the signal. The operation may still take effect. */
+  signal?: AbortSignal;
+  /** The time for all attempts, in addition to the `wait` of the operation. Default: that of the client. */
+  timeoutMs?: number;
+  /** Makes it safe to repeat a write after an error that is not `definite`. Default: a new key for each call. */
+  idempotencyKey?: string;
+  /** Another access token than that of the client, or the pass of a waiting room. */
+  token?: string;
+}
+
+export interface SendOptions extends CallOptions {
+  /** The time for the first attempt, in addition to the `wait` of the operation. */
+  attemptMs?: number;
+  /** Called for each attempt that may take effect. */
+  onSent?: () => void;
+}
+
+export interface Result<Body> {
+  body: Body;
+  index: number | null;
+  /** When the attempt that has succeeded was sent. */
+  sentAt: number;
+  firstSentAt: number;
+}
+
+/** Sends operations to a cluster, and repeats them at the next node after a failure. */
+export class Connection {
+  readonly nodes: Nodes;
+  readonly #closed = new AbortController();
+  readonly #cleanUps = new Set<Promise<unknown>>();
+
+  constructor(
+    readonly platform: Platform,
+    readonly timeoutMs: number,
+    /** Receives errors that no caller can catch. */
+    readonly report: (message: string, cause: unknown) => void,
+  ) {
+    this.nodes = new Nodes(platform, this.closed);
+  }
+
+  get closed(): AbortSignal {
+    return this.#closed.signal;
+  }
+
+  /** Send an operation until it has a response of the cluster, or until its timeout. */
+  async send<Body>(operation: Operation<Body>, options: SendOptions = {}): Promise<Result<Body>> {
+    const { call, body, waitMs, repeatable } = operation;
+    const { timeoutMs = this.timeoutMs } = options;
+    let { attemptMs = Math.min(ATTEMPT_MS, timeoutMs / 2) } = options;
+    let key = printable("idempotencyKey", options.idempotencyKey, 255) ?? (repeatable ? undefined : newKey());
+    const sentAts: number[] = [];
+    let definiteErrors = 0;
+    let otherClusters = 0;
+    let failure: unknown;
+    const isDefinite = () => call.startsWith("GET ") || definiteErrors === sentAts.length;
+    const unavailable = () => {
+      const message = `${call} has failed: ${failure ? messageOf(failure) : "no response in time"}`;
+      return new UnavailableError(message, { definite: isDefinite(), cause: failure });
+    };
+    const onSent = () => {
+      sentAts.push(now());
+      options.onSent?.();
+    };
+    using scope = new Scope(options.signal, this.closed).abortAfter(timeoutMs + waitMs, unavailable);
+
+    for (let attempts = 1; ; attempts++) {
+      const authorization = await abortable(this.authorization(options.token), scope.signal);
+      scope.signal.throwIfAborted();
+      const link = this.nodes.link(authorization);
+      let reply: Reply | undefined;
+      try {
+        reply = await this.#attempt(
+          link,
+          { call, body, key, authorization },
+          attemptMs,
+          waitMs,
+          scope.signal,
+          onSent,
+        );
+        throwIfError(reply);
+        return {
+          body: reply.body as Body,
+          index: reply.index,
+          sentAt: sentAts.at(-1)!,
+          firstSentAt: sentAts[0]!,
+        };
+      } catch (error) {
+        if (!reply) scope.signal.throwIfAborted();
+        if (error instanceof RangeError) throw error;
+        failure = error;
+      }
+
+      if (failure instanceof ProblemError && failure.definite) definiteErrors++;
+      otherClusters = isProblem(failure, "wrong_cluster") ? otherClusters + 1 : 0;
+      if (isProblem(failure, "withdrawn") && !options.idempotencyKey) key = newKey();
+      else if (isBusy(failure) || (otherClusters > 0 && otherClusters < this.nodes.count))
+        this.nodes.leave(link);
+      else if (failure instanceof ProblemError && ![408, 503, 504].includes(failure.problem.status)) {
+        throw isRefusal(failure) ? failure : new ProblemError(failure.problem, isDefinite());
+      } else this.nodes.fail(link, failure);
+
+      // Changes of the cluster itself have no idempotency keys.
+      if (call.includes(" /v1/cluster/") && !isDefinite()) throw unavailable();
+      // All nodes may be slow.
+      if (failure instanceof AttemptTimeout) attemptMs *= 1.5;
+      await this.pause(attempts, scope.signal, reply?.retryAfterS);
+    }
+  }
+
+  /** Pause if this failure completes a round of all nodes. */
+  async pause(failures: number, signal: AbortSignal, retryAfterS = 0): Promise<void> {
+    if (failures % this.nodes.count !== 0) return;
+    const pauseMs = backoffMs(failures / this.nodes.count, PAUSE_FIRST_MS, PAUSE_MAX_MS);
+    await sleep(Math.max(pauseMs, Math.min(retryAfterS * 1000, PAUSE_MAX_MS)), signal);
+  }
+
+  /** Wait until an attempt may be sent, and return its header `authorization`. */
+  async authorization(token?: string): Promise<string | undefined> {
+    await this.nodes.ready();
+    token = printable("token", (token ?? (await this.platform.token()))?.trim() || undefined, 8000);
+    return token && `Bearer ${token}`;
+  }
+
+  /** Send an operation that other clients wait for, through outages of any length, until `signal` is aborted. */
+  async persist<Body>(operation: Operation<Body>, options: SendOptions = {}): Promise<Result<Body>> {
+    using scope = new Scope(options.signal, this.closed);
+    for (let failures = 1; ; failures++) {
+      try {
+        return await this.send(operation, { ...options, timeoutMs: Infinity });
+      } catch (error) {
+        // The reason of the signal can be a temporary error too, and this loop would then never pause.
+        scope.signal.throwIfAborted();
+        // The access token may be replaced soon.
+        if (!isTemporary(error) && !isProblem(error, "access_token_invalid")) throw error;
+      }
+      await sleep(backoffMs(failures, PAUSE_FIRST_MS, PAUSE_MAX_MS), scope.signal);
+    }
+  }
+
+  /** Let work continue in the background, until the connection is closed. The result never rejects. */
+  cleanUp(description: string, work: Promise<unknown>): Promise<unknown> {
+    const done = work.catch((error: unknown) => {
+      // After a refusal or a loss, there is nothing left to clean up.
+      const isOver = isRefusal(error) || error instanceof LostError || error instanceof ClosedError;
+      if (!isOver) this.report(`cannot ${description}`, error);
+    });
+    this.#cleanUps.add(done);
+    return done.finally(() => this.#cleanUps.delete(done));
+  }
+
+  /** Give the work in the background some time, and close all sockets. */
+  async close(): Promise<void> {
+    const finish = async () => {
+      while (this.#cleanUps.size > 0) await Promise.all(this.#cleanUps);
+    };
+    await settled(finish(), CLEAN_UP_MS);
+    this.#closed.abort(new ClosedError("the client is closed"));
+    this.platform.close();
+  }
+
+  async #attempt(
+    link: Link,
+    attempt: Attempt,
+    attemptMs: number,
+    waitMs: number,
+    signal: AbortSignal,
+    onSent: () => void,
+  ): Promise<Reply> {
+    const giveUp = () => this.nodes.fail(link, new AttemptTimeout(`${link.endpoint} does not respond`));
+    let cancelTimer = after(attemptMs, giveUp);
+    try {
+      return await link.send(attempt, signal, () => {
+        cancelTimer();
+        cancelTimer = after(attemptMs + waitMs, giveUp);
+        onSent();
+      });
+    } finally {
+      cancelTimer();
+    }
+  }
+}
+
+class AttemptTimeout extends Error {}
+
+/** Throw a `ProblemError` for an error of the cluster, and a plain one for the response of a proxy. */
+export function throwIfError({ status, body }: Reply): void {
+  const isObject = typeof body === "object" && body !== null;
+  if (status === 204 || (status >= 200 && status < 300 && isObject)) return;
+  if (isObject && "code" in body && "definite" in body)
+    throw new ProblemError({ ...body, status } as ProblemDocument);
+  throw new Error(`a response with status ${status} is not from a node`);
+}
+
+/** Return whether a node refuses new operations, but still serves those in progress. */
+function isBusy(error: unknown): boolean {
+  return isProblem(error, "overloaded", "shutting_down", "rate_limited", "share_exceeded");
+}
+
+/** A node closes the channel after an invalid header or key, and all operations on it would fail. */
+function printable(name: string, text: string | undefined, lengthMax: number): string | undefined {
+  if (text === undefined || (/^[!-~]+$/.test(text) && text.length <= lengthMax)) return text;
+  throw new TypeError(`invalid ${name}; expected 1 to ${lengthMax} visible ASCII characters`);
+}

@@ -1,0 +1,81 @@
+import type { Platform } from "../platform/types.js";
+import { abortable, Scope } from "../signals.js";
+import { Channel, mayCloseChannel } from "./channel.js";
+import type { KnownCluster } from "./cluster.js";
+import { Http } from "./http.js";
+import type { Attempt, Push, Reply, Transport } from "./transport.js";
+
+/** A channel may have 512 operations with 8 MiB, and 32 watches. Load counts each of them in operations. */
+const LOAD_MAX = 400;
+const LOAD_OF_WATCH = 16;
+const BODY_LENGTH_PER_LOAD = 5000;
+
+export interface LinkOptions {
+  platform: Platform;
+  cluster: KnownCluster;
+  authorization: string | undefined;
+  onPush(push: Push): void;
+  /** The channel is broken. */
+  onBroken(error: unknown): void;
+}
+
+/** The connection to one node: a channel, or HTTP if the channel is refused. */
+export class Link {
+  readonly #closed = new AbortController();
+  readonly #http: Http;
+  readonly #transport: Promise<Transport>;
+  #load = 0;
+  #retired = false;
+
+  constructor(
+    readonly endpoint: string,
+    { platform, cluster, authorization, onPush, onBroken }: LinkOptions,
+  ) {
+    this.#http = new Http(platform, endpoint, cluster);
+    const headers = { ...cluster.headers(), ...(authorization && { authorization }) };
+    // Over HTTP, a node of another cluster refuses each operation.
+    this.#transport = platform
+      .connect(endpoint, headers, this.closed)
+      .then(({ socket, clusterId }) =>
+        cluster.accepts(clusterId) && socket ? new Channel(socket, onPush, onBroken) : this.#http,
+      );
+    this.#transport.catch(onBroken);
+  }
+
+  get closed(): AbortSignal {
+    return this.#closed.signal;
+  }
+
+  get isFull(): boolean {
+    return this.#load >= LOAD_MAX;
+  }
+
+  /** Return the response, or throw if there is none. From the call of `onSent`, the attempt may take effect. */
+  async send(attempt: Attempt, signal: AbortSignal, onSent?: () => void): Promise<Reply> {
+    using scope = new Scope(signal, this.closed);
+    const length = attempt.body?.length ?? 0;
+    const load = attempt.onPush ? LOAD_OF_WATCH : 1 + Math.floor(length / BODY_LENGTH_PER_LOAD);
+    this.#load += load;
+    try {
+      const transport = await abortable(this.#transport, scope.signal);
+      scope.signal.throwIfAborted();
+      onSent?.();
+      return await (mayCloseChannel(attempt.body) ? this.#http : transport).send(attempt, scope.signal);
+    } catch (error) {
+      throw scope.signal.aborted ? scope.signal.reason : error;
+    } finally {
+      this.#load -= load;
+      if (this.#retired) this.retire();
+    }
+  }
+
+  /** Close the link when its attempts in progress have ended. */
+  retire(): void {
+    this.#retired = true;
+    if (this.#load === 0) this.close(new Error("the connection is no longer used"));
+  }
+
+  close(reason: unknown): void {
+    this.#closed.abort(reason);
+  }
+}

@@ -1,0 +1,84 @@
+import type { Platform } from "../platform/types.js";
+import { onAbort } from "../signals.js";
+import { KnownCluster } from "./cluster.js";
+import { Link } from "./link.js";
+import type { Push } from "./transport.js";
+
+export interface Subscriber {
+  onPush(push: Push): void;
+  /** The client uses another node. Pushes follow a session only with its next renewal. */
+  onMove(): void;
+}
+
+/** Chooses the node. A client stays with one until it fails, and then uses the next. */
+export class Nodes {
+  /** By the id of their session. */
+  readonly subscribers = new Map<string, Subscriber>();
+  readonly #platform: Platform;
+  readonly #closed: AbortSignal;
+  readonly #cluster = new KnownCluster();
+  readonly #links = new Set<Link>();
+  #compared?: Promise<void>;
+  #current?: Link;
+  #index = 0;
+
+  constructor(platform: Platform, closed: AbortSignal) {
+    this.#platform = platform;
+    this.#closed = closed;
+    onAbort(closed, () => this.#links.forEach((link) => link.close(closed.reason)));
+  }
+
+  get count(): number {
+    return this.#platform.endpoints.length;
+  }
+
+  /** Before the first attempt, check that all endpoints belong to one cluster, and choose one that responds. */
+  ready(): Promise<void> {
+    return (this.#compared ??= this.#cluster.compare(this.#platform, this.#closed).then(
+      (index) => void (this.#index = index),
+      (error: unknown) => {
+        this.#compared = undefined;
+        throw error;
+      },
+    ));
+  }
+
+  /** Return the link for a new attempt. */
+  link(authorization: string | undefined): Link {
+    this.#closed.throwIfAborted();
+    if (this.#current && !this.#current.isFull) return this.#current;
+    this.#current?.retire();
+    const link: Link = new Link(this.#platform.endpoints[this.#index]!, {
+      platform: this.#platform,
+      cluster: this.#cluster,
+      authorization,
+      onPush: (push) => {
+        if (push.name === "draining") this.leave(link);
+        else this.subscribers.get((push.data as { session?: string } | null)?.session ?? "")?.onPush(push);
+      },
+      onBroken: (error) => this.fail(link, error),
+    });
+    this.#links.add(link);
+    onAbort(link.closed, () => this.#links.delete(link));
+    return (this.#current = link);
+  }
+
+  /** Send new attempts to the next node. Those in progress can still get their responses. */
+  leave(link: Link): void {
+    link.retire();
+    if (link !== this.#current) return;
+    this.#current = undefined;
+    this.#index = (this.#index + 1) % this.count;
+    for (const subscriber of this.subscribers.values()) subscriber.onMove();
+  }
+
+  /** Give a node up, so that its attempts in progress are repeated at the next one. */
+  fail(failed: Link, reason: unknown): void {
+    if (failed.closed.aborted) return;
+    for (const link of this.#links) {
+      if (link.endpoint !== failed.endpoint) continue;
+      link.close(reason);
+      this.leave(link);
+    }
+  }
+}

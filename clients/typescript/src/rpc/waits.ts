@@ -1,0 +1,71 @@
+import { CoterieError, isProblem, isRefusal, UnavailableError } from "../errors.js";
+import { newKey, type Operation } from "../operations.js";
+import { Scope } from "../signals.js";
+import { now, toDuration } from "../time.js";
+import type { Connection, Result } from "./connection.js";
+
+/** Networks close connections that are silent for long, so a long wait is split into polls. */
+const POLL_MS = 20_000;
+/** A response may be this much later than the end of the wait. */
+const LATE_MS = 500;
+
+/** An operation that waits for a grant. */
+export interface Wait<Body> {
+  /** Return the operation with this `wait`. */
+  operation(wait: string | undefined): Operation<Body>;
+  /** When the wait is over. */
+  until: number;
+  signal: AbortSignal;
+  /**
+   * Receives the outcome of a poll that was cancelled, or has failed but may have been granted. It must release
+   * the grant. The search for the outcome ends when `searchSignal` is aborted.
+   */
+  onAbandoned(outcome: Promise<Result<Body>>): void;
+  searchSignal?: AbortSignal;
+}
+
+/** Send one poll of a wait. A waiter that sends the next one within 10 s keeps its position. */
+export async function poll<Body>(connection: Connection, wait: Wait<Body>): Promise<Result<Body>> {
+  const leftMs = Math.max(0, wait.until - now());
+  const operation = wait.operation(leftMs > 0 ? toDuration(Math.min(leftMs, POLL_MS)) : undefined);
+  const idempotencyKey = newKey();
+  let firstSentAt: number | undefined;
+  const onSent = () => (firstSentAt ??= now());
+
+  /** Return the outcome without waiting again. If the poll has none yet, this decides it for all its copies. */
+  const findOutcome = async (signal?: AbortSignal): Promise<Result<Body>> => {
+    for (;;) {
+      try {
+        return await connection.persist(wait.operation(undefined), { idempotencyKey, signal });
+      } catch (error) {
+        if (!isProblem(error, "idempotency_key_reused")) throw error;
+      }
+      // The poll has an outcome, or is still in the queue. In that case, cancelling the repeat removes it.
+      using repeat = new Scope(signal).abortAfter(2 * LATE_MS);
+      try {
+        return await connection.persist(operation, { idempotencyKey, signal: repeat.signal });
+      } catch (error) {
+        if (error !== repeat.signal.reason || signal?.aborted) throw error;
+      }
+    }
+  };
+
+  try {
+    // After a failover, a repeat waits for the whole time again, so it has to be cut short.
+    using scope = new Scope(wait.signal).abortAfter(leftMs > 0 ? leftMs + LATE_MS : Infinity);
+    try {
+      const timeoutMs = connection.timeoutMs + leftMs;
+      return await connection.send(operation, { idempotencyKey, timeoutMs, signal: scope.signal, onSent });
+    } catch (error) {
+      if (error !== scope.signal.reason || wait.signal.aborted) throw error;
+    }
+    const startedAt = onSent();
+    const unavailable = () => new UnavailableError(`${operation.call} has no response`, { definite: false });
+    using search = new Scope(wait.signal).abortAfter(connection.timeoutMs, unavailable);
+    return { ...(await findOutcome(search.signal)), firstSentAt: startedAt };
+  } catch (error) {
+    const isKnown = isRefusal(error) || (error instanceof CoterieError && error.definite);
+    if (firstSentAt !== undefined && !isKnown) wait.onAbandoned(findOutcome(wait.searchSignal));
+    throw error;
+  }
+}

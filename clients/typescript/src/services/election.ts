@@ -1,0 +1,71 @@
+import { type Held, Hold } from "../lease.js";
+import { operation } from "../operations.js";
+import type { Connection } from "../rpc/connection.js";
+import { type SessionOptions, SessionState } from "../session-state.js";
+import { Session } from "../session.js";
+import { watch } from "../watch.js";
+import type { Handler, ServiceLoop, ServiceOptions } from "./service.js";
+
+export interface ElectionOptions extends ServiceOptions, Pick<SessionOptions, "ttlMs" | "name"> {
+  /** A text that observers see, such as the address of this process. */
+  value?: string;
+}
+
+export interface Leader {
+  /** The id of its session. */
+  readonly session: string;
+  /** Increases with every election. */
+  readonly token: number;
+  readonly value: string | null;
+}
+
+const lockOf = (group: string) => `election/${group}`;
+
+/** Be a candidate until the handler returns or throws by itself. After each loss, wait for the next election. */
+export async function elect(
+  loop: ServiceLoop,
+  group: string,
+  lead: Handler<Held>,
+  options: ElectionOptions,
+): Promise<void> {
+  const { ttlMs, name, value: note } = options;
+  const resigned = new AbortController();
+  let failure: { error: unknown } | undefined;
+  await loop.repeat(async (signal) => {
+    await using session = new Session(await SessionState.open(loop.connection, { ttlMs, name, signal }));
+    const grant = await session.lock(lockOf(group), { note, signal });
+    const lease = { signal: grant.signal, isHeld: () => !session.signal.aborted && !grant.signal.aborted };
+    const hold = new Hold(lease, `the leadership of "${group}"`, grant.token);
+    const outcome = await loop.call(hold, lead, hold.expose({}));
+    if (outcome.is === "stopped") throw hold.signal.reason;
+    if (outcome.is === "failed") failure = outcome;
+    resigned.abort();
+  }, resigned.signal);
+  if (failure) throw failure.error;
+}
+
+/** Yield the current leader, and then each change. */
+export async function* observe(
+  connection: Connection,
+  group: string,
+  signal?: AbortSignal,
+): AsyncGenerator<Leader | null, void> {
+  const name = lockOf(group);
+  const read = async () => {
+    const { body, index } = await connection.persist(operation("getLock", { name, entries: 1 }), { signal });
+    const [holder] = body.holders;
+    const leader = holder
+      ? { session: holder.session, token: holder.token, value: holder.note ?? null }
+      : null;
+    return { leader, index: index ?? 0 };
+  };
+  let last = await read();
+  yield last.leader;
+  // A prefix, because a path has a special meaning if it ends with "/" or "*".
+  for await (const event of watch(connection, { prefix: `/locks/${name}`, after: last.index, signal })) {
+    if (event.what !== "resync" && (event.name !== name || event.index <= last.index)) continue;
+    const before = last.leader?.token;
+    last = await read();
+    if (last.leader?.token !== before) yield last.leader;
+  }
+}

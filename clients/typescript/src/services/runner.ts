@@ -1,0 +1,139 @@
+import type { AssignedTask, TaskToken } from "../api.js";
+import { isProblem } from "../errors.js";
+import type { Held, Hold } from "../lease.js";
+import { fromPayload, type Operation, operation } from "../operations.js";
+import { CLEAN_UP_MS } from "../rpc/connection.js";
+import { type SessionOptions, SessionState } from "../session-state.js";
+import { settled, Wakeup } from "../signals.js";
+import {
+  type AttemptOptions,
+  attemptError,
+  type Handler,
+  type Outcome,
+  type Retries,
+  type ServiceLoop,
+} from "./service.js";
+
+const TICK_MS = 1000;
+const RETRY_MAX_MS = 300_000;
+
+/** An attempt at a task. */
+export interface Task<Data = unknown> extends Held {
+  readonly id: string;
+  readonly pool: string;
+  readonly data: Data;
+  /** The time for which this run was scheduled, or null without a schedule. */
+  readonly slot: Date | null;
+  /** Counts from 1. */
+  readonly attempt: number;
+  /** The number of earlier attempts that have failed. */
+  readonly failures: number;
+}
+
+export interface RunnerOptions extends AttemptOptions, Pick<SessionOptions, "name"> {
+  /** If the process dies, other runners get its tasks after this time. Default: 30,000. */
+  ttlMs?: number;
+  /** The ids of the tasks that the handler can do. Default: all. */
+  only?: string[];
+}
+
+/** Take a share of the tasks of a pool, and call the handler with each, until the session is lost. */
+export async function runInSession<Data>(
+  loop: ServiceLoop,
+  pool: string,
+  handler: Handler<Task<Data>>,
+  retries: Retries,
+  { ttlMs = 30_000, name, only }: RunnerOptions,
+): Promise<void> {
+  const { connection } = loop;
+  const session = await SessionState.open(connection, { ttlMs, name, signal: loop.stopping });
+  const target = { pool, session: session.id };
+  /** By token. A task stays here until a response no longer lists it, so that it is not started twice. */
+  const started = new Map<number, { hold: Hold; isRunning: boolean; ended: Promise<void> }>();
+  const taskEnded = new Wakeup();
+
+  async function update(signal: AbortSignal): Promise<void> {
+    // Handlers that were told to stop still take their slots.
+    const stopping = [...started.values()].filter(({ hold, isRunning }) => isRunning && !hold.isHeld());
+    const limit = Math.max(0, retries.concurrency - stopping.length);
+    const wait = started.size > 0 ? undefined : "10s";
+    try {
+      const take = operation("takeTasks", { ...target, limit, only, wait, confirm: true });
+      const { body } = await connection.send(take, { signal });
+      assign(body.tasks);
+      giveBack(body.given_back);
+      if (started.size === 0) return;
+    } catch (error) {
+      session.onError(error);
+      if (isProblem(error, "revoked")) {
+        giveBack(
+          error.problem.grants.filter(({ part }) => part).map(({ part, token }) => ({ id: part, token })),
+        );
+      } else if (!isProblem(error, "pool_not_found", "withdrawn")) throw error;
+    }
+    await taskEnded.sleep(TICK_MS, signal);
+  }
+
+  function assign(tasks: AssignedTask[]): void {
+    const tokens = new Set(tasks.map(({ token }) => token));
+    for (const [token, { hold, isRunning }] of started) {
+      if (tokens.has(token)) continue;
+      if (isRunning) hold.lose("it was removed, or is for another runner");
+      else started.delete(token);
+    }
+    for (const task of tasks.filter(({ token }) => !started.has(token))) {
+      const hold = session.hold(`task "${task.id}" of "${pool}"`, task.token);
+      const entry = { hold, isRunning: true, ended: process(task, hold) };
+      started.set(task.token, entry);
+      void entry.ended.then(() => {
+        entry.isRunning = false;
+        taskEnded.wake();
+      });
+    }
+  }
+
+  /** Release tasks that have no handler. The others are released when their handlers have returned. */
+  function giveBack(all: TaskToken[]): void {
+    const tasks = all
+      .filter(({ token }) => !started.get(token)?.isRunning)
+      .map(({ id, token }) => ({ id, token }));
+    if (tasks.length === 0) return;
+    void session.cleanUp(
+      `tasks of "${pool}"`,
+      session.release(operation("releaseTasks", { ...target, tasks })),
+    );
+  }
+
+  async function process(assigned: AssignedTask, hold: Hold): Promise<void> {
+    const { id, data, slot_ms: slotMs, attempt, failures } = assigned;
+    const slot = slotMs === null ? null : new Date(slotMs);
+    const task = hold.expose({ id, pool, data: fromPayload(data) as Data, slot, attempt, failures });
+    const outcome: Outcome =
+      failures < retries.maxFailures
+        ? await loop.call(hold, handler, task)
+        : { is: "failed", error: new Error(`${failures} attempts have failed`) };
+    if (outcome.is === "failed") connection.report(`${hold.subject} has failed`, outcome.error);
+    session.drop(hold);
+    await settled(session.cleanUp(hold.subject, session.release(endOf(assigned, outcome))), ttlMs);
+  }
+
+  function endOf({ id, token, failures }: AssignedTask, outcome: Outcome): Operation {
+    const request = { ...target, tasks: [{ id, token }] };
+    if (outcome.is !== "failed")
+      return operation(outcome.is === "done" ? "finishTasks" : "releaseTasks", request);
+    return operation("releaseTasks", {
+      ...request,
+      error: attemptError(outcome.error, connection.platform.processName),
+      delay: retries.delay(failures, RETRY_MAX_MS),
+      final: failures + 1 >= retries.maxFailures,
+    });
+  }
+
+  try {
+    await loop.repeat((signal) => session.acquiring(() => update(signal)), session.lease.signal);
+    session.lease.signal.throwIfAborted();
+  } finally {
+    await Promise.all([...started.values()].map(({ ended }) => ended));
+    await settled(session.close(), CLEAN_UP_MS);
+  }
+}

@@ -1,0 +1,178 @@
+import type { Reservation, Reserved } from "../api.js";
+import { isProblem } from "../errors.js";
+import { type Held, Hold, intervalMs, Lease } from "../lease.js";
+import { fromPayload, type Operation, operation, toPayload } from "../operations.js";
+import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
+import { poll } from "../rpc/waits.js";
+import { settled, Wakeup } from "../signals.js";
+import { now } from "../time.js";
+import { attemptError, type Handler, type Outcome, type Retries, type ServiceLoop } from "./service.js";
+
+const WAIT_MS = 10_000;
+const RESERVE_MAX = 100;
+const MARGIN_MAX_MS = 5000;
+const RETRY_MAX_MS = 3_600_000;
+/** A result has at most 16 KiB, and a byte can take six characters in JSON. */
+const RESULT_JSON_MAX = 6 * 16 * 1024 + 1024;
+const TRACEBACK_LENGTH_MAX = 4000;
+
+/** An attempt at a job. Its reservation is renewed while the handler runs. */
+export interface Job<Body = unknown> extends Held {
+  readonly id: number;
+  readonly tube: string;
+  readonly body: Body;
+  readonly key: string | null;
+  readonly group: string | null;
+  /** Counts from 1. */
+  readonly attempt: number;
+  /** The number of earlier attempts that have failed. */
+  readonly failures: number;
+}
+
+/** Reserve jobs for the free slots, and call the handler with each. */
+export async function work<Body>(
+  loop: ServiceLoop,
+  tubes: string[],
+  handler: Handler<Job<Body>>,
+  retries: Retries,
+): Promise<void> {
+  const { connection } = loop;
+  const running = new Set<Promise<void>>();
+  const slotFreed = new Wakeup();
+
+  async function reserve(signal: AbortSignal): Promise<void> {
+    const limit = Math.min(retries.concurrency - running.size, RESERVE_MAX);
+    if (limit === 0) return slotFreed.sleep(Infinity, signal);
+    try {
+      const { body, firstSentAt } = await poll(connection, {
+        operation: (wait) => operation("reserveFromTubes", { tubes, limit, wait }),
+        until: now() + WAIT_MS,
+        signal,
+        onAbandoned: (outcome) =>
+          void connection.cleanUp(`release the jobs of ${loop.subject}`, releaseAll(outcome)),
+      });
+      for (const reservation of body.jobs) {
+        const attempt = process(reservation, firstSentAt).finally(() => {
+          running.delete(attempt);
+          slotFreed.wake();
+        });
+        running.add(attempt);
+      }
+    } catch (error) {
+      if (!isProblem(error, "withdrawn", "grant_ended")) throw error;
+    }
+  }
+
+  async function releaseAll(outcome: Promise<Result<Reserved>>): Promise<void> {
+    const { jobs } = (await outcome).body;
+    await Promise.allSettled(
+      jobs.map(({ job, token }) => connection.persist(operation("releaseJob", { job, token }))),
+    );
+  }
+
+  async function process(reservation: Reservation, sentAt: number): Promise<void> {
+    const { job: id, tube, token, key, attempt, failures } = reservation;
+    const subject = `job ${id} of "${tube}"`;
+    const lease = await leaseOf(reservation, sentAt);
+    let end: Operation = operation("releaseJob", { job: id, token });
+    let detailed: Operation | undefined;
+    if (isLast(reservation, failures)) {
+      // Earlier attempts have ended their processes, or have run out of time.
+      end = operation("buryJob", { job: id, token });
+    } else if (lease) {
+      const hold = new Hold(lease, subject, token);
+      const job = hold.expose({
+        id,
+        tube,
+        body: fromPayload(reservation.body) as Body,
+        key,
+        group: reservation.group ?? null,
+        attempt,
+        failures,
+      });
+      const outcome = await loop.call(hold, handler, job);
+      if (outcome.is === "failed") connection.report(`${subject} has failed`, outcome.error);
+      end = endOf(reservation, outcome);
+      detailed = detailedEndOf(reservation, outcome);
+    }
+    const ended = finish(subject, end, detailed).finally(() => lease?.lose("the attempt has ended"));
+    await settled(connection.cleanUp(`finish ${subject}`, ended), CLEAN_UP_MS);
+  }
+
+  /** If the reserve has waited, it is unknown when the reservation began, and only a renewal makes it usable. */
+  async function leaseOf(
+    { job, token, ttr_ms: ttlMs }: Reservation,
+    sentAt: number,
+  ): Promise<Lease | undefined> {
+    const renewal = operation("touchJob", { job, token });
+    if (now() - sentAt >= intervalMs(ttlMs)) {
+      try {
+        const touched = await connection.send(renewal, { signal: loop.stopping });
+        [ttlMs, sentAt] = [touched.body.expires_in_ms, touched.sentAt];
+      } catch (error) {
+        if (!loop.stopping.aborted) connection.report(`job ${job} is skipped`, error);
+        return undefined;
+      }
+    }
+    return new Lease(connection, {
+      subject: "the reservation",
+      ttlMs,
+      sentAt,
+      marginMaxMs: MARGIN_MAX_MS,
+      renewal,
+    });
+  }
+
+  function endOf(reservation: Reservation, outcome: Outcome, traceback?: string): Operation {
+    const { job, token, failures } = reservation;
+    if (outcome.is !== "failed")
+      return operation(outcome.is === "done" ? "deleteJob" : "releaseJob", { job, token });
+    const error = attemptError(outcome.error, connection.platform.processName);
+    if (isLast(reservation, failures + 1)) return operation("buryJob", { job, token, error, traceback });
+    return operation("releaseJob", {
+      job,
+      token,
+      error,
+      traceback,
+      delay: retries.delay(failures, RETRY_MAX_MS),
+    });
+  }
+
+  /** Return the end with the result of a kept job, or with the traceback of a failure. */
+  function detailedEndOf(reservation: Reservation, outcome: Outcome): Operation | undefined {
+    const { job, token, keep_ms: keepMs } = reservation;
+    if (outcome.is === "failed" && outcome.error instanceof Error && typeof outcome.error.stack === "string")
+      return endOf(reservation, outcome, outcome.error.stack.slice(0, TRACEBACK_LENGTH_MAX).toWellFormed());
+    if (outcome.is !== "done" || !keepMs || outcome.result === undefined) return undefined;
+    try {
+      const end = operation("deleteJob", { job, token, result: toPayload(outcome.result) });
+      if (end.body && end.body.length > RESULT_JSON_MAX) throw new RangeError("it is too large");
+      return end;
+    } catch (error) {
+      connection.report(`job ${job} is done, but its result cannot be stored`, error);
+      return undefined;
+    }
+  }
+
+  /** End an attempt, if necessary without its details: finished work must not be repeated. */
+  async function finish(subject: string, end: Operation, detailed: Operation | undefined): Promise<unknown> {
+    try {
+      if (detailed) return await connection.persist(detailed);
+    } catch (error) {
+      if (!isProblem(error, "bad_request", "too_large")) throw error;
+      connection.report(`the result or the traceback of ${subject} cannot be stored`, error);
+    }
+    return connection.persist(end);
+  }
+
+  /** The cluster itself moves a job that has a dead letter tube. */
+  function isLast(reservation: Reservation, failures: number): boolean {
+    return !reservation.dead_letter && failures >= retries.maxFailures;
+  }
+
+  try {
+    await loop.repeat(reserve);
+  } finally {
+    await Promise.all(running);
+  }
+}

@@ -1,0 +1,156 @@
+/** What the conformance suite does not cover. These tests use the cluster of the environment variables. */
+
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { once } from "node:events";
+import { test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+import { Client, ClosedError, type Held, isProblem, type Job, LostError } from "@coterie/client";
+
+process.on("warning", (warning) => assert.fail(warning));
+
+/** The machine may be busy. */
+const patient = { timeoutMs: 120_000, session: { ttlMs: 600_000 } };
+
+async function until(condition: () => Promise<boolean>): Promise<void> {
+  while (!(await condition())) await setTimeout(20);
+}
+
+async function lost({ signal }: Held): Promise<void> {
+  if (!signal.aborted) await once(signal, "abort");
+}
+
+test("more calls than fit into a channel, with one signal", async () => {
+  await using client = new Client(patient);
+  const { signal } = new AbortController();
+  await Promise.all(Array.from({ length: 1200 }, (_, at) => client.put("many", at, { signal })));
+  assert.equal((await client.call("getTube", { tube: "many" })).ready, 1200);
+});
+
+test("a body that is too large fails only its own call", async () => {
+  await using client = new Client(patient);
+  const [large, small] = [client.put("large", "a".repeat(1_200_000)), client.put("large", "a")];
+  await assert.rejects(large, (error) => isProblem(error, "too_large"));
+  await small;
+});
+
+test("a body that is nested too deeply is refused, and does not close the channel", async () => {
+  await using client = new Client(patient);
+  const body: unknown = JSON.parse("[".repeat(1500) + "]".repeat(1500));
+  await assert.rejects(client.put("deep", body), (error) => isProblem(error, "bad_request"));
+});
+
+test("readers in one session share a grant, but do not pass a writer", async () => {
+  await using client = new Client(patient);
+  await using other = new Client(patient);
+  const read = () => client.lock("readers", { shared: true, waitMs: 0 });
+  const [first, second] = await Promise.all([read(), read()]);
+  assert.equal(first.token, second.token);
+  const writer = other.lock("readers");
+  await until(async () => (await client.call("getLock", { name: "readers" })).queue_length === 1);
+  await assert.rejects(read(), (error) => isProblem(error, "lock_held"));
+  await first.release();
+  assert.equal((await client.call("getLock", { name: "readers" })).holders[0]?.token, second.token);
+  await second.release();
+  await writer;
+});
+
+test("a revocation ends only its own grant", async () => {
+  await using client = new Client(patient);
+  const [revoked, kept] = [await client.lock("revoked"), await client.lock("kept")];
+  await client.call("revokeLock", { name: "revoked" });
+  await lost(revoked);
+  assert.throws(() => revoked.token, LostError);
+  await revoked.release();
+  assert.equal((await client.call("checkLock", { name: "kept", token: kept.token })).valid, true);
+});
+
+test("a grant is lost when the machine has slept for its TTL", async (t) => {
+  await using client = new Client(patient);
+  await using lock = await client.lock("sleep");
+  const wallClock = Date.now;
+  t.mock.method(Date, "now", () => wallClock() + 600_000);
+  assert.throws(() => lock.token, LostError);
+  assert.equal(lock.signal.aborted, true);
+});
+
+test("a ticket is issued once in a session, and withdrawn after a cancel", async () => {
+  await using client = new Client(patient);
+  await using session = await client.session(patient.session);
+  const first = await session.issue("issued", "a");
+  await assert.rejects(session.issue("issued", "a"), /already issued/);
+  await first.release();
+
+  const cancel = new AbortController();
+  const { applied: after } = await client.call("getCluster", {});
+  const cancelled = session.issue("issued", "a", null, cancel);
+  setImmediate(() => cancel.abort());
+  await assert.rejects(cancelled, { name: "AbortError" });
+  for await (const { what } of client.watch({ path: "/resources/issued", after }))
+    if (what === "revoked") break;
+});
+
+test("a job is buried after maxFailures, with its last error", async () => {
+  const causes: unknown[] = [];
+  await using client = new Client({ ...patient, onError: (error) => causes.push(error.cause) });
+  const { job } = await client.put("failing", "a");
+  const fail = ({ attempt }: Job) => Promise.reject(new RangeError(`attempt ${attempt} \ud800`));
+  client.worker("failing", fail, { maxFailures: 2, retryMs: 1 });
+  await until(async () => (await client.call("getJob", { job })).state === "buried");
+  const { last_error: error } = await client.call("getJob", { job });
+  assert.deepEqual([error?.type, error?.message], ["RangeError", "attempt 2 \ufffd"]);
+  assert.match((await client.call("getJob", { job })).traceback ?? "", /cluster\.test/);
+  assert.equal(causes.filter((cause) => cause instanceof RangeError).length, 2);
+});
+
+test("a kept job has the return value, unless that cannot be stored", async () => {
+  await using client = new Client({ ...patient, onError() {} });
+  const results = [{ sum: 3 }, 1n, NaN, "x".repeat(20_000), "x".repeat(2_000_000)];
+  client.worker<number>("results", ({ body }) => results[body]);
+  for (const at of results.keys()) {
+    const { job } = await client.put("results", at, { keepMs: 60_000, group: "a" });
+    const { state, attempts, result } = await client.call("getJob", { job, wait: "30s" });
+    assert.deepEqual([state, attempts, result], ["done", 1, at === 0 ? results[0] : null]);
+  }
+});
+
+test("a task is given up after maxFailures", async () => {
+  await using client = new Client({ ...patient, onError() {} });
+  await client.putTasks("failing", [{ id: "a" }]);
+  client.runner("failing", () => Promise.reject("no"), { maxFailures: 2, retryMs: 1 });
+  const read = () => client.call("getTask", { pool: "failing", task: "a" });
+  await until(async () => (await read()).state === "failed");
+  assert.equal((await read()).failures, 2);
+});
+
+test("an error of the leader ends its election", async () => {
+  await using client = new Client({ ...patient, onError() {} });
+  await assert.rejects(client.election("failing", () => Promise.reject(new Error("no"))).done, /no/);
+  assert.deepEqual(await client.observe("failing").next(), { value: null, done: false });
+});
+
+test("the token can be replaced, and a worker without its right fails", async () => {
+  await using root = new Client(patient);
+  await root.call("setRole", { role: "app", rights: ["use locks/app/"] });
+  const digest = createHash("sha256").update("secret").digest("hex");
+  await root.call("setToken", { id: "app", principal: "app", roles: ["app"], digest });
+  let token = "ct_app_wrong";
+  await using client = new Client({ ...patient, token: async () => token, onError() {} });
+  await assert.rejects(client.lock("app/a"), { code: "access_token_invalid", definite: true });
+  token = "ct_app_secret";
+  await client.lock("app/a");
+  await assert.rejects(client.worker("other", () => {}).done, { code: "forbidden" });
+});
+
+test("close ends everything that waits", async () => {
+  const client = new Client(patient);
+  const lock = await client.lock("closed");
+  const waits = [client.lock("closed"), client.watch({ path: "/locks/none" }).next()];
+  const ended = waits.map((wait) => assert.rejects(wait, ClosedError));
+  const services = [client.worker("idle", lost), client.runner("idle", lost), client.election("idle", lost)];
+  await until(async () => (await client.call("getLock", { name: "election/idle" })).holders.length === 1);
+  await client.close();
+  await Promise.all([...ended, ...services.map(({ done }) => done)]);
+  assert.throws(() => lock.token, LostError);
+  await assert.rejects(client.lock("closed"), ClosedError);
+});

@@ -1,0 +1,168 @@
+/** The driver for the conformance suite; see clients/conformance/DRIVER.md. */
+
+import { readFileSync } from "node:fs";
+import { createInterface } from "node:readline";
+import { Client, CoterieError, type Grant, type Held, type Service, type Session } from "@coterie/client";
+
+// The suite is trusted to send the members that each command needs.
+type Command = { id: number; do: string } & Record<string, any>;
+
+let client: Client;
+const sessions = new Map<number, Session>();
+const grants = new Map<number, Grant>();
+const services = new Map<number, Service>();
+const cancels = new Map<number, AbortController>();
+/** The functions in progress, by their token. */
+const functions = new Map<number, { held: Held; finish(error?: string): void }>();
+/** Ends the events `lost` of a command. */
+const silencers = new Map<number, () => void>();
+
+const print = (line: object) => console.log(JSON.stringify(line));
+
+function errorOf(error: unknown): { code: string; definite: boolean; detail: string } {
+  if (error instanceof CoterieError)
+    return { code: error.code, definite: error.definite, detail: error.message };
+  if (error instanceof TypeError || error instanceof RangeError)
+    return { code: "invalid", definite: true, detail: error.message };
+  return { code: error === "cancelled" ? error : "unexpected", definite: false, detail: String(error) };
+}
+
+function onLost(signal: AbortSignal, event: object): () => void {
+  const listener = () => print({ ...event, event: "lost" });
+  signal.addEventListener("abort", listener);
+  return () => signal.removeEventListener("abort", listener);
+}
+
+function keep(id: number, grant: Grant): { token: number } {
+  grants.set(id, grant);
+  silencers.set(id, onLost(grant.signal, { id }));
+  return { token: grant.token };
+}
+
+async function handle(id: number, held: Held, members: object): Promise<void> {
+  const { token } = held;
+  const silence = onLost(held.signal, { id, token });
+  print({ id, event: "started", token, ...members });
+  const error = await new Promise<string | undefined>((finish) => functions.set(token, { held, finish }));
+  silence();
+  if (error) throw new Error(error);
+}
+
+function start(id: number, service: Service): void {
+  services.set(id, service);
+  service.done.catch((error: unknown) => print({ id, event: "failed", ...errorOf(error) }));
+}
+
+async function follow<T>(id: number, items: AsyncIterable<T>, eventOf: (item: T) => object): Promise<void> {
+  try {
+    for await (const item of items) print({ id, ...eventOf(item) });
+  } catch (error) {
+    if (error !== "cancelled") print({ id, event: "failed", ...errorOf(error) });
+  }
+}
+
+async function execute(command: Command, signal: AbortSignal): Promise<object | void> {
+  const { id, name, of, wait_ms: waitMs, ttl_ms: ttlMs, concurrency } = command;
+  const owner = sessions.get(command.session) ?? client;
+  switch (command.do) {
+    case "connect": {
+      const tls = command.ca ? { ca: readFileSync(command.ca, "utf8") } : undefined;
+      client = new Client({
+        endpoints: command.endpoints,
+        token: command.token,
+        tls,
+        timeoutMs: command.timeout_ms,
+      });
+      return;
+    }
+    case "session": {
+      const session = await client.session({ ttlMs, signal });
+      sessions.set(id, session);
+      silencers.set(id, onLost(session.signal, { id }));
+      return { session: session.id };
+    }
+    case "call":
+      return { body: await client.request(command.call, command.body, { signal }) };
+    case "cancel":
+      return cancels.get(of)?.abort("cancelled");
+    case "close":
+      return client.close();
+    case "lock":
+      return keep(id, await owner.lock(name, { waitMs, shared: command.shared, signal }));
+    case "semaphore":
+      return keep(id, await owner.semaphore(name, { waitMs, units: command.units, signal }));
+    case "claim": {
+      const claim = await owner.claim(name, { waitMs, signal, labels: command.labels, count: command.count });
+      return { ...keep(id, claim), ticket: claim.ticket, data: claim.data };
+    }
+    case "issue":
+      return void keep(
+        id,
+        await sessions.get(command.session)!.issue(name, command.ticket, command.data, { signal }),
+      );
+    case "check":
+      return { token: (grants.get(of) ?? functions.get(command.token)!.held).token };
+    case "release":
+      silencers.get(of)?.();
+      return grants.get(of)?.release() ?? sessions.get(of)?.close();
+    case "put": {
+      const options = { ttrMs: command.ttr_ms, delayMs: command.delay_ms, key: command.key, signal };
+      return { job: (await client.put(command.tube, command.body, options)).job };
+    }
+    case "schedule": {
+      const schedule = command.every_ms ? `${command.every_ms}ms` : undefined;
+      return void (await client.putTasks(command.pool, [{ id: command.task, data: command.data, schedule }], {
+        signal,
+      }));
+    }
+    case "work": {
+      const options = { concurrency, retryMs: 100 };
+      return start(
+        id,
+        client.worker(command.tube, (job) => handle(id, job, { job: job.id, body: job.body }), options),
+      );
+    }
+    case "run": {
+      const options = { concurrency, ttlMs, retryMs: 100 };
+      return start(
+        id,
+        client.runner(command.pool, (task) => handle(id, task, { task: task.id, data: task.data }), options),
+      );
+    }
+    case "elect":
+      return start(
+        id,
+        client.election(command.group, (held) => handle(id, held, {}), { ttlMs, value: command.value }),
+      );
+    case "finish":
+      return functions.get(command.token)?.finish(command.error);
+    case "stop":
+      cancels.get(of)?.abort("cancelled");
+      return services.get(of)?.stop({ graceMs: command.grace_ms ?? 0 });
+    case "watch":
+      return void follow(id, client.watch({ path: command.path, after: command.after, signal }), (event) =>
+        event.what === "resync" ? { event: "resync" } : { ...event, id, event: "change" },
+      );
+    case "observe":
+      return void follow(id, client.observe(command.group, { signal }), (leader) => ({
+        event: "leader",
+        token: leader?.token ?? null,
+        value: leader?.value ?? null,
+      }));
+    default:
+      throw new Error(`unknown command "${command.do}"`);
+  }
+}
+
+for await (const line of createInterface({ input: process.stdin })) {
+  const command: Command = JSON.parse(line);
+  const cancel = new AbortController();
+  cancels.set(command.id, cancel);
+  execute(command, cancel.signal).then(
+    (ok) => print({ id: command.id, ok: ok ?? {} }),
+    (error: unknown) => print({ id: command.id, error: errorOf(error) }),
+  );
+}
+const closed = client!.close();
+for (const { finish } of functions.values()) finish();
+await closed;

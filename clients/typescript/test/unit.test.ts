@@ -1,0 +1,141 @@
+/** Tests without a cluster. */
+
+import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
+import { Readable } from "node:stream";
+import { test } from "node:test";
+import { usableMs } from "../src/lease.js";
+import { fromPayload, operation, rawOperation, toPayload } from "../src/operations.js";
+import { parseEndpoints } from "../src/platform/endpoints.js";
+import { serverSentEvents } from "../src/rpc/http.js";
+import { onAbort, Scope } from "../src/signals.js";
+import { after, backoffMs, fromDuration, now } from "../src/time.js";
+import { Turns } from "../src/turns.js";
+import { Cursor } from "../src/watch.js";
+
+test("the members of a request go to path, query and body", () => {
+  const check = operation("checkLock", { name: "a/b é", consistency: "stale", token: 7 });
+  assert.equal(check.call, "POST /v1/locks/a%2Fb%20%C3%A9/check?consistency=stale");
+  assert.equal(check.body, '{"token":7}');
+  assert.equal(operation("listLocks", { prefix: undefined }).call, "GET /v1/locks");
+  // @ts-expect-error: the name is missing
+  assert.throws(() => operation("getLock", {}), /name is missing/);
+});
+
+test("only reads and renewals need no key", () => {
+  assert.equal(operation("getLock", { name: "a" }).repeatable, true);
+  assert.equal(operation("touchJob", { job: 1, token: 1 }).repeatable, true);
+  assert.equal(operation("openSession", { ttl: "1s" }).repeatable, false);
+  assert.equal(operation("renewSession", { session: "a" }).repeatable, true);
+  assert.equal(operation("renewSession", { session: "a", ttl: "1s" }).repeatable, false);
+});
+
+test("the wait of an operation is found in its body or its query", () => {
+  assert.equal(rawOperation("POST /v1/reserve", { wait: "1m30s" }).waitMs, 90_000);
+  assert.equal(rawOperation("POST /v1/reserve?wait=250ms").waitMs, 250);
+  assert.deepEqual(["PT1M30S", "1.5", "2h"].map(fromDuration), [90_000, 1500, 7_200_000]);
+});
+
+test("values are rejected if JSON would change them, or a node would close the channel", () => {
+  const lossy = [
+    NaN,
+    new Map(),
+    [new Uint8Array(1)],
+    new ArrayBuffer(1),
+    new Blob(["a"]),
+    Promise.resolve(1),
+  ];
+  for (const body of [...lossy, "\ud800", { "\ud800": 1 }, 1n]) {
+    assert.throws(() => operation("putJob", { tube: "a", body }), TypeError);
+  }
+  assert.throws(() => operation("getLock", { name: "a".repeat(9000) }), TypeError);
+  assert.throws(() => toPayload({ base64: "AA==" }), TypeError);
+  assert.deepEqual(fromPayload(toPayload(Buffer.from([0, 255]))), new Uint8Array([0, 255]));
+});
+
+test("endpoints", () => {
+  assert.deepEqual(parseEndpoints("a:1, http://a:1/ https://b", false), ["http://a:1", "https://b"]);
+  assert.deepEqual(parseEndpoints(["a:1"], true), ["https://a:1"]);
+  for (const text of ["", "a:1/v1", "ftp://a", "a:b", "http://a:1"]) {
+    assert.throws(() => parseEndpoints(text, true), TypeError);
+  }
+});
+
+test("the margin of a lease", () => {
+  assert.deepEqual([usableMs(10_000), usableMs(1500), usableMs(500)], [9000, 1300, 400]);
+  assert.equal(usableMs(600_000, 5000), 595_000);
+});
+
+test("pauses double up to their limit", (t) => {
+  t.mock.method(Math, "random", () => 1);
+  assert.deepEqual(
+    [0, 1, 5000].map((failures) => backoffMs(failures, 100, 1000)),
+    [100, 200, 1000],
+  );
+});
+
+test("the clock includes sleep, and never goes back", (t) => {
+  const monotonicMs = performance.now();
+  let wallMs = Date.now();
+  t.mock.method(performance, "now", () => monotonicMs);
+  t.mock.method(Date, "now", () => wallMs);
+  const before = now();
+  wallMs -= 3_600_000;
+  assert.equal(now(), before);
+  wallMs += 60_000;
+  assert.equal(Math.round(now() - before), 60_000);
+});
+
+test("a timer can be longer than setTimeout allows", (t) => {
+  t.mock.timers.enable({ apis: ["setTimeout"] });
+  const callback = t.mock.fn();
+  after(2 ** 31 + 9, callback);
+  t.mock.timers.tick(2 ** 31 - 1);
+  assert.equal(callback.mock.callCount(), 0);
+  t.mock.timers.tick(10);
+  assert.equal(callback.mock.callCount(), 1);
+});
+
+test("a signal gets one listener, and a scope follows it only until its end", () => {
+  const parent = new AbortController();
+  const [ended, active] = [new Scope(parent.signal), new Scope(parent.signal)];
+  ended[Symbol.dispose]();
+  onAbort(parent.signal, () => assert.fail("was cancelled"))();
+  assert.equal(getEventListeners(parent.signal, "abort").length, 1);
+  parent.abort("why");
+  assert.deepEqual([ended.signal.aborted, active.signal.reason], [false, "why"]);
+});
+
+test("turns are taken in order, also after a waiter has left", async () => {
+  const [turns, cancel, { signal }] = [new Turns(), new AbortController(), new AbortController()];
+  const order: string[] = [];
+  const first = await turns.take("a", signal);
+  const cancelled = turns.take("a", cancel.signal);
+  const others = ["third", "fourth"].map(async (name) => {
+    using _turn = await turns.take("a", signal);
+    order.push(name);
+  });
+  cancel.abort();
+  await assert.rejects(cancelled);
+  order.push("first");
+  first[Symbol.dispose]();
+  await Promise.all(others);
+  assert.deepEqual(order, ["first", "third", "fourth"]);
+});
+
+test("a watch reports lost events only if no node has them", () => {
+  const cursor = new Cursor(5, 2);
+  const resync = { name: "resync", data: { lost_after: 5, from: 9 }, index: 9 };
+  assert.deepEqual([cursor.read(resync), cursor.after], ["next", 5]);
+  assert.deepEqual([cursor.read(resync), cursor.after], [{ what: "resync", index: 9 }, 9]);
+});
+
+test("server-sent events can be split anywhere", async () => {
+  const pushes = [];
+  const stream = 'event: granted\ndata: {"name":"id: 3"}\n\n: alive\nid: 7\n\n';
+  for await (const push of serverSentEvents(Readable.from([...stream]))) pushes.push(push);
+  assert.deepEqual(pushes, [
+    { name: "granted", data: { name: "id: 3" }, index: null },
+    { name: "heartbeat", data: {}, index: 7 },
+  ]);
+});

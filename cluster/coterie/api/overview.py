@@ -1,0 +1,128 @@
+"""Reads about many objects at once: warnings, workers, and the recent values for charts."""
+
+from __future__ import annotations
+
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from coterie.api.schema.fields import Ms
+from coterie.api.schema.operations import PREFIX, Query, parse_text, read
+
+WarningReason: TypeAlias = Literal[
+    "jobs_dead", "jobs_buried", "runs_failed", "schedule_late", "tube_behind", "lock_wait"
+]
+
+
+class AffectedObject(msgspec.Struct, frozen=True):
+    """A tube, pool or lock. The reason of the warning says what `value` is."""
+
+    name: str
+    value: int
+
+
+class WarningGroup(msgspec.Struct, frozen=True):
+    """The number of objects with the same problem, and the five with the highest values.
+
+    `jobs_dead`, `jobs_buried`: the number of such jobs in a tube. `runs_failed`: runs of a pool that were
+    given up. `schedule_late`: milliseconds for which a scheduled run has had no worker, from 5 minutes.
+    `tube_behind`: milliseconds for which a job has been ready, from 10 minutes, unless all ready jobs may
+    be dead ones. `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for
+    elections.
+    """
+
+    reason: WarningReason
+    count: int
+    worst: list[AffectedObject]
+
+
+class Warnings(msgspec.Struct, frozen=True):
+    """The problems of the objects that the client may read.
+
+    `incomplete`: `tubes`, `pools` or `locks` if only the first 5,000 of them were examined; use a prefix.
+    Only locks with waiters count.
+    """
+
+    warnings: list[WarningGroup]
+    incomplete: list[str]
+
+
+class WorkerActivity(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A worker has had a `job` or a `task` for `held_for_ms`. Without both, it waits for work.
+
+    It has either a `tube` or a `pool`. `worker` is the name that it has sent to reserve jobs.
+    """
+
+    tube: str | None = None
+    pool: str | None = None
+    session: str | None = None
+    worker: str | None = None
+    job: int | None = None
+    task: str | None = None
+    held_for_ms: Ms | None = None
+
+
+class Workers(msgspec.Struct, frozen=True):
+    """The work in progress, and then the waiting workers, in tubes and pools that the client may read.
+
+    `complete` is false if there are more than 1,000 activities, or 5,000 tubes or pools; use a prefix.
+    """
+
+    activities: list[WorkerActivity]
+    complete: bool
+
+
+class Trends(msgspec.Struct, frozen=True):
+    """Series of at most 120 points, `step_ms` apart, from `start_ms` since 1970 until now.
+
+    A point is the mean of the samples that this node took, or null if it took none. Without a name, it is
+    the sum over the `objects` that the client may read, or their maximum if the series ends with `_ms`.
+    `complete` is false if the node has no samples of some of them, because there are too many.
+    """
+
+    start_ms: int
+    step_ms: Ms
+    series: dict[str, list[float | None]]
+    objects: int
+    complete: bool
+
+
+def _choice(name: str, values: tuple[str, ...], meaning: str) -> Query:
+    """Return a parameter with one of some values. The first one is the default."""
+
+    def parse(text: str) -> str:
+        if text in values:
+            return text
+        raise ValueError(f'"{text[:40]}" is unknown; use {" or ".join(values)}')
+
+    schema = {"type": "string", "enum": list(values), "default": values[0]}
+    return Query(name, parse, values[0], schema, meaning)
+
+
+RIGHTS: Final = {"tube": "jobs", "pool": "tasks", "room": "rooms"}
+"""The kinds of objects that have trends, and their kinds in rights."""
+
+OPERATIONS = (
+    read(
+        "GET /v1/warnings",
+        Warnings,
+        query=(PREFIX,),
+        summary="List the tubes, pools and locks that need attention.",
+    ),
+    read(
+        "GET /v1/workers",
+        Workers,
+        query=(PREFIX,),
+        summary="List the workers of tubes and pools, with their jobs and runs.",
+    ),
+    read(
+        "GET /v1/trends",
+        Trends,
+        query=(
+            _choice("kind", tuple(RIGHTS), "the kind of object"),
+            Query("name", parse_text, "", PREFIX.schema, "only this object; default: all"),
+            _choice("period", ("hour", "day"), "the last hour, or the last day"),
+        ),
+        summary="Show the recent values of tubes, pools or rooms, as this node has sampled them.",
+    ),
+)

@@ -1,0 +1,121 @@
+// The first page: what needs attention now, and the charts of all tubes, pools and rooms.
+
+import { request } from "../api.js";
+import { client } from "../clients.js";
+import { count, duration, number } from "../format.js";
+import { may } from "../rights.js";
+import { troubleOf } from "../status.js";
+import { allTrends } from "../trends.js";
+import { badge, heading, hint, html, link } from "../ui.js";
+
+/** @import { ComponentChildren as Content } from "preact" */
+/** @import { Tone } from "../ui.js" */
+/** @typedef {[label: string, tone: Tone, text: Content]} Line */
+
+const DEADLOCKS_MAX = 3;
+const LIST = new Intl.ListFormat("en");
+
+/**
+ * For each reason: its label and tone, the page of an object with its parameters, and the text after its name.
+ * @type {Record<Api.WarningGroup["reason"], [string, Tone, string, {state?: string}, (value: number) => string]>}
+ */
+const REASONS = {
+  jobs_dead: ["Dead jobs", "bad", "tube", {}, (n) => `has ${count(n, "dead job")}`],
+  jobs_buried: ["Buried jobs", "bad", "tube", { state: "buried" }, (n) => `has ${count(n, "buried job")}`],
+  runs_failed: ["Failed runs", "bad", "pool", {}, (n) => `has given up ${count(n, "run")}`],
+  schedule_late: ["Late run", "warning", "pool", {}, (ms) => `has a run that is ${duration(ms)} late`],
+  tube_behind: ["Behind", "warning", "tube", { state: "ready" }, (ms) => `is ${duration(ms)} behind`],
+  lock_wait: ["Long wait", "warning", "lock", {}, (ms) => `has had a waiter for ${duration(ms)}`],
+};
+
+/** @type {import("../route.js").Page} */
+export async function overview(reader) {
+  const [{ warnings, incomplete }, cycles, cluster, isCurrent, trends] = await Promise.all([
+    reader.get("/v1/warnings"),
+    may("read sessions") ? reader.get("/v1/deadlocks") : null,
+    may("read cluster") ? reader.get("/v1/cluster") : null,
+    // This needs no right.
+    request("/readyz", { signal: reader.signal }).then(Boolean, () => false),
+    allTrends(reader),
+  ]);
+  const problems = [
+    ...(cluster ? nodeLines(cluster) : []),
+    ...deadlockLines(cycles?.deadlocks ?? []),
+    ...warnings.flatMap(warningLines),
+  ];
+  const unchecked = [
+    !isCurrent && "recent changes (this node cannot serve)",
+    !cluster && "the nodes",
+    !cycles ? "deadlocks" : !cycles.complete && "some sessions",
+    ...incomplete.map((kind) => `${kind} after the first 5,000`),
+    !["jobs", "tasks", "locks"].every((kind) => may(`read ${kind}`)) && "objects that you may not read",
+  ].filter((text) => text !== false);
+  /** @type {Line} */
+  const calm = unchecked.length
+    ? ["Partly checked", "plain", "No problem was found in the part that could be checked."]
+    : ["All clear", "good", "No deadlocks, long lock waits, late runs, job backlogs, or work given up."];
+  const lines = [...(problems.length ? problems : [calm]), ...(cluster?.ready ? [tolerance(cluster)] : [])];
+  return [
+    heading("Overview", "What needs attention now, and the work of the cluster over time."),
+    html`
+      <ul class="card attention" aria-label="Needs attention">
+        ${lines.map(([label, tone, text]) => html`<li>${badge(label, tone)}<span>${text}</span></li>`)}
+      </ul>`,
+    unchecked.length > 0 && hint(`Not checked: ${LIST.format(unchecked)}.`),
+    trends,
+  ];
+}
+
+/**
+ * @param {Api.ClusterView} cluster
+ * @returns {Line[]}
+ */
+const nodeLines = ({ nodes }) =>
+  nodes
+    .filter(troubleOf)
+    .map((node) => ["Node", "bad", [link(node.id, "cluster", {}), ` ${troubleOf(node)}`]]);
+
+/**
+ * @param {Api.ClusterView} cluster
+ * @returns {Line}
+ */
+function tolerance({ failures_tolerated: spare, voters }) {
+  const cluster = link("The cluster", "cluster", {});
+  if (spare)
+    return ["Nodes", "good", [cluster, ` can still tolerate the failure of ${count(spare, "node")}`]];
+  return ["Nodes", voters.length > 1 ? "bad" : "plain", [cluster, " cannot tolerate the failure of a voter"]];
+}
+
+/**
+ * @param {Api.Deadlock[]} deadlocks
+ * @returns {Line[]}
+ */
+function deadlockLines(deadlocks) {
+  /** @type {Line[]} */
+  const lines = deadlocks
+    .slice(0, DEADLOCKS_MAX)
+    .map(({ likely, sessions }) => [
+      likely ? "Deadlock" : "Possible deadlock",
+      likely ? "bad" : "warning",
+      ["Sessions ", sessions.map((id, at) => [at > 0 && " and ", client(id)]), " wait for each other"],
+    ]);
+  const more = deadlocks.length - lines.length;
+  return more ? [...lines, ["Deadlock", "bad", link(`And ${number(more)} more`, "locks", {})]] : lines;
+}
+
+/**
+ * @param {Api.WarningGroup} group
+ * @returns {Line[]}
+ */
+function warningLines({ reason, count: total, worst }) {
+  const [label, tone, page, params, text] = REASONS[reason];
+  const kind = { tube: "Tube", pool: "Pool", lock: "Lock" }[page];
+  /** @type {Content[]} */
+  const texts = worst.map(({ name, value }) => [
+    `${kind} `,
+    link(name, page, { name, ...params }),
+    ` ${text(value)}`,
+  ]);
+  if (total > worst.length) texts.push(`And ${count(total - worst.length, `more ${page}`)}`);
+  return texts.map((one) => [label, tone, one]);
+}

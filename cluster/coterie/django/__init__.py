@@ -1,0 +1,11 @@
+"""A backend for Django's tasks, and the command `manage.py coterie_worker`.
+
+    INSTALLED_APPS += ["coterie.django"]
+    TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend"}}
+
+It uses `django.tasks` with Django 6 or later, and the package django-tasks with earlier versions.
+"""
+
+from coterie.django.backend import CoterieBackend
+
+__all__ = ["CoterieBackend"]

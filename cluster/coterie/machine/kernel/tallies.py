@@ -1,0 +1,76 @@
+"""Counters and histograms for metrics, and the last runs of schedules.
+
+They are not part of the replicated state, and no outcome depends on them. They start at 0 with the process,
+and when a snapshot is loaded. Unlike the counters of a tube, they outlast their object.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections import Counter, OrderedDict, defaultdict
+from typing import Final
+
+from coterie.api.tasks import LastRun
+
+NAMES_MAX: Final = 1_000
+"""Objects of one kind that have counters. The one that was idle for the longest time loses them."""
+
+LAST_LOSS_MS: Final = "last loss"
+"""Among the counters of an object: the wall time at which it last gave up a job, or missed a run."""
+RUNS_KEPT_MAX: Final = 20
+"""Runs that are kept for each of NAMES_MAX scheduled tasks."""
+
+BOUNDS_MS: Final = (1, 10, 100, 1_000, 10_000, 60_000, 600_000, 3_600_000, 86_400_000)
+
+
+class Durations:
+    """A histogram. `counts` has one number for each of BOUNDS_MS, and one for all longer durations."""
+
+    __slots__ = ("counts", "sum_ms")
+
+    def __init__(self) -> None:
+        self.counts = [0] * (len(BOUNDS_MS) + 1)
+        self.sum_ms = 0
+
+    def add(self, duration_ms: int) -> None:
+        """Count one duration."""
+        self.counts[bisect_left(BOUNDS_MS, duration_ms)] += 1
+        self.sum_ms += duration_ms
+
+
+class Tallies:
+    """All counters and histograms of a machine.
+
+    Attributes:
+        by_kind: the counters of each object, by kind and name.
+        held, waited: how long the grants of a kind have lasted, and how long their requests have waited.
+        runs: the last attempts of scheduled tasks, newest first, by pool and id.
+    """
+
+    def __init__(self) -> None:
+        self.by_kind: defaultdict[str, OrderedDict[str, Counter[str]]] = defaultdict(OrderedDict)
+        self.held: defaultdict[str, Durations] = defaultdict(Durations)
+        self.waited: defaultdict[str, Durations] = defaultdict(Durations)
+        self.runs: OrderedDict[tuple[str, str], list[LastRun]] = OrderedDict()
+
+    def count(self, kind: str, name: str, what: str, number: int = 1) -> None:
+        """Add to a counter of an object."""
+        objects = self.by_kind[kind]
+        if name in objects:
+            objects.move_to_end(name)
+        else:
+            objects[name] = Counter()
+            if len(objects) > NAMES_MAX:
+                objects.popitem(last=False)
+        objects[name][what] += number
+
+    def count_loss(self, kind: str, name: str, what: str, wall_ms: int, number: int = 1) -> None:
+        """Add to a counter of work that will not be done, and store the time."""
+        self.count(kind, name, what, number)
+        self.by_kind[kind][name][LAST_LOSS_MS] = wall_ms
+
+    def add_run(self, pool: str, task: str, run: LastRun) -> None:
+        """Keep an attempt that has ended."""
+        self.runs[pool, task] = [run, *self.runs.pop((pool, task), ())][:RUNS_KEPT_MAX]
+        if len(self.runs) > NAMES_MAX:
+            self.runs.popitem(last=False)

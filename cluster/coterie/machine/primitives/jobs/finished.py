@@ -1,0 +1,193 @@
+"""Jobs that are done or cancelled, and stay for their `keep` time.
+
+They are in no tube, so only a read by id finds them. If they need too much memory, the principal that has
+the most loses its oldest ones.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import ClassVar
+
+import msgspec
+from sortedcontainers import SortedList
+
+from coterie.api import limits
+from coterie.api.jobs import FinishedState
+from coterie.machine.kernel.accounts import OBJECT_BYTES
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import FINISHED_JOBS_EXPIRE
+from coterie.machine.kernel.primitive import Record, Table, WeightedRows, weight_of
+from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.sizes import text_bytes
+from coterie.machine.primitives.jobs.tubes import ID_BITS, ID_MASK, Job, JobCounters
+
+
+class FinishedJob(Record, gc=False):
+    """A finished job, in memory and in snapshots.
+
+    Attributes:
+        expires_ms: cluster time at which it is removed.
+    """
+
+    since: ClassVar[int] = 2
+    counts_as: ClassVar[str] = "finished jobs"
+
+    id: int
+    tube: str
+    body: bytes
+    is_text: bool | None
+    key: str | None
+    group: str | None
+    priority: int
+    delay_ms: int
+    ttr_ms: int
+    created_ms: int
+    keep_ms: int
+    history: JobCounters | None
+    principal: str
+    state: FinishedState
+    result: bytes | None
+    result_is_text: bool | None
+    expires_ms: int
+
+    @property
+    def data_bytes(self) -> int:
+        size = (
+            len(self.body) + len(self.result or b"") + text_bytes(self.tube, self.key, self.group)
+        )
+        return size if self.history is None else size + self.history.data_bytes
+
+    @property
+    def memory(self) -> int:
+        """All its bytes."""
+        return OBJECT_BYTES[self.counts_as] + self.data_bytes
+
+
+@dataclass(slots=True, eq=False)
+class ExpiryTimer:
+    """The timer of the finished job that expires first."""
+
+    deadline_ms: int
+
+    def __lt__(self, other: ExpiryTimer) -> bool:
+        return False
+
+
+class FinishedJobs:
+    """All finished jobs that are kept.
+
+    Attributes:
+        by_id: in the order in which they have finished.
+        bytes: their memory.
+    """
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self.by_id: dict[int, FinishedJob] = {}
+        self.bytes = 0
+        # By principal: the ids of its jobs, oldest first, and their memory.
+        self._ids: dict[str, OrderedDict[int, None]] = {}
+        self._bytes_of: dict[str, int] = {}
+        self._by_size: SortedList[tuple[int, str]] = SortedList()
+        # Time of expiry and id in one integer.
+        self._expiries: SortedList[int] = SortedList()
+        self._timer: ExpiryTimer | None = None
+        self.table = Table("finished jobs", FinishedJob, self._dump, self._load)
+
+    def keep(
+        self,
+        job: Job,
+        state: FinishedState,
+        result: bytes | None = None,
+        is_text: bool | None = None,
+    ) -> None:
+        """Keep a job that was removed from its tube."""
+        core = self._core
+        finished = FinishedJob(
+            job.id,
+            job.tube.name,
+            job.body,
+            job.is_text,
+            job.key,
+            job.group,
+            job.priority,
+            job.delay_ms,
+            job.ttr_ms,
+            job.created_ms,
+            job.keep_ms,
+            job.history,
+            job.principal,
+            state,
+            result,
+            is_text,
+            core.now_ms + job.keep_ms,
+        )
+        most = core.at_level(limits.FINISHED_BYTES_MAX)
+        if core.accounts.pool:
+            most = min(most, core.accounts.pool // core.at_level(limits.FINISHED_PART))
+        # If the pool has shrunk, each further job removes only a few.
+        most = max(most, self.bytes - finished.memory)
+        self._add(finished)
+        while self.bytes > most:
+            _, principal = self._by_size[-1]
+            self._remove(next(iter(self._ids[principal])))
+        self._arm()
+
+    def expire(self, timer: ExpiryTimer) -> None:
+        """Remove a limited number of jobs whose time is over. The others follow a millisecond later."""
+        for _ in range(self._core.at_level(limits.FINISHED_EXPIRED_PER_ENTRY_MAX)):
+            if not self._expiries or self._expiries[0] >> ID_BITS > self._core.now_ms:
+                break
+            self._remove(self._expiries[0] & ID_MASK)
+        self._arm()
+
+    def _arm(self) -> None:
+        core, timer = self._core, self._timer
+        at_ms = max(self._expiries[0] >> ID_BITS, core.now_ms + 1) if self._expiries else None
+        if timer is not None:
+            if timer.deadline_ms == at_ms:
+                return
+            core.deadlines.disarm(timer)
+        self._timer = timer = None if at_ms is None else ExpiryTimer(at_ms)
+        if timer is not None:
+            core.deadlines.arm(FINISHED_JOBS_EXPIRE, 0, timer)
+
+    def _add(self, job: FinishedJob) -> None:
+        self.by_id[job.id] = job
+        self._ids.setdefault(job.principal, OrderedDict())[job.id] = None
+        self._expiries.add(job.expires_ms << ID_BITS | job.id)
+        self._weigh(job, 1)
+
+    def _remove(self, id: int) -> None:
+        job = self.by_id.pop(id)
+        del self._ids[job.principal][id]
+        self._expiries.remove(job.expires_ms << ID_BITS | id)
+        self._weigh(job, -1)
+
+    def _weigh(self, job: FinishedJob, sign: int) -> None:
+        principal, change = job.principal, sign * job.memory
+        self._core.accounts.add(job, sign)
+        self.bytes += change
+        before = self._bytes_of.pop(principal, 0)
+        self._by_size.discard((before, principal))
+        if after := before + change:
+            self._bytes_of[principal] = after
+            self._by_size.add((after, principal))
+        else:
+            del self._ids[principal]
+
+    def _dump(self) -> WeightedRows:
+        for job in self.by_id.values():
+            yield weight_of(job.data_bytes), msgspec.to_builtins(job, builtin_types=(bytes,))
+
+    def _load(self, records: Iterable[FinishedJob], _: Restoring) -> None:
+        for job in records:
+            must(
+                0 < job.id <= ID_MASK and job.id not in self.by_id,
+                "a finished job has an invalid id",
+            )
+            self._add(job)
+        self._arm()

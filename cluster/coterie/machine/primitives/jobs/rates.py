@@ -1,0 +1,44 @@
+"""The rate of a tube: a sliding window over its recent reservations, in cluster time.
+
+`Tube.starts` has a pair for each step of the period: the time of its last reservation, and their number.
+All of them count until a period after the last one, so no period ever has more than the limit.
+"""
+
+from __future__ import annotations
+
+from coterie.api import limits
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import TUBE_RATE
+from coterie.machine.primitives.jobs.tubes import RateTimer, Tube
+
+
+def count(core: Core, tube: Tube) -> None:
+    """Count a reservation in a tube that has a rate."""
+    assert tube.rate is not None
+    now_ms, per_ms, steps = core.now_ms, tube.rate.per_ms, limits.RATE_STEPS[2]
+    starts = [start for start in tube.starts if start[0] + per_ms > now_ms]
+    number = 1
+    # After a change of the period, there may be more steps.
+    if starts and (
+        len(starts) > steps or starts[-1][0] * steps // per_ms == now_ms * steps // per_ms
+    ):
+        number += starts.pop()[1]
+    tube.starts = (*starts, (now_ms, number))
+    throttle(core, tube)
+
+
+def throttle(core: Core, tube: Tube) -> None:
+    """Set the timer of a tube if it has used up its rate, and remove it otherwise."""
+    if tube.throttle is not None:
+        core.deadlines.disarm(tube.throttle)
+        tube.throttle = None
+    if tube.rate is None:
+        return
+    left, per_ms = tube.rate
+    for at_ms, number in reversed(tube.starts):
+        left -= number
+        if left <= 0:
+            if at_ms + per_ms > core.now_ms:
+                tube.throttle = RateTimer(tube, at_ms + per_ms)
+                core.deadlines.arm(TUBE_RATE, tube.number, tube.throttle)
+            return

@@ -1,0 +1,515 @@
+"""Waiting rooms: numbered places, and a window that admits them in steps.
+
+A place is a number, which its owner keeps in a signed pass (`gateway/auth/passes.py`). A room stores two
+counters and its last steps, however many visitors wait. Places up to `window_end` are admitted. Each
+step of the window admits `window_size` more, and expires the places that were admitted
+`active_windows` steps earlier, but none that has been active for less than 15 s: visitors poll
+every few seconds, and the window may have become faster since they joined. The status of a place
+changes from waiting to active to expired, and never back.
+
+The window makes a step while visitors wait, one interval after the last step; and when a visitor
+joins a room in which no one has waited for an interval. In both cases it admits at most
+`window_size` places per interval. A step is part of a log entry, so nodes cannot make it twice.
+
+A room is closed while it is paused, and before its opening. Visitors can join, but the window stands still.
+In a room with a gate, a step admits `window_size` confirmed places; see `gate.py`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable, Mapping
+from itertools import pairwise
+from typing import ClassVar
+
+from sortedcontainers import SortedDict
+
+from coterie.api import limits
+from coterie.api.rooms import (
+    ConfirmPlace,
+    DeleteRoom,
+    JoinRoom,
+    PlaceConfirmed,
+    PlaceView,
+    RoomDeleted,
+    RoomInUse,
+    RoomJoined,
+    RoomNotFound,
+    RoomSet,
+    RoomView,
+    SetRoom,
+)
+from coterie.api.schema.base import Outcome, Refusal
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import DISARMED, ROOM_OPENS, ROOM_SLIDES
+from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.events import Event
+from coterie.machine.kernel.primitive import (
+    Check,
+    Layout,
+    Primitive,
+    Record,
+    Table,
+    WeightedRows,
+    target_in,
+    weight_of,
+)
+from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.primitives.rooms import WindowStep
+from coterie.machine.primitives.rooms.gate import Gate
+from coterie.machine.primitives.rooms.lottery import Lottery
+from coterie.machine.primitives.rooms.room import CheckedRoom, Room, WindowTimer
+
+KIND = "room"
+
+
+class _GateRecord(Record):
+    base: int
+    free: int
+    confirmed: bytes
+    admitted: bytes
+    invited_to: int
+    due_to: int
+    overdue_to: int
+    round_ms: int
+
+
+class _RoomRecord(Record):
+    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
+        ("principal", "paused", "opening", "lottery", "gate"), 2
+    )
+
+    name: str
+    token: int
+    window_size: int
+    window_interval_ms: int
+    active_windows: int
+    joined: int
+    steps: tuple[WindowStep, ...]
+    expired_to: int
+    since_ms: int
+    order: int
+    deadline_ms: int
+    check_every_ms: int
+    principal: str = ""
+    paused: bool = False
+    opening: tuple[int, int] | None = None
+    lottery: Lottery | None = None
+    gate: _GateRecord | None = None
+
+
+_GATE = Layout(_GateRecord, Gate)
+_ROOM = Layout(_RoomRecord, Room, derived=("timer",))
+_CHECKED_ROOM = Layout(_RoomRecord, CheckedRoom, derived=("timer",))
+
+
+class Rooms(Primitive):
+    """All rooms."""
+
+    kind = KIND
+
+    def __init__(self, core: Core) -> None:
+        self._core = core
+        self._by_name: dict[str, Room] = SortedDict()
+        self.names = self._by_name
+        self.handlers = {
+            SetRoom: self.set,
+            DeleteRoom: self.delete,
+            JoinRoom: self.join,
+            ConfirmPlace: self.confirm,
+        }
+        self.timers = {ROOM_SLIDES: self._slide, ROOM_OPENS: self._on_opening}
+        target = target_in(KIND, "room")
+        self.checks = {
+            SetRoom: Check(target, self._refuse_set),
+            DeleteRoom: Check(target, self._refuse),
+            JoinRoom: Check(target, self._refuse),
+        }
+        self.tables = (Table("rooms", _RoomRecord, self._dump, self._load),)
+
+    # Commands.
+
+    def set(self, command: SetRoom, _: RequestId) -> Outcome:
+        """Create a room, or change its settings; admitted places stay admitted."""
+        if (refusal := self._refuse_set(command)) is not None:
+            return refusal
+        core, name = self._core, command.room
+        settings = (command.window_size, command.window_interval_ms, command.active_windows)
+        room = self._by_name.get(name)
+        is_new = room is None
+        if room is None:
+            kind = CheckedRoom if command.check_every_ms else Room
+            room = kind(
+                name,
+                core.tokens.next(),
+                *settings,
+                core.now_ms,
+                command.check_every_ms,
+                core.principal,
+            )
+            room.open()
+            self._by_name[room.name] = room
+            core.accounts.add(room)
+            self._emit("created", room)
+        elif settings != room.settings and not command.only_new:
+            with core.accounts.changing(room):
+                room.change(settings)
+                room.principal = core.principal
+            self._emit("changed", room)
+            if room.timer is not None:
+                # A shorter interval counts from the last step, too.
+                self._stop(room)
+                self._start(room)
+        if is_new or not command.only_new:
+            with core.accounts.changing(room):
+                self._schedule(room, command)
+        return RoomSet(name, *room.settings, room.token, is_new, room.opens_at_ms, room.paused)
+
+    def delete(self, command: DeleteRoom, _: RequestId) -> Outcome:
+        """Delete a room. A later room of the same name does not accept its passes."""
+        if (refusal := self._refuse(command)) is not None:
+            return refusal
+        room = self._by_name[command.room]
+        self._stop(room)
+        self._cancel_opening(room)
+        del self._by_name[room.name]
+        self._core.accounts.remove(room)
+        self._emit("deleted", room)
+        return RoomDeleted(room.name)
+
+    def join(self, command: JoinRoom, _: RequestId) -> Outcome:
+        """Assign the next place; the first one that waits starts the timer."""
+        if (refusal := self._refuse(command)) is not None:
+            return refusal
+        core, room = self._core, self._by_name[command.room]
+        if room.gate is not None or (command.at_gate and not room.check_every_ms):
+            with core.accounts.changing(room):
+                self._join_with_gate(room)
+        else:
+            if room.is_idle(core.now_ms):
+                with core.accounts.changing(room):
+                    self._restart(room)
+            room.joined += 1
+            self._update_timer(room)
+        place = room.place(room.joined, core.now_ms, core.wall_ms)
+        return RoomJoined(
+            room=room.name,
+            room_token=room.token,
+            position=place.position,
+            status=place.status,
+            ahead=place.ahead,
+            eta_ms=place.eta_ms,
+            wall_ms=core.wall_ms,
+        )
+
+    def confirm(self, command: ConfirmPlace, _: RequestId) -> Outcome:
+        """Confirm a place, if the gate awaits that."""
+        room = self._by_name.get(command.room)
+        if room is None or room.token != command.room_token or command.position > room.joined:
+            return PlaceConfirmed(counted=False)
+        if room.gate is None or not room.gate.awaits(rank := room.rank(command.position)):
+            return PlaceConfirmed(counted=False)
+        with self._core.accounts.changing(room):
+            room.gate.confirm(rank)
+            self._run_gate(room)
+        return PlaceConfirmed(counted=True)
+
+    # The interface of all primitives. Sessions neither hold places nor wait for them.
+
+    def skip_ids(self, last: int) -> None:
+        """Expire all places: a window cannot jump over the positions that were assigned later."""
+        for room in self._by_name.values():
+            self._stop(room)
+            room.joined, at_ms = max(last, room.joined), room.steps[-1].at_ms
+            with self._core.accounts.changing(room):
+                room.expire_all(at_ms)
+            if room.gate is None and not room.is_closed:
+                room.extend(room.joined + room.window_size, at_ms)
+
+    def refusal(self, name: str, session: str) -> Refusal | None:
+        return self._refuse(JoinRoom(name))
+
+    # Reading.
+
+    def get(self, name: str) -> Room | None:
+        """Return a room; read-only."""
+        return self._by_name.get(name)
+
+    def place(
+        self, name: str, token: int, position: int, now_ms: int, wall_ms: int = 0
+    ) -> PlaceView | None:
+        """Return the status of a place; None if this room did not assign it.
+
+        Args:
+            token: of the creation of the room.
+            wall_ms: the current wall time; by default that of the last log entry.
+        """
+        room = self._by_name.get(name)
+        if room is None or room.token != token or position < 1:
+            return None
+        return room.place(position, now_ms, max(wall_ms, self._core.wall_ms))
+
+    def view(self, name: str, now_ms: int) -> RoomView | None:
+        """Return the state of one room; None if it does not exist."""
+        room = self._by_name.get(name)
+        if room is None:
+            return None
+        return RoomView(
+            name,
+            *room.settings,
+            room_token=room.token,
+            joined=room.joined,
+            waiting=room.waiting,
+            active=room.active,
+            expired=min(room.joined, room.expired_to),
+            window_end=room.window_end,
+            next_slide_in_ms=room.next_step_in_ms(now_ms),
+            opens_at_ms=room.opens_at_ms,
+            paused=room.paused,
+            gated=room.gate is not None,
+        )
+
+    # Implementation.
+
+    def _refuse_set(self, command: SetRoom) -> Refusal | None:
+        if (room := self._by_name.get(command.room)) is None:
+            return self._core.full("rooms", limits.ROOMS_MAX, command.room)
+        closes = room.opening is None and (command.opens_at_ms or 0) > self._core.wall_ms
+        return RoomInUse(room.name) if closes and room.waiting else None
+
+    def _refuse(self, command: DeleteRoom | JoinRoom) -> Refusal | None:
+        return None if command.room in self._by_name else RoomNotFound(command.room)
+
+    def _emit(self, what: str, room: Room, *more: tuple[str, int]) -> None:
+        self._core.events.append(Event(what, KIND, room.name, None, room.token, more))
+
+    def _schedule(self, room: Room, command: SetRoom) -> None:
+        """Apply `paused` and `opens_at_ms`."""
+        core, was_closed = self._core, room.is_closed
+        before = room.paused, room.opens_at_ms
+        if command.paused is not None:
+            room.paused = command.paused
+        if command.opens_at_ms is not None and command.opens_at_ms > core.wall_ms:
+            if room.opening is None:
+                room.expire_all(core.now_ms)
+                room.lottery = Lottery(0, 0, command.seed or 0)
+            self._cancel_opening(room)
+            room.opening = WindowTimer(command.opens_at_ms, core.tokens.next(), room)
+            core.wall_deadlines.arm(ROOM_OPENS, room.opening.order, room.opening)
+        elif command.opens_at_ms is not None and room.opening is not None:
+            self._open(room)
+        if room.is_closed:
+            room.drop_unused()
+            self._stop(room)
+        elif was_closed:
+            self._resume(room)
+        if (room.paused, room.opens_at_ms) != before:
+            self._emit("changed", room)
+
+    def _cancel_opening(self, room: Room) -> None:
+        if room.opening is not None:
+            self._core.wall_deadlines.disarm(room.opening)
+            room.opening = None
+
+    def _on_opening(self, timer: WindowTimer) -> None:
+        room = timer.room
+        with self._core.accounts.changing(room):
+            self._open(room)
+            if not room.paused:
+                self._resume(room)
+
+    def _open(self, room: Room) -> None:
+        """Draw the order of the early visitors, and begin the first step."""
+        assert room.lottery is not None
+        self._cancel_opening(room)
+        room.lottery = Lottery(room.expired_to, room.joined - room.expired_to, room.lottery.seed)
+        room.since_ms = self._core.now_ms
+        if room.gate is not None:
+            room.gate.free = room.window_size
+            self._invite(room, room.gate, more_ms=room.opening_spread_ms)
+        self._emit("opened", room)
+
+    def _resume(self, room: Room) -> None:
+        """Continue the newest step if its interval has not ended."""
+        if room.gate is not None:
+            self._run_gate(room)
+            return
+        if self._core.now_ms < room.since_ms + room.pace_ms:
+            room.extend(room.window_start + room.window_size, self._core.now_ms)
+        self._update_timer(room)
+
+    def _join_with_gate(self, room: Room) -> None:
+        if room.gate is None:
+            self._stop(room)
+            room.add_gate()
+        assert room.gate is not None
+        room.joined += 1
+        # Otherwise, a short queue would never end: each visitor would wait for one refresh.
+        if not room.is_closed and room.joined - room.window_end <= room.admissions_in(1):
+            room.gate.confirm(room.joined)
+        self._run_gate(room)
+
+    def _run_gate(self, room: Room) -> None:
+        """Begin a round and a step if they are due, and admit confirmed places."""
+        gate, now_ms = room.gate, self._core.now_ms
+        assert gate is not None
+        if room.is_closed:
+            return
+        if now_ms >= gate.round_ms:
+            self._invite(room, gate)
+        if now_ms >= room.since_ms + room.pace_ms:
+            gate.free = room.window_size
+            self._step(room, gate.admit(room.window_end))
+        else:
+            room.extend(gate.admit(room.window_end), now_ms)
+        gate.forget(room.expired_to, room.window_end)
+        self._update_timer(room)
+
+    def _invite(self, room: Room, gate: Gate, *, more_ms: int = 0) -> None:
+        gate.invite(room.window_end, room.joined, room.confirmed_wanted)
+        gate.round_ms = self._core.now_ms + limits.ROOM_ROUND_MS + more_ms
+
+    def _update_timer(self, room: Room) -> None:
+        """Let the timer run exactly while a visitor waits in an open room."""
+        if room.is_closed or not room.waiting:
+            self._stop(room)
+        elif room.timer is None:
+            self._start(room)
+
+    def _start(self, room: Room) -> None:
+        """Start the timer of the next step, because a visitor waits."""
+        core = self._core
+        due_ms = room.due_ms(core.now_ms)
+        if room.gate is not None:
+            due_ms = min(due_ms, room.gate.round_ms)
+        room.timer = WindowTimer(due_ms, core.tokens.next(), room)
+        core.deadlines.arm(ROOM_SLIDES, room.timer.order, room.timer)
+
+    def _stop(self, room: Room) -> None:
+        if room.timer is not None:
+            self._core.deadlines.disarm(room.timer)
+            room.timer = None
+
+    def _slide(self, timer: WindowTimer) -> None:
+        """Move the window by one step, however late it is."""
+        room = timer.room
+        room.timer = None
+        with self._core.accounts.changing(room):
+            if room.gate is None:
+                self._step(room, room.window_end + room.window_size)
+            else:
+                self._run_gate(room)
+        self._update_timer(room)
+
+    def _restart(self, room: Room) -> None:
+        """Make a step for the next visitor, and drop the unused places of the last one."""
+        last = room.steps.pop()
+        if room.joined > (room.steps[-1].end if room.steps else room.expired_to):
+            room.steps.append(WindowStep(room.joined, last.at_ms))
+        start = room.steps[-1].end if room.steps else room.expired_to
+        self._step(room, start + room.window_size)
+
+    def _step(self, room: Room, end: int) -> None:
+        now_ms = self._core.now_ms
+        step = WindowStep(end, now_ms)
+        if len(room.steps) < limits.ROOM_STEPS_MAX:
+            room.steps.append(step)
+        else:
+            # Too many steps in a short time: the last two expire together.
+            room.steps[-1] = step
+        while (
+            len(room.steps) > room.active_windows
+            and room.steps[0].at_ms + room.active_ms_min <= now_ms
+        ):
+            room.expired_to = room.steps.popleft().end
+        room.since_ms = now_ms
+        self._emit("moved", room, ("window_end", room.window_end), ("expired_to", room.expired_to))
+
+    # Snapshots.
+
+    def _dump(self) -> WeightedRows:
+        for room in self._by_name.values():
+            timer, steps = room.timer, list(map(list, room.steps))
+            order, deadline_ms = (
+                (0, DISARMED) if timer is None else (timer.order, timer.deadline_ms)
+            )
+            opening, gate = room.opening, room.gate
+            row = _ROOM.dump(
+                room,
+                steps=steps,
+                order=order,
+                deadline_ms=deadline_ms,
+                opening=opening and [opening.deadline_ms, opening.order],
+                lottery=room.lottery and list(room.lottery),
+                gate=gate
+                and _GATE.dump(
+                    gate, confirmed=_bytes_of(gate.confirmed), admitted=_bytes_of(gate.admitted)
+                ),
+            )
+            yield 1 if gate is None else weight_of(room.data_bytes), row
+
+    def _load(self, records: Iterable[_RoomRecord], restoring: Restoring) -> None:
+        orders: dict[int, None] = {}
+        for record in in_order(records, "rooms", "name"):
+            restoring.token(record.token)
+            settings = (record.window_size, record.window_interval_ms, record.active_windows)
+            must(min(settings) > 0, "a setting of a room is not positive")
+            ends = [record.expired_to, *(step.end for step in record.steps)]
+            times = [step.at_ms for step in record.steps]
+            must(
+                bool(record.steps)
+                and all(before <= after for before, after in pairwise(ends))
+                and times == sorted(times)
+                and min(record.expired_to, times[0]) >= 0
+                and min(record.joined, record.check_every_ms) >= 0
+                and record.since_ms >= (-limits.LENGTH_MS_MAX if record.check_every_ms else 0),
+                "the window of a room is not valid",
+            )
+            layout = _CHECKED_ROOM if record.check_every_ms else _ROOM
+            gate = record.gate and _load_gate(record.gate, ends[-1])
+            room = layout.load(record, steps=deque(record.steps), opening=None, gate=gate)
+            self._by_name[record.name] = room
+            self._core.accounts.add(room)
+            if record.opening is not None:
+                room.opening = opening = WindowTimer(*record.opening, room)
+                restoring.token(opening.order)
+                must(
+                    room.lottery is not None
+                    and opening.deadline_ms > 0
+                    and opening.order not in orders,
+                    "the opening of a room is not valid",
+                )
+                orders[opening.order] = None
+                self._core.wall_deadlines.arm(ROOM_OPENS, opening.order, opening)
+            if room.is_closed or not room.waiting:
+                must(
+                    (record.order, record.deadline_ms) == (0, DISARMED),
+                    "a room without waiting visitors has a timer",
+                )
+                continue
+            restoring.token(record.order)
+            must(record.order not in orders, "two rooms have the same timer")
+            orders[record.order] = None
+            must(
+                record.deadline_ms >= (record.since_ms + room.pace_ms if gate is None else 0),
+                "a window would move too early",
+            )
+            room.timer = WindowTimer(record.deadline_ms, record.order, room)
+            self._core.deadlines.arm(ROOM_SLIDES, record.order, room.timer)
+
+
+def _bytes_of(bits: int) -> bytes:
+    return bits.to_bytes((bits.bit_length() + 7) // 8)
+
+
+def _load_gate(record: _GateRecord, end: int) -> Gate:
+    confirmed, admitted = int.from_bytes(record.confirmed), int.from_bytes(record.admitted)
+    most = limits.ROOM_GATE_PLACES_MAX
+    must(
+        0 <= end - record.base <= most
+        and 0 <= record.overdue_to <= record.due_to <= record.invited_to <= end + most
+        and min(record.free, record.round_ms) >= 0
+        and (confirmed | admitted).bit_length() <= 2 * most,
+        "the gate of a room is not valid",
+    )
+    return _GATE.load(record, confirmed=confirmed, admitted=admitted)

@@ -1,0 +1,181 @@
+"""`coterie provide` and `coterie claim` with real processes."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from coterie import Client, LockLost
+from coterie.client.rpc import operations
+from tests.cli.machine import serving
+from tests.cli.running import clean_environ, coterie, finish, line_of, rest_of
+
+Process = asyncio.subprocess.Process
+
+
+class Lab:
+    """A cluster, and the commands for its resource "lab"."""
+
+    def __init__(self, client: Client, endpoint: str) -> None:
+        self.client = client
+        self.environ = clean_environ(COTERIE_ENDPOINTS=endpoint)
+
+    @asynccontextmanager
+    async def provider(self, *more: str) -> AsyncIterator[Process]:
+        """Start a provider of the tickets a and b, and wait until it offers them."""
+        async with coterie("provide", "lab", "a=x=1", "b", *more, environ=self.environ) as process:
+            await until_logged(process, 'offering "b"')
+            yield process
+
+    async def tickets(self) -> dict[str, bool]:
+        """Return whether each ticket is drained."""
+        page = await self.client.call(operations.list_resources())
+        resources = page.body["resources"]
+        return {one["ticket"]: one["drained"] for each in resources for one in each["tickets"]}
+
+    async def issuer(self) -> str:
+        return (await self.client.resource("lab").show()).tickets[0].issuer
+
+
+async def until_logged(process: Process, text: str) -> None:
+    assert process.stderr is not None
+    while text not in (line := (await process.stderr.readline()).decode()):
+        assert line, f"the process has ended without {text!r}"
+
+
+@pytest.fixture
+async def lab() -> AsyncIterator[Lab]:
+    with serving() as endpoint:
+        async with Client(endpoint) as client:
+            yield Lab(client, endpoint)
+
+
+async def test_a_claim_gets_the_tickets_of_a_provider(lab: Lab) -> None:
+    script = 'echo "$COTERIE_TICKETS $COTERIE_DATA $COTERIE_TICKET_2 $((COTERIE_TOKEN_2 - COTERIE_TOKEN))"'
+    claim = ("claim", "lab", "--label", "os=linux", "--count", "2", "--", "sh", "-c", script)
+    await lab.client.resource("lab").add("other", labels={"os": "mac"})
+    async with lab.provider("--label", "os=linux") as provider:
+        assert await finish(*claim, environ=lab.environ) == (0, "a b x=1 b 1\n", "")
+        provider.terminate()
+        assert await provider.wait() == 0
+    assert await lab.tickets() == {"other": False}
+
+
+@pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])
+async def test_a_restart_disturbs_no_holder(lab: Lab, stop: int) -> None:
+    async with lab.provider() as first:
+        claim = lab.client.claim("lab", ticket="a")
+        await claim.acquire()
+        old = await lab.issuer()
+        first.send_signal(stop)
+        await first.wait()
+        assert await lab.tickets() == dict.fromkeys("ab", stop == signal.SIGTERM)
+        async with lab.provider():
+            await lab.client.close_session(old)  # As its TTL would.
+            assert await claim.check()
+            assert await lab.tickets() == {"a": False, "b": False}
+            await claim.release()
+
+
+async def test_the_old_provider_can_stop_after_the_new_one_has_started(lab: Lab) -> None:
+    async with lab.provider() as first, lab.provider():
+        first.terminate()
+        assert await first.wait() == 0
+        assert await lab.tickets() == {"a": False, "b": False}
+
+
+async def test_a_second_provider_returns_the_tickets_to_the_first(lab: Lab) -> None:
+    async with lab.provider():
+        first = await lab.issuer()
+        assert (await finish("provide", "lab", "a", "--", "true", environ=lab.environ))[0] == 0
+        assert await lab.tickets() == {"a": False, "b": False}
+        assert await lab.issuer() == first
+
+
+@pytest.mark.long
+async def test_a_returned_ticket_gets_its_labels_again(lab: Lab) -> None:
+    async with lab.provider("--label", "os=linux", "--ttl", "2s") as provider:
+        assert (await finish("provide", "lab", "a", "--", "true", environ=lab.environ))[0] == 0
+        await until_logged(provider, 'offering "a"')
+        assert (await lab.client.resource("lab").show()).tickets[0].labels == {"os": "linux"}
+
+
+async def test_no_ticket_is_claimed_while_the_command_stops(lab: Lab) -> None:
+    async with lab.provider("--", "sh", "-c", "trap '' TERM; echo ready; exec cat") as provider:
+        assert await line_of(provider) == "ready"
+        provider.terminate()
+        await until_logged(provider, "stopping")
+        assert await lab.tickets() == {"a": True, "b": True}
+        assert provider.stdin is not None
+        provider.stdin.close()
+        assert await provider.wait() == 0
+    assert await lab.tickets() == {}
+
+
+async def test_a_drain_outlasts_a_restart(lab: Lab) -> None:
+    async with lab.provider() as first:
+        await lab.client.resource("lab").drain("a")
+        first.terminate()
+        assert await first.wait() == 0
+    async with lab.provider():
+        assert await lab.tickets() == {"a": True, "b": False}
+
+
+@pytest.mark.long
+async def test_a_refused_ticket_does_not_delay_the_others(lab: Lab) -> None:
+    async with lab.provider("--ttl", "2s") as provider:
+        session = await lab.issuer()
+        await lab.client.resource("lab").add("a")
+        await lab.client.close_session(session)
+        await until_logged(provider, 'offering "b"')
+
+
+async def test_without_a_restart_the_holder_is_stopped(lab: Lab) -> None:
+    async with lab.provider() as provider:
+        with pytest.raises(LockLost, match="the ticket has ended"):  # noqa: PT012
+            async with lab.client.claim("lab") as claim:
+                provider.terminate()
+                await provider.wait()
+                await lab.client.close_session(claim.issuer)  # As its TTL would.
+                await asyncio.Event().wait()
+
+
+async def test_the_tickets_are_offered_again_after_the_session_has_ended(lab: Lab) -> None:
+    async with lab.provider("--ttl", "2s") as provider:
+        await lab.client.close_session(await lab.issuer())
+        await until_logged(provider, 'offering "b"')
+        assert await lab.tickets() == {"a": False, "b": False}
+
+
+async def test_a_revocation_ends_the_provider_and_its_command(lab: Lab) -> None:
+    async with lab.provider("--ttl", "5s", "--", "sh", "-c", "echo ready; exec cat") as provider:
+        assert await line_of(provider) == "ready"
+        await lab.client.call(operations.revoke_session(await lab.issuer()))
+        assert (await rest_of(provider))[0] == 76
+    assert await lab.tickets() == {}
+
+
+@pytest.mark.parametrize(
+    ("arguments", "code", "said"),
+    [
+        (("a", "--", "sh", "-c", "exit 7"), 7, 'offering "a"'),
+        (("a", "--", "/no/such/command"), 127, "command not found"),
+        (("a", "fixed", "--", "false"), 75, "is permanent"),
+        (("a", "=x"), 75, "ticket: expected"),
+        (("a", "a"), 2, "only once"),
+        (("a", "--label", "os"), 2, "is not NAME=VALUE"),
+        (("a", "--label", "os=a", "--label", "os=b"), 2, '"os" has two values'),
+    ],
+)
+async def test_no_ticket_stays_after_the_end(
+    lab: Lab, arguments: tuple[str, ...], code: int, said: str
+) -> None:
+    await lab.client.resource("lab").add("fixed")
+    exit_code, _, errors = await finish("provide", "lab", *arguments, environ=lab.environ)
+    assert (exit_code, said in errors) == (code, True), errors
+    assert "cannot withdraw" not in errors
+    assert await lab.tickets() == {"fixed": False}

@@ -1,0 +1,104 @@
+"""Results and tracebacks of jobs, waiting for a job, and retries in bulk."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Any
+
+import pytest
+
+from coterie.api import limits
+from coterie.client.aio import Client
+from coterie.client.jobs import Job
+from coterie.client.refusals import JobNotFound
+from coterie.client.rpc import polls
+from coterie.client.rpc.responses import JobView
+from coterie.testing.served_node import ServedNode
+
+
+@pytest.fixture
+async def client(served: ServedNode) -> AsyncIterator[Client]:
+    async with Client(served.endpoint) as client:
+        yield client
+
+
+async def processed(client: Client, handle: Any, **options: Any) -> JobView:
+    """Put a job, and return it when a worker has ended it."""
+    put = await client.tube("t").put(b"\xff", **options)
+    worker = client.worker("t", handle=handle, on_error="bury")
+    running = asyncio.create_task(worker.run())
+    try:
+        return await client.tube("t").job(put.job, wait="1m")
+    finally:
+        worker.stop()
+        await running
+
+
+@pytest.mark.parametrize("result", [{"sum": 3}, "text", b"\xff", 0, False, None])
+async def test_the_return_value_is_the_result(client: Client, result: object) -> None:
+    job = await processed(client, lambda _: result, keep="1h")
+    assert (job.state, job.body, job.result) == ("done", b"\xff", result)
+
+
+def nested(levels: int) -> object:
+    return [nested(levels - 1)] if levels else 1
+
+
+@pytest.mark.parametrize(
+    "result", [object(), "x" * 20_000, "\ud800", float("nan"), nested(200), {(1,): 2}], ids=type
+)
+async def test_an_invalid_result_does_not_repeat_the_job(
+    client: Client, result: object, caplog: pytest.LogCaptureFixture
+) -> None:
+    job = await processed(client, lambda _: result, keep="1h")
+    assert (job.state, job.attempts, job.result) == ("done", 1, None)
+    assert "its result cannot be stored" in caplog.text
+
+
+async def test_the_return_value_of_another_job_is_ignored(
+    client: Client, caplog: pytest.LogCaptureFixture
+) -> None:
+    with pytest.raises(JobNotFound):
+        await processed(client, lambda _: object())
+    assert "result" not in caplog.text
+
+
+async def test_a_handler_can_end_the_job_itself(client: Client) -> None:
+    async def handle(job: Job) -> str:
+        await job.done("first")
+        return "second"
+
+    assert (await processed(client, handle, keep="1h")).result == "first"
+
+
+async def test_a_traceback_starts_at_the_handler(client: Client) -> None:
+    """A long message does not displace it."""
+
+    def send_mail(_: Job) -> None:
+        raise ValueError("x" * 10_000)
+
+    lines = ((await processed(client, send_mail)).traceback or "").splitlines()
+    assert lines[1].endswith("in send_mail")
+    assert lines[-1].startswith("ValueError: xxx")
+
+
+async def test_a_wait_has_several_polls(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """After the last one, the job is returned as it is."""
+    monkeypatch.setattr(polls, "POLL_MS_MAX", 10)
+    put = await client.tube("t").put("x", keep="1h")
+    waiting = asyncio.create_task(client.tube("t").job(put.job, wait="1m"))
+    assert (await client.tube("t").job(put.job, wait="50ms")).state == "ready"
+    await client.tube("t").cancel(put.job)
+    assert (await waiting).state == "cancelled"
+
+
+async def test_retry_all_dead_jobs(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "JOBS_RETRIED_PER_ENTRY_MAX", {2: 2})
+    tube = client.tube("t")
+    await tube.configure(group_limit=5)
+    await tube.put_many(["x"] * 5, group="g", dead_letter={"tube": "failed", "after": 1})
+    for job in await tube.reserve(limit=5):
+        await job.release(error=ValueError())
+    assert (await tube.retry(), await tube.retry(dead_letter="failed")) == (0, 5)
+    assert [job.group for job in await tube.reserve(limit=9)] == ["g"] * 5

@@ -1,0 +1,151 @@
+"""The overview, the charts, the workers and the last runs, in Chromium."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+from playwright.async_api import Page, expect
+
+from coterie.api.jobs import PutJob
+from coterie.client.rpc.requests import Request
+from coterie.testing.local_node import LocalNode
+from coterie.testing.processes import ProcessCluster
+from tests.dashboard import traffic
+from tests.dashboard.shop import Shop, sign_in, visit
+from tests.gateway.conftest import Api, MakeApi
+from tests.polling import until
+
+pytestmark = pytest.mark.timeout(600)
+
+
+@pytest.fixture
+async def api(make_api: MakeApi) -> Api:
+    return await make_api(LocalNode(wall_ms=int(time.time() * 1_000)))
+
+
+async def test_each_problem_links_to_its_page(api: Api, page: Page) -> None:
+    await page.goto(f"http://{api.host}:{api.port}/")
+    lines, main = page.get_by_role("list", name="Needs attention"), page.get_by_role("main")
+    await expect(lines).to_contain_text("All clear")
+    api.node.carry_out(PutJob("archive", b""))
+    await api.advance(540_000)
+    await Shop(api).fill()
+    await api.advance(120_000)
+    for text, heading in (
+        ("Sessions billing-", "Session"),
+        ("Tube webhooks-dead has 1 dead job", "Tube"),
+        ("Tube mail has 2 buried jobs", "Tube"),
+        ("Pool reports has given up 1 run", "Pool"),
+        ("Tube archive is 11m behind", "Tube"),
+        ("Lock nightly-report has had a waiter for 2m", "Lock"),
+    ):
+        await lines.get_by_role("listitem").filter(has_text=text).get_by_role("link").first.click()
+        await expect(page.locator(".heading p")).to_contain_text(heading)
+        await visit(page, "overview", "Overview")
+    await expect(main).not_to_contain_text("All clear")
+
+
+async def test_no_all_clear_for_what_was_not_checked(api: Api, page: Page) -> None:
+    for number in range(5_001):
+        api.node.carry_out(PutJob(f"tube-{number}", b""))
+    traffic.pass_time(api, 2)
+    api.node.leader = None
+    await page.goto(f"http://{api.host}:{api.port}/")
+    for text in (
+        "Partly checked",
+        "cannot serve)",
+        "tubes after the first 5,000",
+        "only 100 tubes",
+    ):
+        await expect(page.get_by_role("main")).to_contain_text(text)
+
+
+async def test_a_chart_follows_data_colors_and_size(api: Api, page: Page) -> None:
+    await traffic.work(api, minutes=5)
+    await page.goto(f"http://{api.host}:{api.port}/#/tube?name=mail")
+    figure = page.get_by_role("figure").filter(has_text="Buried")
+    canvas = await figure.locator("canvas").element_handle()
+    await expect(figure.get_by_role("img", name="Ready: from")).to_be_visible()
+
+    async def is_redrawn(change: Any) -> None:
+        before = await canvas.evaluate("canvas => canvas.toDataURL()")
+        await change
+        check = "([canvas, before]) => canvas.isConnected && canvas.toDataURL() !== before"
+        await until(lambda: page.evaluate(check, [canvas, before]))
+
+    async def put_jobs() -> None:
+        for _ in range(777):
+            api.node.carry_out(PutJob("mail", b""))
+        traffic.pass_time(api, 6)
+
+    await is_redrawn(put_jobs())
+    await expect(figure).to_contain_text("Ready 777")
+    await is_redrawn(page.emulate_media(color_scheme="dark"))
+    await is_redrawn(page.get_by_role("button", name="Theme").click())
+    await is_redrawn(page.set_viewport_size({"width": 400, "height": 700}))
+
+    # No listener keeps a chart that has left the page.
+    await canvas.evaluate("canvas => { window.old = new WeakRef(canvas) }")
+    await canvas.dispose()
+    await page.get_by_role("link", name="Last day").click()
+
+    async def is_freed() -> bool:
+        await page.request_gc()
+        return bool(await page.evaluate("!old.deref()"))
+
+    await until(is_freed)
+    await expect(page.locator("canvas")).to_have_count(3)
+
+
+async def test_real_workers_a_tenant_and_a_restart(tmp_path: Path, page: Page) -> None:
+    release = asyncio.Event()
+
+    async def send(job: Any) -> None:
+        if job.body == "bad":
+            raise ValueError("no such address")
+        if job.body == "slow":
+            await release.wait()
+
+    async def export(_task: Any) -> None:
+        pass
+
+    with ProcessCluster(tmp_path, access=True) as cluster:
+        admin, main = cluster.token("admin *"), page.get_by_role("main")
+        async with cluster.client(token=admin) as client, asyncio.TaskGroup() as group:
+            for body in ("bad", *["good"] * 20, "slow"):
+                await client.call(Request("POST", "/v1/tubes/mail/jobs", body={"body": body}))
+            tasks = [{"id": "export", "schedule": "1s"}]
+            await client.call(Request("PUT", "/v1/pools/reports/tasks", body={"tasks": tasks}))
+            worker = client.worker("mail", handle=send, on_error="bury")
+            runner = client.runner("reports", name="reporter")
+            runner.task(export)
+            for service in (worker, runner):
+                group.create_task(service.run())
+            await page.goto(cluster.url_of("n1"))
+            await sign_in(page, admin)
+            await expect(main).to_contain_text("can still tolerate the failure of 1 node")
+            await visit(page, "workers", "Workers")
+            await expect(page.get_by_role("row", name="Job #22")).to_contain_text("busy")
+            await expect(page.get_by_role("row", name="reporter")).to_contain_text("pool reports")
+            release.set()
+            await expect(page.get_by_role("row", name="tube mail")).to_contain_text("idle")
+            await visit(page, "job?id=1", "Job #1")
+            await expect(page.locator("pre").nth(1)).to_contain_text('raise ValueError("no such')
+            await visit(page, "task?pool=reports&id=export", "export")
+            await expect(page.locator("td[data-label=Outcome]").nth(1)).to_have_text("finished")
+            worker.stop()
+            runner.stop()
+
+        # The node applies its log again, which is not new work.
+        cluster.kill("n1")
+        await asyncio.to_thread(cluster.restart, "n1")
+        await page.get_by_role("button", name="Sign out").click()
+        await visit(page, "overview", "Sign in")
+        await sign_in(page, cluster.token("read jobs/mail"))
+        await expect(page.get_by_role("img", name="Finished: always 0.")).to_have_count(1)
+        await expect(main).to_contain_text("Tube mail has 1 buried job")
+        await expect(main).to_contain_text("Not checked: the nodes, deadlocks, and objects that")

@@ -1,0 +1,1 @@
+"""Run the conformance suite with each client library."""

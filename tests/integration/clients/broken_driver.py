@@ -1,0 +1,162 @@
+"""The driver of the asyncio client, with one typical mistake: `python broken_driver.py NAME`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+import sys
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from msgspec.structs import force_setattr, replace
+
+from conformance.python_driver import Driver
+from coterie.client import jobs
+from coterie.client.leases.grants import HeldBySession
+from coterie.client.leases.keepalives import KeepaliveBatcher
+from coterie.client.leases.lease import Lease, Renewal
+from coterie.client.locks import Lock
+from coterie.client.rpc import operations, requests
+from coterie.client.rpc.backoff import Backoff
+from coterie.client.rpc.clock import now_ms
+from coterie.client.rpc.events import EventStream
+from coterie.client.rpc.known_cluster import KnownCluster
+from coterie.client.rpc.retry import Call
+from coterie.errors import CoterieError
+
+
+class Mistake(NamedTuple):
+    """A patch, the case that finds it, the rule of that case, and a part of the step that fails."""
+
+    apply: Callable[[], None]
+    rule: str
+    case: str
+    step: str
+
+
+MISTAKES: dict[str, Mistake] = {}
+
+
+def mistake(rule: str, case: str, step: str, owner: object, name: str) -> Callable[..., None]:
+    """Declare a function that replaces a member. It gets the original as its first argument."""
+
+    def declare(function: Callable[..., Any]) -> None:
+        original = getattr(owner, name)
+
+        def apply() -> None:
+            setattr(owner, name, lambda *args, **options: function(original, *args, **options))
+
+        MISTAKES[function.__name__] = Mistake(apply, rule, case, step)
+
+    return declare
+
+
+@mistake("C1", "lost-response-of-call/channel", "total_jobs", Call, "_send")
+def new_key_for_each_attempt(send: Any, call: Call, *args: Any, **options: Any) -> Any:
+    if call._request.key is not None:
+        # The transport has the same object.
+        force_setattr(call._request, "key", requests.new_key())
+    return send(call, *args, **options)
+
+
+@mistake("C4", "definite-error-after-lost-response", "definite", Call, "_final")
+def reports_the_last_error(_: Any, call: Call, error: CoterieError) -> CoterieError:
+    return error
+
+
+@mistake("C6", "back-off", "triggered", Backoff, "next_ms")
+def does_not_pause(_: Any, backoff: Backoff) -> int:
+    return 0
+
+
+@mistake("C10", "another-cluster-behind-an-endpoint/http", "second", KnownCluster, "accepts")
+def ignores_the_cluster_id(_: Any, cluster: KnownCluster, id: str | None) -> bool:
+    cluster.id = None
+    return True
+
+
+@mistake("C11", "odd-names/http", '"do": "lock"', requests, "_quoted")
+def does_not_encode_slashes(quoted: Any, name: str) -> str:
+    return quoted(name).replace("%2F", "/")
+
+
+@mistake("C14", "untrusted-certificate", '"do": "put"', Driver, "new_client")
+def trusts_any_certificate(new_client: Any, *args: Any, **options: Any) -> Any:
+    return new_client(*args, **options | {"tls": ssl._create_unverified_context()})
+
+
+@mistake("S1", "slow-response-of-renewal", "already", KeepaliveBatcher, "renew")
+async def counts_from_the_response(renew: Any, *args: Any, within_ms: int) -> Any:
+    # The SDK would give one node only half of the time.
+    return replace(await renew(*args, within_ms=2 * within_ms), sent_ms=now_ms())
+
+
+@mistake("S1", "silence/lock", "already", Lease, "state")
+def waits_for_a_refusal(state: Any, lease: Lease, now: int) -> str:
+    return state(lease, 0)
+
+
+@mistake("S2", "suspended-process", '"reply": "check"', Driver, "new_client")
+def clock_stops_with_the_process(new_client: Any, *args: Any, **options: Any) -> Any:
+    last_ms = counted_ms = now_ms()
+
+    def clock() -> int:
+        nonlocal last_ms, counted_ms
+        counted_ms += min(500, -last_ms + (last_ms := now_ms()))
+        return counted_ms
+
+    return new_client(*args, **options, clock=clock)
+
+
+@mistake("S5", "errors-do-not-renew", "already", Lease, "renewal_failed")
+def any_response_renews(_: Any, lease: Lease, now: int, refusal: str | None = None) -> None:
+    lease.renewed(Renewal(lease.ttl_ms, now), now)
+
+
+@mistake("G2", "two-callers-of-a-lock", "lock_held", Lock, "_exclusive_names")
+def callers_share_a_lock(_: Any, lock: Lock) -> tuple[str, ...]:
+    return ()
+
+
+@mistake("G3", "two-callers-of-a-resource", '"ticket": "two"', operations, "claim_ticket")
+def callers_share_a_ticket(claim: Any, *args: Any, **fields: Any) -> Any:
+    return claim(*args, **fields | {"another": None})
+
+
+@mistake("G4", "delayed-copy-of-release", "lock_held", HeldBySession, "_send_release")
+async def gives_up_a_release(_: Any, held: HeldBySession, grant: Any) -> None:
+    with contextlib.suppress(CoterieError):
+        await held._connection.call(held._release_request(grant))
+
+
+@mistake("G5", "cancel-races-with-the-grant/lock/http", "30s", HeldBySession, "_release_unused")
+async def forgets_a_cancelled_acquire(_: Any, held: HeldBySession, request: Any) -> None:
+    return
+
+
+@mistake("G9", "revoke/lock", "lock_held", HeldBySession, "_lose")
+def releases_a_revoked_grant_at_once(lose: Any, held: HeldBySession, reason: str) -> None:
+    lose(held, reason)
+    held._connection.in_background(held._send_release(held._grant))
+
+
+@mistake("J2", "job-arrives-after-its-ttr", "second", jobs, "_lease")
+def counts_the_ttr_from_the_response(lease: Any, ttr_ms: int, sent_ms: int) -> Lease:
+    return lease(ttr_ms, now_ms())
+
+
+@mistake("T4", "task-is-given-back-after-its-function", "no_event", operations, "take_tasks")
+def does_not_confirm(take: Any, *args: Any, **fields: Any) -> Any:
+    return take(*args, **fields | {"confirm": None})
+
+
+@mistake("W1", "resume-within-a-log-entry/http", "/b", EventStream, "connected")
+def repeats_events(connected: Any, stream: EventStream) -> None:
+    connected(stream)
+    stream._last = None
+
+
+if __name__ == "__main__":
+    MISTAKES[sys.argv[1]].apply()
+    asyncio.run(Driver().serve())

@@ -1,0 +1,47 @@
+"""Follow the tutorial of a ticket sale, which needs nginx and two more ports than other pages."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import signal
+from pathlib import Path
+
+import pytest
+from aiohttp.test_utils import unused_port
+
+from jepsen.tools.debian_programs import found
+from tests.docs.pages import ROOT, blocks_of, text_of
+from tests.integration.cluster import started
+from tests.integration.docs.examples import Place, run_console
+from tests.integration.docs.shell import Forker, Shell
+from tests.integration.docs.test_pages import place_of
+
+PAGE = "tutorials/sale.md"
+
+
+async def test_the_tutorial_works(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
+    nginx, new_folder = found("nginx"), tmp_path_factory.mktemp
+    text = re.sub(
+        r'--8<-- "(.*)"', lambda name: (ROOT / "docs" / name[1]).read_text(), text_of(PAGE)
+    )
+    text = Place(
+        {"8000": str(unused_port()), "8080": str(unused_port()), "$ nginx": f"$ {nginx}"}
+    ).here(text)
+    async with (
+        started(new_folder("sale"), trusted_proxies="127.0.0.1") as cluster,
+        Forker(new_folder("forker")) as forker,
+    ):
+        place, variables = place_of(cluster), {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
+        try:
+            async with Shell(forker.pipes, tmp_path, variables) as shell:
+                for block in blocks_of(PAGE, text):
+                    if block.title:
+                        (tmp_path / block.title).write_text(place.here(block.text))
+                    else:
+                        await run_console(block, shell, place)
+        finally:
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                os.kill(int((tmp_path / "nginx.pid").read_text()), signal.SIGTERM)
+        await cluster.repair()

@@ -1,0 +1,236 @@
+"""Jobs: groups, rates, replacing, finished jobs, retries in bulk, and jobs of schedules."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+from msgspec.structs import replace
+
+from coterie.api import limits
+from coterie.api.access import SetQuota
+from coterie.api.batch import Batch, Batched, BatchUnfit
+from coterie.api.jobs import (
+    BuryJob,
+    CancelJob,
+    DeadLetter,
+    DeleteJob,
+    JobNotFound,
+    JobPut,
+    JobsRetried,
+    KickJob,
+    PutJob,
+    Rate,
+    ReleaseJob,
+    Reserved,
+    ReserveJobs,
+    RetryJobs,
+    SetTube,
+)
+from coterie.api.tasks import JobTemplate, PutTasks, RunTask, TaskRan
+from coterie.machine.machine import Machine
+from tests.machine.drive import Drive
+from tests.machine.primitives.test_jobs import FAILURE, MAIL, held, ids, put, reserved, seen, taken
+from tests.machine.primitives.test_tasks import WallDrive, every
+from tests.machine.snapshots import reloaded
+
+
+@pytest.fixture
+def drive() -> WallDrive:
+    return WallDrive(Machine(level=2))
+
+
+def kept(drive: Drive) -> list[int]:
+    """Return the ids of the finished jobs."""
+    return list(drive.machine.jobs.store.finished.by_id)
+
+
+class TestGroups:
+    def test_groups_and_other_jobs_take_turns_within_a_priority(self, drive: Drive) -> None:
+        drive.ask(*(put(group=group) for group in ("a", "a", "a", None, None, "b")))
+        drive.one(put(group="a", priority=-1))
+        assert ids(taken(drive, limit=9)) == [7, 4, 6, 1, 5, 2, 3]
+
+    def test_a_limit_applies_to_each_group_and_not_to_other_jobs(self, drive: Drive) -> None:
+        drive.ask(SetTube("mail", 2), *(put(group=group) for group in ("a", "b", None) * 3))
+        assert sorted(ids(taken(drive, limit=9))) == [1, 2, 3, 4, 5, 6, 9]
+        drive.one(ReserveJobs(MAIL, limit=9, wait_ms=100))
+        assert ids(list(reserved(drive.ask(SetTube("mail", 3))[-1]))) == [7, 8]
+
+    def test_a_delayed_or_buried_job_blocks_a_group_that_runs_in_order(self, drive: Drive) -> None:
+        drive.one(SetTube("mail", 1))
+        job, token = held(drive, group="a")
+        drive.ask(put(group="a", priority=-1), ReleaseJob(job, token, None, 500, FAILURE))
+        assert taken(drive) == []
+        drive.at(500)
+        (again,) = taken(drive, limit=9)
+        drive.one(BuryJob(again.job, again.token))
+        assert (again.job, taken(drive)) == (job, [])
+        drive.one(ReserveJobs(MAIL, wait_ms=100))
+        assert reserved(drive.ask(CancelJob(job))[-1])[0].job == 2
+
+    def test_a_dead_job_does_not_block_its_group(self, drive: Drive) -> None:
+        drive.one(SetTube("mail", 1))
+        job, token = held(drive, group="a", dead_letter=DeadLetter("failed", 1))
+        drive.ask(put(group="a"), ReleaseJob(job, token, error=FAILURE))
+        assert ids(taken(drive)) == [2]
+
+    def test_a_reserve_looks_at_no_other_jobs_or_groups(self, drive: Drive) -> None:
+        """Those of a large group, and blocked groups, are removed here: using one would raise an error."""
+        drive.ask(SetTube("mail", 1), *(put(group=f"g{number % 50}") for number in range(500)))
+        assert len(taken(drive, limit=500)) == 50
+        drive.one(put(group="new"))
+        store = drive.machine.jobs.store
+        for id in range(52, 501):
+            del store.jobs[id]
+        groups = store.groups_of(store.tubes["mail"])
+        new = groups["new"]
+        groups.clear()
+        groups["new"] = new
+        assert ids(taken(drive, limit=500)) == [501]
+
+
+class TestRates:
+    def test_a_waiter_is_served_when_the_rate_allows_it(self, drive: Drive) -> None:
+        """Also by a node that has loaded a snapshot."""
+        drive.ask(SetTube("mail", rate=Rate(2, 1_000)), put(), put(), put(), now_ms=100)
+        assert ids(taken(drive, limit=9)) == [1, 2]
+        drive.one(ReserveJobs(MAIL, wait_ms=5_000))
+        drive.machine = reloaded(drive.machine)
+        assert drive.at(1_099) == []
+        assert reserved(drive.at(1_100)[0])[0].job == 3
+
+    def test_no_period_has_more_than_the_limit(self, drive: Drive, seed: int) -> None:
+        """And busy workers get nearly all of it, with a state of a limited size."""
+        rng, times = random.Random(seed), list[int]()
+        drive.ask(SetTube("mail", rate=Rate(100, 1_000)), *(put() for _ in range(600)))
+        while (now_ms := drive.machine.now_ms + rng.randrange(1, 9)) < 5_000:
+            outcome = drive.one(ReserveJobs(MAIL), now_ms=now_ms)
+            assert isinstance(outcome, Reserved)
+            times += [now_ms] * len(outcome.jobs)
+            assert len(drive.machine.jobs.store.tubes["mail"].starts) <= 33
+        assert min(late - early for early, late in zip(times, times[100:], strict=False)) >= 1_000
+        assert len(times) >= 480
+
+
+class TestReplace:
+    def test_the_old_job_is_cancelled(self, drive: Drive) -> None:
+        drive.ask(put(key="k", keep_ms=100), put(key="k", replace=True, delay_ms=50))
+        assert drive.machine.jobs.views.finished(1, 0).state == "cancelled"
+        assert (seen(drive, 2).key, taken(drive)) == ("k", [])
+
+    def test_a_reserved_job_continues_and_the_new_one_stays(self, drive: Drive) -> None:
+        job, token = held(drive, key="k")
+        drive.ask(put(key="k", replace=True), DeleteJob(job, token))
+        assert drive.machine.jobs.views.job_of("mail", "k", 0) == seen(drive, 2)
+
+    def test_an_atomic_batch_cannot_also_change_the_old_job(self, drive: Drive) -> None:
+        drive.one(put(key="k"))
+        batch = Batch((put(key="k", replace=True), DeleteJob(1)), atomic=True)
+        assert drive.one(batch) == BatchUnfit(1, 0)
+
+
+class TestFinishedJobs:
+    def test_only_a_read_by_id_finds_them(self, drive: Drive) -> None:
+        """The fronts use the other views, and the commands."""
+        job, token = held(drive, keep_ms=100, key="k")
+        drive.one(DeleteJob(job, token, b"3"))
+        views = drive.machine.jobs.views
+        assert (views.finished(job, 0).state, bytes(views.finished(job, 0).result)) == (
+            "done",
+            b"3",
+        )
+        assert (views.job(job, 0), views.tube("mail", 0), views.totals().jobs) == (None, None, 0)
+        assert drive.ask(DeleteJob(job), KickJob(job)) == [JobNotFound(job)] * 2
+
+    def test_an_entry_removes_a_limited_number(
+        self, drive: Drive, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(limits, "FINISHED_EXPIRED_PER_ENTRY_MAX", {2: 2})
+        drive.ask(*(put(keep_ms=100) for _ in range(3)), *map(CancelJob, (1, 2, 3)))
+        assert [kept(drive) for now_ms in (99, 100, 101) if not drive.at(now_ms)] == [
+            [1, 2, 3],
+            [3],
+            [],
+        ]
+
+    def test_the_principal_with_the_most_loses_its_oldest(self, drive: Drive) -> None:
+        drive.memory_pool = 8 * 45_000
+        for job, drive.principal in enumerate(["ann"] + ["bob"] * 9, 1):
+            drive.ask(PutJob("mail", b"x" * 10_000, keep_ms=100), CancelJob(job))
+        assert kept(drive) == [1, 8, 9, 10]
+        assert drive.machine.core.accounts.total == drive.machine.jobs.store.finished.bytes
+
+
+def test_a_dead_job_returns_with_its_id_its_key_and_its_rule(drive: Drive) -> None:
+    letter = DeadLetter("failed", 1)
+    job, token = held(drive, key="k", dead_letter=letter)
+    drive.ask(ReleaseJob(job, token, error=FAILURE), put("failed"))
+    assert drive.one(RetryJobs("other", "failed")) == JobsRetried("other", 0, 0)
+    assert drive.one(RetryJobs("mail", "failed")) == JobsRetried("mail", 1, 0)
+    (again,) = taken(drive, limit=9)
+    assert (again.job, again.key, again.dead_letter, again.failures) == (job, "k", letter, 0)
+
+
+@pytest.mark.parametrize("letter", [None, DeadLetter("failed", 1)])
+def test_only_one_job_is_retried(drive: Drive, letter: DeadLetter | None) -> None:
+    jobs = [held(drive, dead_letter=letter) for _ in range(3)]
+    for job, token in jobs:
+        drive.one((ReleaseJob if letter else BuryJob)(job, token, error=FAILURE))
+    source, second = letter and letter.tube, jobs[1][0]
+    assert drive.one(RetryJobs("other", source, second)) == JobsRetried("other", 0, 0)
+    for count in (1, 0):
+        assert drive.one(RetryJobs("mail", source, second)) == JobsRetried("mail", count, 0)
+    assert [one.job for one in taken(drive, limit=9)] == [second]
+
+
+def test_earlier_attempts_and_delays_are_not_a_backlog(drive: Drive) -> None:
+    def behind_ms() -> int | None:
+        view = drive.machine.jobs.views.tube("mail", drive.machine.now_ms)
+        return view and view.oldest_ready_ms
+
+    job, token = held(drive)
+    drive.ask(BuryJob(job, token), PutJob("mail", b"", delay_ms=500))
+    drive.at(drive.machine.now_ms + 700)
+    assert behind_ms() == 200
+    # The retry has the smallest id, and must not hide the job that has waited longer.
+    drive.ask(RetryJobs("mail"))
+    assert behind_ms() == 200
+    drive.ask(CancelJob(job + 1))
+    drive.at(drive.machine.now_ms + 30)
+    assert behind_ms() == 30
+
+
+class TestSchedules:
+    def test_each_slot_puts_one_job_and_starts_no_run(self, drive: WallDrive) -> None:
+        drive.one(replace(every(), jobs=(("a", JobTemplate("mail", group="g")),)))
+        for slot_ms in (1_000, 2_000):
+            drive.slot(slot_ms)
+            drive.machine = reloaded(drive.machine)
+            drive.wall(slot_ms)
+            drive.wall(slot_ms + 1)
+        assert [(job.body, job.group) for job in taken(drive, limit=9)] == [(b"a", "g")] * 2
+        assert (drive.task().fired, drive.task().runs) == (2, [])
+
+    def test_the_job_counts_for_the_principal_and_the_quota(self, drive: WallDrive) -> None:
+        drive.principal = "ann"
+        drive.ask(
+            replace(every(), jobs=(("a", JobTemplate("mail")),)), SetQuota("job-bytes/m", 500)
+        )
+        drive.principal = "bob"
+        outcomes = drive.ask(RunTask("p", "a"), RunTask("p", "a"))
+        assert outcomes == [TaskRan("p", "a", "started"), TaskRan("p", "a", "skipped")]
+        assert drive.machine.core.accounts.of("ann").numbers["jobs"] == 1
+
+    @pytest.mark.parametrize("change", [every(paused=True), every(every_ms=2_000)])
+    def test_a_due_slot_cannot_make_an_atomic_batch_fail(
+        self, drive: WallDrive, change: PutTasks
+    ) -> None:
+        jobs = (("a", JobTemplate("mail", key="k")),)
+        drive.one(replace(every(), jobs=jobs))
+        drive.slot(1_000, jitter_ms=500)
+        drive.wall(1_000)
+        batched = drive.one(Batch((replace(change, jobs=jobs), put(key="k")), atomic=True))
+        assert isinstance(batched, Batched)
+        assert batched.outcomes[1] == JobPut(1, "mail", "ready")
+        assert (drive.task().fired, drive.task().skipped) == (0, 1)
