@@ -49,6 +49,7 @@ BEYOND_SCHEMAS = re.compile(
     "|requires an error: only a failed attempt can be the last one|cannot be used together with delay"
     "|cannot be used together with session|is missing; send the id of a session, or a ttl"
     "|requires (?:an error|a key|a schedule|the token)|cannot be used together with ticket"
+    "|must be random in an acquire with ttl"
     "|is missing, and required with above and keep_tokens"
     "|schedule: .* is not a duration"  # too many digits
 )

@@ -227,7 +227,7 @@ class Exchange(ABC):
     def _write(self, route: Write, request: ParsedRequest, key: str | None) -> None:
         command, fingerprint = route.command(request), None
         if key is not None:
-            check_key(key)
+            check_key(key, identifies_holder=_opens_session(command))
             fingerprint = fingerprint_of(route, command)
             # A renewal must be executed again, even by a cluster at feature level 1.
             key = None if command.renews else request.principal.scoped_key(key)
@@ -652,3 +652,10 @@ def fingerprint_of(route: Route, command: Command) -> bytes:
 
 _encode = msgspec.msgpack.Encoder().encode
 _log = structlog.get_logger("coterie.gateway")
+
+
+def _opens_session(command: Command) -> bool:
+    """Return whether a command, or one in its batch, is an acquire with a TTL."""
+    if type(command) is Batch:
+        return any(one.opens_session for one in command.commands)
+    return command.opens_session

@@ -42,6 +42,8 @@ async def send(request: pytest.FixtureRequest, api: Api) -> Send:
             other = {"call": "PUT /v1/semaphores/other", "limit": 1}
             commands = [{"call": f"POST {path}", **body}, other]
             got = await api.post("/v1/batch", {"commands": commands}, headers=headers)
+            if got.status != 200:
+                return got.status, got.body
             return got.body["answers"][0]["status"], got.body["answers"][0]["body"]
         if request.param == "channel":
             got = await channel.call(f"POST {path}", body, key)
@@ -120,12 +122,12 @@ async def is_free(api: Api, kind: Kind) -> bool:
 @pytest.mark.parametrize("name", ["lock", "semaphore", "ticket"])
 async def test_an_acquire_with_a_ttl_needs_no_session(api: Api, send: Send, name: str) -> None:
     kind = await prepare(api, name)
-    status, grant = await send(kind.acquire, {"ttl": "10s"}, "first")
+    status, grant = await send(kind.acquire, {"ttl": "10s"}, "~first")
     assert status == 200
     await api.advance(9_000)
-    assert await send(kind.acquire, {"ttl": 10}, "first") == (200, grant)
+    assert await send(kind.acquire, {"ttl": 10}, "~first") == (200, grant)
     await api.advance(9_000)
-    assert (await send(kind.acquire, {"ttl": "10s"}, "second"))[0] == 409
+    assert (await send(kind.acquire, {"ttl": "10s"}, "~second"))[0] == 409
     keepalive = f"/v1/sessions/{grant['session']}/keepalive"
     assert (await send(keepalive, {"ttl": "1h"}, "longer"))[1]["expires_in_ms"] == 3_600_000
     assert len((await api.get("/v1/sessions")).body["sessions"]) == 2  # With the issuer.
@@ -149,6 +151,20 @@ async def test_an_acquire_needs_a_session_or_a_ttl(
     got = await api.post(KINDS[name].acquire, body)
     assert got.status == 400
     assert got.body["detail"].startswith(detail)
+
+
+@pytest.mark.parametrize("name", ["lock", "semaphore", "ticket"])
+@pytest.mark.parametrize(
+    "key", ["3F2504E0-4F89-41D3-9A0C-0305E82C3301", "host-3f2504e04f8941d39a0c0305e82c3301"]
+)
+async def test_an_acquire_with_a_ttl_needs_a_random_key(
+    api: Api, send: Send, name: str, key: str
+) -> None:
+    """All copies of a cron job would compute the same key, and get the same grant."""
+    kind = await prepare(api, name)
+    status, problem = await send(kind.acquire, {"ttl": "1m"}, "nightly-2026-12-27")
+    assert (status, problem.get("field")) == (400, "Idempotency-Key")
+    assert (await send(kind.acquire, {"ttl": "1m"}, key))[0] == 200
 
 
 async def test_an_atomic_batch_cannot_open_a_temporary_session(api: Api) -> None:
