@@ -131,7 +131,7 @@ class TrendStore:
             (metric, state, factors.get(metric.rpartition("_")[2], 1))
             for metric, state in SERIES[label].values()
         ]
-        for name in busiest(reading.machine, kind, self._objects_max):
+        for name in busiest(reading, kind, self._objects_max):
             before = self._counted[label].get(name, {})
             # The counters of an object start again if it has lost them.
             increase = Counter(

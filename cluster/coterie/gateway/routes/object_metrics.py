@@ -30,6 +30,9 @@ _RUNS_EXAMINED_MIN: Final = 20
 _OBJECTS_EXAMINED_MAX: Final = 5_000
 _STALE_MS_MAX: Final = 10_000
 
+_RECENT_LOSS_MS: Final = 300_000
+"""Long enough for a few scrapes. The alerts remember a loss after its series has ended."""
+
 MEANINGS: Final = {
     "coterie_tube_jobs": "Jobs by state.",
     "coterie_tube_oldest_ready_seconds": "The longest time for which a job has been ready; 0 without one.",
@@ -164,14 +167,18 @@ def _backlog(machine: Machine, kind: str, name: str) -> int:
     return len(machine.tickets.resources[name].queue) if kind == "ticket" else 0
 
 
-def busiest(machine: Machine, kind: str, limit: int) -> list[str]:
-    """Return the objects with the largest backlog, then those with the latest loss or the most work."""
+def busiest(reading: Reading, kind: str, limit: int) -> list[str]:
+    """Return the objects with a recent loss, then those with the largest backlog or the most work."""
+    machine = reading.machine
     existing, counted = machine.core.primitives[kind].names, machine.core.tallies.by_kind[kind]
 
     def load(name: str) -> tuple[int, ...]:
         backlog = _backlog(machine, kind, name)
-        counters = counted.get(name)
-        return (backlog, counters[LAST_LOSS_MS], counters["finished"]) if counters else (backlog,)
+        if not (counters := counted.get(name)):
+            return False, backlog
+        loss_ms = counters[LAST_LOSS_MS]
+        is_recent = loss_ms > max(0, reading.wall_ms - _RECENT_LOSS_MS)
+        return is_recent, backlog, loss_ms, counters["finished"]
 
     # A tube exists only while it has jobs or workers, but its series must not come and go.
     names = dict.fromkeys((*islice(existing, _OBJECTS_EXAMINED_MAX), *counted))
@@ -189,7 +196,7 @@ def object_metrics(reading: Reading, objects_max: int) -> Iterator[MetricValue]:
         yield MetricValue(metric, meaning, None, only_rises=metric.endswith("_total"))
     for label, (kind, read) in KINDS.items() if is_current else ():
         existing, counted = core.primitives[kind].names, core.tallies.by_kind[kind]
-        names = busiest(reading.machine, kind, objects_max)
+        names = busiest(reading, kind, objects_max)
         for name in names:
             for metric, value in read(reading, name, counted.get(name) or Counter()).items():
                 by_state = value if isinstance(value, Mapping) else {"": value}
