@@ -141,6 +141,7 @@ class TestErrorMessages:
             ("peers", "n2=h:1,n2=h:2", "named twice"),
             ("peers", "n2=0.0.0.0:1", "cannot be used for connecting"),
             ("peers", "n2=h:0", "cannot be used for connecting"),
+            ("peers", {"insecure": True}, "move it above"),
             ("peers", 5, "not a list of peers"),
             ("data", " ", "is not a valid path"),
             ("heartbeat_ms", True, "is not a duration"),

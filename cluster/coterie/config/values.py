@@ -159,7 +159,10 @@ def parse_peers(raw: object) -> Mapping[str, Address]:
                     "cannot be used for connecting; use the address at which other nodes reach it"
                 )
         except ValueError as error:
-            raise ValueError(f'has for {node} an address "{address}" that {error}') from None
+            problem = f'has for {node} an address "{address}" that {error}'
+            if isinstance(raw, Mapping) and ":" not in str(address):
+                problem += f"; if {node} is a setting, move it above [peers]"
+            raise ValueError(problem) from None
     return MappingProxyType(peers)
 
 

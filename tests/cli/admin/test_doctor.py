@@ -192,6 +192,7 @@ class TestCluster:
             ({"nodes": [node("n1"), node("n2", digest="bb")]}, "cluster", "wrong"),
             ({"nodes": [node("n1"), node("n2", lag=50_000)]}, "lag", "warning"),
             ({"nodes": [node("n1"), node("n2", version="2")]}, "versions", "warning"),
+            ({"level": 1, "nodes": [node("n1", newest_level=2)]}, "versions", "warning"),
             (
                 {"nodes": [node("n1", round_trip_ms=0, measured_round_trip_ms=70)]},
                 "distance",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
 from aiohttp import web
 
 from tests.cli.admin.test_status import node, view
@@ -23,6 +24,20 @@ async def test_the_state_of_an_upgrade() -> None:
         assert [line.split() for line in lines[2:4]] == [["n1", "0.3.0", "2"], ["n2", "1", "-"]]
         assert lines[4].endswith("run: coterie upgrade finish")
         assert await finish(*given, "-o", "name") == (0, "1\n", "")
+
+
+@pytest.mark.parametrize(
+    ("level", "newest", "is_due"), [(1, 2, True), (1, 1, False), (1, None, False), (2, 2, False)]
+)
+async def test_the_status_reminds_of_the_last_step(
+    level: int, newest: int | None, is_due: bool
+) -> None:
+    """The cluster stays healthy, because a rolling upgrade waits for that."""
+    nodes = [node("n1", newest_level=2), node("n2", newest_level=newest)]
+    async with ProxiedNode() as server:
+        server.cluster = view(level=level, nodes=nodes)
+        code, out, _ = await finish("status", "--endpoints", server.endpoint)
+    assert (code, "coterie upgrade finish" in out) == (0, is_due)
 
 
 async def test_an_upgrade_is_finished() -> None:

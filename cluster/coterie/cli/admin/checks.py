@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from coterie.cli.admin.status import (
+    FINISH_UPGRADE,
     KEEP_ONE_CLUSTER,
     best_of,
+    can_finish_upgrade,
     diverged,
     judge,
     role_of,
@@ -258,6 +260,9 @@ def _versions(best: ClusterView) -> list[Finding]:
     if len(found) > 1:
         hint = "finish the upgrade, one node at a time, the leader last"
         return [Finding("versions", "warning", text, hint)]
+    if can_finish_upgrade(best):
+        text += "; the upgrade is not finished, so some fixes and features are off"
+        return [Finding("versions", "warning", text, FINISH_UPGRADE)]
     return [Finding("versions", "ok", text or "unknown")]
 
 

@@ -37,6 +37,7 @@ KEEP_ONE_CLUSTER = (
     "each can grant the same lock: find the cluster with your data (coterie status --endpoints URL), and "
     "stop the nodes of the others, or correct the endpoints"
 )
+FINISH_UPGRADE = "if the new version works well, run: coterie upgrade finish"
 _START_NODES = "start the nodes that are down, and check their logs"
 
 EPILOG = """
@@ -231,6 +232,12 @@ def is_empty(state: ClusterView) -> bool:
     return state.cluster_id is None and bool(state.why_not_ready)
 
 
+def can_finish_upgrade(best: ClusterView) -> bool:
+    """Return whether all nodes support a higher feature level than the cluster uses."""
+    supported = min((node.newest_level or 0 for node in best.nodes), default=0)
+    return best.leader is not None and supported > (best.level or 0)
+
+
 def diverged(best: ClusterView) -> dict[int, list[str]]:
     """Return, by log position, nodes that have applied the same entries but have different states."""
     digests: dict[int, dict[str, str]] = {}
@@ -313,6 +320,8 @@ def _as_table(best: ClusterView | None, verdict: int, reasons: list[str]) -> str
         ]
         head = ("NODE", "STATE", "HTTP", "APPLIED", "LAG", "HEARD", "VERSION")
         lines += [table(head, rows), *_summary(best)]
+        if can_finish_upgrade(best):
+            lines.append(f"the upgrade is not finished; {FINISH_UPGRADE}")
     else:
         lines.append(VERDICTS[verdict])
     lines.extend(f"! {reason}" for reason in reasons)
