@@ -31,7 +31,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 RUN_S = 2.5
 """The minimum time; it is extended on a busy machine until all operations were performed."""
 
-RUN_S_MAX = 20.0
+RUN_S_MAX = 90.0
 PACE_S = 0.1
 
 PROMISES: dict[str, dict[str, int]] = {
@@ -161,7 +161,8 @@ def granted_though_refused(code: str) -> ReplyFilter:
         if reply.error != code or ask.body is None:
             return reply
         token = (reply.body.get("holder_token") or 0) + 1
-        body = {"mode": "exclusive", **ask.body, "token": token}
+        # An acquire with a TTL names no session, but its grant does.
+        body = {"mode": "exclusive", "session": "1-unknown", **ask.body, "token": token}
         if "locks" in ask.body:
             asked = enumerate(ask.body["locks"], token)
             body = {"locks": [{**lock, "token": number} for number, lock in asked]}
