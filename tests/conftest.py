@@ -25,6 +25,9 @@ pytest_plugins = ["tests.browser", "tests.integration.toxiproxy"]
 
 LEFTOVER_GRACE_S = 5.0
 
+# A limit for long tests that hang. On a busy machine with two cores, the longest one has taken 400 s.
+LONG_TEST_S_MAX = 1_200
+
 LONG = re.compile(
     r"""tests/(
         integration/(?!test_kills\.py)(?=.*test_)
@@ -116,9 +119,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the tests of long files, and those that need toxiproxy."""
+    """Mark the tests of long files, and those that need toxiproxy. Give all slow tests more time."""
     if LONG.match(item.nodeid) or "toxiproxy_server" in getattr(item, "fixturenames", ()):
         item.add_marker("long")
+    if item.get_closest_marker("long") or item.nodeid.startswith("tests/integration/"):
+        item.add_marker(pytest.mark.timeout(LONG_TEST_S_MAX))
 
 
 @pytest.hookimpl(wrapper=True)

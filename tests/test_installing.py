@@ -14,8 +14,6 @@ import zipfile
 from importlib import metadata
 from pathlib import Path
 
-import pytest
-
 from coterie.gateway.routes.dashboard import FOLDER
 
 ROOT = Path(__file__).parents[1]
@@ -118,7 +116,6 @@ def copy_locked(packages: Path) -> None:
                     shutil.copy2(file.locate(), packages / file)
 
 
-@pytest.mark.timeout(300)
 def test_the_wheel_alone_runs_a_node_and_the_sdk(tmp_path: Path) -> None:
     """Only the runtime lock is installed, and the user has a module named `cluster`."""
 

@@ -32,8 +32,6 @@ from tests.dashboard.traffic import pass_time
 from tests.gateway.conftest import Api, MakeApi
 from tests.polling import until
 
-pytestmark = pytest.mark.timeout(600)
-
 PHONE = {"width": 360, "height": 720}
 
 

@@ -19,8 +19,6 @@ from tests.dashboard.shop import Shop, sign_in, visit
 from tests.gateway.conftest import Api, MakeApi
 from tests.polling import until
 
-pytestmark = pytest.mark.timeout(600)
-
 
 @pytest.fixture
 async def api(make_api: MakeApi) -> Api:

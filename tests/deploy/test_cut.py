@@ -260,7 +260,6 @@ def send(process: asyncio.subprocess.Process, number: int) -> None:
         process.send_signal(number)
 
 
-@pytest.mark.timeout(900)
 async def test_the_script_disconnects_the_leader_of_a_cluster(
     toxiproxy: Server, ports: list[int], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

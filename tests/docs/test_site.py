@@ -12,8 +12,6 @@ from playwright.async_api import Page, expect
 
 from tests.docs.pages import ROOT, blocks_of, commands_of, text_of
 
-pytestmark = pytest.mark.timeout(300)
-
 # Words that people search for, and a page that must be among the first three results.
 SEARCHES = {
     "mutex": "primitives/locks",

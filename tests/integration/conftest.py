@@ -3,22 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable
-from pathlib import Path
 
 import pytest
 import pytest_asyncio
 
 from tests.integration.cluster import Cluster, shared_processes, started
-
-# A limit for tests that hang. On a busy machine with two cores, the longest test has taken 150 s.
-ONE_TEST_S_MAX = 900
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Increase the timeout of tests with real processes."""
-    for item in items:
-        if Path(__file__).parent in item.path.parents:
-            item.add_marker(pytest.mark.timeout(ONE_TEST_S_MAX))
 
 
 @pytest.fixture

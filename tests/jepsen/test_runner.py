@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import aiohttp
-import pytest
 
 from jepsen import history
 from jepsen.arena import Arena
@@ -65,7 +64,6 @@ class Openers:
         arena.recorder.note(process, kind, f, key, body, node=node)
 
 
-@pytest.mark.timeout(600)
 async def test_a_run_leaves_a_judged_folder(toxiproxy_server: Server, tmp_path: Path) -> None:
     """Load, recorded faults, recovery, last reads, digests, verdicts and reports; no process
     remains.
@@ -99,7 +97,6 @@ async def test_a_run_leaves_a_judged_folder(toxiproxy_server: Server, tmp_path: 
     assert (outcome.folder / "logs" / "n1.log").read_text().count('"stopped"') == 1
 
 
-@pytest.mark.timeout(600)
 async def test_members_change_during_a_run(toxiproxy_server: Server, tmp_path: Path) -> None:
     """Two nodes are added, and two others removed; the checkers use the nodes that are left."""
     plan = Plan(workload="openers", nemesis="resize", seed=1, minutes=0.05, out=tmp_path, slots=1)

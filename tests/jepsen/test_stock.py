@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from jepsen import models, stock
 from jepsen.history import Line, Type
 from jepsen.runner import Plan, Tools, run
@@ -14,7 +12,6 @@ from jepsen.stock.workloads import WORKLOADS, Kept, Linear
 from jepsen.toxiproxy import Server
 
 
-@pytest.mark.timeout(600)
 async def test_a_calm_run_passes(toxiproxy_server: Server, tmp_path: Path) -> None:
     """Three nodes use their own protocol through the links; registers are read through the log."""
     plan = Plan("register", "none", 1, 0.05, tmp_path, system=stock.SYSTEM)

@@ -20,8 +20,6 @@ from jepsen.toxiproxy import Server
 
 ROOT = Path(__file__).resolve().parents[2]
 
-# For real processes on a machine that may be busy; no time is measured.
-pytestmark = pytest.mark.timeout(600)
 on_the_bed = pytest.mark.asyncio(loop_scope="module")
 
 

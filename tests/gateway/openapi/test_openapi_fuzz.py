@@ -5,14 +5,11 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-import pytest
-
 from tests.gateway.openapi_fuzz import fuzz
 
 EXAMPLES = 1
 
 
-@pytest.mark.timeout(600)
 async def test_the_server_matches_its_document(tmp_path: Path) -> None:
     """`make fuzz` sends more requests, and CBOR; test_fuzz.py has random CBOR bodies."""
     code, output = await fuzz(tmp_path, examples=EXAMPLES, seed=None, nodes=1, cbor=False)

@@ -18,9 +18,6 @@ from tests.docs.pages import blocks_of, commands_of
 from tests.integration.clients.suite import assert_conforms
 from tests.integration.cluster import started
 
-# The first build of the standard library with the race detector takes minutes on a busy machine.
-pytestmark = pytest.mark.timeout(900)
-
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:

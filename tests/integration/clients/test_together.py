@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from jepsen.runner import Plan, Tools, run
 from jepsen.toxiproxy import Server
 from jepsen.workloads import BY_NAME_ONLY
 
 
-@pytest.mark.timeout(900)
 async def test_a_short_run_passes(toxiproxy_server: Server, tmp_path: Path) -> None:
     plan = Plan("libraries", "kill-leader", 1, 0.3, tmp_path)
     outcome = await run(plan, Tools(server=toxiproxy_server), echo=print, makers=BY_NAME_ONLY)

@@ -18,8 +18,8 @@ from typing import NamedTuple, Self
 from coterie.launcher import processes
 from tests.docs.pages import ROOT
 
-# Timeout for examples that hang.
-ONE_COMMAND_S_MAX = 60.0
+# A limit for commands that hang. One line of a page can wait a minute for each of several nodes.
+ONE_COMMAND_S_MAX = 300.0
 
 FUNCTIONS = """
 ask_forker() {

@@ -8,14 +8,11 @@ import subprocess
 import urllib.request
 from pathlib import Path
 
-import pytest
-
 from coterie.testing import VirtualCluster
 from jepsen.tools.go_programs import find_go
 from tests.integration.recipes.programs import RECIPES
 
 
-@pytest.mark.timeout(900)
 def test_a_generated_client_compiles_and_works(coterie: VirtualCluster, tmp_path: Path) -> None:
     """The version of the generator is pinned in go.mod."""
     folder = shutil.copytree(RECIPES / "go", tmp_path / "go")

@@ -14,7 +14,7 @@ from jepsen.tools import go_programs
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import RECIPES, Program, running
 
-pytestmark = [pytest.mark.asyncio(loop_scope="package"), pytest.mark.timeout(900)]
+pytestmark = pytest.mark.asyncio(loop_scope="package")
 
 
 @pytest.fixture(scope="module")

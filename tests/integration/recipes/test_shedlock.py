@@ -19,7 +19,7 @@ from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster
 from tests.integration.recipes.programs import RECIPES, running
 
-pytestmark = [pytest.mark.asyncio(loop_scope="package"), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.asyncio(loop_scope="package")
 
 NAME = "close day+1 ü"
 LOCK = f"shedlock/{NAME}"

@@ -19,8 +19,6 @@ from tests.testing.installed import Project, count_of, examples
 pytest_plugins = ["pytester"]
 
 WITHIN_S = 120.0
-# Number of processes that start at the same time on a busy machine.
-pytestmark = pytest.mark.timeout(300)
 
 SHARED = """
 import asyncio
