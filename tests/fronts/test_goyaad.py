@@ -328,6 +328,21 @@ async def test_inspect_changes_nothing(place: Place) -> None:
     assert place.jobs("ready") == ["now"]
 
 
+async def test_inspect_finds_a_job_that_becomes_ready_meanwhile(
+    place: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = await place.client()
+    await client.put("a", b"", 3 * SECOND_NS // 2)
+    read = place.node.read
+
+    def slow_read(*arguments: Any, **options: Any) -> None:
+        place.node.advance(1_000)
+        read(*arguments, **options)
+
+    monkeypatch.setattr(place.node, "read", slow_read)
+    assert [job["ID"] for job in await client.inspect(5)] == ["a"]
+
+
 async def test_inspect_returns_several_pages(place: Place) -> None:
     client = await place.client()
     for number in range(600):

@@ -399,11 +399,14 @@ class _Connection:
     async def _inspect(self, call: RpcCall) -> Result:
         left, size = min(call.argument, INSPECT_MAX), 0
         found: list[dict[str, Any]] = []
+        # Both states come from one read. Between two, a job could become ready, and be in neither.
+        views = (await self._client.read(TUBE)).jobs.views
         for state in ("ready", "delayed"):
             after: int | None = None
             while left > 0 and size < INSPECT_BYTES_MAX:
-                # The state may change between two pages.
-                views = (await self._client.read(TUBE)).jobs.views
+                if after is not None:
+                    # Other requests run between the pages of a long list.
+                    views = (await self._client.read(TUBE)).jobs.views
                 now_ms, count = self._node.now_ms(), min(left, _INSPECT_PAGE)
                 page = views.jobs(TUBE, state, now_ms, after=after, limit=count)
                 for job in page:
