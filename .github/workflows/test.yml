@@ -32,5 +32,5 @@ jobs:
         with:
           persist-credentials: false
       - if: matrix.target == 'long'
-        run: apt-get update && apt-get install --yes --no-install-recommends default-jdk-headless nodejs npm jq procps
+        run: apt-get update && apt-get install --yes --no-install-recommends default-jdk-headless maven nodejs npm jq procps
       - run: make ${{ matrix.target }} PYTHON=python${{ matrix.python }} ARGS="--color=yes --durations=10"
