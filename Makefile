@@ -50,9 +50,13 @@ $(VENV)/.bytecode: $(TESTING)
 	@$(BIN)/python -m pytest --collect-only -m "not long" >/dev/null || true
 	@touch $@
 
+# ARGS may select tests of only one step. For the other step, pytest then exits with 5.
+OR_NONE_SELECTED := || [ $$? = 5 ]
+
 .PHONY: long
 long: toxiproxy programs ## the slow tests: partitions, most real clusters, browsers, recipes; CI runs them too
-	@$(TESTS) -m "long and not floods" $(ARGS)
+	@$(TESTS) -m "long and not floods and not alone" $(ARGS) $(OR_NONE_SELECTED)
+	@$(BIN)/python -m pytest -m alone -o testpaths=tests/integration $(ARGS) $(OR_NONE_SELECTED)
 
 # One at a time: with other tests beside them, the nodes would get too little of the processors.
 .PHONY: floods

@@ -73,5 +73,6 @@ def test_the_readme_works(
     assert re.fullmatch(r"writing invoices with fencing token \d+\n", printed)
 
 
+@pytest.mark.alone
 def test_the_client_conforms() -> None:
     assert_conforms(go_programs.client_driver())

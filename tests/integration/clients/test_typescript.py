@@ -97,6 +97,7 @@ async def proxy(cluster: Cluster, tls: ssl.SSLContext | None = None) -> AsyncIte
         yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
 
+@pytest.mark.alone
 def test_conformance() -> None:
     assert_conforms(node_programs.driver())
 

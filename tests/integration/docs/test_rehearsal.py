@@ -19,6 +19,7 @@ PAGE = "rehearsal.md"
 PORTS = [str(first + number) for first in (7100, 7200) for number in range(1, 7)]
 
 
+@pytest.mark.alone
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 async def test_the_rehearsal_works(tmp_path: Path) -> None:
     """`old` is the release, and `new` is this version."""
