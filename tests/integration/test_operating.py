@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import signal
 from pathlib import Path
+from unittest.mock import patch
 
 import aiohttp
 import pytest
@@ -81,12 +82,16 @@ async def test_replace_the_secret_under_load(cluster: Cluster) -> None:
             await cluster.until_ready(restarted)
             await load.grow(12)
     await cluster.kill("n1")
-    file.write_text(old, encoding="ascii")
+    # Its own file, because the other nodes read the shared one again every 30 s.
+    outdated = cluster.folder / "outdated-secret"
+    outdated.touch(0o600)
+    outdated.write_text(old, encoding="ascii")
+    environ = cluster.environ_of("n1") | {"COTERIE_SECRET_FILE": str(outdated)}
     before = len(cluster.lines["n2"])
-    await cluster.start("n1")
+    with patch.object(cluster, "environ_of", return_value=environ):
+        await cluster.start("n1")
     await until_logged(cluster, "n2", "does not know the secret", after=before)
     await cluster.kill("n1")
-    file.write_text(new, encoding="ascii")
 
 
 class SlowDisks(Cluster):
