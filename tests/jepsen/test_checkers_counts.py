@@ -133,6 +133,17 @@ def test_a_ticket_goes_from_one_to_the_next(history: HistoryBuilder) -> None:
     assert CLAIMS.check(history.lines).passed
 
 
+@pytest.mark.parametrize(("code", "valid"), [("grant_ended", True), ("session_expired", False)])
+def test_an_issue_whose_grant_has_ended_did_happen(
+    history: HistoryBuilder, code: str, valid: bool
+) -> None:
+    issue(history, "t")
+    repeated = history.begin("ticket.issue", "r", session="a", ticket="t", data="new")
+    claim(history, "t", "b", 5, data="new")
+    history.refuse(repeated, code)
+    assert CLAIMS.check(history.lines).valid is valid
+
+
 def test_two_claimants_are_found(history: HistoryBuilder) -> None:
     """The first claim cannot have ended."""
     issue(history, "t")

@@ -50,6 +50,28 @@ def test_a_request_without_an_answer_by_the_cluster_is_open_if_any_attempt_is() 
     assert call.end_ns == FOR_EVER_NS
 
 
+@pytest.mark.parametrize("was_refused", [False, True])
+@pytest.mark.parametrize(("code", "valid"), [("grant_ended", True), ("session_expired", False)])
+def test_an_acquire_whose_grant_has_ended_did_happen(
+    history: HistoryBuilder, was_refused: bool, code: str, valid: bool
+) -> None:
+    if was_refused:
+        history.was_refused("lock.acquire", "x", "queue_full", session="c", request_id="r")
+    repeated = history.begin("lock.acquire", "x", session="c", request_id="r")
+    history.refuse(history.begin("lock.acquire", "x", session="a"), "lock_held", holder_token=5)
+    history.wait(2_000)
+    history.refuse(repeated, code)
+    assert LOCKS.check(history.lines).valid is valid
+
+
+def test_the_end_of_a_grant_does_not_hide_its_response(history: HistoryBuilder) -> None:
+    history.did("lock.acquire", "x", {"session": "c", "request_id": "r"}, token=5)
+    acquire(history, "a", 6)
+    history.wait(2_000)
+    history.was_refused("lock.acquire", "x", "grant_ended", session="c", request_id="r")
+    assert LOCKS.check(history.lines).valid is False
+
+
 def test_a_refusal_may_be_recorded_as_an_answer() -> None:
     """The error code is then a member of the ok."""
     history = HistoryBuilder()

@@ -5,7 +5,7 @@ sessions.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from jepsen.history import Line, Type
@@ -100,10 +100,15 @@ def calls(lines: Sequence[Line]) -> list[Call]:
     made = []
     for call in attempts:
         same = by_request.get(str(call.value.get("request_id") or ""), [call])
-        if len(same) == 1:
-            made.append(call)
-        elif same[0] is call:
-            made.append(_together(same))
+        if same[0] is not call:
+            continue
+        whole = call if len(same) == 1 else _together(same)
+        if whole.changed_nothing and any(one.code == "grant_ended" for one in same):
+            # An earlier attempt took effect, and its response is lost.
+            whole = replace(
+                whole, answer={}, code="", is_ok=False, is_open=True, end=None, end_ns=FOR_EVER_NS
+            )
+        made.append(whole)
     return made
 
 
