@@ -104,6 +104,8 @@ async def _all(plans: Sequence[Plan], tools: Tools) -> int:
         print()
         for outcome in outcomes:
             print(f"{_word(outcome):>10}  {outcome.plan.name}  {outcome.took_s:.0f} s")
+        if absent := set(nemeses.FAULTS).difference(*(outcome.counts for outcome in outcomes)):
+            print(f"  faults that did not occur: {','.join(sorted(absent))}")
     _print_outages([ms for outcome in outcomes for ms in outcome.outages_ms])
     return max((outcome.exit_code for outcome in outcomes), key=lambda code: (code == 1, code))
 
@@ -186,8 +188,8 @@ def _options() -> argparse.Namespace:
         metavar="N",
         help=("nemeses, separated by commas; see --list"),
     )
-    add("--seed", type=int, default=0)
-    add("--seeds", metavar="A:B", help="the seeds from A to B - 1")
+    add("--seed", type=int, default=0, help="of the first run; each further run gets the next one")
+    add("--seeds", metavar="A:B", help="repeat all runs with each seed from A to B - 1")
     add(
         "--minutes",
         type=float,
@@ -247,12 +249,14 @@ def _plans(options: argparse.Namespace) -> Iterator[Plan]:
     minutes = options.minutes or 3.0
     system = _system(options)
     each = SMOKE_S / 60 if options.smoke else minutes / max(1, len(chosen) * len(seeds))
+    # With one seed, all workloads would get the same faults, and end before the others have their turn.
+    step = 0 if options.smoke or options.seeds else 1
     for seed in seeds:
-        for workload, nemesis in chosen:
+        for number, (workload, nemesis) in enumerate(chosen):
             yield Plan(
                 workload=workload,
                 nemesis=nemesis,
-                seed=seed,
+                seed=seed + step * number,
                 minutes=round(each, 4),
                 out=options.out,
                 nodes=options.nodes,

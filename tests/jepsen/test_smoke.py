@@ -70,6 +70,14 @@ def test_minutes_are_shared_by_all_runs(line: ModuleType, monkeypatch: pytest.Mo
     assert sum(minutes for *_, minutes in chosen) == pytest.approx(15, abs=0.01)
 
 
+def test_each_workload_gets_other_faults(line: ModuleType, monkeypatch: pytest.MonkeyPatch) -> None:
+    chosen = plans(line, monkeypatch, "--workload", "all", "--seed", "7")
+    assert [seed for _, _, seed, _ in chosen] == list(range(7, 7 + len(workloads.WORKLOADS)))
+    workload, _, seed, _ = chosen[-1]
+    (replay,) = plans(line, monkeypatch, "--workload", workload, "--seed", str(seed))
+    assert replay[:3] == chosen[-1][:3]
+
+
 @pytest.mark.parametrize("arguments", [("--workload", "gardening"), ("--nemesis", "mixed,hail")])
 def test_an_invalid_name_is_refused(arguments: tuple[str, str]) -> None:
     """Before anything starts, with a hint where to find the names."""
