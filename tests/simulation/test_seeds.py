@@ -119,11 +119,12 @@ def test_a_seed_can_be_repeated() -> None:
 
 @pytest.mark.long
 def test_runs_do_not_depend_on_hashes() -> None:
-    """Processes have different string hashes."""
+    """Processes have different string hashes, and different ids, which the SDK sends."""
     code = (
         "from jepsen.simulation.report import Job, run_job\n"
         "for seed in (3, 4):\n"
         "    print(run_job(Job(seed, seconds=6.0)).hash)\n"
+        "print(run_job(Job(862189, workload='handles', seconds=6.0)).hash)\n"
     )
     outputs = {
         subprocess.run(
@@ -137,7 +138,7 @@ def test_runs_do_not_depend_on_hashes() -> None:
         for seed in ("1", "2")
     }
     assert len(outputs) == 1
-    assert len(outputs.pop().split()) == 2
+    assert len(outputs.pop().split()) == 3
 
 
 def test_a_plan_depends_on_its_seed() -> None:

@@ -44,7 +44,7 @@ class _Task(asyncio.Task[Any]):
 
 @contextlib.contextmanager
 def deterministic(world: World) -> Iterator[None]:
-    """Make random numbers, and the order of sets of objects, depend only on the seed."""
+    """Make random numbers, the order of sets, and what the SDK says about its process depend only on the seed."""
     rng, numbers = world.rng_for("system"), itertools.count()
 
     def numbered(self: Any) -> int:
@@ -59,6 +59,11 @@ def deterministic(world: World) -> Iterator[None]:
             "secrets.token_bytes": lambda size=32: rng.randbytes(size),
             "coterie.client.rpc.backoff.random": SimpleNamespace(Random=lambda: rng),
             "coterie.client.rpc.connection.random": SimpleNamespace(Random=lambda: rng),
+            "socket.gethostname": lambda: "host",
+            "sys.argv": ["program"],
+            "coterie.client.rpc.process_name.os": SimpleNamespace(getpid=lambda: 1),
+            "coterie.client.rpc.payloads.os": SimpleNamespace(getpid=lambda: 1),
+            "coterie.client.jobs.traceback_of": lambda error: error and "Traceback",
             "aiohttp.connector.monotonic": lambda: world.now_us / SECOND,
         }.items():
             stack.enter_context(patch(target, value))
