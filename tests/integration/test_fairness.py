@@ -18,7 +18,7 @@ import pytest
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster, Reply, repeated
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.floods, pytest.mark.asyncio(loop_scope="module")]
 
 SETTINGS = {"memory_max": "400MiB"}
 TTL_S = 2.0
