@@ -157,6 +157,23 @@ async def test_a_full_node_responds_503(api: Api) -> None:
     assert (got.status, got.code, got.body["definite"]) == (503, "overloaded", True)
 
 
+@pytest.mark.parametrize(("is_finished", "status"), [(True, 200), (False, 409)])
+async def test_a_node_catches_up_before_it_asks_to_finish_the_upgrade(
+    api: Api, monkeypatch: pytest.MonkeyPatch, is_finished: bool, status: int
+) -> None:
+    """Another node may have just confirmed `upgrade finish`."""
+    session, read = await api.open(), api.node.read
+    api.node.refuse_with = errors.Refused("", code="upgrade_not_finished", status=409, reason={})
+
+    def catch_up(*args: Any, **options: Any) -> None:
+        if is_finished:
+            api.node.refuse_with = None
+        read(*args, **options)
+
+    monkeypatch.setattr(api.node, "read", catch_up)
+    assert (await api.acquire("orders", session, wait="1s")).status == status
+
+
 async def test_an_internal_error_has_no_details(api: Api, caplog: pytest.LogCaptureFixture) -> None:
     """They are in the log only. The problem is not definite."""
     api.node.refuse_with = RuntimeError("secret detail")

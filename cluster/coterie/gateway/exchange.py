@@ -22,7 +22,7 @@ from coterie.api.batch import Batch
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
 from coterie.api.tasks import Work
-from coterie.errors import CoterieError, NoLeader
+from coterie.errors import CoterieError, NoLeader, Refused
 from coterie.gateway import replies
 from coterie.gateway.auth.access import Need, check, check_command
 from coterie.gateway.auth.principals import ANYBODY, NotYetKnown, Principal
@@ -171,7 +171,8 @@ class Exchange(ABC):
             else:
                 self._begin(self._authorize(request))
         except Exception as error:  # noqa: BLE001 - the client gets a response, the log the error
-            if isinstance(error, NotYetKnown) and not is_current:
+            if not is_current and _may_be_outdated(error):
+                self._leave()
                 self._task = context.loop.create_task(self._catch_up(body, content_type, key))
             else:
                 self._finish(self._refusal(error))
@@ -652,6 +653,13 @@ def fingerprint_of(route: Route, command: Command) -> bytes:
 
 _encode = msgspec.msgpack.Encoder().encode
 _log = structlog.get_logger("coterie.gateway")
+
+
+def _may_be_outdated(error: Exception) -> bool:
+    """Return whether the request may be valid after entries that this node has not applied yet."""
+    return isinstance(error, NotYetKnown) or (
+        isinstance(error, Refused) and error.code == "upgrade_not_finished"
+    )
 
 
 def _opens_session(command: Command) -> bool:
