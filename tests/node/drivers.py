@@ -117,15 +117,17 @@ class Trio:
         return max(leading, key=lambda name: engines[name].term, default=None)
 
     def is_level(self) -> bool:
-        """Return whether there is a leader, and all nodes know it and have applied the same
-        entries.
+        """Return whether there is a leader, and all nodes know it, have applied the same
+        entries, and have the feature level of a new cluster.
         """
         leader = self.leader
         if leader is None:
             return False
         last = self[leader].node.engine.last_index
         return all(
-            driver.node.engine.leader == leader and driver.node.applied_index == last
+            driver.node.engine.leader == leader
+            and driver.node.applied_index == last
+            and driver.node.replica.level >= driver.node.replica.first_level
             for driver in self.drivers.values()
         )
 

@@ -18,7 +18,6 @@ from coterie.node.recovery import RestoreOptions
 from coterie.peers.admission import PeerRefusal, Reason
 from coterie.replication.engine import EngineSettings
 from coterie.wire import cbor
-from coterie.wire.frames import Status
 from jepsen.simulation.next_version import next_version
 from jepsen.simulation.operators import backup_of
 from tests.machine.drive import Drive
@@ -159,24 +158,41 @@ def test_a_new_cluster_has_the_newest_level(make: Make) -> None:
     nodes.until(lambda: all(nodes[name].status().level == 2 for name in "abc"))
 
 
-def test_a_new_cluster_has_the_newest_level_before_its_first_client(make: Make) -> None:
-    """The leader raises the level as soon as it leads, because clients may use new features."""
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("name", "ab")
+def test_a_new_cluster_has_the_newest_level_before_its_first_client(
+    make: Make, name: str, restarts: bool
+) -> None:
+    """At the founder and at a follower; also if the founder crashes, and a node never reports."""
     nodes = make(newest=2, empty=True)
-    nodes.init()
-    nodes.until(lambda: nodes.leader is not None and nodes[nodes.leader].status().ready)
-    assert nodes.leader is not None
-    session = nodes.session(nodes.leader)
-    assert nodes[nodes.leader].status().level == 2
-    nodes.answer(nodes.submit(nodes.leader, AcquireLock(session, "a", note="deploy 812")))
+    nodes.init("a")
+    nodes.crash("c")
+    if restarts:
+        nodes.crash("a")
+        nodes.start("a")
+
+    def accepts() -> bool:
+        try:
+            nodes.submit(name, OpenSession("s", 60_000))
+        except errors.NotReady:
+            assert not nodes[name].status().ready
+            return False
+        return True
+
+    nodes.until(accepts)
+    assert nodes[name].status().level == 2
 
 
-def test_a_new_cluster_has_the_newest_level_without_a_status(make: Make) -> None:
-    """The founder knows the versions of all nodes before their first status."""
+def test_another_leader_raises_the_level_for_a_lost_founder(make: Make) -> None:
+    """The others have only the first entries of its log."""
     nodes = make(newest=2, empty=True)
-    nodes.drop(lambda packet: isinstance(packet.message, Status))
-    nodes.init()
-    nodes.session("a")
-    assert nodes["a"].status().level == 2
+    nodes.drop(lambda packet: packet.source == "a" and nodes["a"].engine.commit_index > 1)
+    nodes.init("a")
+    nodes.until(lambda: nodes["a"].engine.commit_index > 1)
+    nodes.crash("a")
+    assert nodes["b"].status().level == 1
+    nodes.until(lambda: nodes["b"].status().ready)
+    assert nodes["b"].status().level == 2
 
 
 def test_a_cluster_with_an_earlier_founder_is_upgraded_like_any_other(make: Make) -> None:

@@ -192,7 +192,7 @@ def test_a_founder_that_missed_the_foundation_is_part_of_a_majority() -> None:
     site = Site(3)
     assert site.init() is None
     site.stop("n3")
-    site.until(site.serving)
+    site.until(lambda: all(site.node(name).status().ready for name in ("n1", "n2")))
     site.put("n1")
     site.stop("n1")
     site.start("n3")

@@ -58,7 +58,6 @@ class Founding:
     """The state of this node until it belongs to a cluster. Times are monotonic seconds.
 
     Args:
-        on_founded: called with the feature level that all founders read, unless the cluster is restored.
         request_ids: yields ids that no other start of this node uses.
     """
 
@@ -71,7 +70,6 @@ class Founding:
         send: Send,
         background: Background,
         wall_ms: Callable[[], int],
-        on_founded: Callable[[int], None],
         request_ids: Iterator[int],
         now: float,
     ) -> None:
@@ -82,7 +80,6 @@ class Founding:
         self._send = send
         self._background = background
         self._wall_ms = wall_ms
-        self._on_founded = on_founded
         self._request_ids = request_ids
         self._listens_until = now + settings.listen_first
         self._contact = ""
@@ -251,16 +248,16 @@ class Founding:
         cluster_id = hashlib.sha256(
             f"{nodes[settings.node].identity} {self._admission.identity.start}".encode()
         ).hexdigest()[:32]
+        first_level = level if attempt.state is None else attempt.state.head.level
+        members = Members(cluster_id, dict(sorted(nodes.items())), first_level=first_level)
         try:
-            self._engine.found(Members(cluster_id, dict(sorted(nodes.items()))), attempt.state)
+            self._engine.found(members, attempt.state)
         except SnapshotRefused as error:
             self._fail(_refusal("backup_invalid", f"{error}; give {settings.node} a larger disk"))
             return
         self._attempt = None
         fields = {"cluster_id": cluster_id, "nodes": self._names, "index": self._engine.last_index}
         logger.info("cluster founded", extra=fields)
-        if attempt.state is None:
-            self._on_founded(level)
         attempt.on_reply(RequestAnswered(None, self._engine.applied_index))
 
     def _await_state(self, attempt: _Attempt, preparing: Future[FirstState], now: float) -> None:

@@ -23,6 +23,8 @@ from coterie.peers.admission import Admission
 from coterie.replication.engine import Engine
 from coterie.wire.frames import Status, Storage
 
+_STARTING = "this node has not applied the first entries of its cluster yet"
+
 # A node that lacks more entries is not ready.
 _LAG_MAX = 10_000
 
@@ -87,6 +89,8 @@ class Health:
             raise errors.NotReady(DIVERGED)
         if not self._replica.is_member:
             raise errors.NotReady(self._why_not_a_member(self._clock()))
+        if self._replica.machine.level < self._replica.first_level:
+            raise errors.NotReady(_STARTING)
         self._capacity.check(command, principal, self._replica.machine)
 
     def status(self) -> ClusterStatus:
@@ -275,7 +279,7 @@ class Health:
             return f"catching up with the leader: {max(lag, 0)} entries behind"
         if not engine.is_leader and not self._peers.is_connected(engine.leader):
             return "the leader is not reachable"
-        return None
+        return _STARTING if self._replica.level < self._replica.first_level else None
 
     def _why_not_a_member(self, now: float) -> str:
         members, name = self._engine.members, self._settings.node

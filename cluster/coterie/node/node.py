@@ -201,7 +201,6 @@ class Node:
             send=send_message,
             background=background,
             wall_ms=wall_ms,
-            on_founded=self._upgrades.on_founded,
             request_ids=request_ids,
             now=now,
         )
@@ -560,7 +559,7 @@ class Node:
             self._scheduler.restart()
             # The followers are ready when they know what is committed.
             self._status_at = now
-            # Now, because the first clients of a new cluster may already use new features.
+            # Now, because a new cluster serves no client before it has its level.
             self._consider_upgrade(now)
 
     def _follow_state(self) -> None:

@@ -34,6 +34,7 @@ class Replica:
         codec: encodes commands at the feature level of the state.
         origin: node and start, as in the ids of this node's requests.
         is_member: the members in force name this node and its data folder.
+        first_level: see `Members`.
         replays_to: the last entry that was in the log at the start.
         applied_at: when the last entry was applied.
         backup_at_ms: wall time of the last backup that was sent completely.
@@ -53,6 +54,7 @@ class Replica:
         self.codec = commands.at(self.machine.level)
         self.origin = Origin(admission.identity.node, admission.identity.boot)
         self.is_member = False
+        self.first_level = levels.LEAST
         self.cluster_clock = ClusterClock()
         self.digests = Digests()
         self.replays_to = 0
@@ -149,6 +151,7 @@ class Replica:
     def follow_members(self, members: Members | None, settled: Members | None) -> None:
         admission, identity = self._admission, self._admission.identity
         admission.members = members
+        self.first_level = levels.LEAST if members is None else members.first_level
         if settled is not None:
             admission.removed = settled.removed
         ours = None if members is None else members.nodes.get(self._settings.node)

@@ -26,6 +26,7 @@ class Upgrades:
         self._requests = requests
         self._admission = admission
         self._upgradable_since = math.inf
+        self._has_issued_first = False
 
     @property
     def is_possible(self) -> bool:
@@ -38,7 +39,13 @@ class Upgrades:
         return RaiseLevel(level_of_all(nodes), self._settings.version)
 
     def step(self, nodes: Sequence[NodeStatus], now: float) -> None:
-        """On the leader: raise the level of a new cluster at once, of others after a stated time."""
+        """On the leader: raise the level of an unused cluster at once, of others after a stated time."""
+        if self._replica.level < (first := self._replica.first_level):
+            # All founders read it, so this need not wait for their reports.
+            if not self._has_issued_first:
+                self._has_issued_first = True
+                self._requests.issue(RaiseLevel(first, self._settings.version))
+            return
         try:
             command = self.command(nodes)
         except errors.Refused:
@@ -50,12 +57,6 @@ class Upgrades:
         if is_due or self._replica.machine.tokens.last == 0:
             self._upgradable_since = math.inf
             self._requests.issue(command)
-
-    def on_founded(self, level: int) -> None:
-        """Start a new cluster at the level that all founders read."""
-        if level > self._replica.level:
-            # As the first command, because the first clients may already use new features.
-            self._requests.issue(RaiseLevel(level, self._settings.version))
 
     def check_not_left_behind(self) -> None:
         """Raise LevelNotSupported if a peer refuses this node because its version is too old."""

@@ -56,6 +56,7 @@ class Members(msgspec.Struct, frozen=True, array_like=True):
         removed: identities of the latest nodes that were removed; peers refuse them.
         last_start: the highest `first_start` so far.
         former: the latest addresses that members have left. A leader of release 0.2.0 drops them.
+        first_level: the feature level that the cluster must have before it serves clients.
     """
 
     cluster_id: Annotated[str, msgspec.Meta(max_length=128)]
@@ -63,6 +64,7 @@ class Members(msgspec.Struct, frozen=True, array_like=True):
     removed: tuple[Text, ...] = ()
     last_start: Count = 0
     former: tuple[FormerAddress, ...] = ()
+    first_level: Count = 1
 
     @property
     def voters(self) -> tuple[str, ...]:

@@ -234,7 +234,8 @@ class Host:
         raised_us = self.world.timeline.raised_us
         # This node may be the first one to apply the entry.
         raised_us = self.world.now_us if raised_us is None else raised_us
-        if raised_us - self.installed_us > EARLY_US:
+        is_upgrade = all(members.first_level == 1 for members in self.world.committed)
+        if is_upgrade and raised_us - self.installed_us > EARLY_US:
             raise Violation("an upgrade ends after all nodes have it", f"{self.name}: {error}")
         self.world.count("nodes too old")
         self.install(2)
@@ -888,7 +889,12 @@ class World:
     def _on_commit(self, index: int, term: int, command: bytes) -> None:
         if command[:1] == MEMBERS:
             self.committed.append(decode_members(command[1:]))
+        machine = self.timeline.machine
+        level = machine.level
         self.timeline.commit(index, term, command)
+        if level < levels.LEVEL and machine.tokens.last and not self.plan.versions:
+            detail = f"entry {index} serves a client at level {level}"
+            self.complain("a new cluster has the newest level", detail)
 
     def promised_term(self, host: Host) -> int:
         """Return the last observed term of this node."""

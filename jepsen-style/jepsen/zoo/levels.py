@@ -10,8 +10,9 @@ from coterie.api.schema.base import NotHolder, StaleToken
 from coterie.machine.kernel.core import Core
 from coterie.machine.machine import Machine
 from coterie.node import upgrade
+from coterie.node.health import Health
 from coterie.node.peers import NodeStatus
-from jepsen.zoo.bug import Plant, Simulated, replaced, together
+from jepsen.zoo.bug import Plant, Simulated, edited, replaced, together
 
 Off = AbstractContextManager[Any]
 
@@ -53,6 +54,13 @@ PLANTS: Final = (
         "node",
         _raised_early,
         Simulated(frozenset({"an upgrade ends after all nodes have it"}), "upgrades"),
+    ),
+    Plant(
+        "levels-first",
+        "a new cluster serves clients before it has its level",
+        "node",
+        lambda: edited(Health, "check", ("self._replica.first_level", "1")),
+        Simulated(frozenset({"a new cluster has the newest level"}), "operators"),
     ),
     Plant(
         "levels-limit",
