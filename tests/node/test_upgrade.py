@@ -152,10 +152,13 @@ def test_a_node_of_the_earlier_version_does_not_install_a_newer_snapshot(make: M
     assert nodes["c"].machine.digest == nodes["a"].machine.digest
 
 
-def test_a_new_cluster_has_the_newest_level(make: Make) -> None:
-    """A new cluster never needs to return to an earlier version."""
-    nodes = make(newest=2)
-    nodes.until(lambda: all(nodes[name].status().level == 2 for name in "abc"))
+def test_a_cluster_without_grants_can_go_back_too(make: Make) -> None:
+    """It is not new: it may have jobs, or be the rehearsal of an upgrade."""
+    nodes = make(newest=1)
+    for name in "abc":
+        restart(nodes, name, 2)
+    nodes.run(3.0)
+    assert nodes["a"].status().level == 1
 
 
 @pytest.mark.parametrize("restarts", [False, True])

@@ -39,7 +39,7 @@ class Upgrades:
         return RaiseLevel(level_of_all(nodes), self._settings.version)
 
     def step(self, nodes: Sequence[NodeStatus], now: float) -> None:
-        """On the leader: raise the level of an unused cluster at once, of others after a stated time."""
+        """On the leader: raise the level of a new cluster at once, of others after a stated time."""
         if self._replica.level < (first := self._replica.first_level):
             # All founders read it, so this need not wait for their reports.
             if not self._has_issued_first:
@@ -53,8 +53,7 @@ class Upgrades:
             return
         self._upgradable_since = min(self._upgradable_since, now)
         after = self._settings.finish_upgrade_after
-        is_due = after is not None and now >= self._upgradable_since + after
-        if is_due or self._replica.machine.tokens.last == 0:
+        if after is not None and now >= self._upgradable_since + after:
             self._upgradable_since = math.inf
             self._requests.issue(command)
 
