@@ -20,7 +20,6 @@ from structlog.testing import capture_logs
 
 from coterie.api.channel import JSON, PATH
 from coterie.api.limits import CRON_TEXT_MAX
-from coterie.api.schema.levels import LEVEL
 from coterie.fronts.beanstalkd.parser import Parser
 from coterie.fronts.gohttp import durations, queries
 from coterie.fronts.goyaad.rpc import BrokenStream, RpcReader
@@ -68,7 +67,7 @@ def api(data: bytes) -> None:
     try:
         value = route.body_reader.read(body, replies.CBOR if is_cbor else replies.JSON)
         names, parameters = route.path_reader.read(path), route.query_reader.read(query)
-        request = ParsedRequest(names, value, parameters, None, ANYBODY, LEVEL)
+        request = ParsedRequest(names, value, parameters, None, ANYBODY)
         if isinstance(route, Write):
             command = route.command(request)
             if route.seal is not None:

@@ -28,6 +28,7 @@ from coterie.gateway.auth.access import Need, check, check_command
 from coterie.gateway.auth.principals import ANYBODY, NotYetKnown, Principal
 from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_LEADER_MS, Watcher
 from coterie.gateway.operations.context import Context, Credentials
+from coterie.gateway.operations.downgrades import downgraded
 from coterie.gateway.operations.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, check_key
 from coterie.gateway.operations.payloads import has_large_payloads
@@ -165,7 +166,7 @@ class Exchange(ABC):
         try:
             request = self._parse(body, content_type)
             if isinstance(route, Write):
-                self._write(route, request, key)
+                self._write(route, request, key, is_current)
             elif isinstance(route, Read) and not (route.pending and request.query["wait"]):
                 self._read(self._authorize(request))
             else:
@@ -204,8 +205,7 @@ class Exchange(ABC):
                 self.owner = self._principal.name
                 self._on_identified()
         value = route.body_reader.read(body, content_type)
-        level = context.node.machine.level
-        return ParsedRequest(names, value, query, authorization, self._principal, level)
+        return ParsedRequest(names, value, query, authorization, self._principal)
 
     def _on_identified(self) -> None:  # noqa: B027 - optional
         """Note that the request has a valid token."""
@@ -225,13 +225,20 @@ class Exchange(ABC):
         if number := sum(one is None or not one.is_urgent for one in commands):
             self._context.admission.count_rate(self.owner, rate, number, self._started)
 
-    def _write(self, route: Write, request: ParsedRequest, key: str | None) -> None:
+    def _write(
+        self, route: Write, request: ParsedRequest, key: str | None, is_current: bool
+    ) -> None:
         command, fingerprint = route.command(request), None
         if key is not None:
             check_key(key, identifies_holder=_opens_session(command))
             fingerprint = fingerprint_of(route, command)
             # A renewal must be executed again, even by a cluster at feature level 1.
             key = None if command.renews else request.principal.scoped_key(key)
+        # After the fingerprint, which must be the same when the upgrade is finished.
+        if self._context.node.machine.level < 2 and (earlier := downgraded(command)) != command:
+            if not is_current:
+                raise NotYetKnown("upgrade_not_finished", "the upgrade may be finished by now")
+            command = earlier
         if route.seal is not None:
             command = route.seal(command, request.principal.mark)
         if self._is_guarded:

@@ -43,7 +43,6 @@ class ParsedRequest(msgspec.Struct, frozen=True, gc=False):
         query: every parameter of the route, with defaults.
         authorization: the header field, unchecked.
         principal: who sends it.
-        level: feature level of the cluster.
     """
 
     path: Mapping[str, str]
@@ -51,7 +50,6 @@ class ParsedRequest(msgspec.Struct, frozen=True, gc=False):
     query: Mapping[str, Any]
     authorization: str | None = None
     principal: Principal = ANYBODY
-    level: int = 1
 
 
 class BodyReader:

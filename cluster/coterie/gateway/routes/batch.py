@@ -118,7 +118,7 @@ class _Calls:
         commands = []
         size = cron_length = 0
         for at, fields in enumerate(body.commands):
-            command = self._command(at, dict(fields), batch.level)
+            command = self._command(at, dict(fields))
             if type(command) not in SINGLE_COMMANDS:
                 raise bad_request(
                     f"commands[{at}].call", "is not allowed in a batch; send it alone"
@@ -161,7 +161,7 @@ class _Calls:
         )
         return msgspec.structs.replace(batch, commands=sealed)
 
-    def _command(self, at: int, fields: dict[str, Any], level: int) -> Command:
+    def _command(self, at: int, fields: dict[str, Any]) -> Command:
         where = f"commands[{at}]"
         spelled = fields.pop("call", None)
         if not isinstance(spelled, str):
@@ -171,7 +171,7 @@ class _Calls:
             )
         try:
             call, request = self._parse(spelled, fields)
-            return call.route.command(msgspec.structs.replace(request, level=level))
+            return call.route.command(request)
         except Problem as problem:
             if problem.code != "bad_request":
                 raise

@@ -104,8 +104,7 @@ def delete(request: ParsedRequest) -> DeleteJob:
     """Return the command that deletes a job."""
     body: DeleteJobBody = request.body
     job = check_id(request.path["job"], "job")
-    # No job is kept at level 1.
-    if body.result is None or request.level < 2:
+    if body.result is None:
         return DeleteJob(job, body.token)
     if body.token is None:
         raise bad_request("result", "requires the token of the reservation")
@@ -141,7 +140,7 @@ def release(request: ParsedRequest) -> ReleaseJob:
         delay_ms=delay_ms,
         at_ms=at_ms,
         error=None if body.error is None else body.error.failure(),
-        traceback=_traceback(body, request.level),
+        traceback=_traceback(body),
     )
 
 
@@ -149,14 +148,14 @@ def bury(request: ParsedRequest) -> BuryJob:
     """Return the command that buries a job."""
     job, body = check_id(request.path["job"], "job"), request.body
     error = None if body.error is None else body.error.failure()
-    return BuryJob(job, body.token, body.priority, error, _traceback(body, request.level))
+    return BuryJob(job, body.token, body.priority, error, _traceback(body))
 
 
-def _traceback(body: ReleaseJobBody | BuryJobBody, level: int) -> str | None:
-    """Return the end of the traceback. A cluster that cannot store it must still count the failure."""
+def _traceback(body: ReleaseJobBody | BuryJobBody) -> str | None:
+    """Return the end of the traceback."""
     if body.traceback is not None and body.error is None:
         raise bad_request("traceback", "requires an error")
-    if not body.traceback or level < 2:
+    if not body.traceback:
         return None
     return body.traceback[-limits.TRACEBACK_LENGTH_MAX[2] :]
 

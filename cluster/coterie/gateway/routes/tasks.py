@@ -79,7 +79,7 @@ def put(request: ParsedRequest) -> PutTasks:
         if task.id in ids:
             raise bad_request(f"{field}.id", f'"{task.id[:80]}" is given twice')
         ids.add(task.id)
-        tasks.append(_new_task(task, field, request.level))
+        tasks.append(_new_task(task, field))
         if task.job is not None:
             if task.schedule is None:
                 raise bad_request(
@@ -108,7 +108,7 @@ def check_cron_length(length: int, field: str) -> None:
         )
 
 
-def _new_task(task: TaskToPut, field: str, level: int) -> NewTask:
+def _new_task(task: TaskToPut, field: str) -> NewTask:
     data, is_text = to_optional_bytes(task.data, f"{field}.data", TASK_DATA_BYTES_MAX)
     if is_text and (size := len(encode_json(task.data))) > DATA_JSON_BYTES_MAX:
         raise Problem(
@@ -117,9 +117,9 @@ def _new_task(task: TaskToPut, field: str, level: int) -> NewTask:
         )
     schedule, paused = None, None
     if isinstance(task.schedule, str):
-        schedule = _schedule_of_text(task.schedule, f"{field}.schedule", level)
+        schedule = _schedule_of_text(task.schedule, f"{field}.schedule")
     elif task.schedule is not None:
-        schedule = _schedule(task.schedule, f"{field}.schedule", level)
+        schedule = _schedule(task.schedule, f"{field}.schedule")
         paused = task.schedule.paused
     return NewTask(
         check_name(task.id, f"{field}.id"), data, is_text, schedule, paused, task.max_failures
@@ -174,18 +174,18 @@ def _held(body: FinishTasksBody) -> tuple[tuple[str, int | None], ...]:
     )
 
 
-def _schedule_of_text(text: str, field: str, level: int) -> Schedule:
+def _schedule_of_text(text: str, field: str) -> Schedule:
     every = text.removeprefix("@every ")
     is_interval = re.fullmatch(durations.PATTERN, every) is not None
     body = TaskSchedule(every=every) if is_interval else TaskSchedule(cron=text)
     try:
-        return _schedule(body, field, level)
+        return _schedule(body, field)
     except Problem as problem:
         # The client did not send the part that the problem names.
         raise bad_request(field, problem.detail.partition(": ")[2]) from None
 
 
-def _schedule(body: TaskSchedule, field: str, level: int) -> Schedule:
+def _schedule(body: TaskSchedule, field: str) -> Schedule:
     if (body.every is None) == (body.cron is None):
         raise bad_request(field, "must have either every or cron")
     schedule = _slots(body, field)._replace(
@@ -193,7 +193,7 @@ def _schedule(body: TaskSchedule, field: str, level: int) -> Schedule:
         jitter_ms=length_ms(body.jitter, f"{field}.jitter", 0, JITTER_MS_MAX),
     )
     window = body.catchup_window
-    if window is None and schedule.cron and level >= 2:
+    if window is None and schedule.cron:
         return schedule  # Each slot gets its own window.
     if window is None:
         return schedule._replace(catchup_ms=schedules.default_catchup_ms(schedule))
