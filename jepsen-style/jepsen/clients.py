@@ -354,6 +354,8 @@ class Client:
             attempts += 1
             reply = await self.links.send(self.slot, self.node, ask, timeout_s)
             if not is_unsettled(reply):
+                if is_open and not _is_from_machine(reply):
+                    reply = replace(reply, outcome=Type.INFO)
                 return reply, attempts
             self._avoided[self.node] = time.monotonic() + AVOID_S
             is_open = is_open or reply.outcome is Type.INFO
@@ -375,6 +377,14 @@ def is_unsettled(reply: Reply) -> bool:
     if reply.outcome is Type.OK:
         return False
     return reply.status == 0 or reply.outcome is Type.INFO or reply.status in _MAYBE_LATER
+
+
+def _is_from_machine(reply: Reply) -> bool:
+    """Return whether the state machine has responded, whose outcome applies to all attempts.
+
+    Source: rule C4 in `docs/pages/reference/clients.md`.
+    """
+    return reply.is_ok or (reply.status in {404, 409, 410} and reply.error != "wrong_cluster")
 
 
 def _headers(ask: Ask) -> dict[str, str]:

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from coterie.api.problems import KINDS
 from jepsen.checkers.backups import Backups
 from jepsen.checkers.durability import Durability
 from jepsen.checkers.exactly_once import ExactlyOnce
@@ -30,6 +31,17 @@ def test_a_repeated_request_gets_the_first_answer() -> None:
     verdict = ONCE.check(history.lines)
     assert verdict.passed
     assert "1 responses compared" in verdict.summary
+
+
+@pytest.mark.parametrize("code", [code for code, kind in KINDS.items() if kind.status >= 500])
+def test_an_error_of_a_node_is_no_second_response(code: str) -> None:
+    """A node can refuse a repeat before it looks at the key."""
+    history = HistoryBuilder()
+    asked = {"body": "b", "request_id": "r"}
+    history.did("job.put", "t", asked, job=1)
+    history.refuse(history.begin("job.put", "t", **asked), code, status=KINDS[code].status)
+    history.did("job.put", "t", asked, job=1)
+    assert ONCE.check(history.lines).passed
 
 
 def test_a_refused_request_may_be_granted_later() -> None:

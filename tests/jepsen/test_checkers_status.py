@@ -225,3 +225,15 @@ def test_a_read_now_and_then_is_service_enough() -> None:
 def test_without_observations_nothing_is_decided() -> None:
     """The history contains no status."""
     assert STATUS.check([]).valid is None
+
+
+@pytest.mark.parametrize(("responses", "is_valid"), [(5, True), (9, False)])
+def test_silence_counts_from_the_end_of_a_suspension(responses: int, is_valid: bool) -> None:
+    """A node that wakes up cannot know yet whether its peers have been silent."""
+    history = HistoryBuilder()
+    add_view(history, "n2", leader="n1")
+    history.wait(2_500)
+    every(
+        history, 500, responses, lambda ms: add_view(history, "n2", leader="n1", shut_ms=2_500 + ms)
+    )
+    assert STATUS.check(history.lines).passed == is_valid

@@ -199,12 +199,17 @@ async def test_a_patient_client_asks_other_nodes_under_the_same_key() -> None:
     assert all(f"idempotency-key: {'k' * 32}" in head for head in heads)
 
 
-async def test_a_definite_failure_after_an_open_attempt_stays_open() -> None:
-    """The current lack of a leader proves nothing about earlier attempts."""
-    no_leader = (503, problem("no_leader", definite=True))
-    async with asking(n1=Scripted(DROP, no_leader)) as client:
-        reply = await call(client, "job.put", "mail", retry_s=0.2, body="b")
-    assert (reply.outcome, reply.error) == (Type.INFO, "no_leader")
+@pytest.mark.parametrize(
+    ("status", "code"),
+    [(503, "no_leader"), (507, "disk_full"), (403, "forbidden"), (409, "wrong_cluster")],
+)
+async def test_a_definite_failure_after_an_open_attempt_stays_open(status: int, code: str) -> None:
+    """The error of one node proves nothing about earlier attempts."""
+    async with asking(n1=Scripted(DROP, (status, problem(code, definite=True)))) as client:
+        repeated = await call(client, "job.put", "mail", retry_s=1.0, body="b")
+        single = await call(client, "job.put", "mail", body="c")
+    assert (repeated.outcome, repeated.error) == (Type.INFO, code)
+    assert (single.outcome, single.error) == (Type.FAIL, code)
 
 
 async def test_a_refusal_settles_an_open_attempt() -> None:

@@ -1,7 +1,7 @@
 """Workloads: each performs its operations, passes its checks without faults, and fails them with a
 simulated error.
 
-All run at the same time on one cluster without faults, each with its own history; then again, each
+All run on one cluster without faults, each with its own history; then again, each
 with one simulated error between the cluster and its clients.
 """
 
@@ -21,6 +21,7 @@ from msgspec.structs import replace
 
 from jepsen.clients import Ask, Event, Links, Reply
 from jepsen.history import Line, Type, operations
+from jepsen.verdicts import Verdict
 from jepsen.workloads import WORKLOADS, Arena, Workload, make
 from jepsen.workloads.fenced import Fenced, Store, Unfenced
 from jepsen.workloads.watch import Watch
@@ -33,6 +34,8 @@ RUN_S = 2.5
 
 RUN_S_MAX = 90.0
 PACE_S = 0.1
+AT_ONCE = 4
+"""The node and all clients share one event loop. With more workloads, requests can take longer than the TTLs."""
 
 PROMISES: dict[str, dict[str, int]] = {
     "locks": {"lock.acquire": 10, "lock.release": 10, "lock.check": 2, "lock.read": 6},
@@ -68,8 +71,9 @@ async def lived(
     ends_at = time.monotonic() + RUN_S_MAX
     await asyncio.wait([running], timeout=RUN_S)
     lines = arena.recorder.lines
-    while not is_enough(workload.name, lines) and time.monotonic() < ends_at:
-        await asyncio.wait([running], timeout=0.2)
+    while (asked_at := time.monotonic()) < ends_at and not is_enough(workload.name, lines):
+        # A check blocks the clients of all workloads, which must renew their sessions.
+        await asyncio.wait([running], timeout=0.2 + 10 * (time.monotonic() - asked_at))
     arena.stop.set()
     await running
     arena.recorder.note(-1, Type.INFO, "heal")
@@ -81,14 +85,6 @@ def is_as_promised(name: str, lines: list[Line]) -> bool:
     """Return whether all operations were performed, except those at the end."""
     counts = Counter(line.f for line in lines if line.type is Type.OK)
     return all(counts[f] >= least for f, least in PROMISES[name].items() if f not in AT_END)
-
-
-def is_something(name: str, lines: list[Line]) -> bool:
-    """Return whether there were enough operations to include an error."""
-    if name == "naive":
-        # Its error shows only when two uses overlap.
-        return make(name).checkers()[0].check(lines).valid is False
-    return len(lines) >= LINES_WITH_A_LIE
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -106,12 +102,18 @@ async def all_lived(
     workloads: dict[str, Workload],
     is_enough: Callable[[str, list[Line]], bool],
 ) -> dict[str, list[Line]]:
-    """Run all workloads at the same time on one cluster."""
+    """Run all workloads on one cluster."""
+    turns = asyncio.Semaphore(AT_ONCE)
+
+    async def in_turn(workload: Workload, seed: int) -> list[Line]:
+        async with turns:
+            return await lived(workload, arena_at(urls, seed), is_enough)
+
     async with calm_cluster(folder) as urls, asyncio.TaskGroup() as group:
         # Separate seeds, because names and keys depend on them, and the workloads share the
         # cluster.
         tasks = {
-            name: group.create_task(lived(workload, arena_at(urls, seed), is_enough))
+            name: group.create_task(in_turn(workload, seed))
             for seed, (name, workload) in enumerate(workloads.items())
         }
     return {name: task.result() for name, task in tasks.items()}
@@ -378,20 +380,33 @@ LIES: dict[str, tuple[Callable[..., Workload], str]] = {
 """Each workload with an error, and the check that must find it."""
 
 
+def verdicts_of(name: str, lines: list[Line]) -> list[Verdict]:
+    """Return the verdicts of the checks of a workload."""
+    return [checker.check(lines) for checker in make(name).checkers()]
+
+
+def is_lie_found(name: str, lines: list[Line]) -> bool:
+    """Return whether the check of the error has failed.
+
+    Even a long history may lack the error, because sessions can expire unused on a busy machine.
+    """
+    # The negative control passes only if updates were lost.
+    wrong = None if name == "unfenced" else False
+    return len(lines) >= LINES_WITH_A_LIE and any(
+        verdict.check.split()[0] == LIES[name][1] and verdict.valid is wrong
+        for verdict in verdicts_of(name, lines)
+    )
+
+
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def lies(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Line]]:
     """The histories with one error each."""
     liars = {name: make_liar(pace_s=PACE_S) for name, (make_liar, _) in LIES.items()}
-    return await all_lived(tmp_path_factory.mktemp("lies"), liars, is_something)
+    return await all_lived(tmp_path_factory.mktemp("lies"), liars, is_lie_found)
 
 
 @pytest.mark.parametrize("name", LIES)
 @pytest.mark.long
 async def test_its_checkers_see_a_lie(lies: dict[str, list[Line]], name: str) -> None:
     """The check of this error fails, with a counterexample."""
-    row = LIES[name][1]
-    verdicts = [checker.check(lies[name]) for checker in make(name).checkers()]
-    about = [verdict for verdict in verdicts if verdict.check.split()[0] == row]
-    # The negative control passes only if updates were lost.
-    wrong = (None,) if name == "unfenced" else (False,)
-    assert any(verdict.valid in wrong for verdict in about), verdicts
+    assert is_lie_found(name, lies[name]), verdicts_of(name, lies[name])

@@ -195,6 +195,8 @@ def test_the_command_has_the_random_workload() -> None:
         pytest.param(Job(842084, workload="locks"), id="two faults choose one disk"),
         pytest.param(Job(850028, workload="tasks"), id="a change of the members is repeated"),
         pytest.param(Job(850270, workload="locks"), id="a node is added during its init"),
+        pytest.param(Job(880146, workload="handles"), id="a holder is cut off after a release"),
+        pytest.param(Job(890350, workload="tickets"), id="a revoked ticket is drained"),
     ],
 )
 def test_earlier_false_alarms_are_gone(job: Job) -> None:

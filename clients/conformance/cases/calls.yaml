@@ -75,6 +75,13 @@
     - {fault: respond, match: /jobs, code: forbidden, times: all}
     - {do: put, tube: $name, body: x, expect: {code: {not: ok}, definite: false}}
 
+- name: disk-full-after-lost-response
+  rule: C4
+  steps:
+    - {fault: drop_response, match: /jobs}
+    - {fault: respond, match: /jobs, code: disk_full, times: all}
+    - {do: put, tube: $name, body: x, expect: {code: {not: ok}, definite: false}}
+
 - name: responses-of-proxies
   rule: C5
   channel: false

@@ -16,7 +16,7 @@ MS: Final = 1_000_000
 
 FOR_EVER_NS: Final = 1 << 62
 
-NODE_STATUSES: Final = frozenset({408, 429, 502, 503, 504})
+NODE_STATUSES: Final = frozenset({408, 429, *range(500, 600)})
 NODE_CODES: Final = frozenset(
     {
         "",

@@ -30,7 +30,8 @@ False statements:
 
 A node that was killed, suspended or starved sends no response in the meantime, and its first
 response afterwards may be outdated. A gap between two responses therefore counts only as much as
-the normal interval.
+the normal interval. After a long gap, the timeout of a silent connection starts again, because the
+node may have unread messages from the time of its suspension.
 """
 
 from __future__ import annotations
@@ -54,6 +55,9 @@ SILENCE_MS: Final = 2_500
 TRUTH_MS: Final = 1_000
 AWAKE_MS: Final = 600
 """Maximum time between two responses that counts as running time of the node."""
+
+SUSPENDED_MS: Final = 1_000
+"""Time between two responses above which the node may have been suspended."""
 
 SERVED_MS: Final = 5_000
 
@@ -111,15 +115,20 @@ class Status:
             return undecided(self.name, "no status was requested")
         leaders = _Leaders()
         runs: dict[str, _Run] = {}
+        seen_ns: dict[str, int] = {}
+        woke_ns: dict[str, int] = {}
         checked = 0
         for line in views:
+            if line.key not in seen_ns or line.time_ns - seen_ns[line.key] > SUSPENDED_MS * MS:
+                woke_ns[line.key] = line.time_ns
+            seen_ns[line.key] = line.time_ns
             leaders.note(line)
             run = runs.setdefault(line.key, _Run())
             if line.value["late"]:
                 run.add("", line)
                 continue
             checked += 1
-            what, witness = _untrue(line, leaders)
+            what, witness = _untrue(line, leaders, (line.time_ns - woke_ns[line.key]) // MS)
             run.add(what, line)
             if run.awake_ms >= TRUTH_MS:
                 complaints.add(
@@ -143,9 +152,9 @@ class Status:
         )
 
 
-def _untrue(line: Line, leaders: _Leaders) -> tuple[str, Line | None]:
+def _untrue(line: Line, leaders: _Leaders, running_ms: int) -> tuple[str, Line | None]:
     """Return the false statement in a response, and the line that contradicts it; empty if there is
-    none.
+    none. The node has responded without a long gap for `running_ms`.
     """
     value, asked_ns = line.value, int(line.value["asked_ns"])
     term, leader, ready = int(value["term"]), value["leader"], bool(value["ready"])
@@ -161,7 +170,7 @@ def _untrue(line: Line, leaders: _Leaders) -> tuple[str, Line | None]:
             return "is ready, but has no leader", None
         if leader != line.key and int(value["gone_ms"]) >= ELECTION_MS:
             return f"is ready, but its leader {leader} is not running", None
-        if leader != line.key and int(value["shut_ms"]) >= SILENCE_MS:
+        if leader != line.key and min(int(value["shut_ms"]), running_ms) >= SILENCE_MS:
             return f"is ready, but cannot reach its leader {leader}", None
     if bool(value["readyz"]) != ready:
         return f"is {'' if ready else 'not '}ready, but /readyz contradicts this", None

@@ -5,7 +5,8 @@ units of a semaphore than its limit. A task does so while it is inside its block
 left. That includes the time that it needs to stop after a revocation.
 
 An operator revokes grants and sessions. A grant that was taken by force does not count for one TTL:
-by then, its holder must know.
+by then, its holder must know. After a release in the name of the holder, it is two TTLs: the next renewal
+still succeeds, and the connection may fail before the client has read what it holds (rule G10 for clients).
 """
 
 from __future__ import annotations
@@ -59,32 +60,44 @@ class Use:
         return f"{self.program.name} with token {self.token} ({self.handle.state})"
 
 
+@dataclass(eq=False, slots=True)
+class Force:
+    """A request that takes a grant at once. Its holder must know `ttls` TTLs after the response."""
+
+    ttls: int
+    done_us: float = math.inf
+
+
 class Holders:
     """The tasks that use something, and the check of the law."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.uses: list[Use] = []
-        # By token or session: the true time by which it was taken by force; infinite while that is unknown.
-        self._forced_us: dict[int | str | None, float] = {}
+        # By token or session.
+        self._forces: dict[int | str | None, list[Force]] = {}
 
     @contextlib.contextmanager
-    def forcing(self, target: int | str) -> Iterator[None]:
+    def forcing(self, target: int | str, ttls: int) -> Iterator[None]:
         """Note that the request in this block takes a token or a session by force."""
-        is_first = target not in self._forced_us
-        before_us = self._forced_us.setdefault(target, math.inf)
+        force = Force(ttls)
+        self._forces.setdefault(target, []).append(force)
         try:
             yield
         except CoterieError as error:
-            if error.definite and is_first:
-                del self._forced_us[target]
+            if error.definite:
+                self._forces[target].remove(force)
             raise
-        self._forced_us[target] = min(before_us, self._world.now_us)
+        force.done_us = self._world.now_us
 
-    def forced_us(self, use: Use) -> float | None:
-        """Return the time by which a grant was taken by force, or None."""
-        keys = self._forced_us.keys() & {use.token, use.session}
-        return min((self._forced_us[key] for key in keys), default=None)
+    def must_know_us(self, use: Use) -> float | None:
+        """Return the true time by which a task must know that its grant was taken by force.
+
+        None without such a request; infinite until one has succeeded.
+        """
+        ttl_us = use.handle.lease.ttl_ms * MS / (1 - self._world.plan.drift)
+        forces = (*self._forces.get(use.token, ()), *self._forces.get(use.session, ()))
+        return min((force.done_us + force.ttls * ttl_us for force in forces), default=None)
 
     def check(self) -> None:
         """Check the law now."""
@@ -96,11 +109,9 @@ class Holders:
                 self._world.complain(LAW, f"{target} is used by {' and '.join(map(str, uses))}")
 
     def _counts(self, use: Use) -> bool:
-        lease, world = use.handle.lease, self._world
-        if (forced_us := self.forced_us(use)) is None:
-            return use.program.client.clock() < lease.lost_at_ms
-        known_us = forced_us + lease.ttl_ms * MS / (1 - world.plan.drift)
-        return world.now_us > known_us and use.handle.state != "lost"
+        if (must_know_us := self.must_know_us(use)) is None:
+            return use.program.client.clock() < use.handle.lease.lost_at_ms
+        return self._world.now_us > must_know_us and use.handle.state != "lost"
 
 
 class Program:
@@ -164,7 +175,7 @@ class Program:
         try:
             await self.sleep(self.rng.choice((0.05, 0.05, 0.5, 0.5, 3.0)))
             # After force, only the SDK ends the work.
-            while any((self.holders.forced_us(use) or math.inf) < math.inf for use in uses):
+            while any((self.holders.must_know_us(use) or math.inf) < math.inf for use in uses):
                 await self.sleep(0.5)
         except asyncio.CancelledError:
             self.world.count("handles: uses cancelled")
@@ -293,7 +304,8 @@ class Program:
             request = Request("POST", path_of("sessions", session, verb), body, key=new_key())
         self.world.log(self.name, f"{how}: {target}")
         # A release in the name of the holder takes the grant at once, like force.
-        with contextlib.nullcontext() if how == "revoke" else self.holders.forcing(target):
+        forcing = self.holders.forcing(target, ttls=2 if (how, target) == ("release", token) else 1)
+        with contextlib.nullcontext() if how == "revoke" else forcing:
             await self.client.call(request)
         self.world.count(f"handles: operator's {how}s")
 

@@ -365,6 +365,18 @@ def finish_move(world: World) -> None:
         host.start()
 
 
+def _possible_members(world: World) -> list[Members | None]:
+    """Return the committed members, and those of changes that may still be committed."""
+    engines = [h.subject.engine for h in world.up() if h.subject is not None and h.replica]
+    # A change that is not committed can have the same result as an earlier one.
+    changing = [
+        engine.members
+        for engine in engines
+        if engine.members_index > world.raft.top or engine.members not in world.committed
+    ]
+    return [world.committed[-1], *changing]
+
+
 def check_majority(world: World) -> None:
     """Stop as many nodes as a majority allows, the leader first, and check that the others elect one.
 
@@ -373,13 +385,7 @@ def check_majority(world: World) -> None:
     if not world.committed:
         return
     rng, committed = world.rng_for("majority"), world.committed[-1]
-    engines = [h.subject.engine for h in world.up() if h.subject is not None and h.replica]
-    # A change that is not committed can have the same result as an earlier one.
-    possible = [committed] + [
-        engine.members
-        for engine in engines
-        if engine.members_index > world.raft.top or engine.members not in world.committed
-    ]
+    possible = _possible_members(world)
 
     def has_majority(hosts: Sequence[Host]) -> bool:
         disks = {host.identity for host in hosts if host.replica is not None}
@@ -402,7 +408,10 @@ def check_majority(world: World) -> None:
             stopped.append(host)
             host.stop()
     world.count("bare majorities")
-    if not world.run_until(world.now_us + ELECTED_US, lambda: world.serving() is not None):
+    is_elected = world.run_until(world.now_us + ELECTED_US, lambda: world.serving() is not None)
+    # The leader may have promoted a learner before it could notice that this has stopped.
+    possible += _possible_members(world)
+    if not is_elected and has_majority(running):
         names = [host.name for host in running]
         raise Violation("a majority elects a leader", f"{names} of {committed.voters} have none")
     for host in stopped:

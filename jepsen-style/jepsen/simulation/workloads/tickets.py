@@ -142,15 +142,21 @@ class TicketChecker(Checker):
             if self._claimed.get(key) != whose:
                 self.complain("tickets", f"{where}, but there was no such claim")
         elif event.what != "changed":
-            if self._issued.get(key) == whose:
-                del self._issued[key]
-                self._drained.discard(key)
-            elif self._claimed.get(key) == whose:
-                del self._claimed[key]
-            else:
-                self.complain("tickets", f"{where}, but there was no such ticket or claim")
+            self._end(key, whose, where)
             if event.what == "released" and (*key, event.token) not in released:
                 self.complain("tickets", f"{where}, without a request")
+
+    def _end(self, key: Key, whose: tuple[str | None, int], where: str) -> None:
+        """Note the end of an issue or a claim."""
+        if self._issued.get(key) == whose:
+            del self._issued[key]
+        elif self._claimed.get(key) == whose:
+            del self._claimed[key]
+        else:
+            self.complain("tickets", f"{where}, but there was no such ticket or claim")
+        if key not in self._issued and key not in self._claimed:
+            # A drain lasts as long as the ticket, which a revoked claim keeps after its issue.
+            self._drained.discard(key)
 
     def _queue(self, entry: Entry) -> None:
         """Check that no ticket goes to a claim that arrived later than a waiting one."""
