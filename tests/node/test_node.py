@@ -1738,6 +1738,38 @@ def test_an_empty_node_refuses_commands(make: Make) -> None:
         nodes.submit("a", OpenSession("x", 60_000))
 
 
+def test_a_replaced_node_is_not_shown_as_a_voter_after_a_restart(make: Make) -> None:
+    """`coterie members replace` would report success, although the new node has no log."""
+    nodes = make()
+    nodes.elect("a")
+    nodes.crash("c")
+    nodes.change_members(MembersRequest(1, "replace", "c"))
+    nodes.restart("a")
+    assert [one.member for one in nodes["a"].status().nodes] == ["voter", "voter", "joining"]
+
+
+def test_a_node_that_lags_reports_the_position_of_a_change_of_members(make: Make) -> None:
+    """The caller needs it to ignore views of the cluster from before the change."""
+    nodes = make()
+    nodes.elect("a")
+    nodes.drop(carries(Append, target="b"))
+    done = Ask("b")
+    nodes["b"].change_members(MembersRequest(1, "add", "d", "d:1"), done.take)
+    nodes.answer(done)
+    assert done.index >= nodes["a"].engine.members_index > nodes["b"].applied_index
+
+
+@pytest.mark.parametrize("name", ["a", "c"])
+def test_a_replacement_at_another_address_is_not_taken_for_a_repeat(make: Make, name: str) -> None:
+    nodes = make()
+    nodes.elect("a")
+    done = Ask("b")
+    nodes["b"].change_members(MembersRequest(1, "replace", name, "other:1"), done.take)
+    nodes.answer(done)
+    shown = {one.id: (one.member, one.address) for one in nodes["b"].status().nodes}
+    assert shown[name] == ("joining", "other:1")
+
+
 def test_only_a_node_that_is_missing_is_replaced(make: Make) -> None:
     """One that runs with its data folder may be the result of an earlier attempt."""
     nodes = make()

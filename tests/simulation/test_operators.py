@@ -365,6 +365,57 @@ def test_a_replacement_that_only_the_new_disk_has_is_shown_as_lost() -> None:
     site.put("n2")
 
 
+def test_a_learner_stays_until_its_successor_has_the_log() -> None:
+    site = founded()
+    site.lead("n1")
+    assert site.change("n1", "demote", "n3") is None
+    site.empty("n4", peers=("n1",))
+    site.run(1.0)
+    site.stop("n4")
+    assert site.change("n1", "replace", "n3", by="n4", address=site["n4"].address) is None
+    site.run(3.0)
+    assert "n3" in site.committed[-1].nodes
+    site.start("n4")
+    site.until(lambda: "n3" not in site.committed[-1].nodes)
+
+
+@pytest.mark.parametrize("fault", ["stopped", "silent", "wiped"])
+def test_the_cluster_survives_the_successor_of_a_failed_voter(fault: str) -> None:
+    """The steps of the page for a lost machine. The successor fails as it becomes a voter."""
+    site = founded()
+    site.lead("n1")
+    if fault == "silent":
+        site.cut(("n3",), ("n1", "n2", "n4"))
+    else:
+        (site.stop if fault == "stopped" else site.empty)("n3")
+    site.run(3.0)
+    assert site.change("n1", "remove", "n3") is None
+    assert site.change("n1", "add", "n4", address=site["n4"].address) is None
+    site.empty("n4", peers=("n1",))
+    engine = site.node("n1").engine
+    site.until(lambda: engine.members and "n4" in engine.members.voters)
+    site.stop("n4")
+    site.run(3.0)
+    site.put("n2")
+
+
+def test_a_stopped_voter_stays_until_its_successor_votes() -> None:
+    """With only two voters in between, one lost disk would need `recover`."""
+    site = founded()
+    site.lead("n1")
+    site.stop("n3")
+    site.run(5.0)
+    site.add("n4", by="n3")
+    site.until(lambda: "n3" not in site.committed[-1].nodes)
+    assert min(len(members.voters) for members in site.committed) == 3
+
+
+def test_a_learner_does_not_replace_a_voter() -> None:
+    error = founded().change("n2", "add", "n4", address="n4:1", voter=False, by="n3")
+    assert error is not None
+    assert (error.code, error.reason) == ("bad_request", {"field": "replaces"})
+
+
 def test_the_status_says_why_a_member_is_refused() -> None:
     """First it has its folder from before a replacement, then it belongs to another cluster."""
     site = founded()

@@ -702,7 +702,7 @@ func (o ReleaseTicket) Request() (Request, *TicketReleased) {
 // DrainTicket is the operation POST /v1/resources/{name}/tickets/{ticket}/drain. Let the holder of a
 // ticket finish, and grant it to no other claim.
 //
-// It stays drained until it is resumed, even if it is issued again.
+// It stays drained until it is resumed or ends, even if another session takes it over.
 type DrainTicket struct {
 	Name   string `json:"-"`
 	Ticket string `json:"-"`
@@ -3305,7 +3305,7 @@ type NoTicketFree struct {
 //
 // `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a
 // member that came back without its data, or with an old copy) or none. `address` is that for its
-// peers. `replaces` is the node that is removed when this one is a voter.
+// peers. `replaces` is the node that is removed when this one has the log.
 //
 // `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
 // backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.

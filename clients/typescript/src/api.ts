@@ -859,7 +859,7 @@ export type ReleaseClaim = {
 export type TicketReleased = {
   released: boolean;
 };
-/** Let the holder of a ticket finish, and grant it to no other claim. It stays drained until it is resumed, even if it is issued again. */
+/** Let the holder of a ticket finish, and grant it to no other claim. It stays drained until it is resumed or ends, even if another session takes it over. */
 export type DrainTicket = {
   /** of its issuer, which is stopping: drain it only until it is issued again */
   session?: string | null;
@@ -2141,7 +2141,7 @@ export type ClusterView = {
   refusals: Record<string, string>;
   nodes: Array<NodeView>;
 };
-/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `replaces` is the node that is removed when this one is a voter. `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete backup since its process started, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported. */
+/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `replaces` is the node that is removed when this one has the log. `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete backup since its process started, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported. */
 export type NodeView = {
   id: string;
   http: string;

@@ -145,7 +145,7 @@ class DeleteTicket(Command, frozen=True, tag=47):
 class DrainTicket(Command, frozen=True, tag=48):
     """Let the holder of a ticket finish, and grant it to no other claim.
 
-    It stays drained until it is resumed, even if it is issued again.
+    It stays drained until it is resumed or ends, even if another session takes it over.
     """
 
     since: ClassVar[int] = 2

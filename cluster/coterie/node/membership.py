@@ -2,7 +2,8 @@
 
 The engine checks whether a change is safe at the moment. The leader completes changes that take
 several steps: a learner with `promote` becomes a voter when it has the log, and then the node that it
-replaces is removed.
+replaces is removed. That order also holds if the old node does not respond: it may only be restarting, and
+without it, one lost disk could end the majority for good.
 """
 
 from __future__ import annotations
@@ -74,16 +75,20 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
         )
     if request.action == "remove":
         return _without(members, name)
-    if request.action == "replace" and not member.identity:
-        return members  # It is already waiting for a new data folder.
     if request.action == "replace":
-        fresh = Member(request.address or member.address, "", is_voter=False, promote=votes)
+        address = request.address or member.address
+        if not member.identity and address == member.address:
+            return members  # It is already waiting for a new data folder.
+        fresh = Member(address, "", is_voter=False, promote=votes, replaces=member.replaces)
         return _joined(_without(members, name), name, fresh, starts)
-    is_voter = request.action == "promote"
-    if is_voter and not member.is_voter:
+    if votes == (request.action == "promote"):
+        return members
+    if not votes:
         # The leader does it as soon as the node has the log.
         return _with(members, name, msgspec.structs.replace(member, promote=True))
-    changed = msgspec.structs.replace(member, is_voter=is_voter, promote=False, replaces=None)
+    if member.replaces in members.nodes:
+        raise _is_replacing(name, member)
+    changed = msgspec.structs.replace(member, is_voter=False, promote=False, replaces=None)
     return _with(members, name, changed)
 
 
@@ -98,16 +103,25 @@ def next_steps(members: Members, identities: Mapping[str, str]) -> Iterator[Memb
         if not member.identity and identity and identity not in members.removed:
             # From now on, no other data folder is accepted under this name.
             yield _with(members, name, msgspec.structs.replace(member, identity=identity))
+        elif member.replaces is not None and member.replaces not in members.nodes:
+            yield _with(members, name, msgspec.structs.replace(member, replaces=None))
         elif member.promote and member.identity:
             voter = msgspec.structs.replace(member, is_voter=True, promote=False)
             yield _with(members, name, voter)
         elif member.replaces is not None and (
             member.is_voter or (member.identity and member.replaces not in members.voters)
         ):
-            if member.replaces in members.nodes:
-                yield _without(members, member.replaces)
-            else:
-                yield _with(members, name, msgspec.structs.replace(member, replaces=None))
+            yield _without(members, member.replaces)
+
+
+def _taking_over(before: Members, after: Members) -> set[str]:
+    """Return the learners that need the log for a step: they begin to vote, or their predecessor leaves."""
+    removed = before.nodes.keys() - after.nodes.keys()
+    return {
+        name
+        for name, member in before.nodes.items()
+        if not member.is_voter and (name in after.voters or member.replaces in removed)
+    }
 
 
 def _joined(members: Members, name: str, fresh: Member, starts: Mapping[str, int]) -> Members:
@@ -120,19 +134,41 @@ def _joined(members: Members, name: str, fresh: Member, starts: Mapping[str, int
 def _added(members: Members, request: MembersRequest, starts: Mapping[str, int]) -> Members:
     name, member = request.name, members.nodes.get(request.name)
     if member is not None:
-        if member.address == request.address or not request.address:
-            return members
-        raise Refused(
-            f'"{name}" is a member at {member.address}; to move it, run coterie members update; or '
-            "choose another name",
-            code="member_exists",
-            status=409,
-            reason={},
-        )
-    if request.by is not None and request.by not in members.nodes:
-        raise _not_found(request.by, members)
+        if request.address not in ("", member.address):
+            advice = "to move it, run coterie members update; or choose another name"
+        elif request.by in members.nodes and request.by != member.replaces:
+            advice = f"choose a new node; or promote it if necessary, and remove {request.by}"
+        elif request.voter != (member.is_voter or member.promote):
+            advice = f"run coterie members {'promote' if request.voter else 'demote'} {name}"
+        else:
+            return members  # A repeated request.
+        detail = f'"{name}" is already a member at {member.address}; {advice}'
+        raise Refused(detail, code="member_exists", status=409, reason={})
+    if request.by is not None:
+        _check_replaceable(members, request.by, by_voter=request.voter)
     fresh = Member(request.address, "", is_voter=False, promote=request.voter, replaces=request.by)
     return _joined(members, name, fresh, starts)
+
+
+def _check_replaceable(members: Members, name: str, *, by_voter: bool) -> None:
+    """Refuse a replacement that would leave more or fewer voters than the user expects."""
+    if (old := members.nodes.get(name)) is None:
+        raise _not_found(name, members)
+    for other, member in members.nodes.items():
+        if member.replaces in members.nodes and name in (other, member.replaces):
+            raise _is_replacing(other, member)
+    if (old.is_voter or old.promote) and not by_voter:
+        detail = (
+            f'replaces: a learner cannot replace a voter; demote "{name}" first, or add a voter'
+        )
+        raise Refused(detail, code="bad_request", status=400, reason={})
+
+
+def _is_replacing(name: str, member: Member) -> Refused:
+    detail = (
+        f'"{name}" is replacing "{member.replaces}"; wait for that, or remove "{name}" to cancel it'
+    )
+    return Refused(detail, code="members_changing", status=409, reason={})
 
 
 def _with(members: Members, name: str, member: Member) -> Members:
@@ -231,7 +267,7 @@ class MembersAdmin:
     def request(
         self, request: MembersRequest, on_reply: OnReply, now: float, timeout_ms: int
     ) -> None:
-        """Change the members; the reply comes when the change is committed."""
+        """Change the members; the reply comes when the change is committed, and its index includes it."""
 
         def on_changed(reply: Reply) -> None:
             if isinstance(reply, RequestFailed):
@@ -251,9 +287,19 @@ class MembersAdmin:
         )
 
     def shown(self) -> dict[str, Member]:
-        """Return the members as they are reported: the committed ones, and a new learner."""
+        """Return the members as they are reported: the committed ones, and a new learner.
+
+        After a restart, a replacement may not be known as committed. The new node must not be
+        shown in the role of its predecessor then, because it may have no log yet.
+        """
         members, committed = self._engine.members, self._engine.committed_members
-        return {} if members is None or committed is None else members.nodes | committed.nodes
+        if members is None or committed is None:
+            return {}
+        return members.nodes | {
+            name: member
+            for name, member in committed.nodes.items()
+            if members.nodes.get(name, member).first_start == member.first_start
+        }
 
     def membership(self, name: str) -> dict[str, Any]:
         """Return the fields `address`, `member` and `replaces` of a `NodeStatus`."""
@@ -324,7 +370,7 @@ class MembersAdmin:
         )
         if response.error is None or is_removed:
             del self._changes[response.id]
-            pending.on_reply(RequestAnswered(None, self._engine.applied_index))
+            pending.on_reply(RequestAnswered(None, max(response.index, self._engine.applied_index)))
             return
         if response.error == "unknown":
             return
@@ -333,6 +379,8 @@ class MembersAdmin:
         reason: dict[str, object] = {}
         if code == "node_not_found" and self._engine.members is not None:
             reason["nodes"] = sorted(self._engine.members.nodes)
+        elif code == "bad_request":
+            reason["field"] = response.detail.partition(":")[0]
         error = Refused(response.detail, code=code, status=response.status, reason=reason)
         error.retryable = response.error in _TEMPORARY
         pending.error = error
@@ -346,7 +394,8 @@ class MembersAdmin:
     ) -> None:
         def on_done(code: str | None) -> None:
             self._lead_elsewhere(code)
-            respond(MembersResponse(request.id, code, _DETAILS.get(code or "", ""), 409))
+            detail = _DETAILS.get(code or "", "")
+            respond(MembersResponse(request.id, code, detail, index=engine.commit_index))
 
         engine, before = self._engine, self._engine.members
         if before is None or not engine.is_settled_leader:
@@ -364,7 +413,7 @@ class MembersAdmin:
             if after != before and not self._is_replaced(before, request):
                 engine.change_members(after, on_done)
                 return
-            response = MembersResponse(request.id, None)
+            response = MembersResponse(request.id, None, index=engine.commit_index)
         # This is a read of the members: another node may be the leader by now.
         engine.read_index(lambda at: on_done("not_leader") if at is None else respond(response))
 
@@ -373,10 +422,9 @@ class MembersAdmin:
         name = request.name
         if request.action != "replace" or request.by not in (None, name):
             return False
-        is_there = (
-            members.nodes[name].promote or name == self._node or self._peers.is_connected(name)
-        )
-        return is_there and not self._is_lost(name)
+        member = members.nodes[name]
+        is_there = member.promote or name == self._node or self._peers.is_connected(name)
+        return is_there and request.address in ("", member.address) and not self._is_lost(name)
 
     def _lead_elsewhere(self, code: str | None) -> None:
         """Transfer leadership if this node cannot make a change because it is the leader."""
@@ -401,7 +449,7 @@ class MembersAdmin:
             ]
         for after in steps:
             # If one is accepted, the engine refuses the others until it is committed.
-            if set(after.voters) - set(members.voters) <= self._capacity.promotable:
+            if _taking_over(members, after) <= self._capacity.promotable:
                 self._engine.change_members(after, self._lead_elsewhere)
 
 

@@ -29,7 +29,7 @@ class NodeStatus:
     diverged: its state differs from that of this node; for this node, from that of most nodes.
     address: of the node for its peers. member: voter, learner, joining (a learner that becomes a voter when
     it has the log), lost (a member that came back without its data, or with an old copy) or none. replaces: the node that is
-    removed when this one is a voter.
+    removed when this one has the log.
     memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates,
     not_connected_to, round_trip_ms, measured_round_trip_ms, leader_priority: see `Status`.
     """

@@ -304,12 +304,13 @@ class MembersRequest(PeerMessage, frozen=True, tag=28):
 
 
 class MembersResponse(PeerMessage, frozen=True, tag=29):
-    """If `error` is None, the change is committed."""
+    """If `error` is None, the change is committed, at `index` or before (0: unknown)."""
 
     id: Count
     error: Word | None
     detail: Text = ""
     status: Count = 409
+    index: Count = 0
 
 
 RAFT_MESSAGES = (

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
 from aiohttp import web
 
 from tests.cli.admin.test_status import node, view
@@ -27,6 +28,25 @@ def paths(server: ProxiedNode) -> list[str]:
     return [f"{method} {path}" for method, path, _ in server.seen if method != "GET"]
 
 
+def shows(server: ProxiedNode, *views: dict[str, Any]) -> None:
+    """Accept each change at log position 5, and respond with these views; the last one stays."""
+    left = list(views)
+
+    async def gate(path: str) -> web.Response | None:
+        if "members" in path:
+            return web.Response(status=204, headers={"Coterie-Index": "5"})
+        if path == "/v1/cluster" and left:
+            server.cluster = left.pop(0)
+        return None
+
+    server.gate = gate
+
+
+def with_n2(role: str, **more: Any) -> dict[str, Any]:
+    """Return a view in which n2 has this role."""
+    return view(nodes=[member("n1"), member("n2", member=role)], **more)
+
+
 async def test_the_list_of_members() -> None:
     """With the address and role of each."""
     async with ProxiedNode() as server:
@@ -46,14 +66,7 @@ async def test_a_node_is_added() -> None:
         member("n4"),
     ]
     async with ProxiedNode() as server:
-
-        async def gate(path: str) -> web.Response | None:
-            if path == "/v1/cluster/members":
-                return web.Response(status=204)
-            server.cluster = view(nodes=[member("n1"), states.pop(0)])
-            return None
-
-        server.gate = gate
+        shows(server, *(view(nodes=[member("n1"), state]) for state in states))
         code, out, err = await run(server, "add", "n4", "n4:7201", "--replaces", "n2")
         assert (code, out) == (0, "n4 is a voter\n")
         start, how, log, removing = err.splitlines()
@@ -66,9 +79,78 @@ async def test_a_node_is_added() -> None:
 async def test_the_command_does_not_wait_forever() -> None:
     """The change continues without it."""
     async with ProxiedNode() as server:
-        server.cluster = view(nodes=[member("n1"), member("n4", member="joining")])
-        code, _, err = await run(server, "replace", "n4", "--wait", "10ms")
-        assert (code, "n4 is not a voter or learner yet" in err, paths(server)) == (1, True, [])
+        shows(server, with_n2("joining"))
+        code, _, err = await run(server, "replace", "n2", "--wait", "10ms")
+        assert (code, "n2 is not a voter or learner yet" in err) == (1, True)
+
+
+async def test_the_leader_decides_whether_a_replacement_has_begun() -> None:
+    """After a restart, a node can show `joining` from an earlier promotion."""
+    async with ProxiedNode() as server:
+        shows(server, with_n2("joining"), with_n2("voter"))
+        assert (await run(server, "replace", "n2"))[:2] == (0, "n2 is a voter\n")
+        assert paths(server) == ["POST /v1/cluster/members/n2/replace"]
+
+
+async def test_a_node_that_is_lost_during_its_replacement_is_replaced_again() -> None:
+    async with ProxiedNode() as server:
+        shows(server, *map(with_n2, ("lost", "joining", "lost", "voter")))
+        assert (await run(server, "replace", "n2"))[:2] == (0, "n2 is a voter\n")
+        assert paths(server) == 2 * ["POST /v1/cluster/members/n2/replace"]
+
+
+async def test_other_changes_only_report_a_lost_node() -> None:
+    async with ProxiedNode() as server:
+        shows(server, with_n2("lost"))
+        code, _, err = await run(server, "promote", "n2", "--wait", "10ms")
+        assert (code, "run coterie members replace n2" in err, len(paths(server))) == (1, True, 1)
+
+
+@pytest.mark.parametrize(
+    "outdated",
+    [
+        with_n2("voter", applied=4),
+        view(nodes=[member("n1")], applied=4),
+        view(nodes=[member("n1"), member("n2", state="unreachable")]),
+    ],
+    ids=["an earlier role", "not a member yet", "a silent connection"],
+)
+async def test_an_outdated_view_does_not_end_the_wait(outdated: dict[str, Any]) -> None:
+    async with ProxiedNode() as server:
+        shows(server, outdated)
+        code, _, err = await run(server, "promote", "n2", "--wait", "10ms")
+        assert (code, "this continues without this command" in err) == (1, True)
+
+
+async def test_a_learner_must_have_the_log() -> None:
+    async with ProxiedNode() as server:
+        shows(server, view(nodes=[member("n1"), member("n2", member="learner", applied=1)]))
+        code, _, err = await run(server, "add", "n2", "n2:7201", "--learner", "--wait", "10ms")
+        assert (code, "n2 receives the log: 20 %" in err) == (1, True)
+
+
+async def test_the_wait_ends_if_another_command_changes_the_role() -> None:
+    async with ProxiedNode() as server:
+        shows(server, with_n2("learner"))
+        code, _, err = await run(server, "promote", "n2", "--wait", "10ms")
+        assert (code, "another command" in err) == (1, True)
+
+
+async def test_an_endpoint_that_is_not_ready_does_not_blame_the_new_node() -> None:
+    async with ProxiedNode() as server:
+        shows(server, with_n2("joining", ready=False, why_not_ready="it was removed"))
+        _, _, err = await run(server, "promote", "n2", "--wait", "10ms")
+        assert "n1 is not ready: it was removed" in err
+
+
+async def test_the_wait_continues_at_another_node_if_one_is_cut_off() -> None:
+    async with ProxiedNode() as first, ProxiedNode(first.served) as second:
+        shows(first, with_n2("joining", ready=False, leader=None))
+        shows(second, with_n2("voter"))
+        both = f"{first.endpoint},{second.endpoint}"
+        result = await finish("members", "promote", "n2", "--wait", "10ms", "--endpoints", both)
+        assert result[:2] == (0, "n2 is a voter\n")
+        assert "n2\tvoter" in (await finish("members", "--endpoints", both))[1]
 
 
 async def test_other_changes() -> None:
@@ -85,7 +167,8 @@ async def test_other_changes() -> None:
         assert (await run(server, "demote", "n2"))[:2] == (0, "n2 is a learner\n")
         code, _, err = await run(server, "remove", "n1")
         assert (code, "last_voter" in err) == (1, True)
-        code, _, err = await run(server, "replace", "n2")
-        assert (code, "has its data" in err) == (1, True)
+        for by in ((), ("--by", "n2", "other:7201")):
+            code, _, err = await run(server, "replace", "n2", *by)
+            assert (code, "has its data" in err) == (1, True)
         expected = ["DELETE /v1/cluster/members/n2", "POST /v1/cluster/members/n2/demote"]
         assert paths(server) == [*expected, "DELETE /v1/cluster/members/n1"]

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
 from typing import Final
 
 import click
 
-from coterie.cli.admin.status import check_one_cluster
+from coterie.cli.admin.status import best_of, check_one_cluster, request_states
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
     Duration,
@@ -38,7 +39,7 @@ Examples:
   coterie members remove n4
   coterie members update n3 10.0.0.33:7201               # it has moved with its data
   coterie members replace n2                             # after it has lost its disk
-  coterie members replace n2 --by n5 10.0.0.5:7201       # by another machine
+  coterie members replace n2 --by n5 10.0.0.5:7201       # retire a working machine
 
 Exit codes: see coterie --help
 """
@@ -72,7 +73,10 @@ def command(
         return
     with exits.on_error("coterie members"):
         check_one_cluster(endpoints)
-    state = _Members(endpoints, timeout_ms).state()
+    members = _Members(endpoints, timeout_ms)
+    state = members.state()
+    if not state.ready:
+        state = members.current() or state
     names = ("id", "member", "address", "state", "lag", "replaces")
     nodes = [{name: getattr(node, name) for name in names} for node in state.nodes]
     rows = [tuple(node.values()) for node in nodes]
@@ -92,7 +96,7 @@ def command(
 @click.option(
     "--learner", is_flag=True, help="Keep it a learner: it serves clients, but does not vote."
 )
-@click.option("--replaces", metavar="NODE", help="Remove this node when the new one is a voter.")
+@click.option("--replaces", metavar="NODE", help="Remove this node when the new one has the log.")
 @wait_option
 @_options
 def add(
@@ -175,38 +179,44 @@ def replace(
     timeout_ms: int,
     endpoints: tuple[str, ...],
 ) -> None:
-    """Replace a node that has lost its data.
+    """Replace a node that has lost its data, or retire its machine.
 
     The command waits until the new node is a voter. The replacement of a learner is a learner.
+
+    If the machine is lost for good, use "remove" and then "add". With --by, the lost node counts
+    until the new one is a voter, so the majority may depend on the new one.
     """
     members = _Members(endpoints, timeout_ms)
     node = members.node(name)
-    if by is None and node is not None and node.connected and node.member in _COMPLETE:
+    keeps_name = by is None or by[0] == name
+    if keeps_name and node is not None and node.connected and node.member in _COMPLETE:
         exit_with(
             exits.REFUSED,
             f"{name} runs and has its data; to give it an empty data folder, stop it first; to use "
-            "another machine, add --by",
+            "another machine, add --by with a new name",
         )
-    if by is not None or node is None or node.member != "joining":
-        body = {} if by is None else {"by": by[0], "address": by[1]}
-        members.change(operations.replace_member(name, **body))
-    members.wait(name if by is None else by[0], _COMPLETE, wait_ms)
+    body = {} if by is None else {"by": by[0], "address": by[1]}
+    members.change(operations.replace_member(name, **body))
+    members.wait(name if by is None else by[0], _COMPLETE, wait_ms, replace_lost=keeps_name)
 
 
 class _Members:
-    """The members, as seen by the first node that responds."""
+    """Changes the members, and follows the progress."""
 
     def __init__(self, endpoints: tuple[str, ...], timeout_ms: int) -> None:
+        self._endpoints = endpoints
+        self._timeout_ms = timeout_ms
         self._client = blocking_client(endpoints, timeout_ms)
+        self._changed_at = 0
 
     def state(self) -> ClusterView:
-        """Return the state of the cluster; exit if no node responds."""
+        """Return the view of the first node that responds; exit if none does."""
         with exits.on_error("coterie members"):
             return cluster_state(self._client)
 
     def node(self, name: str) -> NodeView | None:
         """Return a node, if it is a member."""
-        return next((node for node in self.state().nodes if node.id == name), None)
+        return _node(self.state(), name)
 
     def change(self, request: Request, *, may_be_missing: bool = False) -> None:
         """Change the members; exit if this is refused.
@@ -217,36 +227,74 @@ class _Members:
         """
         with exits.on_error("coterie members"):
             try:
-                self._client.call(request)
+                self._changed_at = self._client.call(request).index or 0
             except CoterieError as error:
                 if not (may_be_missing and error.code == "node_not_found"):
                     raise
 
-    def wait(self, name: str, wanted: tuple[str, ...], wait_ms: int) -> None:
-        """Wait until a node is connected and has one of these roles; exit if it takes too long."""
+    def current(self) -> ClusterView | None:
+        """Return the best view that includes the last change. A node that lags shows old roles."""
+        with contextlib.suppress(CoterieError):
+            state = cluster_state(self._client)
+            if state.ready and state.applied >= self._changed_at:
+                return state
+        states, _ = request_states(self._endpoints, self._timeout_ms)
+        return best_of([state for state in states.values() if state.applied >= self._changed_at])
+
+    def _has_log(self, node: NodeView) -> bool:
+        return _responds(node) and (node.applied or 0) >= self._changed_at
+
+    def wait(
+        self, name: str, wanted: tuple[str, ...], wait_ms: int, *, replace_lost: bool = False
+    ) -> None:
+        """Wait until a node has the log and one of these roles; exit if it takes too long.
+
+        Args:
+            replace_lost: replace the node if it turns out to be lost. Until then, the leader takes
+                a new request for a repeated one while the node is joining or seems connected.
+        """
         deadline_s, shown = time.monotonic() + wait_ms / 1_000, ""
         while True:
-            state = self.state()
-            node = next((node for node in state.nodes if node.id == name), None)
-            if node is None:
+            if (state := self.current()) is None:
+                progress = "the change is committed; waiting for an endpoint that has received it"
+            elif (node := _node(state, name)) is None:
                 exit_with(exits.REFUSED, f"{name} was removed by another command")
-            if node.connected and node.member in wanted and node.replaces is None:
+            elif node.member in _COMPLETE and node.member not in wanted:
+                exit_with(exits.REFUSED, f"{name} was made a {node.member} by another command")
+            elif node.member in wanted and node.replaces is None and self._has_log(node):
                 click.echo(f"{name} is a {node.member}")
                 return
-            progress = _progress(state, node)
+            elif node.member == "lost" and replace_lost and state.ready:
+                progress = f"{name} has lost its data; replacing it"
+                self.change(operations.replace_member(name))
+            else:
+                progress = _progress(state, node)
             if progress != shown:
                 echo_err(progress)
                 shown = progress
             if time.monotonic() >= deadline_s:
                 exit_with(
                     exits.DONE if wait_ms == 0 else exits.REFUSED,
-                    f"{name} is not a {' or '.join(wanted)} yet; this continues without this command",
+                    f"{name} is not a {' or '.join(wanted)} yet; this continues without this command, "
+                    "unless coterie status reports the node as lost",
                 )
             time.sleep(POLL_S)
 
 
+def _node(state: ClusterView, name: str) -> NodeView | None:
+    return next((node for node in state.nodes if node.id == name), None)
+
+
+def _responds(node: NodeView) -> bool:
+    return node.connected and node.state != "unreachable"
+
+
 def _progress(state: ClusterView, node: NodeView) -> str:
-    if not node.connected:
+    if not state.ready:
+        return f"the progress is unknown, because {state.node} is not ready: {state.why_not_ready}"
+    if node.member == "lost":
+        return f"{node.id} has lost its data; run coterie members replace {node.id}"
+    if not _responds(node):
         peers = ",".join(f"{one.id}={one.address}" for one in state.nodes if one.id != node.id)
         host = (node.address or "").rpartition(":")[0]
         return (
@@ -256,7 +304,7 @@ def _progress(state: ClusterView, node: NodeView) -> str:
             f"--cluster {state.cluster} --node {node.id} --data DIR --secret-file FILE "
             f"--http {host}:7101 --listen {node.address} --peers {peers}"
         )
-    if node.member == "voter":
+    if node.member == "voter" and node.replaces is not None:
         return f"{node.id} is a voter; removing {node.replaces}"
     # In steps of ten percent.
     done = 10 * (10 * (node.applied or 0) // max(state.commit, 1))

@@ -160,7 +160,7 @@ GROUP = PrimitiveCommand(
             operation=operations.drain_ticket,
             make_body=lambda _: {},
             parameters=(part("name", RESOURCES), part("ticket")),
-            details='It stays drained until "coterie resources resume", even if it is issued again.',
+            details='The drain lasts until "coterie resources resume", or until the ticket ends.',
             columns=("name", "ticket", "drained", "claimant"),
             examples=("coterie resources drain gpus gpu-1",),
         ),

@@ -55,6 +55,7 @@ they are offered until SIGINT or SIGTERM.
 At the end, the tickets are deleted, or return to a previous provider. If one is claimed or drained, all stay
 for the TTL, and no further claim gets them. After a crash, they stay for the TTL and can be claimed. A provider
 that starts within this time takes them over, and no holder is disturbed. Otherwise, the holders are stopped.
+Drain a ticket before you stop its provider: a later drain does not keep it.
 
 If the session expires, for example in a long outage, the tickets are offered again in a new one.
 

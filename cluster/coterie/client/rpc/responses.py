@@ -1041,7 +1041,7 @@ class NodeView(Result, frozen=True, kw_only=True):
 
     `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a
     member that came back without its data, or with an old copy) or none. `address` is that for its peers. `replaces` is the
-    node that is removed when this one is a voter.
+    node that is removed when this one has the log.
 
     `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
     backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.

@@ -104,8 +104,9 @@ async def _change(
     voter: bool = True,
 ) -> Response:
     wanted = MembersRequest(0, action, name, address, by, voter)
-    await wait_for_reply(partial(node.change_members, wanted), asyncio.get_running_loop())
-    return Response(204)
+    reply = await wait_for_reply(partial(node.change_members, wanted), asyncio.get_running_loop())
+    # This node may not have received the change yet.
+    return Response(204, fields=(("Coterie-Index", str(reply.index)),))
 
 
 def _address(text: str) -> str:
