@@ -19,6 +19,7 @@ from tests.integration.cluster import NAMES, Cluster
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
+@pytest.mark.alone  # No request may take longer than its timeout of 2 s.
 async def test_a_rolling_restart(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -27,7 +27,9 @@ type Locker struct {
 // Lock implements gocron.Locker.
 func (l Locker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
 	// Each replica gets here when its own clock shows the time of the tick, so all use the same name.
-	tick := fmt.Sprintf("gocron/%s/%d", job, l.Clock.Now().Round(l.Resolution).Unix())
+	// A timer can be a little early, and much later on a busy machine.
+	due := l.Clock.Now().Add(l.Resolution / 20).Truncate(l.Resolution)
+	tick := fmt.Sprintf("gocron/%s/%d", job, due.Unix())
 	// This lock is never released. It outlasts a short job and a killed replica, and ends with its TTL.
 	_, err := coterie.Call(ctx, l.Client, api.AcquireLock{Name: tick, TTL: l.MaxSkew + l.Resolution})
 	if err != nil {

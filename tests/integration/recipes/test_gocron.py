@@ -45,6 +45,7 @@ async def until_ticks(count: int, *replicas: Program) -> None:
     await until(have_run, f"{count} ticks")
 
 
+@pytest.mark.alone  # A tick is known by the second in which it runs.
 @pytest.mark.parametrize("options", [(), ("-elect",)], ids=["locker", "elector"])
 async def test_no_tick_runs_twice(
     options: tuple[str, ...], replica: Path, cluster: Cluster, tmp_path: Path
