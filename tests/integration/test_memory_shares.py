@@ -96,7 +96,12 @@ async def test_greedy_tenants_leave_memory_for_others(tmp_path: Path) -> None:
         assert [*tenants["other"].seen] == ["ok"]
         assert peak_bytes(cluster) < MEMORY_MAX
         await cluster.succeeds("sessions", "revoke-all", "--principal", "sessions", "--force")
-        assert "session" in await tenants["sessions"].call(*FLOODS["sessions"](0))
+
+        async def has_room() -> bool:
+            return "session" in await tenants["sessions"].call(*FLOODS["sessions"](0))
+
+        # Thousands of sessions end in several steps, most of them after the response.
+        await until(has_room, "room for a new session")
 
 
 async def test_a_share_holds_when_the_leader_is_killed(tmp_path: Path) -> None:
