@@ -197,6 +197,8 @@ def test_the_command_has_the_random_workload() -> None:
         pytest.param(Job(850270, workload="locks"), id="a node is added during its init"),
         pytest.param(Job(880146, workload="handles"), id="a holder is cut off after a release"),
         pytest.param(Job(890350, workload="tickets"), id="a revoked ticket is drained"),
+        pytest.param(Job(921801, workload="handles"), id="a node starts on a stalled disk"),
+        pytest.param(Job(922257, workload="tasks"), id="a manual run follows a buffered slot"),
     ],
 )
 def test_earlier_false_alarms_are_gone(job: Job) -> None:

@@ -323,7 +323,8 @@ def _settle(world: World) -> None:
                 return host.is_refused
         return True
 
-    deadline_us = world.now_us + HEAL_US
+    # A start on a stalled disk can outlast the faults, and the node's timers count from its end.
+    deadline_us = max([world.now_us, *(host.started_us for host in hosts)]) + HEAL_US
     # Only check periodically, because this is slower than a step.
     while world.now_us < deadline_us:
         world.run_until(world.now_us + 20 * MS)

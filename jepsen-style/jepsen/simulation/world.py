@@ -147,6 +147,7 @@ class Host:
         self._calls: list[Call] = []
         self._replies: list[tuple[Call, RequestAnswered | RequestFailed, int]] = []
         self._wake_us = -1  # the only valid wake-up
+        self.started_us = 0  # end of the syncs of the last start
         self._busy_us = 0  # end of the last round
         self._cost_us = 0  # of the current round
         self._is_syncing = False  # waiting for the disk between two parts of a round
@@ -288,7 +289,8 @@ class Host:
         world.observe(self)
         world.network.node_up(self.name)
         world.spawn(self._keep_probing(self.admission), lane=self.lane)
-        self.wake(world.now_us + self._cost_us)
+        self.started_us = world.now_us + self._cost_us
+        self.wake(self.started_us)
 
     def end_apart_if_added(self) -> None:
         """Check the node again if the cluster has added it before it could found another one."""

@@ -102,8 +102,7 @@ class TaskChecker(Checker):
         for parked in entry.queued:
             if isinstance(parked.command, Work):
                 self._join(parked.command, entry.gone)
-        for event in self._by_schedule(entry):
-            self._slot(entry, event)
+        self._follow_slots(entry)
         for fresh in entry.fresh:
             self._answer(entry, fresh, most)
         for session in entry.gone:
@@ -357,19 +356,24 @@ class TaskChecker(Checker):
             self._slots.clear()
         self._wall_ms = max(self._wall_ms, wall_ms)
 
-    def _by_schedule(self, entry: Entry) -> list[Event]:
-        """Return the events of tasks without manual runs, which follow the others."""
+    def _follow_slots(self, entry: Entry) -> None:
+        """Check the events of tasks in order. A manual run has no slot, but can fill the buffer."""
         events = [event for event in entry.events if event.kind == "task"]
+        wall_ms = entry.machine.core.wall_ms
+        manual: dict[int, TaskRan] = {}
         for fresh in entry.fresh:
             if isinstance(fresh.outcome, TaskRan):
-                wall_ms = entry.machine.core.wall_ms
                 made = ("task", fresh.outcome.task), ("slot_ms", wall_ms)
-                for at in reversed(range(len(events))):
-                    if events[at].more == made and events[at].what != "granted":
-                        if events.pop(at).what == "buffered":
-                            self._buffered[fresh.outcome.pool, fresh.outcome.task] = wall_ms
+                # It comes after a slot with the same time.
+                for at, event in reversed(list(enumerate(events))):
+                    if at not in manual and event.more == made and event.what != "granted":
+                        manual[at] = fresh.outcome
                         break
-        return events
+        for at, event in enumerate(events):
+            if at not in manual:
+                self._slot(entry, event)
+            elif event.what == "buffered":
+                self._buffered[manual[at].pool, manual[at].task] = wall_ms
 
     def _slot(self, entry: Entry, event: Event) -> None:
         """Check that slots are multiples of the interval, increase, and that none is missing."""
