@@ -325,7 +325,7 @@ def cost(name: str, count: int) -> Cost:
     commands = MEASURED_ENTRIES * PER_ENTRY * len(kind.pair.split(", "))
     done_s = bench.spent_s
     began_s = time.thread_time()
-    chunks = list(snapshot.encode(bench.machine.dump()))
+    chunks = list(snapshot.save(bench.machine))
     dumped_s = time.thread_time()
     Machine.load(snapshot.decode(chunks))
     return Cost(

@@ -165,6 +165,16 @@ groups:
             All writes wait for the disk of the leader, and a leader with a much slower disk than a
             follower hands over.
 
+      - alert: CoterieSnapshotFails
+        expr: coterie_snapshot_failing == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write a snapshot."
+          description: >-
+            Nothing is lost, but its log grows until the memory or the disk is full. coterie status
+            shows the reason.
+
       - alert: CoterieLogGrows
         expr: coterie_log_bytes > 1024^3
         for: 10m

@@ -16,11 +16,11 @@ from coterie.api.tickets import DrainTicket, IssuePermanentTicket, IssueTicket
 from coterie.errors import NoLeader
 from coterie.fronts.ticketd.server import TicketdFront
 from coterie.fronts.ticketd.status import uptime
-from coterie.machine.machine import Machine
 from coterie.testing.local_node import LocalNode
 from coterie.wire import snapshot
 from tests.fronts.asking import FrontClient, FrontResponse, asking
 from tests.fronts.context import context_of
+from tests.machine.snapshots import load_checked
 from tests.polling import until
 from tests.walks import scaled
 
@@ -587,7 +587,7 @@ async def test_a_snapshot_contains_everything(ticketd: Ticketd) -> None:
     await ticketd.claim(two, "r")
     await ticketd.good("DELETE", f"/sessions/{one}")
     rows = list(ticketd.node.machine.dump())
-    ticketd.node.machine = Machine.load(snapshot.decode(snapshot.encode(iter(rows))))
+    ticketd.node.machine = load_checked(snapshot.decode(snapshot.encode(iter(rows))))
     assert list(ticketd.node.machine.dump()) == rows
     assert await ticketd.has(two, "r", "t") is True
     ticketd.sweep()

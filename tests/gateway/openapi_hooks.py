@@ -50,7 +50,7 @@ BEYOND_SCHEMAS = re.compile(
     "|cannot be used together with session|is missing; send the id of a session, or a ttl"
     "|requires (?:an error|a key|a schedule|the token)|cannot be used together with ticket"
     "|must be random in an acquire with ttl"
-    "|is missing, and required with above and keep_tokens"
+    "|is missing, and required with the options of a restore"
     "|schedule: .* is not a duration"  # too many digits
 )
 

@@ -65,14 +65,14 @@ def differences(original: Machine, loaded: Machine) -> Iterator[str]:
                 yield f"{path}: a shared object became two"
         elif not callable(one):
             counterparts[id(one)] = one, other
-            mine, theirs = _parts(one), _parts(other)
+            mine, theirs = parts_of(one), parts_of(other)
             if mine.keys() == theirs.keys():
                 todo += ((f"{path}/{key}", part, theirs[key]) for key, part in mine.items())
             else:
                 yield f"{path}: keys {[*mine]} became {[*theirs]}"
 
 
-def _parts(value: Any) -> dict[Any, Any]:
+def parts_of(value: Any) -> dict[Any, Any]:
     """Return the items or attributes of an object."""
     kind = type(value).__name__
     if kind in NORMALIZED:

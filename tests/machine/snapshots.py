@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Any
 
+from coterie.machine.invariants import broken_rules
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, snapshot
 from tests.machine.live_state import differences
@@ -14,10 +16,28 @@ def encoded_state(machine: Machine) -> list[bytes]:
     return [cbor.encode(row) for row in machine.dump()]
 
 
+def load_checked(rows: Iterable[list[Any]]) -> Machine:
+    """Load a snapshot, and check its invariants.
+
+    Raises:
+        ValueError: it cannot be loaded, or breaks a rule.
+    """
+    machine = Machine.load(rows)
+    if broken := [*broken_rules(machine)]:
+        raise ValueError(f"invalid snapshot: {'; '.join(broken)}")
+    return machine
+
+
+def load_exactly(rows: list[list[Any]]) -> None:
+    """Like `load_checked`; also raise ValueError if the state has other records than these."""
+    if plain(load_checked(rows).dump()) != plain(rows):
+        raise ValueError("invalid snapshot: no state is saved as these records")
+
+
 def reloaded(machine: Machine) -> Machine:
     """Return the machine as loaded from its snapshot, and check that the state is equal."""
     before = encoded_state(machine)
-    loaded = Machine.load(snapshot.decode(snapshot.encode(machine.dump())))
+    loaded = load_checked(snapshot.decode(snapshot.save(machine)))
     assert encoded_state(loaded) == before
     assert [*differences(machine, loaded)] == []
     return loaded

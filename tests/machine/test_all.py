@@ -23,7 +23,7 @@ from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.all_walk import AllWalk
 from tests.machine.live_state import differences
-from tests.machine.snapshots import encoded_state
+from tests.machine.snapshots import encoded_state, load_checked
 from tests.walks import mostly_long, scaled, walk_rng
 
 ENTRIES = 150
@@ -119,7 +119,7 @@ class Invariants:
         assert deadline_ms is None or deadline_ms >= now_ms
         deadline_ms = machine.next_deadline_ms()
         if deadline_ms is not None and deadline_ms <= now_ms:
-            machine = Machine.load(machine.dump())
+            machine = load_checked(machine.dump())
             for _ in range(sum(2 + session.size for session in machine.sessions) + 1):
                 machine.apply(machine.index + 1, LogEntry(now_ms, machine.core.wall_ms))
             deadline_ms = machine.next_deadline_ms()
@@ -281,7 +281,7 @@ def test_a_machine_loaded_from_a_snapshot_behaves_like_the_original(number: int,
         walk.pass_time(machine)
         entry = walk.batch(machine)
         if copy is None or walk.rng.random() < 0.05:
-            copy = Machine.load(machine.dump())
+            copy = load_checked(machine.dump())
             assert [*differences(machine, copy)] == []
             assert encoded_state(copy) == encoded_state(machine)
         answers = machine.apply(index, entry)
@@ -357,7 +357,7 @@ def test_invariants_at_the_limits(
         walk.pass_time(machine)
         entry = walk.batch(machine)
         if walk.rng.random() < 0.1:
-            copy = Machine.load(machine.dump())
+            copy = load_checked(machine.dump())
             assert [*differences(machine, copy)] == []
         answers = machine.apply(index, entry)
         assert copy.apply(index, entry) == answers

@@ -24,6 +24,7 @@ from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.all_walk import AllWalk
 from tests.machine.drive import Drive
+from tests.machine.snapshots import load_checked
 from tests.walks import mostly_long, scaled
 
 
@@ -251,7 +252,7 @@ def test_a_prediction_equals_the_outcome(number: int, seed: int) -> None:
         found = explain(machine.core, session, machine.now_ms, (kind, name))
         assert found is not None
         (want,) = found.wants
-        copy = Machine.load(machine.dump())
+        copy = load_checked(machine.dump())
         request = LogRequest(1, ASKS[kind](session, name))
         group = Group(Origin("asks", 1), 0, (request,))
         answers = copy.apply(index + 1, LogEntry(machine.now_ms, machine.core.wall_ms, (group,)))

@@ -18,7 +18,7 @@ from coterie.machine.kernel.entry import RequestId
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
 from tests.machine.drive import Drive, listed
-from tests.machine.snapshots import plain
+from tests.machine.snapshots import load_checked, load_exactly, plain
 
 
 def busy() -> Drive:
@@ -40,7 +40,7 @@ def busy() -> Drive:
 def test_a_loaded_machine_is_the_same() -> None:
     """Positions, counts, digests and views are equal."""
     machine = busy().machine
-    loaded = Machine.load(plain(machine.dump()))
+    loaded = load_checked(plain(machine.dump()))
     assert plain(loaded.dump()) == plain(machine.dump())
     assert (loaded.index, loaded.now_ms, loaded.digest) == (
         machine.index,
@@ -57,7 +57,7 @@ def test_a_loaded_machine_is_the_same() -> None:
 def test_an_empty_machine_can_be_saved() -> None:
     """An empty state can be saved and loaded."""
     rows = plain(Machine().dump())
-    assert plain(Machine.load(rows).dump()) == rows
+    assert plain(load_checked(rows).dump()) == rows
 
 
 def test_a_node_that_waited_finds_its_answer() -> None:
@@ -65,7 +65,7 @@ def test_a_node_that_waited_finds_its_answer() -> None:
     drive = busy()
     assert drive.machine.answer(RequestId("n3", 1, 1)) == Queued("a", 1)
     drive.ask(ReleaseLock("1-s", "a", 6))
-    loaded = Machine.load(plain(drive.machine.dump()))
+    loaded = load_checked(plain(drive.machine.dump()))
     for node in ("n2", "n3"):
         answer = loaded.answer(RequestId(node, 1, 2 if node == "n2" else 1))
         assert isinstance(answer, LockGranted)
@@ -75,7 +75,7 @@ def test_a_node_that_waited_finds_its_answer() -> None:
 def test_the_end_of_a_session_frees_in_order_of_grant_after_a_load() -> None:
     """The order of grants is preserved."""
     drive = busy()
-    drives = [drive, Drive(Machine.load(plain(drive.machine.dump())))]
+    drives = [drive, Drive(load_checked(plain(drive.machine.dump())))]
     ended = []
     for one in drives:
         one.seqs = dict(drive.seqs)
@@ -114,9 +114,9 @@ class TestRefusal:
         rows = plain(busy().machine.dump())
         for missing in range(len(rows)):
             with pytest.raises(ValueError, match="invalid snapshot"):
-                Machine.load(rows[:missing] + rows[missing + 1 :])
+                load_exactly(rows[:missing] + rows[missing + 1 :])
             with pytest.raises(ValueError, match="invalid snapshot"):
-                Machine.load(rows[:missing])
+                load_exactly(rows[:missing])
 
     def test_refuses_rows_out_of_order(self) -> None:
         """Rows must be in order."""
@@ -124,7 +124,7 @@ class TestRefusal:
         for place in range(len(rows) - 1):
             swapped = [*rows[:place], rows[place + 1], rows[place], *rows[place + 2 :]]
             with pytest.raises(ValueError, match="invalid snapshot"):
-                Machine.load(swapped)
+                load_exactly(swapped)
 
     def test_refuses_a_record_that_is_missing_or_there_twice(self) -> None:
         """Repeated and missing records are detected."""
@@ -136,17 +136,17 @@ class TestRefusal:
                 more[place][1].append(more[place][1][number])
                 for wrong in (less, more):
                     with pytest.raises(ValueError, match="invalid snapshot"):
-                        Machine.load(wrong)
+                        load_exactly(wrong)
                 more[-1][1] += 1
                 with pytest.raises(ValueError, match="invalid snapshot"):
-                    Machine.load(more)
+                    load_exactly(more)
 
     def test_refuses_another_version(self) -> None:
         """An unknown version is refused."""
         rows = plain(busy().machine.dump())
         rows[0][1] += 1
         with pytest.raises(ValueError, match=f"version {snapshot.VERSION + 1}"):
-            Machine.load(rows)
+            load_checked(rows)
 
     @pytest.mark.parametrize(
         ("kind", "column", "value"),
@@ -197,7 +197,7 @@ class TestRefusal:
             waiting = next(number for number, record in enumerate(row[1]) if record[2] is None)
             row[1][waiting][column] = value
         with pytest.raises(ValueError, match="invalid snapshot"):
-            Machine.load(rows)
+            load_exactly(rows)
 
     def test_refuses_two_holders_of_an_exclusive_lock(self) -> None:
         """An exclusive lock cannot have two holders."""
@@ -206,8 +206,8 @@ class TestRefusal:
         shared = [record for record in row[1] if record[0] == "m"]
         assert len(shared) == 2
         shared[0][3] = False
-        with pytest.raises(ValueError, match="two holders"):
-            Machine.load(rows)
+        with pytest.raises(ValueError, match="an exclusive holder is the only one"):
+            load_checked(rows)
 
     @pytest.mark.long
     def test_raises_nothing_but_value_errors(self, rng: random.Random) -> None:
@@ -227,9 +227,9 @@ class TestRefusal:
                     target[place] = rng.choice(junk)
                     break
             try:
-                machine = Machine.load(rows)
+                machine = load_checked(rows)
             except ValueError:
                 continue
             loaded += 1
-            assert plain(Machine.load(plain(machine.dump())).dump()) == plain(machine.dump())
+            assert plain(load_checked(plain(machine.dump())).dump()) == plain(machine.dump())
         assert loaded < 1500

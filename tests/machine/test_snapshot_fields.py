@@ -27,7 +27,7 @@ from coterie.machine.machine import Machine
 from coterie.wire import commands as wire
 from tests.machine.drive import Drive
 from tests.machine.live_state import differences
-from tests.machine.snapshots import plain
+from tests.machine.snapshots import load_checked, plain
 
 RUNS_MIN, RUNS_MAX = 150, 1_000
 STEPS = 25
@@ -207,7 +207,7 @@ def test_all_fields_survive_a_snapshot() -> None:
             cases = {(kind, field, type(outcome)) for field in fields_set(command)}
             if cases - seen or rng.random() < 0.1:
                 seen |= cases
-                loaded = Machine.load(plain(machine.dump()))
+                loaded = load_checked(plain(machine.dump()))
                 assert [*differences(machine, loaded)] == [], f"after {command}"
         if number >= RUNS_MIN and not any(unused.values()):
             return

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from pysyncobj import syncobj
 
 from coterie.api.access import SetToken
@@ -14,6 +15,7 @@ from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.schema import levels
 from coterie.api.sessions import KeepAlive, OpenSession
+from coterie.cli.admin.backup import verify
 from coterie.errors import Refused
 from coterie.machine.kernel.core import TEMPORARY
 from coterie.machine.kernel.primitive import Primitive
@@ -33,6 +35,7 @@ from coterie.replication.engine import FirstState
 from jepsen.simulation.operators import backup_of
 from tests.gateway.solo_node import STEP_MS, SoloNode
 from tests.machine.drive import Drive
+from tests.machine.snapshots import load_checked
 
 NOW_MS = (EPOCH_S + 10_000_000) * 1_000
 
@@ -110,9 +113,9 @@ def test_sessions_are_closed() -> None:
 
 def restored(backup: list[list[Any]], seconds: int) -> Drive:
     """Return a cluster that was restored at this time, and has then restarted."""
-    machine = Machine.load(backup)
+    machine = load_checked(backup)
     renew(machine, now_ms=NOW_MS + seconds * 1_000)
-    return Drive(Machine.load(list(machine.dump())))
+    return Drive(load_checked(list(machine.dump())))
 
 
 @pytest.mark.parametrize("check_every_ms", [0, 1_000])
@@ -174,6 +177,21 @@ def test_the_operator_decides_which_access_tokens_work_again() -> None:
         assert refused.value.code == "tokens_undecided"
     for keep, kept in ((["*"], ["aa", "bb"]), (["bb"], ["bb"]), ([], [])):
         assert list(restore(backup, keep_tokens=keep).decoded.access.tokens.names) == kept
+
+
+def test_broken_rules_are_reported_and_can_be_accepted(tmp_path: Path) -> None:
+    """The grants of a missing session are then released like all others."""
+    drive, ann, _ = busy()
+    drive.machine.sessions.remove(drive.machine.sessions.get(ann))
+    backup, rule = backup_of(drive.machine), f"session {ann}: expected that it exists"
+    (tmp_path / "backup").write_bytes(backup)
+    verified = CliRunner().invoke(verify, [str(tmp_path / "backup")])
+    assert verified.exit_code == 1
+    assert rule in verified.stderr
+    with pytest.raises(Refused, match=f"--accept-broken-rules:\n  {rule}"):
+        restore(backup)
+    counts = load_checked(restore(backup, accept_broken_rules=True).decoded.dump()).counts()
+    assert (counts.locks, counts.jobs, counts.jobs_reserved) == (0, 1, 0)
 
 
 def test_an_incomplete_or_foreign_upload_is_refused() -> None:

@@ -1504,7 +1504,7 @@ def test_a_failed_dump_is_reported_and_retried(
 
     whole, machine.dump = machine.dump, broken  # type: ignore[method-assign]
     group.commit(*numbered(50))
-    assert engine.dumps_failed == 1
+    assert engine.snapshot_error is not None
     assert "no dump today" in caplog.text
     assert (engine.first_index, engine.snapshots.latest) == (1, None)
     machine.dump = whole  # type: ignore[method-assign]

@@ -437,6 +437,24 @@ def test_a_dump_becomes_the_latest_at_poll(
     assert names(store) == ["snapshot-20-2.snap"]
 
 
+def test_a_file_is_read_back_before_it_replaces_the_old_one(
+    tmp_path: pathlib.Path, store: SnapshotStore, make_dumper: Callable[[SnapshotStore], Dumper]
+) -> None:
+    """A byte changes on the disk while the snapshot is written."""
+
+    def damaging() -> Iterator[bytes]:
+        yield bytes(2 << 20)
+        with next(tmp_path.rglob("*.tmp")).open("r+b") as file:
+            file.seek(1_000)
+            file.write(b"x")
+
+    dumper = make_dumper(store)
+    dumper.start(SnapshotHead(20, 2), damaging)
+    with pytest.raises(DumpFailed, match="the new file is damaged: the checksum of chunk 0"):
+        finished(dumper)
+    assert names(store) == ["snapshot-10-1.snap"]
+
+
 def test_a_dump_that_raises_is_reported_once(
     store: SnapshotStore, make_dumper: Callable[[SnapshotStore], Dumper]
 ) -> None:

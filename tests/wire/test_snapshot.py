@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import random
+from itertools import islice
 from typing import Any
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import inspect
 
+from coterie.api.contract import COMMANDS
+from coterie.api.jobs import PutJob
 from coterie.api.schema.levels import LEVEL
 from coterie.machine.machine import Machine
-from coterie.wire import cbor, snapshot
+from coterie.machine.snapshot import _tables
+from coterie.wire import cbor, commands, snapshot
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive
 from tests.machine.walk import Walk
@@ -57,20 +62,52 @@ def test_gives_chunks_before_the_last_row_is_made() -> None:
     assert next(decoded) == ["row", b"x" * 100_000]
 
 
-def test_refuses_to_write_a_chunk_that_is_too_large(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A chunk at the limit can be read; a larger one is refused when it is written."""
-    monkeypatch.setattr(snapshot, "CHUNK_BYTES_MAX", 10_000)
-    monkeypatch.setattr(snapshot, "CHUNK_BYTES", 9_000)
-    taken = 0
-    for size in range(9_800, 10_100):
-        rows = [["jobs", b"x" * size]]
-        try:
-            chunks = list(snapshot.encode(rows))
-        except WireError:
-            continue
+def test_a_row_can_be_larger_than_a_chunk(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise, one large stored response would prevent all snapshots until its key expires."""
+    monkeypatch.setattr(snapshot, "CHUNK_BYTES_MAX", 100)
+    monkeypatch.setattr(snapshot, "CHUNK_BYTES", 40)
+    for size in range(300):
+        rows = [["keys", b"+" * size], ["keys", b"." * size], ["end"]]
+        chunks = list(snapshot.encode(rows))
+        assert max(map(len, chunks)) <= 100
         assert list(snapshot.decode(chunks)) == rows
-        taken += 1
-    assert 0 < taken < 300
+
+
+def depth_of(info: Any) -> int:
+    """Return how deeply the arrays of a type can be nested."""
+    match info:
+        case inspect.Metadata():
+            return depth_of(info.type)
+        case inspect.UnionType():
+            return max(map(depth_of, info.types))
+        case inspect.CollectionType():
+            return 1 + depth_of(info.item_type)
+        case inspect.TupleType():
+            return 1 + max(map(depth_of, info.item_types))
+        case inspect.StructType() | inspect.NamedTupleType():
+            return 1 + max((depth_of(field.type) for field in info.fields), default=0)
+    assert not isinstance(info, inspect.AnyType | inspect.DictType | inspect.CustomType), info
+    return 0
+
+
+def test_the_decoders_allow_the_deepest_record_and_command() -> None:
+    records = [record for _, record, _ in _tables(Machine().core, LEVEL)]
+    # A record is in a list, in a row, in a chunk.
+    assert 10 < 3 + max(map(depth_of, inspect.multi_type_info(records))) <= snapshot.DEPTH_MAX
+    assert max(map(depth_of, inspect.multi_type_info(COMMANDS))) <= commands._DEPTH_MAX
+
+
+def test_save_decodes_all_records_as_a_stream() -> None:
+    """The first chunks come before the last record is read, and that record is checked too."""
+    drive = Drive(Machine(level=LEVEL))
+    for _ in range(10):
+        drive.one(PutJob("mail", bytes(snapshot.CHUNK_BYTES)))
+    assert [*snapshot.save(drive.machine)] == [*snapshot.encode(drive.machine.dump())]
+    drive.machine.jobs.store.jobs[10].priority = None
+    chunks = snapshot.save(drive.machine)
+    assert len([*islice(chunks, 8)]) == 8
+    with pytest.raises(ValueError, match='row "jobs": Expected `int`, got `null`'):
+        list(chunks)
 
 
 def test_a_machine_survives_a_round_trip(rng: random.Random) -> None:

@@ -2291,11 +2291,13 @@ func (o GetCluster) Request() (Request, *ClusterView) {
 //
 // To restore a backup, upload it to this node, and give the name of the upload in `backup`. Fencing
 // tokens then continue above `above`. If the backup has access tokens, `keep_tokens` must list the ids
-// of those that stay valid, or `*` for all.
+// of those that stay valid, or `*` for all. A backup whose objects contradict each other is refused,
+// unless `accept_broken_rules` is true.
 type InitCluster struct {
-	Backup     string   `json:"backup,omitzero"`
-	Above      int64    `json:"above,omitzero"`
-	KeepTokens []string `json:"keep_tokens,omitzero"`
+	Backup            string   `json:"backup,omitzero"`
+	Above             int64    `json:"above,omitzero"`
+	KeepTokens        []string `json:"keep_tokens,omitzero"`
+	AcceptBrokenRules bool     `json:"accept_broken_rules,omitzero"`
 }
 
 // Request implements [Operation].
@@ -4037,12 +4039,16 @@ type StaleToken struct {
 
 // Storage is a schema of the API. The disk of a node, its log, and its newest snapshot, which was
 // written at `snapshot_at_ms` since 1970.
+//
+// `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps
+// its log, and tries again.
 type Storage struct {
 	DiskBytes     int64  `json:"disk_bytes"`
 	DiskFreeBytes int64  `json:"disk_free_bytes"`
 	LogBytes      int64  `json:"log_bytes"`
 	SnapshotBytes *int64 `json:"snapshot_bytes"`
 	SnapshotAtMs  *int64 `json:"snapshot_at_ms"`
+	SnapshotError string `json:"snapshot_error,omitzero"`
 }
 
 // TaskHistory is a schema of the API. The last attempts of a scheduled task, newest first.

@@ -2167,19 +2167,21 @@ export type NodeView = {
   measured_round_trip_ms: number | null;
   leader_priority: number | null;
 };
-/** The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970. */
+/** The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970. `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its log, and tries again. */
 export type Storage = {
   disk_bytes: number;
   disk_free_bytes: number;
   log_bytes: number;
   snapshot_bytes: number | null;
   snapshot_at_ms: number | null;
+  snapshot_error?: string | null;
 };
-/** Found a cluster of this node and its `peers`, which must all run and be empty. To restore a backup, upload it to this node, and give the name of the upload in `backup`. Fencing tokens then continue above `above`. If the backup has access tokens, `keep_tokens` must list the ids of those that stay valid, or `*` for all. */
+/** Found a cluster of this node and its `peers`, which must all run and be empty. To restore a backup, upload it to this node, and give the name of the upload in `backup`. Fencing tokens then continue above `above`. If the backup has access tokens, `keep_tokens` must list the ids of those that stay valid, or `*` for all. A backup whose objects contradict each other is refused, unless `accept_broken_rules` is true. */
 export type Init = {
   backup?: string | null;
   above?: number;
   keep_tokens?: Array<string> | null;
+  accept_broken_rules?: boolean;
 };
 /** The bytes of a backup from `offset` on, at most 1 MiB. The client chooses the name `backup`. */
 export type UploadPiece = {

@@ -26,12 +26,14 @@ class Init(Body, frozen=True):
 
     To restore a backup, upload it to this node, and give the name of the upload in `backup`. Fencing tokens
     then continue above `above`. If the backup has access tokens, `keep_tokens` must list the ids of those
-    that stay valid, or `*` for all.
+    that stay valid, or `*` for all. A backup whose objects contradict each other is refused, unless
+    `accept_broken_rules` is true.
     """
 
     backup: _UploadName | None = None
     above: Annotated[int, msgspec.Meta(ge=0, le=2**52)] = 0
     keep_tokens: list[str] | None = None
+    accept_broken_rules: bool = False
 
 
 class UploadPiece(Body, frozen=True):
@@ -77,13 +79,18 @@ class ReplaceMember(Body, frozen=True):
 
 
 class Storage(msgspec.Struct, frozen=True):
-    """The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970."""
+    """The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970.
+
+    `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its
+    log, and tries again.
+    """
 
     disk_bytes: Count
     disk_free_bytes: Count
     log_bytes: Count
     snapshot_bytes: Count | None
     snapshot_at_ms: Count | None
+    snapshot_error: str | None = None
 
 
 class NodeView(msgspec.Struct, frozen=True):

@@ -16,6 +16,7 @@ export function troubleOf(node) {
   if (node.member === "lost") return "has lost its data";
   if (node.state === "unreachable") return "is unreachable";
   if (node.diverged) return "has a different state";
+  if (node.storage?.snapshot_error) return "cannot write a snapshot";
   if (node.expired_certificates.length) return "has an expired certificate";
   if (node.lag > LAG_MAX) return `is ${number(node.lag)} entries behind`;
   if ((node.memory ?? 0) > MEMORY_MAX) return "is low on memory";

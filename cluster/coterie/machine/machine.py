@@ -131,6 +131,7 @@ class Machine:
         index: of the last entry that was applied or skipped.
         level: feature level of the cluster for the next entry.
         history: the latest events, which are not part of the state.
+        missing_sessions: see `Restoring.missing`; empty unless a bug has damaged the state.
         refreshers: by type of outcome, for those that contain grants.
         checks: by type of command, for those that an atomic batch can contain.
     """
@@ -171,6 +172,7 @@ class Machine:
         core.add(self.primitives)
         self._on_wall_time = [one for one in self.primitives if isinstance(one, WallTimePrimitive)]
         self.history = EventLog()
+        self.missing_sessions: list[Session] = []
         # Queues of the waits for several objects that were due in the current entry.
         self._queues_due = 0
         self.checks: dict[type[Command], Check] = {}
@@ -385,7 +387,7 @@ class Machine:
             ValueError: the rows are not a valid dump.
         """
         machine = cls(newest)
-        head = snapshot.load(machine.core, rows, machine.newest)
+        head, machine.missing_sessions = snapshot.load(machine.core, rows, machine.newest)
         machine.level, machine.index = head.level, head.index
         machine.running_digest = head.running_digest
         machine.history.start(machine.index)

@@ -40,7 +40,7 @@ from coterie.machine.kernel.primitive import (
     Table,
     WeightedRows,
 )
-from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Revocation, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
 
@@ -238,9 +238,13 @@ class Revocations(Primitive):
     def settle(self, name: str) -> None:
         """Resolve the waits that were only waiting for the session with this id."""
         for _, wait in sorted(self._waits.get(name, {}).items()):
-            if not any(self._remaining(wait.holders)):
+            if self.is_over(wait):
                 self.leave(wait)
                 self._core.grant(wait, self._status(wait.holders))
+
+    def is_over(self, wait: RevokeWait) -> bool:
+        """Return whether all grants of a wait have ended."""
+        return not any(self._remaining(wait.holders))
 
     def leave(self, entry: RevokeWait) -> None:
         """Remove a wait."""
@@ -310,10 +314,6 @@ class Revocations(Primitive):
     def _load(self, records: Iterable[_RevocationRecord], restoring: Restoring) -> None:
         for record in records:
             session, grant = restoring.session(record.session), record.grant
-            restoring.token(grant.token)
-            is_known = grant.kind == "session" or grant.kind in self._core.primitives
-            must(is_known, "a revoked grant has an unknown kind")
-            must(grant.token not in (session.revoked or ()), "a grant is revoked twice")
             owned_key = grant.kind, grant.name, record.owned
             session.add_revocation(_REVOCATION.load(record, owned_key=owned_key))
 
@@ -321,9 +321,7 @@ class Revocations(Primitive):
         return ((1, _SCAN.dump(scan)) for scan in self._scans.values())
 
     def _load_scans(self, records: Iterable[_ScanRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "revoked principals", "last"):
-            restoring.token(record.last)
-            must(record.deadline_ms >= 0, "a revocation of sessions has no next step")
+        for record in records:
             scan = self._scans[record.last] = _SCAN.load(record)
             self._core.deadlines.arm(SESSIONS_REVOKED, scan.last, scan)
 
@@ -332,7 +330,6 @@ class Revocations(Primitive):
 
     def _load_waits(self, records: Iterable[_WaitRecord], restoring: Restoring) -> None:
         for record in records:
-            must(any(self._remaining(record.holders)), "a request waits for a grant that has ended")
             wait = _WAIT.load(record, name=REVOCATION, session=None)
             self._add(wait)
             restoring.add_wait(wait)

@@ -10,8 +10,10 @@ again. Rows contain integers, booleans, text, bytes, None and lists; `wire/snaps
 
 Fields that are newer than the level of the cluster are not written (see `api/schema/levels.py`).
 
-Loading checks every field, and the rules between records: an invalid snapshot prevents the start of
-the node, which could otherwise diverge from the others later.
+A node must be able to start with any snapshot that it has written. So `load` checks only the order of the
+rows and the types of their fields, and `check` does the same while the snapshot is written. Rules between
+records are in `invariants.py`: a state that breaks one is loaded as it is, because the running nodes have
+it too.
 """
 
 from __future__ import annotations
@@ -19,8 +21,9 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator, Mapping
 from functools import reduce
+from itertools import chain
 from operator import itemgetter, or_
-from typing import Any, ClassVar, TypeVar
+from typing import Annotated, Any, ClassVar, TypeVar
 
 import msgspec
 
@@ -29,14 +32,13 @@ from coterie.api.contract import OUTCOMES
 from coterie.api.schema import converting, levels
 from coterie.api.schema.base import Outcome, Queued, Void
 from coterie.api.schema.levels import LevelNotSupported
-from coterie.machine.kernel import ksuids
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.outcomes import Key, OriginOutcomes, size_of
 from coterie.machine.kernel.primitive import Layout, Record, WeightedRows, weight_of
-from coterie.machine.kernel.restoring import Restoring, must
-from coterie.machine.kernel.sessions import Session, token_of
+from coterie.machine.kernel.restoring import Restoring, check_reference
+from coterie.machine.kernel.sessions import Session
 from coterie.machine.kernel.waits import KeptPosition, Parked
 
 VERSION = 4
@@ -58,7 +60,7 @@ class Head(Record):
     now_ms: int
     last_token: int
     arrivals: int
-    running_digest: bytes
+    running_digest: Annotated[bytes, msgspec.Meta(min_length=8, max_length=8)]
     wall_ms: int
 
 
@@ -246,7 +248,7 @@ def _waits(core: Core) -> WeightedRows:
 def _kept_positions(core: Core) -> WeightedRows:
     for kept in core.kept_positions:
         owner, kind, name = kept.owner
-        yield 1, _KEPT.dump(kept, owner=owner, kind=kind, name=name)
+        yield weight_of(len(name)), _KEPT.dump(kept, owner=owner, kind=kind, name=name)
 
 
 def _waiting_requests(core: Core) -> WeightedRows:
@@ -261,9 +263,12 @@ def _origins(core: Core) -> WeightedRows:
 
 
 def _answers(core: Core, level: int) -> WeightedRows:
+    waiting = {request for parked in _parked(core) for request in parked.requests}
     for node, answers in core.requests.origins.items():
         for seq, answer in answers.by_seq.items():
             if isinstance(answer, Parked):
+                request = RequestId(node, answers.boot, seq)
+                check_reference(request in waiting, "the queue entry of a waiting request")
                 yield 1, [node, seq, None]
             else:
                 undelivered_since = answers.undelivered.get(seq, 0)
@@ -299,35 +304,53 @@ class _Reader:
 
     def head(self, newest: int) -> Head:
         row = self._next()
-        start = _convert(row[:3] if isinstance(row, list) else row, tuple[str, int, int])
+        start = _convert(row[:3] if isinstance(row, list) else row, tuple[str, int, int], "machine")
         kind, version, level = start
-        must(kind == "machine", f"it starts with {kind!r}")
-        must(version == VERSION, f"it has version {version}, this node reads {VERSION}")
-        must(level >= levels.LEAST, f"it has level {level}, this node reads {levels.LEAST}")
+        _expect(kind == "machine", f"it starts with {kind!r}")
+        _expect(version == VERSION, f"it has version {version}, this node reads {VERSION}")
+        _expect(level >= levels.LEAST, f"it has level {level}, this node reads {levels.LEAST}")
         if level > newest:
             raise LevelNotSupported(level, since="this snapshot", newest=newest)
-        head: Head = _convert(row, Head)
+        head: Head = _convert(row, Head, "machine")
         return head
 
     def records(self, kind: str, record: type[R]) -> Iterator[R]:
+        return chain.from_iterable(self.rows(kind, record))
+
+    def rows(self, kind: str, record: type[R]) -> Iterator[list[R]]:
         while isinstance(self._row, list) and len(self._row) == 2 and self._row[0] == kind:
             _, records = self._next()
-            converted = _convert(records, list[record])  # type: ignore[valid-type]
+            converted = _convert(records, list[record], kind)  # type: ignore[valid-type]
             self.total += len(converted)
-            yield from converted
+            yield converted
 
     def end(self) -> None:
         row = self._next()
-        must(row == ["end", self.total], f"it does not end after {self.total} records")
-        must(self._row is None, "rows follow its end")
+        _expect(row == ["end", self.total], f"it does not end after {self.total} records")
+        _expect(self._row is None, "rows follow its end")
 
     def _next(self) -> Any:
         row, self._row = self._row, next(self._rows, None)
         return row
 
 
-def load(core: Core, rows: Iterable[list[Any]], newest: int) -> Head:
-    """Load the rows of a snapshot into an empty state, and return the first one.
+def check(core: Core, rows: Iterable[list[Any]], newest: int) -> Iterator[None]:
+    """Decode all records as `load` does, but keep none of them. Yield after each row.
+
+    Args:
+        core: any state; it provides the types of the records.
+    Raises:
+        LevelNotSupported, ValueError: as `load`.
+    """
+    reader = _Reader(rows)
+    for kind, record, _ in _tables(core, reader.head(newest).level):
+        for _records in reader.rows(kind, record):
+            yield
+    reader.end()
+
+
+def load(core: Core, rows: Iterable[list[Any]], newest: int) -> tuple[Head, list[Session]]:
+    """Load the rows of a snapshot into an empty state. Return the first one, and `Restoring.missing`.
 
     Args:
         newest: the newest feature level that this version reads.
@@ -338,17 +361,12 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> Head:
     """
     reader = _Reader(rows)
     head = reader.head(newest)
-    must(len(head.running_digest) == 8, "its digest does not have 8 bytes")
-    must(
-        min(head.index, head.now_ms, head.last_token, head.arrivals, head.wall_ms) >= 0,
-        "a counter is below zero",
-    )
     core.tokens.index = head.index
     core.now_ms = head.now_ms
     core.wall_ms = head.wall_ms
     core.tokens.last = head.last_token
     core.arrivals = head.arrivals
-    restoring = Restoring(core.sessions, head.last_token, head.arrivals)
+    restoring = Restoring(core.sessions)
     try:
         _load_sessions(core, reader)
         for primitive in core.primitives.values():
@@ -357,27 +375,22 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> Head:
         restoring.finish()
         _load_ending(core, reader, restoring)
         waits = _load_waits(core, reader, restoring)
-        _load_kept_positions(core, reader, restoring)
+        _load_kept_positions(core, reader)
         _load_requests(core, reader, waits)
-        _load_receivers(core, reader, restoring)
-    except KeyError as error:
+        _load_receivers(core, reader)
+    except LookupError as error:
         raise ValueError(
             f"invalid snapshot: a record refers to {error}, which is missing"
         ) from None
+    except TypeError as error:
+        # Timers and queues compare their objects if the numbers that order them are equal.
+        raise ValueError(f"invalid snapshot: a record is repeated: {error}") from error
     reader.end()
-    return head
+    return head, restoring.missing
 
 
 def _load_sessions(core: Core, reader: _Reader) -> None:
-    last = 0
     for record in reader.records("sessions", _SessionRecord):
-        must(last < record.token <= core.tokens.last, "sessions are not in order of their tokens")
-        is_valid = token_of(record.id) == record.token or ksuids.bytes_of(record.id) is not None
-        must(is_valid, "the id of a session has another token")
-        must(core.sessions.get(record.id) is None, "two sessions have the same id")
-        must(record.sweep_ms >= 0, "the sweep of a session is negative")
-        must(record.deadline_ms >= 0, "a session has no deadline")
-        last = record.token
         session = _SESSION.load(record)
         core.sessions.add(session)
         core.expiries.arm(SESSION_ENDS, session.token, session)
@@ -393,9 +406,6 @@ def _load_ending(core: Core, reader: _Reader, restoring: Restoring) -> None:
 def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, Parked]:
     waits: dict[int, Parked] = {}
     for record in reader.records("waits", _WaitRecord):
-        must(0 < record.order <= core.arrivals, "the order of a wait is too large")
-        must(record.order not in waits, "two waits have the same order")
-        must(record.deadline_ms >= 0, "a wait has no deadline")
         entry = restoring.entries[record.arrival]
         parked = _WAIT.load(record, entry=entry)
         entry.parked[record.order] = parked
@@ -404,21 +414,11 @@ def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, 
         core.accounts.add(parked)
         core.deadlines.arm(WAIT_ENDS, parked.order, parked)
     core.parked = len(waits)
-    must(
-        all(entry.parked for entry in restoring.entries.values()),
-        "no request waits in a queue entry",
-    )
     return waits
 
 
-def _load_kept_positions(core: Core, reader: _Reader, restoring: Restoring) -> None:
-    known = set(restoring.entries)
+def _load_kept_positions(core: Core, reader: _Reader) -> None:
     for record in reader.records("left places", _KeptPositionRecord):
-        must(0 < record.arrival <= core.arrivals, "the arrival of a kept position is too large")
-        must(
-            record.arrival not in known, "two queue entries or kept positions have the same arrival"
-        )
-        known.add(record.arrival)
         owner = record.owner, record.kind, record.name
         core.kept_positions.add(_KEPT.load(record, owner=owner))
 
@@ -427,47 +427,28 @@ def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> Non
     waiting: dict[RequestId, Parked] = {}
     for request in reader.records("asked", _WaitingRequestRecord):
         request_id = RequestId(request.node, request.boot, request.seq)
-        must(request_id not in waiting, "a request waits twice")
         waiting[request_id] = waits[request.order]
         waits[request.order].requests[request_id] = None
-    must(all(parked.requests for parked in waits.values()), "a wait has no request")
     origins = core.requests.origins
     for origin in reader.records("origins", _OriginRecord):
-        must(origin.node not in origins, "an origin is repeated")
         origins[origin.node] = _ORIGIN.load(origin)
-    answered = 0
     for record in reader.records("answers", _AnswerRecord):
         answers = origins[record.node]
-        must(record.seq not in answers.by_seq, "an outcome is repeated")
         if record.outcome is None:
             request_id = RequestId(record.node, answers.boot, record.seq)
             answers.by_seq[record.seq] = waiting[request_id]
-            answered += 1
         else:
-            must(
-                record.seq >= answers.ack or record.undelivered_since > 0,
-                "an outcome is already acknowledged",
-            )
-            must(
-                record.undelivered_since <= core.tokens.index,
-                "an outcome is newer than the snapshot",
-            )
             answers.by_seq[record.seq] = record.outcome
             if record.undelivered_since:
                 answers.undelivered[record.seq] = record.undelivered_since
-    must(answered == len(waiting), "a waiting request has no outcome")
     for answers in origins.values():
         answers.undelivered = OrderedDict(sorted(answers.undelivered.items(), key=itemgetter(1)))
     for key in reader.records("keys", _KeyRecord):
-        # A refused request can wait again under its key.
-        is_new = key.outcome.changed_nothing or core.requests.find_key(key.text) is None
-        must(is_new and key.text not in core.requests.keys, "an Idempotency-Key is repeated")
         core.requests.add_key(_KEY.load(key, size=size_of(key.outcome)))
 
 
-def _load_receivers(core: Core, reader: _Reader, restoring: Restoring) -> None:
+def _load_receivers(core: Core, reader: _Reader) -> None:
     for record in reader.records("receivers", _ReceiversRecord):
-        restoring.token(record.token)
         if record.further is None:
             core.receivers.unknown_until = record.token
         else:
@@ -479,8 +460,13 @@ def prepare_threads() -> None:
     converting.prepare(*Record.__subclasses__())
 
 
-def _convert(value: Any, kind: Any) -> Any:
+def _expect(condition: bool, otherwise: str) -> None:
+    if not condition:
+        raise ValueError(f"invalid snapshot: {otherwise}")
+
+
+def _convert(value: Any, kind: Any, row: str) -> Any:
     try:
         return msgspec.convert(value, kind, builtin_types=(bytes,))
     except msgspec.ValidationError as error:
-        raise ValueError(f"invalid snapshot: {error}") from None
+        raise ValueError(f'invalid snapshot: row "{row}": {error}') from None

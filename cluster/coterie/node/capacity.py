@@ -170,4 +170,5 @@ def measure_storage(engine: Engine, folder: Path) -> Storage | None:
         log_bytes=engine.journal.size_bytes,
         snapshot_bytes=None if file is None else file.st_size,
         snapshot_at_ms=None if file is None else int(file.st_mtime * 1_000),
+        snapshot_error=engine.snapshot_error,
     )

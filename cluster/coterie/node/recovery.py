@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import logging
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +20,7 @@ from coterie.api.schema.base import Command
 from coterie.api.schema.levels import LevelNotSupported
 from coterie.api.sessions import CloseSession
 from coterie.errors import Refused
+from coterie.machine import invariants
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.replication.base import MEMBERS, REGULAR
@@ -38,6 +40,8 @@ from coterie.version import __version__
 from coterie.wire import batch, snapshot
 from coterie.wire.frames import SnapshotHead
 from coterie.wire.members import decode_members
+
+logger = logging.getLogger(__name__)
 
 EPOCH_S: Final = 1_767_225_600
 """2026-01-01. Positions of restored clusters count from here."""
@@ -63,11 +67,13 @@ class RestoreOptions:
         backup: name of its upload.
         above: a fencing token that all new ones must exceed.
         keep_tokens: ids of the access tokens that stay valid, or "*"; None if there must be none.
+        accept_broken_rules: restore it even if it breaks invariants.
     """
 
     backup: str
     above: int = 0
     keep_tokens: Sequence[str] | None = None
+    accept_broken_rules: bool = False
 
 
 class Upload:
@@ -142,13 +148,23 @@ def first_state(
     Args:
         level, newest: the newest feature levels that all founders read, and that this node reads.
     Raises:
-        Refused: see `Upload.load`; the operator has not decided about the access tokens; or the fencing
-            tokens would be too large.
+        Refused: see `Upload.load`; the operator has not decided about broken rules or access tokens; or
+            the fencing tokens would be too large.
     """
     info, machine = upload.load(options.backup, level)
+    _check_rules(machine, is_accepted=options.accept_broken_rules)
     deleted = _tokens_to_delete(machine, options.keep_tokens)
     now_ms += _lead_ms(machine, info.wall_ms)
-    renew(machine, now_ms=now_ms, above=options.above, deleted_tokens=deleted)
+    try:
+        renew(machine, now_ms=now_ms, above=options.above, deleted_tokens=deleted)
+        chunks = list(snapshot.encode(machine.dump()))
+        # Loaded again, so that this node begins exactly like the others.
+        machine = Machine.load(snapshot.decode(chunks), newest)
+    except Exception as error:
+        logger.exception("cannot restore the backup")
+        raise _invalid(
+            f"the state in the backup is too damaged: {error!r}; use another backup"
+        ) from error
     if machine.index > FIRST_INDEX_MAX:
         raise _invalid(
             f"fencing tokens would start at {machine.index}, above the limit of {FIRST_INDEX_MAX}; "
@@ -157,9 +173,19 @@ def first_state(
     # Seconds: no cluster has an election in each. Terms stay unique, also for monitoring.
     term = max(info.term + 1, machine.index // INDEXES_PER_S)
     head = SnapshotHead(machine.index, term, level=machine.level)
-    chunks = list(snapshot.encode(machine.dump()))
-    # Loaded again, so that this node begins exactly like the others.
-    return FirstState(head, chunks, Machine.load(snapshot.decode(chunks), newest))
+    return FirstState(head, chunks, machine)
+
+
+def _check_rules(machine: Machine, *, is_accepted: bool) -> None:
+    """Refuse a state that breaks invariants, or only log them."""
+    broken = invariants.summary(machine)
+    if broken and not is_accepted:
+        raise _invalid(
+            "the backup is complete, but a bug has left objects that break these rules; use another "
+            "backup, or restore this one with --accept-broken-rules:\n  " + "\n  ".join(broken)
+        )
+    for rule in broken:
+        logger.warning("the backup breaks a rule: %s", rule)
 
 
 def _lead_ms(machine: Machine, backup_ms: int) -> int:
@@ -202,6 +228,9 @@ def renew(
     machine.tokens.last = index - 1
     for primitive in machine.primitives:
         primitive.skip_ids(index)
+    while machine.missing_sessions:
+        # Closing it releases what a bug has left behind.
+        machine.sessions.add(machine.missing_sessions.pop())
     commands: list[Command] = [CloseSession(session.id) for session in machine.sessions]
     commands += map(DeleteToken, deleted_tokens)
     origins = machine.requests.origins
@@ -216,7 +245,7 @@ def renew(
 
 
 def read_backup(file: Path) -> tuple[BackupInfo, Machine]:
-    """Read a backup, and check all of it.
+    """Read a backup, and check its checksums and types.
 
     Raises:
         BackupInvalid: it is incomplete or damaged.
@@ -227,9 +256,11 @@ def read_backup(file: Path) -> tuple[BackupInfo, Machine]:
     return reader.finish(), machine
 
 
-def back_up_newest(folders: Sequence[Path], descriptor: int) -> None:
+def back_up_newest(folders: Sequence[Path], descriptor: int) -> list[str]:
     """Write a backup of the data folder with the newest log, including its last entries.
 
+    Returns:
+        The rules that its state breaks; see `invariants.summary`.
     Raises:
         FolderUnusable: a folder is in use, is damaged, has no data, or belongs to another cluster than the
             others.
@@ -247,7 +278,8 @@ def back_up_newest(folders: Sequence[Path], descriptor: int) -> None:
     newest = max(ends, key=ends.__getitem__)
     with _reading(newest):
         info, machine = SavedFolder(newest).replay()
-    write_backup(descriptor, info, lambda: snapshot.encode(machine.dump()))
+        write_backup(descriptor, info, lambda: snapshot.save(machine))
+    return invariants.summary(machine)
 
 
 @contextlib.contextmanager

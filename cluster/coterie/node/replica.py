@@ -168,7 +168,7 @@ class Replica:
         if self.digests.is_diverged:
             # After a restart, the last snapshot and the log may give the right state.
             raise ValueError(DIVERGED)
-        return snapshot.encode(self.machine.dump())
+        return snapshot.save(self.machine)
 
     def decode(self, chunks: Iterable[bytes]) -> Machine:
         return Machine.load(snapshot.decode(chunks), self._settings.newest_level)

@@ -53,7 +53,7 @@ class Application(Protocol):
 
     def dump(self) -> Iterable[bytes]:
         """Return the state after the last applied entry in chunks; may run in a forked child
-        process.
+        process. Raise an exception if `decode` would refuse them; the log is then kept.
         """
 
     def decode(self, chunks: Iterable[bytes]) -> Any:

@@ -41,7 +41,8 @@ class CatchUp(EngineBase):
         # The state in the snapshot of `_receiving`, from its last chunk until it is installed.
         self._decoding: Future[Any] | None = None
         self.snapshots_installed = 0
-        self.dumps_failed = 0
+        # Why the last attempt to write a snapshot failed; None since there is a newer snapshot.
+        self.snapshot_error: str | None = None
         self._transfers: dict[str, SnapshotTransfer] = {}
         self._receiving: tuple[int, SnapshotHead, SnapshotReceiver] | None = None
         self._not_taken: tuple[SnapshotHead, type[Exception]] | None = None
@@ -81,10 +82,8 @@ class CatchUp(EngineBase):
 
     def dump_failed(self, error: DumpFailed) -> None:
         """Handle a failed snapshot; the next attempt follows after ten seconds."""
-        logger.warning(
-            "no snapshot was written, so the log cannot be compacted and grows: %s", error
-        )
-        self.dumps_failed += 1
+        logger.error("no snapshot was written, so the log cannot be compacted and grows: %s", error)
+        self.snapshot_error = str(error)
         self._dump_not_before = self._now() + 10.0
 
     def _transfer_is_moving(self) -> bool:
@@ -267,6 +266,7 @@ class CatchUp(EngineBase):
         self._members.restart(received)
         self._follow_members()
         self.snapshots_installed += 1
+        self.snapshot_error = None
 
     def log_snapshot(self, event: str, snapshot: SnapshotHead, since: float) -> None:
         """Log that a snapshot was written or installed; `since` is when this began."""
@@ -304,6 +304,7 @@ class _Serializer:
             return SERIALIZER_STATE.FAILED, None
         if done is None:
             return SERIALIZER_STATE.SERIALIZING, None
+        self._engine.snapshot_error = None
         self._engine.log_snapshot("snapshot written", done, self._began)
         return SERIALIZER_STATE.SUCCESS, done.index - 1
 

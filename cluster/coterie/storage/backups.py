@@ -1,13 +1,15 @@
 """Backups: the state of a running node as a stream, in the format of a snapshot file.
 
 The first chunk is a JSON document, `BackupInfo`. The others are the state, as in a snapshot. The end of
-the format contains a checksum of everything before it, so an incomplete stream is recognised.
+the format contains a checksum of everything before it, so an incomplete stream is recognised. It is written
+only if the whole state could be decoded again; see `Dump`.
 """
 
 from __future__ import annotations
 
 import contextlib
 import itertools
+import mmap
 import os
 import signal
 from collections.abc import Callable, Iterator
@@ -20,6 +22,7 @@ from coterie.storage.snapshots import (
     Dump,
     SnapshotCorrupt,
     SnapshotReader,
+    describe,
     fork_writer,
     reap,
     write_snapshot,
@@ -85,7 +88,17 @@ class BackupStream:
             DumpFailed: there are too many files or processes.
         """
         self.on_sent = on_sent
-        self._pid, self.pipe = fork_writer(lambda sending: write_backup(sending, info, dump))
+        # The pipe carries the backup, so the child reports an error in shared memory.
+        self._error = mmap.mmap(-1, mmap.PAGESIZE)
+
+        def write(sending: int) -> None:
+            try:
+                write_backup(sending, info, dump)
+            except Exception as error:
+                self._error.write(describe(error).encode())
+                raise
+
+        self._pid, self.pipe = fork_writer(write)
 
     @property
     def is_running(self) -> bool:
@@ -106,7 +119,10 @@ class BackupStream:
             # A process releases its memory before its descriptors, so this does not block.
             pid, self._pid = self._pid, 0
             if status := reap(pid, 0):
-                raise BackupInvalid(f"the process that wrote the backup ended with status {status}")
+                reason = self._error[:].rstrip(b"\0").decode(errors="replace")
+                raise BackupInvalid(
+                    reason or f"the process that wrote the backup ended with status {status}"
+                )
         return data
 
     def kill(self) -> None:
@@ -118,6 +134,7 @@ class BackupStream:
     def close(self) -> None:
         """Close the pipe after the end."""
         os.close(self.pipe)
+        self._error.close()
 
 
 class _PipeFile:

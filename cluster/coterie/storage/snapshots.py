@@ -8,8 +8,8 @@ not use an older one instead. The state is not interpreted.
     chunk   u32 length, u32 CRC-32 seeded with the chunk's number, bytes
     end     u32 0xFFFFFFFF, u32 0, u64 number of chunks, SHA-256 of everything before it
 
-The order is always: write, sync, rename, sync the directory. Only then is the snapshot the latest
-one, and only then are older ones removed.
+The order is always: write, sync, read back, rename, sync the directory. Only then is the snapshot the
+latest one, and only then are older ones removed.
 """
 
 from __future__ import annotations
@@ -58,7 +58,10 @@ _NAME: Final = re.compile(r"snapshot-([0-9]+)-([0-9]+)\.snap")
 _SHA256: Final = hashlib.sha256()
 
 Dump: TypeAlias = Callable[[], Iterable[bytes]]
-"""Returns the state in chunks; called once, in the child process if there is one."""
+"""Returns the state in chunks; called once, in the child process if there is one.
+
+It raises an exception, at the latest after the last chunk, if the chunks could not be decoded again.
+"""
 
 
 class SnapshotCorrupt(Exception):
@@ -80,7 +83,7 @@ class SnapshotCorrupt(Exception):
 
 
 class SnapshotRefused(Exception):
-    """The snapshot was not stored: it is outdated, or the disk is full."""
+    """The snapshot was not stored: it is outdated, or the disk is full or faulty."""
 
 
 class DumpFailed(Exception):
@@ -170,13 +173,13 @@ class SnapshotStore:
         return self.adopt(self.prepare(head, chunks))
 
     def prepare(self, head: SnapshotHead, chunks: Iterable[bytes]) -> SnapshotHead:
-        """Write and sync a snapshot under a temporary name, for `adopt` or `discard`.
+        """Write, sync and read back a snapshot under a temporary name, for `adopt` or `discard`.
 
         Args:
             head: its size and CRC are ignored; those of the result are correct.
 
         Raises:
-            SnapshotRefused: the disk is nearly full; the file is removed.
+            SnapshotRefused: the disk is nearly full, or returns other bytes; the file is removed.
             DiskFailed: a disk operation failed. Exceptions of `chunks` are passed on, and the file
                 is removed.
         """
@@ -184,7 +187,8 @@ class SnapshotStore:
         name = _dump_name(head)
         file = self._disk.create(name)
         try:
-            return write_snapshot(file, head, map(self._fitting, chunks))
+            write_snapshot(file, head, map(self._fitting, chunks))
+            return self._read_back(name)
         except DiskFailed:
             raise
         except Exception:
@@ -253,6 +257,14 @@ class SnapshotStore:
     def _fitting(self, chunk: bytes) -> bytes:
         self._check_space(len(chunk))
         return chunk
+
+    def _read_back(self, name: str) -> SnapshotHead:
+        try:
+            return self._verify(name)
+        except SnapshotCorrupt as error:
+            raise SnapshotRefused(
+                f"the new file is damaged: {error.reason}; check the disk"
+            ) from None
 
     def _install(self, temporary: str, snapshot: SnapshotHead) -> SnapshotHead:
         """Rename a synced file, make the name durable, then remove older snapshots."""
@@ -460,7 +472,7 @@ class InlineDumper:
         prepared, failure = self._prepared, self._failure
         self._prepared = self._failure = None
         if failure is not None:
-            raise DumpFailed(f"creating the snapshot failed: {failure!r}") from failure
+            raise DumpFailed(describe(failure)) from failure
         return None if prepared is None else _adopt(self._store, prepared)
 
     def cancel(self) -> None:
@@ -507,7 +519,7 @@ class ForkDumper:
                 result = self._store.prepare(head, dump())
                 message = b"+" + _RESULT.pack(result.size, result.crc)
             except BaseException as error:  # noqa: BLE001  (the parent logs it)
-                message = b"-" + repr(error).encode("utf-8", "replace")
+                message = b"-" + describe(error).encode()
             os.write(sending, message[:_MESSAGE_BYTES_MAX])
 
         try:
@@ -556,6 +568,11 @@ class ForkDumper:
             os.close(self._pipe)
             self._pid = 0
             self._pipe = -1
+
+
+def describe(error: BaseException) -> str:
+    """Return why a dump has failed, short enough for the status of a node."""
+    return f"{type(error).__name__}: {error}"[:300].encode("utf-8", "replace").decode()
 
 
 def _adopt(store: SnapshotStore, prepared: SnapshotHead) -> SnapshotHead:

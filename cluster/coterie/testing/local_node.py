@@ -195,7 +195,7 @@ class LocalNode:
             wall_ms=self.wall_ms(),
             version="0",
         )
-        return BackupStream(info, lambda: snapshot.encode(self.machine.dump()))
+        return BackupStream(info, lambda: snapshot.save(self.machine))
 
     def advance(self, ms: int) -> None:
         """Advance cluster time; every deadline on the way gets its own log entry."""

@@ -121,7 +121,7 @@ def backup_of(machine: Machine) -> bytes:
         version="",
     )
     with tempfile.TemporaryFile() as file:
-        write_backup(file.fileno(), info, lambda: snapshot.encode(machine.dump()))
+        write_backup(file.fileno(), info, lambda: snapshot.save(machine))
         file.seek(0)
         return file.read()
 

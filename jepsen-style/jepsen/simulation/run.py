@@ -12,6 +12,7 @@ from unittest.mock import patch
 
 from coterie.api import limits
 from coterie.errors import Refused
+from coterie.machine.invariants import summary
 from coterie.machine.kernel.entry import Origin
 from coterie.machine.kernel.events import EventLog
 from coterie.machine.machine import Machine
@@ -180,6 +181,7 @@ def build_node(host: Host) -> tuple[Node, GuardedReplica]:
         dumper=InlineDumper,
         background=later if world.plan.threaded else inline,
     )
+    _check_rules(node.machine)
     return node, GuardedReplica(node)
 
 
@@ -363,14 +365,21 @@ def _settle(world: World) -> None:
     world.log("world", f"all agree at {raft.top}")
 
 
+def _check_rules(loaded: Machine) -> None:
+    """Check the invariants of a state from a snapshot, which nodes do not."""
+    if broken := summary(loaded):
+        raise Violation("snapshots lose nothing", "; ".join(broken))
+
+
 def _check_load(machine: Machine, expected: bytes) -> None:
     """Check that a state machine is the same after it was dumped and loaded."""
     try:
-        loaded = Machine.load(machine.dump())
+        loaded = Machine.load(snapshot.decode(snapshot.save(machine)))
     except ValueError as error:
         raise Violation(
             "snapshots lose nothing", f"a snapshot cannot be loaded: {error}"
         ) from error
+    _check_rules(loaded)
     # A second dump would lack the same objects as the first one.
     if loaded.counts() != machine.counts():
         raise Violation("snapshots lose nothing", f"{loaded.counts()}; expected {machine.counts()}")

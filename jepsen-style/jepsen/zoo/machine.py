@@ -85,7 +85,7 @@ def _tokens_from_the_start() -> Off:
     """After loading a snapshot, tokens start at a lower value."""
     load = snapshot_module.load
 
-    def behind(core: Core, *rest: Any) -> snapshot_module.Head:
+    def behind(core: Core, *rest: Any) -> object:
         loaded = load(core, *rest)
         core.tokens.last -= 5
         return loaded
@@ -181,7 +181,7 @@ def _own_way() -> Off:
     load, renew = snapshot_module.load, Session.renew
     loaded: set[int] = set()
 
-    def marked(core: Core, *rest: Any) -> snapshot_module.Head:
+    def marked(core: Core, *rest: Any) -> object:
         head = load(core, *rest)
         loaded.update(session.token for session in core.sessions)
         return head

@@ -19,6 +19,8 @@ from jepsen.simulation.operators import backup_of
 from tests.cli.running import clean_environ, finish
 from tests.client.proxied_node import ProxiedNode, problem
 
+FULL_DISK = {"disk_bytes": 9, "disk_free_bytes": 0, "log_bytes": 9, "snapshot_error": "no space"}
+
 
 def node(name: str, **more: Any) -> dict[str, Any]:
     """Return a node as in `/v1/cluster`."""
@@ -100,6 +102,11 @@ class TestVerdicts:
                 {"nodes": [node("n2", expired_certificates=["tls_ca"])]},
                 {},
                 "the certificate in tls_ca of n2 has expired",
+            ),
+            (
+                {"nodes": [node("n2", storage=FULL_DISK)]},
+                {},
+                "n2 cannot write a snapshot, so its log grows: no space",
             ),
             ({}, {"http://a:1": "refused"}, "http://a:1 does not respond: refused"),
             (

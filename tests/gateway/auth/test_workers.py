@@ -10,11 +10,10 @@ from coterie.api.access import DeleteToken, SetRole, SetToken
 from coterie.api.schema.base import Command
 from coterie.api.sessions import OpenSession
 from coterie.api.tasks import Work
-from coterie.machine.machine import Machine
 from tests.gateway.auth.test_access import Caller, client, guarded
 from tests.gateway.auth.test_waits import DIGEST, WAIT, session_of
 from tests.gateway.conftest import MakeApi
-from tests.machine.snapshots import plain
+from tests.machine.snapshots import load_checked, plain
 from tests.polling import until
 
 WORK, LEAVE = "POST /v1/pools/p/work", "POST /v1/pools/p/leave"
@@ -58,7 +57,7 @@ async def test_a_silent_worker_loses_its_share(
     api.node.carry_out(change)
     assert await tasks(bob, theirs) == "bcdef"
     rows = plain(api.node.machine.dump())
-    assert plain(Machine.load(rows).dump()) == rows
+    assert plain(load_checked(rows).dump()) == rows
     # With the right, the share returns.
     await client(root, "ann", "use tasks")
     await put(root, "ghijklmn")

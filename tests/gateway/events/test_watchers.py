@@ -21,6 +21,7 @@ from coterie.machine.machine import Machine
 from coterie.node.api import NodeApi
 from coterie.wire import snapshot
 from tests.machine.all_walk import AllWalk
+from tests.machine.snapshots import load_checked
 from tests.machine.walk import Walk
 
 FILTERS = (
@@ -55,7 +56,7 @@ class Member:
     def leap(self, other: Member) -> None:
         """Load the snapshot of another node."""
         rows = snapshot.decode(snapshot.encode(other.machine.dump()))
-        self.machine, self._at = Machine.load(rows), other._at
+        self.machine, self._at = load_checked(rows), other._at
 
 
 class Client:

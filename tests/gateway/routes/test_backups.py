@@ -6,11 +6,15 @@ import asyncio
 import os
 from collections.abc import Callable
 
-from coterie.machine.machine import Machine
+import aiohttp
+import pytest
+from structlog.testing import capture_logs
+
 from coterie.storage.backups import BackupReader
 from coterie.wire import snapshot
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode
+from tests.machine.snapshots import load_checked
 from tests.polling import until
 
 MANY_JOBS = 250
@@ -31,7 +35,7 @@ async def test_download_the_state(any_api: Api) -> None:
     got = await any_api.get("/v1/cluster/backup")
     assert got.status == 200
     reader = BackupReader("a backup")
-    machine = Machine.load(snapshot.decode(reader.feed(got.raw)))
+    machine = load_checked(snapshot.decode(reader.feed(got.raw)))
     info = reader.finish()
     now = any_api.node.machine
     assert (info.index, info.last_token) == (machine.index, now.tokens.last)
@@ -63,3 +67,48 @@ async def test_a_client_that_disconnects_ends_its_backup(
 
     await until(is_free)
     assert api.node.status().nodes[0].backup_at_ms is not None
+
+
+async def restored(api: Api) -> None:
+    """Load a backup, and compare it with the state."""
+    chunks = BackupReader("a backup").feed((await api.get("/v1/cluster/backup")).raw)
+    assert [*load_checked(snapshot.decode(chunks)).dump()] == [*api.node.machine.dump()]
+
+
+async def test_the_stored_response_of_a_batch_with_labels_can_be_loaded(any_api: Api) -> None:
+    """It is the most deeply nested record."""
+    session = await any_api.open()
+    ticket = {"session": session, "ticket": "a", "labels": {"os": "ios"}}
+    assert (await any_api.post("/v1/resources/phones/tickets", ticket)).status == 201
+    claim = {"call": "POST /v1/resources/phones/claim", "session": session, "count": 1}
+    got = await any_api.post("/v1/batch", {"commands": [claim]}, headers={"Idempotency-Key": "k"})
+    assert b"ios" in got.raw
+    await restored(any_api)
+
+
+async def test_a_session_that_overtakes_its_own_wait_can_be_loaded(any_api: Api) -> None:
+    """Its waiting request gets the same grant at once."""
+    reader, writer, session = [await any_api.open() for _ in range(3)]
+    await any_api.acquire("a", reader, mode="shared")
+    any_api.start(any_api.acquire("a", writer, wait="10m"))
+    await any_api.until_queued("a", 1)
+    waiting = any_api.start(any_api.acquire("a", session, mode="shared", wait="10m"))
+    await any_api.until_queued("a", 2)
+    body = {"session": session, "locks": [{"name": "a", "mode": "shared"}], "priority": -1}
+    got = await any_api.post("/v1/locks/acquire", body)
+    assert got.status == 200, got.body
+    await restored(any_api)
+    assert (await waiting).body["token"] == got.body["locks"][0]["token"]
+
+
+async def test_an_unreadable_backup_is_not_completed(
+    make_api: MakeApi, solo: Callable[[], SoloNode]
+) -> None:
+    """It does not count as the last backup, and the log has the reason."""
+    api = await make_api(solo().node)
+    await api.post("/v1/tubes/mail/jobs", {"body": "x"})
+    api.node.machine.jobs.store.jobs[1].ttr_ms = None
+    with capture_logs() as lines, pytest.raises(aiohttp.ClientPayloadError):
+        await api.get("/v1/cluster/backup")
+    assert any('row "jobs": Expected `int`' in line.get("reason", "") for line in lines)
+    assert api.node.status().nodes[0].backup_at_ms is None

@@ -324,3 +324,15 @@ async def test_a_repeated_wait_shares_the_turn(any_api: Api) -> None:
     third = await wait(any_api, two, {"wait": "30s"}, headers=key)
     assert first.status == 200
     assert first.body == second.body == third.body
+
+
+async def test_a_client_cannot_choose_the_id_of_a_ticket(api: Api) -> None:
+    """Two joins with one id would leave an atomic batch half done."""
+    for name in "ab":
+        await api.post("/v1/fifos", {"name": name})
+    joins = [{"call": f"POST /v1/fifos/{name}/tickets"} for name in "ab"]
+    assert (await api.post("/v1/fifos/a/tickets", {"ticket": "mine"})).status == 400
+    chosen = [join | {"ticket": "mine"} for join in joins]
+    assert (await api.post("/v1/batch", {"commands": chosen, "atomic": True})).status == 400
+    assert (await api.post("/v1/batch", {"commands": joins, "atomic": True})).status == 200
+    assert api.node.machine.counts().fifo_tickets == 2

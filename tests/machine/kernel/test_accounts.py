@@ -52,6 +52,7 @@ from coterie.machine.primitives.locks import history
 from tests.machine import all_walk
 from tests.machine.drive import Drive
 from tests.machine.live_state import differences
+from tests.machine.snapshots import load_checked
 from tests.walks import scaled, walk_rng
 
 HOUR = 3_600_000
@@ -123,7 +124,7 @@ def test_accounts_follow_the_objects(
             else:
                 assert len(names) == numbers[collection]
         if index % 20 == 0:
-            assert [*differences(machine, Machine.load(machine.dump()))] == []
+            assert [*differences(machine, load_checked(machine.dump()))] == []
     drive, names = Drive(machine), machine.core.names
     drive.ask(*(CloseSession(session.id) for session in machine.sessions), node="n2")
     drive.at(machine.now_ms + 100 * HOUR)
@@ -389,7 +390,7 @@ def test_all_sessions_of_a_principal_are_revoked_in_steps(
         root.send(DeleteToken("a7", revoke_sessions=True))
     assert isinstance(ann.send(KeepAlive(last)), SessionRenewed)
     later = ann.open()
-    drive.machine = Machine.load(drive.machine.dump())
+    drive.machine = load_checked(drive.machine.dump())
     for now_ms in (1, 2, 3):
         drive.at(now_ms)
     assert isinstance(ann.send(KeepAlive(last)), Refusal if force else Revoked)

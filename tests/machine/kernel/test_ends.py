@@ -17,6 +17,7 @@ from coterie.api.tasks import NewTask, PutTasks, Work
 from coterie.api.tickets import ClaimTicket, IssueTicket
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
+from tests.machine.snapshots import load_checked
 from tests.machine.test_all import objects
 
 STEP = 3
@@ -72,7 +73,7 @@ def test_the_steps_have_the_result_of_one_step(kind: str, why: str) -> None:
     assert size(drive, session) >= 10
     while before := size(drive, session):
         assert why not in [event.what for event in drive.machine.core.events]
-        drive.machine = Machine.load(drive.machine.dump())
+        drive.machine = load_checked(drive.machine.dump())
         assert drive.machine.next_deadline_ms() == drive.machine.now_ms
         assert drive.one(KeepAlive(session)) == SessionExpired(session)
         assert size(drive, session) == max(0, before - STEP)

@@ -29,7 +29,7 @@ from coterie.machine.kernel.entry import Group, LogRequest, Origin, RequestId
 from coterie.machine.kernel.outcomes import RequestMemory, size_of
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
-from tests.machine.snapshots import reloaded
+from tests.machine.snapshots import load_checked, reloaded
 
 DAY_MS = limits.IDEMPOTENCY_KEY_MS
 
@@ -114,7 +114,7 @@ class TestNumbers:
         granted = LockGranted("door", second, 6, False)
         assert drive.outcomes[1] == ("n1", 4, granted)
         drive.entry(0, Group(Origin("n1", 1), 10, (), drive.machine.index - 1))
-        drive = Drive(Machine.load(drive.machine.dump()))
+        drive = Drive(load_checked(drive.machine.dump()))
         assert drive.resolved(seq=4) == granted
         drive.entry(0, Group(Origin("n1", 1), 10, (), drive.machine.index - 1))
         assert drive.resolved(seq=4) is None
@@ -311,7 +311,7 @@ class TestKeys:
         assert isinstance(refused, LockHeld)
         assert isinstance(ask(applied=drive.machine.index, node="n2"), Queued)
         rows = list(drive.machine.dump())
-        assert list(Machine.load(rows).dump()) == rows
+        assert list(load_checked(rows).dump()) == rows
         drive.ask(Abandon(1), node="n2")
         drive.ask(ReleaseLock(first, "door", 3))
         assert ask(applied=before, node="n3") == refused
@@ -391,7 +391,7 @@ class TestKeys:
         drive = Drive(Machine(level=level))
         for key in ("1 ann", "2 ann", "3", *(f"{number} bob" for number in range(10)), "4 ann"):
             drive.ask(PutJob("mail", b""), key=key, fingerprint=b"f")
-            drive = Drive(Machine.load(drive.machine.dump()))
+            drive = Drive(load_checked(drive.machine.dump()))
             drive.seqs["n1", 1] = 100 + drive.machine.index
         kept = {
             1: ["5 bob", "6 bob", "7 bob", "8 bob", "9 bob", "4 ann"],

@@ -13,8 +13,8 @@ from coterie.api.schema.base import Abandon, Command, Queued, Withdrawn
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.tasks import PutTasks, Work
 from coterie.api.tickets import ClaimTicket
-from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
+from tests.machine.snapshots import load_checked
 
 WAIT_MS = 5_000
 
@@ -51,7 +51,7 @@ def test_a_waiter_keeps_its_position_after_a_lost_connection(ask: Ask) -> None:
         assert position_of(drive.one(ask(session))) == position
     drive.ask(Abandon(drive.seqs["n1", 1] - 1))
     assert position_of(drive.one(ask(third))) == 2
-    drive = Drive(Machine.load(drive.machine.dump()))
+    drive = Drive(load_checked(drive.machine.dump()))
     assert position_of(drive.one(ask(first), node="n2", now_ms=limits.POSITION_KEPT_MS - 1)) == 1
 
 

@@ -34,6 +34,7 @@ from coterie.api.tasks import NewTask, PutTasks
 from coterie.api.tickets import IssueTicket
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
+from tests.machine.snapshots import load_checked
 
 DIGEST = "0" * 64
 
@@ -75,7 +76,7 @@ def test_roles_and_tokens_can_be_set_read_and_deleted() -> None:
     made = drive.one(SetToken("a7", DIGEST, "worker", ("mailer",), 1_000))
     assert made == TokenSet("a7", "worker", ("mailer",), machine.core.wall_ms + 1_000)
     assert machine.access.roles.names == {"mailer": ("use jobs/mail",)}
-    loaded = Machine.load(machine.dump())
+    loaded = load_checked(machine.dump())
     assert loaded.access.tokens.names == machine.access.tokens.names
     assert drive.one(DeleteRole("x")) == RoleNotFound("x")
     assert drive.one(DeleteToken("x")) == AccessTokenNotFound("x")
@@ -121,7 +122,7 @@ def test_a_quota_limits_all_kinds_of_objects() -> None:
     for kind, create in CREATE.items():
         assert refusal(drive.one(create("team-a/1"))) is None
         assert refusal(drive.one(create("team-b/1"))) is None
-        drive = Drive(Machine.load(drive.machine.dump()))
+        drive = Drive(load_checked(drive.machine.dump()))
         drive.seqs["n1", 1] = 1_000 + drive.machine.index
         assert drive.one(create("team-a/2")) == QueueFull(
             f'{COLLECTIONS[kind]} whose names begin with "team-a/"', 1
@@ -217,6 +218,6 @@ def test_the_bytes_of_a_job_move_with_it() -> None:
     assert used(drive.machine) == [500, 0, 500]
     (job,) = drive.one(ReserveJobs(("a",))).jobs
     drive.one(ReleaseJob(job.job, job.token, error=Failure("Error", "wrong")))
-    assert used(drive.machine) == used(Machine.load(drive.machine.dump())) == [0, 510, 510]
+    assert used(drive.machine) == used(load_checked(drive.machine.dump())) == [0, 510, 510]
     drive.one(PurgeTube("dead"))
     assert used(drive.machine) == [0, 0, 0]

@@ -50,7 +50,7 @@ from coterie.machine.kernel.primitive import Blocker
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.fifos.holds import HoldStatistics
 from tests.machine.drive import Drive, listed
-from tests.machine.snapshots import plain
+from tests.machine.snapshots import load_checked, load_exactly, plain
 
 WAIT, ACCEPT, DONE, UNUSED = 1000, 60, 200, 5000
 
@@ -576,7 +576,7 @@ class TestSnapshot:
     def test_a_loaded_machine_behaves_like_the_original(self) -> None:
         """It has the same rows and views, and returns the same outcomes."""
         drive = busy()
-        loaded = Machine.load(plain(drive.machine.dump()))
+        loaded = load_checked(plain(drive.machine.dump()))
         assert plain(loaded.dump()) == plain(drive.machine.dump())
         assert loaded.counts() == drive.machine.counts()
         assert listed(loaded.fifos, 40) == listed(drive.machine.fifos, 40)
@@ -645,7 +645,7 @@ class TestSnapshot:
         assert found[1][row][column] != value
         found[1][row][column] = value
         with pytest.raises(ValueError, match="invalid snapshot"):
-            Machine.load(rows)
+            load_exactly(rows)
 
     def test_raises_only_value_errors(self, rng: random.Random) -> None:
         """Any other rows make a machine that can be saved again."""
@@ -658,10 +658,10 @@ class TestSnapshot:
             record = rng.choice(target)
             record[rng.randrange(len(record))] = rng.choice(junk)
             try:
-                machine = Machine.load(rows)
+                machine = load_checked(rows)
             except ValueError:
                 continue
-            assert plain(Machine.load(plain(machine.dump())).dump()) == plain(machine.dump())
+            assert plain(load_checked(plain(machine.dump())).dump()) == plain(machine.dump())
 
 
 KEEP = LeaveFifo("q", "nobody")

@@ -66,7 +66,7 @@ from coterie.machine.undo import undo
 from coterie.wire import commands
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive, listed
-from tests.machine.snapshots import encoded_state, plain
+from tests.machine.snapshots import encoded_state, load_checked, load_exactly, plain
 
 MAIL = ("mail",)
 FAILURE = Failure("ValueError", "no such address")
@@ -861,7 +861,7 @@ class TestChecks:
             check = machine.jobs.checks[type(command)]
             refusal = check.refusal(command)
             assert encoded_state(machine) == before
-            other = Drive(Machine.load(plain(machine.dump())))
+            other = Drive(load_checked(plain(machine.dump())))
             other.seqs = dict(drive.seqs)
             outcome = other.one(command)
             if isinstance(outcome, Cancelled):
@@ -947,7 +947,7 @@ def busy() -> Drive:
 def test_a_loaded_machine_has_the_same_jobs() -> None:
     """And behaves like the original."""
     drive = busy()
-    loaded = Machine.load(plain(drive.machine.dump()))
+    loaded = load_checked(plain(drive.machine.dump()))
     assert plain(loaded.dump()) == plain(drive.machine.dump())
     assert loaded.counts() == drive.machine.counts()
     assert loaded.next_deadline_ms() == drive.machine.next_deadline_ms()
@@ -974,7 +974,7 @@ def test_a_snapshot_while_many_jobs_are_due(
     drive = Drive()
     drive.ask(*[put(delay_ms=10)] * 3, put("pics", delay_ms=10), now_ms=0)
     drive.at(10)
-    loaded = Machine.load(plain(drive.machine.dump()))
+    loaded = load_checked(plain(drive.machine.dump()))
     assert loaded.next_deadline_ms() == drive.machine.next_deadline_ms() == 11
 
 
@@ -1036,7 +1036,7 @@ def test_inconsistent_records_are_refused(
     (row,) = (row for row in rows if row[0] == kind)
     row[1][record][column] = value
     with pytest.raises(ValueError, match="invalid snapshot"):
-        Machine.load(rows)
+        load_exactly(rows)
 
 
 def test_missing_and_repeated_records_are_refused() -> None:
@@ -1055,7 +1055,7 @@ def test_missing_and_repeated_records_are_refused() -> None:
             more[-1][1] += 1
             for wrong in (less, more):
                 with pytest.raises(ValueError, match="invalid snapshot"):
-                    Machine.load(wrong)
+                    load_exactly(wrong)
 
 
 class TestKeptTubes:
@@ -1123,7 +1123,7 @@ class TestJobsOfOthers:
         drive.ask(put(ttr_ms=1_000), now_ms=0)
         (job,) = taken(drive, hold_ms=5_000)
         assert drive.one(TouchJob(1, job.token), now_ms=100) == Touched(1, "mail", 4_900)
-        for machine in (drive.machine, Machine.load(drive.machine.dump())):
+        for machine in (drive.machine, load_checked(drive.machine.dump())):
             assert machine.next_deadline_ms() == 5_000
         assert drive.one(TouchJob(1, job.token), now_ms=4_900) == Touched(1, "mail", 1_000)
         drive.at(5_899)

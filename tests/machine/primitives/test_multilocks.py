@@ -33,12 +33,13 @@ from coterie.api.schema.base import (
     Withdrawn,
 )
 from coterie.api.sessions import CloseSession, SessionWait
+from coterie.machine.invariants import summary
 from coterie.machine.kernel.primitive import Blocker
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands, snapshot
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive
-from tests.machine.snapshots import encoded_state
+from tests.machine.snapshots import encoded_state, load_checked, load_exactly
 
 
 def both(*names: str, shared: bool = False) -> tuple[tuple[str, bool], ...]:
@@ -197,7 +198,7 @@ def test_places_that_are_served_together_are_in_order_of_arrival_after_a_load_to
     drive.ask(AcquireLocks(cid, both("m", "z"), wait_ms=900))
     drive.ask(AcquireLocks(cid, both("a", "m"), wait_ms=900))
     drive.ask(AcquireLock(cid, "m", priority=-1, wait_ms=900))
-    for one in (Drive(Machine.load(drive.machine.dump())), drive):
+    for one in (Drive(load_checked(drive.machine.dump())), drive):
         one.seqs = dict(drive.seqs)
         assert one.ask(ReleaseLock(ann, "m", 4)) == [
             LockReleased("m"),
@@ -370,7 +371,7 @@ def test_a_machine_from_a_snapshot_has_the_places() -> None:
     """Its rows are equal, and the waiter is granted the locks later."""
     steady = waiting()
     rows = list(steady.machine.dump())
-    moved = Drive(Machine.load(snapshot.decode(snapshot.encode(rows))))
+    moved = Drive(load_checked(snapshot.decode(snapshot.encode(rows))))
     moved.seqs = dict(steady.seqs)
     assert encoded_state(moved.machine) == list(map(cbor.encode, rows))
     outcomes: list[list[Outcome]] = [
@@ -384,10 +385,10 @@ def test_a_machine_from_a_snapshot_has_the_places() -> None:
     ("field", "value", "message"),
     [
         (0, "9-no", "9-no"),
-        (1, ["b", "a"], "not in order of name"),
-        (1, ["b"], "no locks or modes"),
-        (1, ["a", "c"], "could have been granted"),
-        (4, 9, "too large"),
+        (1, ["b", "a"], "name their locks in order"),
+        (1, ["b"], "no state is saved as"),
+        (1, ["a", "c"], "no waiter could be granted"),
+        (4, 9, "which is missing"),
     ],
 )
 def test_a_snapshot_that_contradicts_itself_is_refused(
@@ -398,7 +399,7 @@ def test_a_snapshot_that_contradicts_itself_is_refused(
     (row,) = (row for row in rows if row[0] == "lock multis")
     row[1][0][field] = value
     with pytest.raises(ValueError, match=message):
-        Machine.load(rows)
+        load_exactly(rows)
 
 
 def test_names_inside_are_bounded_as_all_names_are() -> None:
@@ -410,3 +411,17 @@ def test_names_inside_are_bounded_as_all_names_are() -> None:
             commands.decode(commands.encode(ReleaseLocks("1-s", ((name, 1),))))
     command = AcquireLocks("1-s", (("ä" * 100, False),), 3, 4)
     assert commands.decode(commands.encode(command)) == command
+
+
+def test_a_shared_holder_that_also_waits_is_never_upgraded() -> None:
+    """Version 0.3.0 could write such a state. It then granted exclusive mode beside the other holder."""
+    drive = Drive()
+    reader, second, writer, waiter = drive.open(*[60_000] * 4)
+    _, own = drive.ask(AcquireLock(reader, "a", True), AcquireLock(second, "a", True))
+    drive.ask(AcquireLock(writer, "a", wait_ms=100), AcquireLock(waiter, "a", True, wait_ms=900))
+    rows = [*drive.machine.dump()]
+    next(row for row in rows if row[0] == "lock places")[1][1][1] = second
+    drive.machine = Machine.load(rows)
+    assert summary(drive.machine) == ['lock "a": expected that no holder waits for it']
+    assert drive.at(100)[-1] == own
+    assert summary(drive.machine) == []

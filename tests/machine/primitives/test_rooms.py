@@ -21,9 +21,8 @@ from coterie.api.rooms import (
     SetRoom,
 )
 from coterie.api.schema.base import QueueFull
-from coterie.machine.machine import Machine
 from tests.machine.drive import Drive, listed
-from tests.machine.snapshots import plain
+from tests.machine.snapshots import load_checked, load_exactly, plain
 
 EVERY = 20_000
 
@@ -61,7 +60,7 @@ class TestPlaces:
         ((_, (record,)),) = [row for row in rows if row[0] == "rooms"]
         joined = 5
         record[joined] = 2**60
-        drive.machine = Machine.load(rows)
+        drive.machine = load_checked(rows)
         place = drive.one(JoinRoom("r"))
         assert isinstance(place, RoomJoined)
         assert (place.position, place.eta_ms) == (2**60 + 1, limits.ROOM_ETA_MS_MAX)
@@ -353,7 +352,7 @@ class TestSnapshot:
     def test_a_loaded_machine_behaves_like_the_original(self) -> None:
         """It has the same rows and views, and makes the same steps."""
         drive = busy()
-        loaded = Machine.load(plain(drive.machine.dump()))
+        loaded = load_checked(plain(drive.machine.dump()))
         assert plain(loaded.dump()) == plain(drive.machine.dump())
         assert listed(loaded.rooms, EVERY) == listed(drive.machine.rooms, EVERY)
         assert loaded.counts() == drive.machine.counts()
@@ -398,7 +397,7 @@ class TestSnapshot:
         assert found[1][row][column] != value
         found[1][row][column] = value
         with pytest.raises(ValueError, match="invalid snapshot"):
-            Machine.load(rows)
+            load_exactly(rows)
 
     def test_raises_only_value_errors(self, rng: random.Random) -> None:
         """Any other rows make a machine that can be saved again."""
@@ -410,7 +409,7 @@ class TestSnapshot:
             record = rng.choice(target)
             record[rng.randrange(len(record))] = rng.choice(junk)
             try:
-                machine = Machine.load(rows)
+                machine = load_checked(rows)
             except ValueError:
                 continue
-            assert plain(Machine.load(plain(machine.dump())).dump()) == plain(machine.dump())
+            assert plain(load_checked(plain(machine.dump())).dump()) == plain(machine.dump())

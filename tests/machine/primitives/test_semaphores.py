@@ -38,7 +38,7 @@ from coterie.machine.kernel.primitive import Blocker
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive, listed
 from tests.machine.primitives.semaphore_model import view_of
-from tests.machine.snapshots import plain, reloaded
+from tests.machine.snapshots import load_checked, plain, reloaded
 
 
 def ask(session: str, units: int = 1, wait_ms: int = 0, priority: int = 0) -> AcquireSemaphore:
@@ -381,4 +381,4 @@ class TestSnapshots:
         (row,) = (row for row in rows if row[0] == kind)
         row[1][0][column] = value
         with pytest.raises(ValueError, match="invalid snapshot"):
-            Machine.load(rows)
+            load_checked(rows)

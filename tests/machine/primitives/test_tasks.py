@@ -54,9 +54,9 @@ from coterie.api.tasks import (
     Work,
     Worked,
 )
-from coterie.machine.machine import Machine
 from coterie.wire import cbor, snapshot
 from tests.machine.drive import Drive
+from tests.machine.snapshots import load_checked, load_exactly
 
 
 class WallDrive(Drive):
@@ -660,7 +660,7 @@ class TestSlots:
         fired = []
         for _ in range(3):
             assert drive.machine.next_wall_ms() == 2_000
-            drive.machine = Machine.load(drive.machine.dump())
+            drive.machine = load_checked(drive.machine.dump())
             drive.wall(2_050)
             fired.append([task for what, _, task in drive.events() if what == "fired"])
         assert fired == [["a", "b"], ["c", "d"], ["e"]]
@@ -845,7 +845,7 @@ def plain(drive: Drive) -> list[Any]:
 class TestSnapshot:
     def test_a_loaded_machine_behaves_like_the_original(self) -> None:
         drive = busy()
-        loaded = WallDrive(Machine.load(plain(drive)))
+        loaded = WallDrive(load_checked(plain(drive)))
         loaded.seqs = dict(drive.seqs)
         assert plain(loaded) == plain(drive)
         assert loaded.machine.counts() == drive.machine.counts()
@@ -899,7 +899,7 @@ class TestSnapshot:
         assert row[1][number][column] != value
         row[1][number][column] = value
         with pytest.raises(ValueError, match="invalid snapshot"):
-            Machine.load(rows)
+            load_exactly(rows)
 
     def test_records_in_another_order_are_refused(self) -> None:
         for table in ("pools", "pool workers", "tasks", "task timings", "task runs"):
@@ -907,7 +907,7 @@ class TestSnapshot:
             (row,) = (row for row in rows if row[0] == table)
             row[1].reverse()
             with pytest.raises(ValueError, match="invalid snapshot"):
-                Machine.load(rows)
+                load_exactly(rows)
 
 
 def test_blockers_are_holders_and_earlier_waiters() -> None:

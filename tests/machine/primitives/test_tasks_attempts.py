@@ -22,8 +22,8 @@ from coterie.api.tasks import (
     Work,
     Worked,
 )
-from coterie.machine.machine import Machine
 from tests.machine.primitives.test_tasks import WallDrive, put, scheduled
+from tests.machine.snapshots import load_checked
 
 WHY = Failure("ValueError", "no such file")
 
@@ -169,7 +169,7 @@ class TestFailures:
         drive.ask(limited("a", 1), put("b"))
         drive.work(two, only=("c",))
         drive.ask(ReleaseTasks(one, "p", drive.held(one), 100, WHY))
-        loaded = Machine.load(drive.machine.dump())
+        loaded = load_checked(drive.machine.dump())
         assert list(loaded.dump()) == list(drive.machine.dump())
         for id in "ab":
             assert loaded.tasks.task_view("p", id, 0) == drive.machine.tasks.task_view("p", id, 0)

@@ -20,9 +20,9 @@ from coterie.api.tasks import (
     Work,
     Worked,
 )
-from coterie.machine.machine import Machine
 from coterie.machine.primitives.tasks.pools import Pool
 from tests.machine.primitives.test_tasks import WallDrive, put
+from tests.machine.snapshots import load_checked
 
 TAKE_AWAY = {
     "removed": RemoveTask("p", "a"),
@@ -59,7 +59,7 @@ class TestTakenAway:
         drive.ask(put("a"))
         held = drive.held(one)
         drive.ask(TAKE_AWAY[how], put("a"))
-        drive.machine = Machine.load(drive.machine.dump())
+        drive.machine = load_checked(drive.machine.dump())
         drive.work(one, limit=0, confirm=True)
         assert "a" not in drive.ids(two, only=("a",))
         assert drive.task().runs[0].state == "blocked"

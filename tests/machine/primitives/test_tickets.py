@@ -43,7 +43,7 @@ from coterie.machine.kernel.primitive import Blocker
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive, listed
 from tests.machine.primitives.ticket_model import resource_view, ticket_view
-from tests.machine.snapshots import plain, reloaded
+from tests.machine.snapshots import load_exactly, plain, reloaded
 
 
 def issue(session: str, ticket: str, data: bytes | None = None, **more: Any) -> IssueTicket:
@@ -536,4 +536,4 @@ class TestSnapshots:
         (row,) = (row for row in rows if row[0] == kind)
         row[1][record][column] = value
         with pytest.raises(ValueError, match="invalid snapshot"):
-            Machine.load(rows)
+            load_exactly(rows)

@@ -38,7 +38,7 @@ from coterie.api.tickets import (
 from coterie.machine.kernel import ksuids
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive, listed
-from tests.machine.snapshots import reloaded
+from tests.machine.snapshots import load_checked, reloaded
 from tests.walks import mostly_long, scaled, walk_rng
 
 SWEEP_MS = 500
@@ -182,7 +182,7 @@ def test_a_sweep_emits_events_in_order_of_issue() -> None:
     (native,) = drive.open(100_000)
     drive.ask(ClaimTicket(native, "r", ticket="a"), ClaimTicket(native, "r", ticket="b"))
     drive.ask(CloseSession(second), CloseSession(first))
-    for one in (Drive(Machine.load(drive.machine.dump())), drive):
+    for one in (Drive(load_checked(drive.machine.dump())), drive):
         one.at(SWEEP_MS)
         ((_, events),) = one.machine.history.after(one.machine.index - 1)
         assert [dict(event.more)["ticket"] for event in events] == ["a", "b"]

@@ -50,8 +50,8 @@ Examples:
   coterie backup --every 1h --keep 24 /backups
   coterie backup verify /backups/orders.backup
 
-Exit codes: 0 success, 1 the file cannot be written, or is not a complete backup, 2 invalid arguments,
-4 no node has sent a complete backup.
+Exit codes: 0 success, 1 the file cannot be written, is not a complete backup, or breaks rules, 2 invalid
+arguments, 4 no node has sent a complete backup.
 """
 
 
@@ -110,13 +110,18 @@ def create(
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, exists=True))
 @format_option
 def verify(file: Path, output: str | None) -> None:
-    """Check that FILE can be restored, and show its contents."""
+    """Check that FILE can be restored, and show its contents.
+
+    It checks checksums, types, and the rules between objects, such as "an exclusive holder is the only one".
+    """
+    from coterie.api.schema.levels import LevelNotSupported
+    from coterie.machine import invariants
     from coterie.node.recovery import read_backup
     from coterie.storage.backups import BackupInvalid
 
     try:
         info, machine = read_backup(file)
-    except (BackupInvalid, OSError, ValueError) as error:
+    except (BackupInvalid, LevelNotSupported, OSError, ValueError) as error:
         exit_with(exits.REFUSED, f"coterie backup: {error}")
     counts = msgspec.to_builtins(machine.counts())
     fields = {
@@ -133,6 +138,12 @@ def verify(file: Path, output: str | None) -> None:
     }
     text = rendering.detail(fields, rendering.format_of(output))
     rendering.echo(output, fields, name=info.cluster, text=text)
+    if broken := invariants.summary(machine):
+        exit_with(
+            exits.REFUSED,
+            f"coterie backup: {file} is complete, but a bug has left objects that break these rules; "
+            "a restore needs --accept-broken-rules:\n  " + "\n  ".join(broken),
+        )
 
 
 def _back_up(
@@ -176,7 +187,7 @@ class _DownloadFailed(Exception):
 def _save(
     file: Path, endpoints: tuple[str, ...], until_s: float, *, is_folder: bool
 ) -> tuple[BackupInfo, int, Path]:
-    """Write to a temporary file, and rename it when it is complete and durable."""
+    """Write to a temporary file, and rename it when it is durable and has been read back."""
     folder = file if is_folder else file.parent
     temporary = folder / f".{'new' if is_folder else file.name}.{os.getpid()}.backup.tmp"
     try:
@@ -186,6 +197,7 @@ def _save(
             info, size = _download(endpoints, until_s, opened)
             opened.flush()
             os.fsync(opened.fileno())
+        _read_back(temporary)
         if is_folder:
             at = datetime.fromtimestamp(info.wall_ms / 1_000, UTC)
             file = folder / f"{info.cluster}-{at:%Y%m%dT%H%M%SZ}.backup"
@@ -198,6 +210,17 @@ def _save(
     finally:
         os.close(directory)
     return info, size, file
+
+
+def _read_back(file: Path) -> None:
+    """Raise OSError unless the file has the bytes that the node has decoded and sent."""
+    from coterie.storage.backups import BackupInvalid, BackupReader, read_state
+
+    try:
+        for _ in read_state(file, BackupReader(str(file))):
+            pass
+    except BackupInvalid as error:
+        raise OSError("the disk returns other bytes than were written") from error
 
 
 def _delete_old(folder: Path, cluster: str, keep: int) -> None:
@@ -273,6 +296,10 @@ def _pieces(url: str) -> Iterator[bytes]:
         with error, contextlib.suppress(ValueError, KeyError, TypeError):
             raise _DownloadFailed(f"{url}: {json.load(error)['detail']}") from None
         raise _DownloadFailed(f"{url}: {error}") from None
+    except http.client.IncompleteRead:
+        raise _DownloadFailed(
+            f"{url}: the node has not completed the backup; see its log"
+        ) from None
     except (OSError, http.client.HTTPException) as error:
         reason = error.reason if isinstance(error, urllib.error.URLError) else error
         raise _DownloadFailed(f"{url}: {str(reason) or type(error).__name__}") from None

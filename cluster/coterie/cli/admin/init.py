@@ -89,12 +89,19 @@ restore_options = stacked(
     metavar="FILE",
     help="Begin with the state in this backup; - is standard input.",
 )
+@click.option(
+    "--accept-broken-rules",
+    is_flag=True,
+    help="Restore a backup although coterie backup verify reports broken rules.",
+)
 @click.option("--if-needed", is_flag=True, help="Succeed if the cluster exists; for scripts.")
 @restore_options
 def command(backup: IO[bytes] | None, if_needed: bool, **options: Any) -> None:
     """Found a cluster from running empty nodes, or restore one from a backup."""
     if backup is None and (options["above"] is not None or options["keep_tokens"] is not None):
         raise click.UsageError("--above and --keep-tokens need --from-backup")
+    if backup is None and options["accept_broken_rules"]:
+        raise click.UsageError("--accept-broken-rules needs --from-backup")
     found("coterie init", backup, if_needed=if_needed, **options)
 
 
@@ -104,6 +111,7 @@ def found(
     *,
     above: int | None,
     keep_tokens: str | None,
+    accept_broken_rules: bool,
     wait_ms: int,
     endpoints: tuple[str, ...],
     if_needed: bool = False,
@@ -117,7 +125,12 @@ def found(
             if backup is not None:
                 name = secrets.token_hex(8)
                 info = nodes.upload(name, backup)
-                body = {"backup": name, "above": above or 0, "keep_tokens": _ids(keep_tokens)}
+                body = {
+                    "backup": name,
+                    "above": above or 0,
+                    "keep_tokens": _ids(keep_tokens),
+                    "accept_broken_rules": accept_broken_rules,
+                }
             first = nodes.init(body)
         except Refused as error:
             if not (if_needed and error.code == "already_initialized"):

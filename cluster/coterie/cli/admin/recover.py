@@ -10,7 +10,7 @@ import click
 
 from coterie.cli.admin.init import found, restore_options
 from coterie.cli.support import exits
-from coterie.cli.support.options import exit_with
+from coterie.cli.support.options import echo_err, exit_with
 
 EPILOG = """
 Use it only if a majority of the nodes is lost for good; otherwise, start the remaining nodes. Writes that
@@ -47,8 +47,11 @@ def command(old: tuple[Path, ...], **options: Any) -> None:
 
     with tempfile.TemporaryFile() as backup:
         try:
-            back_up_newest(old, backup.fileno())
+            broken = back_up_newest(old, backup.fileno())
         except (FolderUnusable, OSError) as error:
             exit_with(exits.REFUSED, f"coterie recover: {error}")
+        # These folders are the last copy, so a broken rule must not stop the recovery.
+        for rule in broken:
+            echo_err(f"warning: the state breaks a rule: {rule}")
         backup.seek(0)
-        found("coterie recover", backup, **options)
+        found("coterie recover", backup, accept_broken_rules=True, **options)

@@ -203,27 +203,37 @@ def _problems(best: ClusterView, silent: dict[str, str]) -> Iterator[Problem]:
             "stop the node that differs from the others, keep its data, and replace it",
         )
     for node in best.nodes:
-        if node.diverged:
-            yield Problem(
-                f"{node.id} has a wrong state and does not serve requests: restart it; if this comes "
-                "back, replace it",
-                "keep its data folder and its log for a bug report",
-            )
-        if node.access is False and any(other.access for other in best.nodes):
-            yield Problem(
-                f"{node.id} has no access control, unlike other nodes: its clients may do everything",
-                "set access = true, and restart it",
-            )
-        for name in node.expired_certificates:
-            yield Problem(
-                f"the certificate in {name} of {node.id} has expired: new connections fail",
-                "replace the files; running nodes load them within 30 s",
-            )
+        yield from _reported_by(node, best)
     if best.failures_tolerated == 0 and best.voters and len(best.nodes) > 1:
         yield Problem(
             f"the cluster tolerates no failure of a voter ({', '.join(best.voters)}): repair failed "
             "voters, or have at least three (coterie members promote, coterie members add)",
             "coterie members shows the role of each node",
+        )
+
+
+def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
+    """Yield the problems that a node has reported about itself."""
+    if node.diverged:
+        yield Problem(
+            f"{node.id} has a wrong state and does not serve requests: restart it; if this comes "
+            "back, replace it",
+            "keep its data folder and its log for a bug report",
+        )
+    elif node.storage and node.storage.snapshot_error:
+        yield Problem(
+            f"{node.id} cannot write a snapshot, so its log grows: {node.storage.snapshot_error}",
+            "nothing is lost, and it tries again; check its disk and memory, or report a bug",
+        )
+    if node.access is False and any(other.access for other in best.nodes):
+        yield Problem(
+            f"{node.id} has no access control, unlike other nodes: its clients may do everything",
+            "set access = true, and restart it",
+        )
+    for name in node.expired_certificates:
+        yield Problem(
+            f"the certificate in {name} of {node.id} has expired: new connections fail",
+            "replace the files; running nodes load them within 30 s",
         )
 
 

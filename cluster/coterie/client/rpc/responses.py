@@ -1022,13 +1022,18 @@ class Explained(Result, frozen=True, kw_only=True):
 
 
 class Storage(Result, frozen=True, kw_only=True):
-    """The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970."""
+    """The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970.
+
+    `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its
+    log, and tries again.
+    """
 
     disk_bytes: int
     disk_free_bytes: int
     log_bytes: int
     snapshot_bytes: int | None = None
     snapshot_at_ms: int | None = None
+    snapshot_error: str | None = None
 
 
 class NodeView(Result, frozen=True, kw_only=True):

@@ -35,9 +35,11 @@ async def init(node: NodeApi, request: ParsedRequest) -> Response:
     """Found a cluster, and return its state."""
     body, restore = request.body, None
     if body.backup is not None:
-        restore = RestoreOptions(body.backup, body.above, body.keep_tokens)
-    elif body.above or body.keep_tokens is not None:
-        raise bad_request("backup", "is missing, and required with above and keep_tokens")
+        restore = RestoreOptions(
+            body.backup, body.above, body.keep_tokens, body.accept_broken_rules
+        )
+    elif body.above or body.keep_tokens is not None or body.accept_broken_rules:
+        raise bad_request("backup", "is missing, and required with the options of a restore")
     await wait_for_reply(partial(node.init, restore), asyncio.get_running_loop())
     return await show(node, request)
 

@@ -118,6 +118,11 @@ def storage_metrics(engine: Engine, folder: Path) -> Iterator[MetricValue]:
         engine.elections_started,
         only_rises=True,
     )
+    yield MetricValue(
+        "coterie_snapshot_failing",
+        "1 if the last attempt to write a snapshot has failed.",
+        int(engine.snapshot_error is not None),
+    )
     used = measure_storage(engine, folder)
     if used is None:
         return

@@ -107,7 +107,8 @@ class Table(NamedTuple):
         kind: unique name.
         record: type of the records.
         dump: returns all records, in an order that depends only on the state.
-        load: adds them to an empty primitive. ValueError, KeyError: they are not valid.
+        load: adds them to an empty primitive. It must accept whatever `dump` returns; rules belong in
+            `machine/invariants.py`.
     """
 
     kind: str

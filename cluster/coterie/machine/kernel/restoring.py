@@ -1,15 +1,10 @@
-"""Loading a snapshot: grants and queue entries of all primitives, and the rules between them."""
+"""Connect the records of a snapshot: grants and queue entries of all primitives, and their sessions."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from operator import attrgetter
-from typing import TypeVar
-
+from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.kernel.sessions import Owned, Session, Sessions
 from coterie.machine.kernel.waits import QueueEntry
-
-R = TypeVar("R")
 
 
 class Restoring:
@@ -17,48 +12,37 @@ class Restoring:
 
     Attributes:
         entries: queue entries by arrival.
+        missing: placeholders for sessions that records name, but that the snapshot does not have.
     """
 
-    def __init__(self, sessions: Sessions, last_token: int, arrivals: int) -> None:
+    def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
-        self._last_token = last_token
-        self._arrivals = arrivals
-        self._tokens: set[int] = set()
         self.entries: dict[int, QueueEntry] = {}
+        self.missing: list[Session] = []
 
     def session(self, session_id: str) -> Session:
-        """Return the live session with this id.
+        """Return the session with this id, or a placeholder that exists until `finish`.
 
-        Raises:
-            KeyError: there is none.
+        If a bug has left a grant without its session, the running nodes still have this grant. A node
+        that starts must get the same state.
         """
-        session = self._sessions.get(session_id)
+        session = self._sessions.owner(session_id)
         if session is None:
-            raise KeyError(session_id)
+            session = Session(session_id, 0, 0, DISARMED, None, None)
+            self._sessions.add(session)
+            self.missing.append(session)
         return session
 
     def own(self, session_id: str, owned_key: Owned, token: int) -> None:
         """Add a grant."""
-        self.token(token)
         session = self.session(session_id)
-        must(token not in self._tokens, "two grants have the same token")
-        must(owned_key not in session.owned, "a session holds an object twice")
-        self._tokens.add(token)
         session.owned[owned_key] = token
         if session.accounts is not None:
             session.accounts.count_grant(session.principal, owned_key, 1)
 
     def add_wait(self, entry: QueueEntry) -> None:
         """Add a queue entry."""
-        must(0 < entry.arrival <= self._arrivals, "the arrival of a queue entry is too large")
-        must(entry.arrival not in self.entries, "two queue entries have the same arrival")
-        if entry.session is not None:
-            self.session(entry.session)
         self.entries[entry.arrival] = entry
-
-    def token(self, token: int) -> None:
-        """Check that a token has been issued."""
-        must(0 < token <= self._last_token, "a token is larger than the last one")
 
     def finish(self) -> None:
         """Sort grants by their tokens, and add queue entries in order of arrival."""
@@ -69,28 +53,19 @@ class Restoring:
         for _, entry in sorted(self.entries.items()):
             if entry.session is not None:
                 self.session(entry.session).add_wait(entry)
+        for session in self.missing:
+            self._sessions.remove(session)
 
 
-def must(condition: bool, otherwise: str) -> None:
-    """Check a rule of snapshots.
+def check_reference(exists: bool, missing: str) -> None:
+    """Refuse to write a record that could not be loaded, because it names an object that is not written.
 
-    Raises:
-        ValueError: it is broken.
-    """
-    if not condition:
-        raise ValueError(f"invalid snapshot: {otherwise}")
-
-
-def in_order(records: Iterable[R], what: str, *fields: str) -> Iterator[R]:
-    """Iterate over records, and check that they are sorted by these fields, without duplicates.
+    Most records need no such check: they are written in a loop over the objects that they name.
 
     Args:
-        what: name of the records in the error message.
+        missing: describes that object, as in "the tube of a job".
+    Raises:
+        ValueError: it does not exist.
     """
-    key_of, last = attrgetter(*fields), None
-    for record in records:
-        key = key_of(record)
-        if last is not None and key <= last:
-            raise ValueError(f"invalid snapshot: {what} are not in order of {' and '.join(fields)}")
-        last = key
-        yield record
+    if not exists:
+        raise ValueError(f"{missing} does not exist")

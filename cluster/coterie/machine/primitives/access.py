@@ -8,6 +8,7 @@ from typing import ClassVar
 import msgspec
 from sortedcontainers import SortedDict
 
+from coterie.api import limits
 from coterie.api.access import (
     BUILT_IN_ROLES,
     QUOTAS_MAX,
@@ -36,7 +37,7 @@ from coterie.api.sessions import RevokeSessions
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Handler, Primitive, Record, Table, WeightedRows
-from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.restoring import Restoring
 
 
 class _RoleRecord(Record):
@@ -159,7 +160,8 @@ class Access(Primitive):
         limit = self._core.at_level(TOKENS_MAX)
         if id not in tokens and len(tokens) >= limit:
             return QueueFull("tokens", limit)
-        expires_ms = self._core.wall_ms + command.ttl_ms if command.ttl_ms else None
+        ends_ms = min(self._core.wall_ms + command.ttl_ms, limits.WALL_MS_MAX)
+        expires_ms = ends_ms if command.ttl_ms else None
         tokens[id] = AccessToken(id, command.digest, command.principal, command.roles, expires_ms)
         self.revision += 1
         return TokenSet(id, command.principal, command.roles, expires_ms)
@@ -196,16 +198,14 @@ class Access(Primitive):
 
     def _load_roles(self, records: Iterable[_RoleRecord], restoring: Restoring) -> None:
         for record in records:
-            must(record.role not in self.roles.names, "two roles have one name")
             self.roles.set(record.role, record.rights, record.rate)
 
     def _dump_tokens(self) -> WeightedRows:
         for token in self.tokens.names.values():
-            yield 1, msgspec.to_builtins(token)
+            yield 1 + len(token.roles), msgspec.to_builtins(token)
 
     def _load_tokens(self, records: Iterable[AccessToken], restoring: Restoring) -> None:
         for record in records:
-            must(record.id not in self.tokens.names, "two tokens have one id")
             self.tokens.names[record.id] = record
 
     def _dump_quotas(self) -> WeightedRows:
@@ -214,5 +214,4 @@ class Access(Primitive):
 
     def _load_quotas(self, records: Iterable[_QuotaRecord], restoring: Restoring) -> None:
         for record in records:
-            must(record.objects not in self.quotas.names, "two quotas are for the same objects")
             self.quotas.set(record.objects, record.limit)

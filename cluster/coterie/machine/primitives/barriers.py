@@ -17,7 +17,6 @@ from sortedcontainers import SortedDict
 
 from coterie.api.barriers import (
     BARRIERS_MAX,
-    SIZE_MAX,
     WAITERS_MAX,
     BarrierEntered,
     BarrierIncomplete,
@@ -42,7 +41,7 @@ from coterie.machine.kernel.primitive import (
     Table,
     WeightedRows,
 )
-from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import Parked, QueueEntry
@@ -371,8 +370,6 @@ class Barriers(Primitive):
 
     def _load_barriers(self, records: Iterable[_BarrierRecord], restoring: Restoring) -> None:
         for record in records:
-            must(record.name not in self._by_name, "two barriers have one name")
-            must(0 < record.size <= SIZE_MAX, "a barrier has an invalid size")
             self._store(_BARRIER.load(record))
 
     def _dump_members(self) -> WeightedRows:
@@ -394,16 +391,8 @@ class Barriers(Primitive):
             entry = _ENTRY.load(record)
             barrier = self._by_name[record.name]
             queue = barrier.leaving if record.is_leaving else barrier.entering
-            must(record.session not in queue, "a session waits twice at a barrier")
             queue[record.session] = entry
             restoring.add_wait(entry)
-        for barrier in self._by_name.values():
-            must(bool(barrier.members or barrier.entering), "a barrier is not in use")
-            must(not barrier.members or barrier.inside > 0, "a round did not end")
-            must(
-                bool(barrier.members) or len(barrier.entering) < barrier.size,
-                "a round did not begin",
-            )
 
 
 def _owned(name: str) -> Owned:

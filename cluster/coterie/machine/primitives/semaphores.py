@@ -58,7 +58,7 @@ from coterie.machine.kernel.primitive import (
     WeightedRows,
     target_in,
 )
-from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import Parked, QueueEntry
@@ -540,8 +540,7 @@ class Semaphores(Primitive):
             yield 1, _SEMAPHORE.dump(semaphore)
 
     def _load_semaphores(self, records: Iterable[_SemaphoreRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "semaphores", "name"):
-            must(record.limit >= 0, "a limit is below zero")
+        for record in records:
             semaphore = self._by_name[record.name] = _SEMAPHORE.load(record)
             self._core.accounts.add(semaphore)
 
@@ -551,8 +550,7 @@ class Semaphores(Primitive):
                 yield 1, _GRANT.dump(grant, name=name, token=token)
 
     def _load_grants(self, records: Iterable[_GrantRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "grants", "name", "token"):
-            must(record.units > 0, "a grant has no units")
+        for record in records:
             restoring.own(record.session, _owned(record.name, record.token), record.token)
             self._hold(self._by_name[record.name], record.token, _GRANT.load(record))
 
@@ -561,18 +559,10 @@ class Semaphores(Primitive):
 
     def _load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         for record in records:
-            must(record.units > 0, "a queue entry is for no units")
             entry = _ENTRY.load(record)
             semaphore = self._by_name[record.name]
             self._enter(semaphore, entry)
             restoring.add_wait(entry)
-        for semaphore in self._by_name.values():
-            if semaphore.queue:
-                units = semaphore.queue[0][2].units
-                must(
-                    not semaphore.fits(units) and not _is_too_small(semaphore, units),
-                    "a queue entry was not answered when it could be",
-                )
 
 
 def _owned(name: str, token: int) -> Owned:

@@ -19,7 +19,7 @@ from coterie.api.schema.base import SESSION_OBJECTS, QueueFull, Refusal
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Record, Table, WeightedRows
-from coterie.machine.kernel.restoring import Restoring, in_order
+from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned
 from coterie.machine.primitives.jobs.tubes import ID_BITS, KIND, Job, Tube
 
@@ -139,7 +139,7 @@ class KeptTubes:
         return ((1, record) for record in sorted(kept))
 
     def _load(self, records: Iterable[_KeptRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "kept tubes", "token"):
+        for record in records:
             restoring.own(record.session, _kept(record.tube), record.token)
             self._add(self._tubes[record.tube], record.session, record.token)
 

@@ -20,7 +20,7 @@ from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import FINISHED_JOBS_EXPIRE
 from coterie.machine.kernel.primitive import Record, Table, WeightedRows, weight_of
-from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.primitives.jobs.tubes import ID_BITS, ID_MASK, Job, JobCounters
 
@@ -185,9 +185,5 @@ class FinishedJobs:
 
     def _load(self, records: Iterable[FinishedJob], _: Restoring) -> None:
         for job in records:
-            must(
-                0 < job.id <= ID_MASK and job.id not in self.by_id,
-                "a finished job has an invalid id",
-            )
             self._add(job)
         self._arm()

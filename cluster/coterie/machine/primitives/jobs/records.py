@@ -1,4 +1,4 @@
-"""Jobs in a snapshot: the records, and their checks when a snapshot is loaded.
+"""The records of jobs in a snapshot.
 
 job counters: one record. tubes: by name. job groups: by tube and name. jobs: by id.
 reservations: in order of grant. kept tubes: as sessions began to keep them. finished jobs: oldest first.
@@ -9,15 +9,15 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from operator import attrgetter
-from typing import ClassVar
+from typing import Annotated, ClassVar
 
-from msgspec.structs import astuple
+from msgspec import Meta
+from msgspec.structs import asdict
 
-from coterie.api import limits
 from coterie.api.jobs import DeadLetter, GroupLimit, Rate
 from coterie.api.schema.levels import needed_by, plain
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
-from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.jobs import compat, rates
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import (
@@ -94,7 +94,7 @@ class _JobRecord(Record):
     ttr_ms: int
     created_ms: int
     due_ms: int
-    state: int
+    state: Annotated[int, Meta(ge=READY, le=BURIED)]
     rank: int
     dead_letter: DeadLetter | None
     at_ms: int | None
@@ -175,12 +175,9 @@ class _Rows:
         yield 1, [getattr(self._store, name) for name in _CountersRecord.__struct_fields__]
 
     def load_counters(self, records: Iterable[_CountersRecord], _: Restoring) -> None:
-        store, found = self._store, [astuple(record) for record in records]
-        must(len(found) == 1, "there must be one record with counters of jobs")
-        must(min(found[0]) >= 0, "a counter is below zero")
-        for name, value in zip(_CountersRecord.__struct_fields__, found[0], strict=True):
-            setattr(store, name, value)
-        must(store.skipped <= store.last_id, "more ids were skipped than exist")
+        for record in records:
+            for name, value in asdict(record).items():
+                setattr(self._store, name, value)
 
     def dump_tubes(self) -> WeightedRows:
         for tube in self._store.tubes.values():
@@ -189,21 +186,13 @@ class _Rows:
             yield 1, _TUBE.dump(tube, paused_for_ms=for_ms, resumes_ms=ends_ms)
 
     def load_tubes(self, records: Iterable[_TubeRecord], _: Restoring) -> None:
-        store, numbers = self._store, set[int]()
-        for record in in_order(records, "tubes", "name"):
-            must(0 < record.number <= store.tubes_made, "a tube was never made")
-            must(record.number not in numbers, "two tubes have one number")
-            numbers.add(record.number)
+        store = self._store
+        for record in records:
             tube = store.tubes[record.name] = _TUBE.load(record, jobs=store.jobs)
             store.core.accounts.add(tube)
             rates.throttle(store.core, tube)
-            if record.paused_for_ms is not None:
-                must(record.resumes_ms is not None, "a pause has no end")
-                assert record.resumes_ms is not None
-                must(record.resumes_ms >= 0, "a pause has no end")
+            if record.paused_for_ms is not None and record.resumes_ms is not None:
                 store.pause(tube, record.paused_for_ms, record.resumes_ms)
-            else:
-                must(record.resumes_ms is None, "a tube that is not paused has the end of a pause")
 
     def dump_groups(self) -> WeightedRows:
         for tube in self._store.tubes.values():
@@ -213,12 +202,12 @@ class _Rows:
 
     def load_groups(self, records: Iterable[_GroupRecord], restoring: Restoring) -> None:
         store = self._store
-        for record in in_order(records, "job groups", "tube", "name"):
-            restoring.token(record.turn)
+        for record in records:
             store.groups_of(store.tubes[record.tube])[record.name] = Group(record.turn)
 
     def dump_jobs(self) -> WeightedRows:
         for job in self._store.jobs.values():
+            check_reference(job.tube.name in self._store.tubes, "the tube of a job")
             row = _JOB.dump(
                 job,
                 tube=job.tube.name,
@@ -229,31 +218,10 @@ class _Rows:
             yield weight_of(job.size), row
 
     def load_jobs(self, records: Iterable[_JobRecord], _: Restoring) -> None:
-        store, burials = self._store, set[int]()
-        for record in in_order(records, "jobs", "id"):
-            must(0 < record.id <= store.last_id, "the id of a job was never assigned")
-            must(READY <= record.state <= BURIED, "a job is in no state")
-            must(record.ttr_ms >= limits.JOB_TTR_MS_MIN, "a job has no TTR")
-            has_due = record.due_ms >= -limits.JOB_LENGTH_MS_MAX
-            must(has_due or record.due_ms == NOT_BY_DUE, "a job has no due time")
-            must(
-                record.rank > 0 if record.state in {DELAYED, BURIED} else record.rank == 0,
-                "a job has an invalid rank",
-            )
-            must(
-                record.at_ms is None or record.state == DELAYED,
-                "a job that is not delayed has a date",
-            )
+        store = self._store
+        for record in records:
             tube = store.tubes[record.tube]
             job = (_JOB if record.due_ms == NOT_BY_DUE else _DUE_JOB).load(record, tube=tube)
-            must(
-                not job.has_live_key or tube.job_of(record.key or "") is None,
-                "two jobs have one key",
-            )
-            must(
-                job.group is None or job.group in store.groups_of(tube),
-                "a job has an unknown group",
-            )
             store.add(job)
             if job.state == READY:
                 job.mark_ready()
@@ -262,16 +230,11 @@ class _Rows:
                 if record.at_ms is not None:
                     store.set_date(job, record.at_ms)
             elif job.state == BURIED:
-                must(record.rank <= store.burials, "a job was never buried")
-                must(record.rank not in burials, "two jobs have the same burial number")
-                burials.add(record.rank)
                 job.mark_buried(record.rank)
         unreserved = (job for job in store.jobs.values() if job.state != RESERVED)
         store.enqueue_all(unreserved)
         for tube in store.tubes.values():
             store.arm(tube)
-            if tube.groups is not None:
-                must(all(one.size for one in tube.groups.by_name.values()), "a group has no job")
 
     def dump_holds(self) -> WeightedRows:
         tubes = self._store.tubes.values()
@@ -283,14 +246,9 @@ class _Rows:
     def load_holds(self, records: Iterable[_HoldRecord], restoring: Restoring) -> None:
         store = self._store
         reserved: list[Job] = []
-        for record in in_order(records, "reservations", "token"):
-            must(record.deadline_ms >= 0, "a reservation has no end")
+        for record in records:
             job = store.jobs[record.job]
-            must(job.state == RESERVED, "a job that is not reserved has a reservation")
-            must(job.hold is None, "a job is reserved twice")
-            if record.session is None:
-                restoring.token(record.token)
-            else:
+            if record.session is not None:
                 owned_key = (KIND, job.tube.name, str(job.id))
                 restoring.own(record.session, owned_key, record.token)
             hold = _HOLD.load(record)
@@ -298,34 +256,19 @@ class _Rows:
             store.arm_hold(hold)
             reserved.append(job)
         store.enqueue_all(reserved)
-        must(
-            len(reserved) == sum(job.state == RESERVED for job in store.jobs.values()),
-            "a reserved job has no reservation",
-        )
 
     def dump_entries(self) -> WeightedRows:
         for entry in self._store.entries():
+            for name in entry.names:
+                check_reference(name in self._store.tubes, "the tube of a waiting worker")
             yield len(entry.tubes), _ENTRY.dump(entry, tubes=entry.names)
 
     def load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         store = self._store
-        last = ("", 0)
         entries: list[TubeQueueEntry] = []
         for record in records:
-            must(record.tubes != (), "a queue entry has no tube")
-            must(last < (record.tubes[0], record.arrival), "queue entries are not in order")
-            must(len(set(record.tubes)) == len(record.tubes), "a queue entry names a tube twice")
-            must(record.limit > 0, "a waiter wants no jobs")
-            must(
-                record.hold_ms is None or record.hold_ms > 0,
-                "a waiter wants a reservation of no length",
-            )
-            last = (record.tubes[0], record.arrival)
             tubes = tuple(store.tubes[name] for name in record.tubes)
             entries.append(_ENTRY.load(record, name=record.tubes[0], tubes=tubes))
             restoring.add_wait(entries[-1])
         for entry in sorted(entries, key=attrgetter("arrival")):
             store.enter(entry)
-        for tube in store.tubes.values():
-            must(tube.is_needed, "a tube is not needed")
-            must(not (tube.waiters and tube.is_available), "a worker waits although a job is ready")

@@ -49,7 +49,7 @@ from coterie.machine.kernel.primitive import (
     WeightedRows,
     target_in,
 )
-from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.locks.multilocks import MultiLocks
@@ -215,10 +215,7 @@ class Locks(Primitive):
         core, table, lock = self._core, self._table, self._by_name.get(name)
         while lock is not None and lock.queue:
             entry = lock.queue[0][2]
-            if isinstance(entry, MultiLockWait):
-                if not self._multi.is_grantable(entry):
-                    break
-            elif not is_compatible(lock, entry.shared) and not is_alone(lock, entry.session):
+            if not self.is_grantable(lock, entry):
                 break
             session = core.grantable_session(entry)
             if session is None:
@@ -226,7 +223,7 @@ class Locks(Primitive):
             if isinstance(entry, MultiLockWait):
                 self._multi.serve(entry, session)
             else:
-                self._serve(lock, entry, session)
+                table.serve(lock, entry, session)
         if table.candidates:
             self._multi.serve_candidates()
         if lock is not None and not lock.holders and not lock.queue and name in self._by_name:
@@ -285,6 +282,13 @@ class Locks(Primitive):
                 yield Blocker(other.session, None, other.since_ms, position)
 
     # Reading.
+
+    def is_grantable(self, lock: Lock, entry: LockEntry) -> bool:
+        """Return whether an entry in the queue of a lock can be granted now."""
+        if isinstance(entry, MultiLockWait):
+            return self._multi.is_grantable(entry)
+        is_first = lock.queue[0][2] is entry
+        return is_first and (is_compatible(lock, entry.shared) or is_alone(lock, entry.session))
 
     def check(self, name: str, token: int) -> tuple[bool, int | None]:
         """Return whether a current grant has this token, and the token of the newest grant."""
@@ -345,15 +349,6 @@ class Locks(Primitive):
         is_held = all(self.check(name, token)[0] for _, name, token in outcome.granted())
         return outcome if session is not None and is_held else None
 
-    def _serve(self, lock: Lock, entry: LockQueueEntry, session: Session) -> None:
-        table, name = self._table, entry.name
-        table.remove(lock, entry)
-        if (own := table.own(session, name)) is not None:
-            # It has waited for exclusive mode since before it was granted shared mode.
-            self._core.grant(entry, table.upgrade(lock, session, own.token, entry.note))
-        else:
-            self._core.grant(entry, table.grant(lock, session, name, entry.shared, entry.note))
-
     def _refuse_acquire(self, command: AcquireLock) -> Refusal | None:
         """Return why the lock cannot be granted now. A request can wait only after `LockHeld`."""
         core, name = self._core, command.name
@@ -395,16 +390,8 @@ class Locks(Primitive):
 
     def _load_grants(self, records: Iterable[_GrantRecord], restoring: Restoring) -> None:
         self._table.history.start_ms = self._core.wall_ms
-        name, newest, is_alone = None, 0, False
         for record in records:
-            must(name is None or name <= record.name, "locks are not in order of name")
-            if name == record.name:
-                must(newest < record.token, "the grants of a lock are not in order of their tokens")
-                must(record.shared and not is_alone, "an exclusive lock has two holders")
-                lock = self._by_name[record.name]
-            else:
-                lock = self._table.new(record.name)
-            name, newest, is_alone = record.name, record.token, not record.shared
+            lock = self._table.ensure(record.name)
             restoring.own(record.session, (KIND, record.name, ""), record.token)
             lock.holders[record.token] = _GRANT.load(record)
             if record.note is not None:
@@ -417,30 +404,10 @@ class Locks(Primitive):
                     yield 1, _ENTRY.dump(entry)
 
     def _load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
-        holders: dict[str, dict[str, LockGrant]] = {}
         for record in records:
             entry = _ENTRY.load(record)
-            lock = self._by_name[record.name]
-            must(
-                lock.entries is None or record.session not in lock.entries,
-                "a session waits for a lock twice",
-            )
-            if record.name not in holders:
-                holders[record.name] = {grant.session: grant for grant in lock.holders.values()}
-            must(
-                not is_enough(holders[record.name].get(record.session), record.shared),
-                "a session holds a lock and waits for it",
-            )
-            self._table.enter(lock, entry)
+            self._table.enter(self._table.ensure(record.name), entry)
             restoring.add_wait(entry)
-        for _, lock in self:
-            head = lock.queue[0][2] if lock.queue else None
-            must(
-                not isinstance(head, LockQueueEntry)
-                or not (is_compatible(lock, head.shared) or is_alone(lock, head.session)),
-                "a waiter could have been granted the lock",
-            )
-        self._multi.verify()
 
 
 def _is_shared(entry: LockEntry, name: str) -> bool:

@@ -12,14 +12,13 @@ Source: Havender (1968): no hold and wait, no deadlock; Courtois et al. (readers
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter
 
 from coterie.api import limits
 from coterie.api.locks import (
     AcquireLocks,
     GrantedLock,
-    LockGranted,
     LockHeld,
     LocksGranted,
     LocksHeld,
@@ -30,13 +29,12 @@ from coterie.api.schema.base import SESSION_OBJECTS, Command, Outcome, QueueFull
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Handler, Layout, Record, Table, WeightedRows
-from coterie.machine.kernel.restoring import Restoring, must
+from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.primitives.locks.records import (
     KIND,
     Lock,
-    LockGrant,
     LockTable,
     MultiLockWait,
     Wants,
@@ -95,7 +93,9 @@ class MultiLocks:
         blocked = [name for name, shared in wants if not self._is_open(session, name, shared, rank)]
         if not blocked:
             core.kept_positions.forget(rank[1])
-            return self._grant(session, wants)
+            granted = self._grant(session, wants)
+            self._serve_covered(session, wants)
+            return granted
         upgrades = any(
             name in blocked and not shared and table.own(session, name) is not None
             for name, shared in wants
@@ -107,9 +107,7 @@ class MultiLocks:
         if entry is None:
             if (refusal := self._check_queue_limits(session, wants)) is not None:
                 return refusal
-            locks = tuple(
-                (name, shared, table.by_name.get(name) or table.new(name)) for name, shared in wants
-            )
+            locks = tuple((name, shared, table.ensure(name)) for name, shared in wants)
             entry = MultiLockWait(
                 locks[0][0],
                 session.id,
@@ -141,22 +139,18 @@ class MultiLocks:
     def is_grantable(self, entry: MultiLockWait) -> bool:
         """Return whether all locks of an entry can be granted now."""
         session = self._core.holder(entry.session)
-        return self._is_grantable(entry, lambda name: self._table.own(session, name))
+        for name, shared, lock in entry.locks:
+            if is_enough(self._table.own(session, name), shared):
+                continue
+            if lock.queue[0][2] is not entry or not _fits(lock, entry.session, shared):
+                return False
+        return True
 
     def serve(self, entry: MultiLockWait, session: Session) -> None:
         """Grant all locks of an entry. The caller has checked `is_grantable`, and that the session is live."""
-        core, table = self._core, self._table
         self._remove(entry)
-        core.grant(entry, self._grant(session, entry.wants))
-        for name, _, lock in entry.locks:
-            # This may cover a separate request of the session for the lock.
-            single = None if lock.entries is None else lock.entries.get(session.id)
-            own = table.own(session, name)
-            if single is not None and own is not None and is_enough(own, single.shared):
-                table.remove(lock, single)
-                core.granted_again(own.token)
-                core.grant(single, LockGranted(name, session.id, own.token, own.shared))
-            core.mark_dirty(KIND, name)
+        self._core.grant(entry, self._grant(session, entry.wants))
+        self._serve_covered(session, entry.wants)
 
     def serve_candidates(self) -> None:
         """Grant the locks of entries whose session was granted one of them by another request."""
@@ -202,31 +196,17 @@ class MultiLocks:
                 if isinstance(entry, MultiLockWait) and entry.name == name:
                     yield entry
 
-    def verify(self) -> None:
-        """Check, after a load, that no entry waits without need.
-
-        Raises:
-            ValueError: an entry could have been granted.
-        """
-        for entry in self.entries():
-            own: dict[str, LockGrant] = {}
-            for name, _, lock in entry.locks:
-                for grant in lock.holders.values():
-                    if grant.session == entry.session:
-                        own[name] = grant
-            must(
-                not self._is_grantable(entry, own.get), "a waiter could have been granted the lock"
-            )
-
     # Implementation.
 
-    def _is_grantable(self, entry: MultiLockWait, own: Callable[[str], LockGrant | None]) -> bool:
-        for name, shared, lock in entry.locks:
-            if is_enough(own(name), shared):
-                continue
-            if lock.queue[0][2] is not entry or not _fits(lock, entry.session, shared):
-                return False
-        return True
+    def _serve_covered(self, session: Session, wants: Wants) -> None:
+        """Give new grants also to the requests of their session that wait for one of these locks."""
+        table = self._table
+        for name, _ in wants:
+            lock = table.by_name[name]
+            single = None if lock.entries is None else lock.entries.get(session.id)
+            if single is not None and is_enough(table.own(session, name), single.shared):
+                table.serve(lock, single, session)
+            self._core.mark_dirty(KIND, name)
 
     def _is_open(self, session: Session, name: str, shared: bool, rank: tuple[int, int]) -> bool:
         """Return whether the session holds this lock, or could be granted it at this rank."""
@@ -263,7 +243,7 @@ class MultiLocks:
                 self._core.granted_again(own.token)
                 granted.append(GrantedLock(name, own.token, own.shared))
                 continue
-            lock = table.by_name.get(name) or table.new(name)
+            lock = table.ensure(name)
             if own is None:
                 given = table.grant(lock, session, name, shared)
             else:
@@ -308,21 +288,13 @@ class MultiLocks:
         entries: list[MultiLockWait] = []
         for record in records:
             wants = tuple(zip(record.names, record.shared, strict=False))
-            must(len(record.names) == len(record.shared) > 0, "a queue entry has no locks or modes")
-            must(wants == _merged(wants), "the locks of a queue entry are not in order of name")
-            locks = tuple(
-                (name, shared, table.by_name.get(name) or table.new(name)) for name, shared in wants
-            )
+            locks = tuple((name, shared, table.ensure(name)) for name, shared in wants)
             principal = restoring.session(record.session).principal
             entry = _ENTRY.load(record, name=locks[0][0], locks=locks, principal=principal)
             entries.append(entry)
             restoring.add_wait(entry)
         # The entries of a session are served in order of arrival.
         for entry in sorted(entries, key=attrgetter("arrival")):
-            must(
-                entry.wants not in self._queued.get(entry.session, {}),
-                "a session waits for the same locks twice",
-            )
             self._enter(entry)
 
 

@@ -133,6 +133,10 @@ class LockTable:
         self.names.add(name)
         return lock
 
+    def ensure(self, name: str) -> Lock:
+        """Return a lock; add it if it has no holders and no waiters."""
+        return self.by_name.get(name) or self.new(name)
+
     def forget(self, name: str) -> None:
         """Remove a lock without holders and waiters."""
         del self.by_name[name]
@@ -172,6 +176,20 @@ class LockTable:
             revoked, owned_key = session.revoked[token]
             self._core.revoke(Grant(session, owned_key, granted.token), revoked.reason)
         return granted
+
+    def serve(self, lock: Lock, entry: LockQueueEntry, session: Session) -> None:
+        """Remove an entry from its queue, and grant the lock. The caller has checked that it is compatible."""
+        self.remove(lock, entry)
+        own = self.own(session, lock.name)
+        if own is None:
+            granted = self.grant(lock, session, lock.name, entry.shared, entry.note)
+        elif is_enough(own, entry.shared):
+            self._core.granted_again(own.token)
+            granted = LockGranted(lock.name, session.id, own.token, own.shared)
+        else:
+            # It has waited for exclusive mode since before it was granted shared mode.
+            granted = self.upgrade(lock, session, own.token, entry.note)
+        self._core.grant(entry, granted)
 
     def end(self, lock: Lock, token: int, session: Session, why: GrantEnd) -> None:
         """Move a grant to the history."""

@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable, Mapping
-from itertools import pairwise
 from typing import ClassVar
 
 from sortedcontainers import SortedDict
@@ -54,7 +53,7 @@ from coterie.machine.kernel.primitive import (
     target_in,
     weight_of,
 )
-from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.primitives.rooms import WindowStep
 from coterie.machine.primitives.rooms.gate import Gate
 from coterie.machine.primitives.rooms.lottery import Lottery
@@ -446,70 +445,27 @@ class Rooms(Primitive):
                     gate, confirmed=_bytes_of(gate.confirmed), admitted=_bytes_of(gate.admitted)
                 ),
             )
-            yield 1 if gate is None else weight_of(room.data_bytes), row
+            yield len(steps) if gate is None else weight_of(room.data_bytes), row
 
     def _load(self, records: Iterable[_RoomRecord], restoring: Restoring) -> None:
-        orders: dict[int, None] = {}
-        for record in in_order(records, "rooms", "name"):
-            restoring.token(record.token)
-            settings = (record.window_size, record.window_interval_ms, record.active_windows)
-            must(min(settings) > 0, "a setting of a room is not positive")
-            ends = [record.expired_to, *(step.end for step in record.steps)]
-            times = [step.at_ms for step in record.steps]
-            must(
-                bool(record.steps)
-                and all(before <= after for before, after in pairwise(ends))
-                and times == sorted(times)
-                and min(record.expired_to, times[0]) >= 0
-                and min(record.joined, record.check_every_ms) >= 0
-                and record.since_ms >= (-limits.LENGTH_MS_MAX if record.check_every_ms else 0),
-                "the window of a room is not valid",
-            )
+        for record in records:
             layout = _CHECKED_ROOM if record.check_every_ms else _ROOM
-            gate = record.gate and _load_gate(record.gate, ends[-1])
+            gate = record.gate and _load_gate(record.gate)
             room = layout.load(record, steps=deque(record.steps), opening=None, gate=gate)
             self._by_name[record.name] = room
             self._core.accounts.add(room)
             if record.opening is not None:
                 room.opening = opening = WindowTimer(*record.opening, room)
-                restoring.token(opening.order)
-                must(
-                    room.lottery is not None
-                    and opening.deadline_ms > 0
-                    and opening.order not in orders,
-                    "the opening of a room is not valid",
-                )
-                orders[opening.order] = None
                 self._core.wall_deadlines.arm(ROOM_OPENS, opening.order, opening)
-            if room.is_closed or not room.waiting:
-                must(
-                    (record.order, record.deadline_ms) == (0, DISARMED),
-                    "a room without waiting visitors has a timer",
-                )
-                continue
-            restoring.token(record.order)
-            must(record.order not in orders, "two rooms have the same timer")
-            orders[record.order] = None
-            must(
-                record.deadline_ms >= (record.since_ms + room.pace_ms if gate is None else 0),
-                "a window would move too early",
-            )
-            room.timer = WindowTimer(record.deadline_ms, record.order, room)
-            self._core.deadlines.arm(ROOM_SLIDES, record.order, room.timer)
+            if record.deadline_ms != DISARMED:
+                room.timer = WindowTimer(record.deadline_ms, record.order, room)
+                self._core.deadlines.arm(ROOM_SLIDES, record.order, room.timer)
 
 
 def _bytes_of(bits: int) -> bytes:
     return bits.to_bytes((bits.bit_length() + 7) // 8)
 
 
-def _load_gate(record: _GateRecord, end: int) -> Gate:
+def _load_gate(record: _GateRecord) -> Gate:
     confirmed, admitted = int.from_bytes(record.confirmed), int.from_bytes(record.admitted)
-    most = limits.ROOM_GATE_PLACES_MAX
-    must(
-        0 <= end - record.base <= most
-        and 0 <= record.overdue_to <= record.due_to <= record.invited_to <= end + most
-        and min(record.free, record.round_ms) >= 0
-        and (confirmed | admitted).bit_length() <= 2 * most,
-        "the gate of a room is not valid",
-    )
     return _GATE.load(record, confirmed=confirmed, admitted=admitted)

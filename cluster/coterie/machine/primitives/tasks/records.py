@@ -1,4 +1,4 @@
-"""Tasks in a snapshot: the records, and their checks when a snapshot is loaded."""
+"""The records of tasks in a snapshot."""
 
 from __future__ import annotations
 
@@ -8,12 +8,8 @@ from typing import ClassVar
 
 from coterie.api.failures import LastError
 from coterie.api.tasks import (
-    ALLOW,
-    DELAYED,
     FAILED,
     FREE,
-    HELD,
-    SKIP,
     JobTemplate,
     LastRun,
     RunState,
@@ -22,7 +18,7 @@ from coterie.api.tasks import (
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_RETRY
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
-from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.tasks.pools import (
     KIND,
     Pool,
@@ -172,8 +168,7 @@ class _Rows:
             yield 1, _POOL.dump(pool)
 
     def load_pools(self, records: Iterable[_PoolRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "pools", "name"):
-            must(record.cap >= 0 and record.last_number >= 0, "a number of a pool is below zero")
+        for record in records:
             pool = self._pools[record.name] = _POOL.load(record)
             self._core.accounts.add(pool)
 
@@ -185,9 +180,8 @@ class _Rows:
                 yield weight, _WORKER.dump(worker, pool=pool.name, only=only)
 
     def load_workers(self, records: Iterable[_WorkerRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "workers", "pool", "token"):
+        for record in records:
             pool = self._pools[record.pool]
-            must(record.session not in pool.workers, "a session works in a pool twice")
             restoring.own(record.session, (KIND, pool.name, ""), record.token)
             principal = restoring.session(record.session).principal
             worker = _WORKER.load(record, principal=principal, only=None)
@@ -206,7 +200,7 @@ class _Rows:
                 yield weight_of(size), _TASK.dump(task, pool=pool.name)
 
     def load_tasks(self, records: Iterable[_TaskRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "tasks", "pool", "id"):
+        for record in records:
             pool = self._pools[record.pool]
             pool.tasks[record.id] = _TASK.load(record, pool=pool)
             self._store.tasks += 1
@@ -233,23 +227,10 @@ class _Rows:
                     )
 
     def load_timings(self, records: Iterable[_TimingRecord], restoring: Restoring) -> None:
-        revisions: set[int] = set()
-        for record in in_order(records, "timings", "pool", "id"):
-            restoring.token(record.revision)
-            must(record.revision not in revisions, "two schedules have the same revision")
-            revisions.add(record.revision)
+        for record in records:
             task = self._pools[record.pool].tasks[record.id]
             timing = task.timing = _TIMING.load(record)
-            must(
-                (record.slot_ms is None) == (record.due_ms is None),
-                "a slot has only one of its times",
-            )
             if record.slot_ms is not None and record.due_ms is not None:
-                must(not (record.paused or record.is_over), "a schedule at rest has a slot")
-                must(
-                    record.after_ms < record.slot_ms <= record.due_ms,
-                    "a slot is not after the last one",
-                )
                 self._store.slots.arm(
                     task, timing, record.slot_ms, record.due_ms, record.catchup_ms
                 )
@@ -258,48 +239,35 @@ class _Rows:
     def dump_runs(self) -> WeightedRows:
         for pool in self._pools.values():
             for run in pool.runs.values():
+                check_reference(run.task.id in pool.ids, "the task of a run")
+                if run.session is not None:
+                    check_reference(run.session in pool.workers, "the worker of a run")
                 yield 1, _RUN.dump(run, pool=pool.name, id=run.task.id, due_ms=run.due_ms)
 
     def load_runs(self, records: Iterable[_RunRecord], restoring: Restoring) -> None:
         held: list[Run] = []
-        for record in in_order(records, "runs", "pool", "number"):
+        for record in records:
             pool = self._pools[record.pool]
-            must(record.number <= pool.last_number, "a run's number was never given")
             task = pool.tasks[record.id]
             run = _RUN.load(record, task=task)
             task.runs.append(run)
             pool.runs[run.number] = run
             self._core.accounts.add(run)
-            must(not run.failures > run.attempts, "more attempts failed than there were")
             pool.counts[run.state] += 1
             self._store.runs.failed += run.state == FAILED
-            must(
-                (run.state == HELD) == (record.session is not None),
-                "a run that is not held has a session, or a held one has none",
-            )
-            must(
-                (run.state == DELAYED) == (record.due_ms is not None),
-                "a run that is not delayed has a due time, or a delayed one has none",
-            )
             if record.due_ms is not None:
-                restoring.token(record.token)
-                must(record.since_ms == 0, "a delayed run has a grant")
                 run.deadline_ms = record.due_ms
                 self._core.deadlines.arm(TASK_RETRY, run.token, run)
-            elif record.session is None:
-                must((record.token, record.since_ms) == (0, 0), "a free run has a grant")
-            else:
+            elif record.session is not None:
                 restoring.own(record.session, run.owned_key, record.token)
                 held.append(run)
         for run in sorted(held, key=attrgetter("token")):
             assert run.session is not None
             worker = run.task.pool.workers[run.session]
-            must(worker.token < run.token, "a grant is older than its worker")
             worker.held[run.number] = run
         for pool in self._pools.values():
             pool.free.update(run.number for run in pool.runs.values() if run.state == FREE)
             for task in pool.tasks.values():
-                _check(task)
                 self._core.accounts.add(task)
 
     def dump_stops(self) -> WeightedRows:
@@ -309,40 +277,19 @@ class _Rows:
     def load_stops(self, records: Iterable[_StopRecord], restoring: Restoring) -> None:
         stopping = self._store.runs.stopping
         for record in records:
-            restoring.token(record.token)
             stop = _STOP.load(record)
-            must(stopping.add(stop), "a session has to stop a task twice")
+            stopping.add(stop)
             restoring.own(stop.session, stop.owned_key, stop.own)
-        for pool in self._pools.values():
-            for run in pool.runs.values():
-                if run.state == FREE:
-                    must(not stopping.has(pool.name, run.task.id), "a task is free too early")
 
     def dump_entries(self) -> WeightedRows:
         for pool in self._pools.values():
             for _, entry in pool.queue:
+                check_reference(entry.session in pool.workers, "the worker of a queue entry")
                 yield 1, _ENTRY.dump(entry)
 
     def load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "waiting workers", "name", "arrival"):
+        for record in records:
             pool = self._pools[record.name]
-            worker = pool.workers[record.session]
-            must(record.session not in pool.entries, "a session waits for a pool twice")
-            must(not worker.held, "a worker waits although it holds tasks")
-            must(not pool.has_work_for(worker.only), "a worker waits although a task is free")
-            must(worker.limit is None or worker.limit > 0, "a waiting worker has a limit of 0")
             entry = _ENTRY.load(record)
             pool.enter(entry)
             restoring.add_wait(entry)
-
-
-def _check(task: Task) -> None:
-    timing = task.timing
-    if timing is None:
-        must(bool(task.runs), "a task without a schedule has no run")
-    else:
-        must(
-            timing.buffered_ms is None or timing.paused or bool(task.runs),
-            "a slot is buffered although no run is in progress",
-        )
-        must(SKIP <= timing.schedule.overlap <= ALLOW, "unknown overlap rule")

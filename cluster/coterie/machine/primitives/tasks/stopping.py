@@ -53,15 +53,11 @@ class PendingStops:
         """Yield all records by session."""
         return (stop for stops in self._by_worker.values() for stop in stops.values())
 
-    def add(self, stop: PendingStop) -> bool:
-        """Add a record. Return False if it exists."""
-        stops = self._by_worker.setdefault((stop.pool, stop.session), {})
-        if stop.token in stops:
-            return False
-        stops[stop.token] = stop
+    def add(self, stop: PendingStop) -> None:
+        """Add a record."""
+        self._by_worker.setdefault((stop.pool, stop.session), {})[stop.token] = stop
         task = stop.pool, stop.id
         self._by_task[task] = self._by_task.get(task, 0) + 1
-        return True
 
     def of(self, pool: str, session: str) -> list[PendingStop]:
         """Return the tasks of a pool that a session must stop."""

@@ -1,4 +1,4 @@
-"""Tickets in snapshots: their records, and the checks of a snapshot."""
+"""The records of tickets in a snapshot."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import ClassVar
 from coterie.api.tickets import HowMany, Labels
 from coterie.machine.kernel.deadlines import DISARMED, RESOURCE_SWEPT, Deadlines
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
-from coterie.machine.kernel.restoring import Restoring, in_order, must
+from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.tickets.resources import (
     CLAIMED,
     ISSUED,
@@ -21,7 +21,6 @@ from coterie.machine.primitives.tickets.resources import (
     Resource,
     Resources,
     Ticket,
-    is_utf8,
     size,
     sizes,
 )
@@ -130,40 +129,22 @@ class _Rows:
                 yield 1, _RESOURCE.dump(resource)
 
     def load_resources(self, records: Iterable[_ResourceRecord], restoring: Restoring) -> None:
-        sweeps = {0}
-        for record in in_order(records, "resources", "name"):
+        for record in records:
             resource = _RESOURCE.load(record)
             self.resources.store(resource)
             if record.deadline_ms != DISARMED:
-                must(record.deadline_ms >= 0, "a sweep has a negative deadline")
-                must(record.sweep not in sweeps, "two sweeps have the same order")
-                restoring.token(record.sweep)
-                sweeps.add(record.sweep)
                 self.deadlines.arm(RESOURCE_SWEPT, resource.sweep, resource)
 
     def dump_tickets(self) -> WeightedRows:
         for name, resource in self.resources:
             for ticket in resource.tickets.values():
                 weight = weight_of(size(ticket.data) + sizes(ticket.previous_issues))
-                yield weight, _TICKET.dump(ticket, resource=name)
+                yield weight + len(ticket.labels), _TICKET.dump(ticket, resource=name)
 
     def load_tickets(self, records: Iterable[_TicketRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "tickets", "resource", "order"):
+        for record in records:
             name, resource = record.resource, self.resources.ensure(record.resource)
-            must(0 < record.order <= record.token, "a ticket has an invalid order")
-            must(record.name not in resource.tickets, "a resource has two tickets of one name")
-            must(not record.is_text or is_utf8(record.data), "the text of a ticket is not UTF-8")
-            must(
-                all(former.session != record.issuer for former in record.previous_issues),
-                "a ticket was taken over from its issuer",
-            )
-            must(
-                not resource.is_lock or name == record.name,
-                "the ticket of a lock has another name",
-            )
-            if record.is_orphan or record.issuer == PERMANENT:
-                restoring.token(record.token)
-            else:
+            if not record.is_orphan and record.issuer != PERMANENT:
                 restoring.own(record.issuer, (KIND, name, ISSUED + record.name), record.token)
             self.resources.add(resource, _TICKET.load(record))
 
@@ -171,36 +152,25 @@ class _Rows:
         for name, resource in self.resources:
             for ticket in resource.claimed.values():
                 assert ticket.claim is not None
+                check_reference(ticket.name in resource.tickets, "the ticket of a claim")
                 yield 1, _CLAIM.dump(ticket.claim, name=name, ticket=ticket.name)
 
     def load_claims(self, records: Iterable[_ClaimRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "claims", "name", "token"):
+        for record in records:
             name = record.name
             resource = self.resources[name]
             ticket = resource.tickets[record.ticket]
-            must(ticket.claim is None, "a ticket is claimed twice")
             restoring.own(record.session, (KIND, name, CLAIMED + ticket.name), record.token)
             principal = restoring.session(record.session).principal
             self.resources.hold(resource, ticket, _CLAIM.load(record, principal=principal))
-        for _, resource in self.resources:
-            are_claimed = all(ticket.claim for ticket in resource.orphans.values())
-            must(resource.is_swept or are_claimed, "an orphaned ticket has no sweep")
 
     def dump_entries(self) -> WeightedRows:
         for _, resource in self.resources:
             for entry in resource.queue:
-                yield 1, _ENTRY.dump(entry)
+                yield 1 + len(entry.labels), _ENTRY.dump(entry)
 
     def load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
-        for record in in_order(records, "waiting claims", "name", "priority", "arrival"):
+        for record in records:
             resource, entry = self.resources.ensure(record.name), _ENTRY.load(record)
-            must(
-                entry.another or (entry.session, entry.ticket) not in resource.shared,
-                "a session waits for a ticket twice",
-            )
-            must(resource.free_for(entry) is None, "a claim waits for a free ticket")
             self.resources.enter(resource, entry)
             restoring.add_wait(entry)
-        for _, resource in self.resources:
-            is_in_use = resource.tickets or resource.queue or resource.is_swept
-            must(bool(is_in_use), "a resource has neither tickets nor waiters")

@@ -1,0 +1,75 @@
+"""A node can start with whatever it has written."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from coterie.api.jobs import PutJob
+from coterie.gateway.routes.metrics import storage_metrics
+from coterie.machine.invariants import summary
+from coterie.node.capacity import measure_storage
+from coterie.replication.base import EngineSettings
+from tests.node.nodes import Make, Nodes
+
+OFTEN = EngineSettings(snapshot_entries=10)
+
+
+def put_jobs(nodes: Nodes) -> None:
+    """Write enough entries for a snapshot."""
+    for _ in range(30):
+        nodes.answer(nodes.submit("a", PutJob("mail", b"x")))
+
+
+def test_an_unreadable_snapshot_replaces_nothing(
+    make: Make, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    """The node reports it and tries again. Meanwhile, it can start from the old snapshot and the log."""
+    nodes = make(engine=OFTEN)
+    engine = nodes.elect().engine
+    put_jobs(nodes)
+    nodes.run(1.0)
+    before = engine.snapshots.latest, engine.first_index
+    assert before[0] is not None
+    for name in "ab":
+        nodes[name].machine.jobs.store.jobs[1].ttr_ms = None
+    put_jobs(nodes)
+    assert (engine.snapshots.latest, engine.first_index) == before
+    # The disk is simulated, and the status reads the size of the real file.
+    (tmp_path / f"snapshot-{before[0].index}-{before[0].term}.snap").touch()
+    reason = 'row "jobs": Expected `int`, got `null`'
+    assert reason in measure_storage(engine, tmp_path).snapshot_error
+    assert reason in caplog.text
+    metrics = {one.name: one.value for one in storage_metrics(engine, tmp_path)}
+    assert metrics["coterie_snapshot_failing"] == 1
+
+    nodes.restart("b")
+    nodes["a"].machine.jobs.store.jobs[1].ttr_ms = 60_000
+    nodes.run(11.0)
+    assert nodes["b"].machine.counts().jobs == 60
+    assert engine.snapshot_error is None
+    assert engine.first_index > before[1]
+
+
+def test_a_broken_rule_stops_neither_a_start_nor_a_follower(make: Make) -> None:
+    """B loads its own snapshot, and c that of the leader. Both get the state as it is."""
+    nodes = make(engine=OFTEN)
+    nodes.elect()
+    nodes.crash("c")
+    session = nodes.session("a")
+    nodes.granted("a", session, "door")
+    nodes.run(1.0)
+    for name in "ab":
+        sessions = nodes[name].machine.sessions
+        sessions.remove(sessions.get(session))
+    put_jobs(nodes)
+    nodes.restart("b")
+    nodes.start("c")
+    nodes.run(3.0)
+    for name in "bc":
+        assert nodes.holder(name, "door") == session
+        assert nodes[name].machine.counts().jobs == 30
+        assert summary(nodes[name].machine) == [
+            f"session {session}: expected that it exists, because it holds or waits"
+        ]
