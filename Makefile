@@ -15,7 +15,7 @@ TESTING := $(VENV)/.testing
 DOCS := $(VENV)/.docs
 READY := $(VENV)/.ready
 
-# For `make simulate`: first:last+1.
+# For `make simulate` and `make swarm`: first:last+1.
 SEEDS ?= 0:100
 # For pytest: make test ARGS="-k locks".
 ARGS ?=
@@ -144,6 +144,10 @@ crosscheck: $(READY) ## our linearizability checker against Porcupine on random 
 .PHONY: simulate
 simulate: $(TESTING) ## whole clusters under faults in virtual time (SEEDS=0:100)
 	@$(BIN)/python -m jepsen.simulation --seeds $(SEEDS) --jobs 2
+
+.PHONY: swarm
+swarm: $(TESTING) ## random logs over all commands, with restarts from snapshots (SEEDS=0:100)
+	@$(BIN)/python -m tests.swarm $(SEEDS)
 
 EXAMPLES ?= 300
 

@@ -34,6 +34,7 @@ OTHER_TESTS = (
     "integration",
     "jepsen",
     "simulation",
+    "swarm",
     "transcripts",
 )
 

@@ -1,0 +1,123 @@
+"""Run one seed, and check the laws that hold for any log.
+
+- No entry raises an exception, and every outcome can be sent to a client.
+- An atomic batch is executed whole or not at all.
+- All invariants hold after each entry, and every snapshot can be saved and loaded.
+- A twin that restarts from its snapshots has the same outcomes, events and state.
+- The last state can be restored as a new cluster.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+from typing import Any
+from unittest import mock
+
+from coterie.api import limits
+from coterie.api.batch import Batch, Batched
+from coterie.api.schema import levels
+from coterie.api.schema.base import Command, Outcome, Queued, Refusal
+from coterie.api.tasks import SlotVoid
+from coterie.gateway import replies
+from coterie.machine import explain, invariants
+from coterie.machine.kernel.entry import RequestOutcome
+from coterie.machine.machine import Machine
+from coterie.node.recovery import renew
+from coterie.wire import snapshot
+from tests.machine.live_state import differences
+from tests.machine.snapshots import load_checked
+from tests.swarm.logs import RandomLog
+
+ENTRIES = 160
+
+SMALL_LIMITS = {
+    **{name: 2 for name in vars(limits) if name.endswith(("_PER_ENTRY_MAX", "_PER_STEP_MAX"))},
+    **{name: 3 for name in vars(limits) if name.startswith("WAITERS_PER_")},
+    "ALLOWANCE_BYTES_MIN": 3_000,
+    "CLAIM_GROUPS_PER_RESOURCE_MAX": 2,
+    "FINISHED_BYTES_MAX": 3_000,
+    "IDEMPOTENCY_KEYS_MAX": 5,
+    "KEPT_POSITIONS_MAX": 3,
+    "OWNED_PER_SESSION_MAX": 6,
+    "RATE_STEPS": 2,
+    "RECORDS_PER_ROW_MAX": 5,
+    "REPEATED_GRANTS_MAX": 2,
+    "ROOM_GATE_PLACES_MAX": 8,
+    "ROOM_STEPS_MAX": 3,
+}
+"""Values that a short log can reach. Every second seed uses some of them."""
+
+
+def run(seed: int) -> list[tuple[Command, Outcome]]:
+    """Check one seed. Return its commands with their first outcomes."""
+    rng = random.Random(seed)
+    small: dict[str, Any] = {
+        name: dict.fromkeys(real, value) if isinstance(real := vars(limits)[name], dict) else value
+        for name, value in SMALL_LIMITS.items()
+        if seed % 2 and rng.random() < 0.4
+    }
+    try:
+        with mock.patch.dict(vars(limits), small):
+            return list(_play(rng))
+    except Exception as error:
+        error.add_note(f"replay: make swarm SEEDS={seed}:{seed + 1}")
+        raise
+
+
+def _play(rng: random.Random) -> Iterator[tuple[Command, Outcome]]:
+    machine, twin = Machine(level=levels.LEVEL), Machine(level=levels.LEVEL)
+    log, restart_every = RandomLog(rng, machine), rng.choice([8, 16, 32])
+    outcomes: list[RequestOutcome] = []
+    keys: set[str | None] = set()
+    for index in range(1, ENTRIES + 1):
+        entry = log.next(outcomes)
+        outcomes = machine.apply(index, entry)
+        assert twin.apply(index, entry) == outcomes, "the twin has other outcomes"
+        assert twin.core.events == machine.core.events, "the twin has other events"
+        broken = invariants.summary(machine)
+        assert not broken, broken
+        sent = {request.seq: request for request in entry.groups[0].requests}
+        for one in outcomes:
+            _respond(one.outcome)
+            request = sent.pop(one.request.seq, None)
+            # A repeat of a batch reports the grants that have ended since.
+            if request and request.command and (request.key is None or request.key not in keys):
+                keys.add(request.key)
+                _check_atomic(request.command, one.outcome)
+                yield request.command, one.outcome
+        if index % restart_every == 0:
+            twin = _restarted(twin, machine)
+    found = [*differences(machine, twin)]
+    assert not found, f"a snapshot changes the state: {found}"
+    renew(twin, now_ms=twin.core.wall_ms)
+    load_checked(snapshot.decode(snapshot.save(twin)))
+
+
+def _respond(outcome: Outcome) -> None:
+    parts = outcome.outcomes if isinstance(outcome, Batched) else (outcome,)
+    # These outcomes are only for nodes.
+    if not any(isinstance(one, Queued | SlotVoid) for one in parts):
+        try:
+            replies.encode_json(replies.from_outcome(outcome).body)
+        except replies.Problem as problem:
+            problem.response(False)
+
+
+def _check_atomic(command: Command, outcome: Outcome) -> None:
+    if isinstance(command, Batch) and command.atomic and isinstance(outcome, Batched):
+        is_whole = not any(isinstance(one, Refusal) for one in outcome.outcomes)
+        assert is_whole, f"an atomic batch is half done: {command} gave {outcome}"
+
+
+def _restarted(twin: Machine, machine: Machine) -> Machine:
+    chunks = list(snapshot.save(twin))
+    assert chunks == list(snapshot.encode(machine.dump())), "the twin has another state"
+    twin = load_checked(snapshot.decode(chunks))
+    assert twin.counts() == machine.counts(), "the twin has other counts"
+    explain.deadlocks(twin.core)
+    for primitive in (*twin.primitives, twin.jobs.views):
+        if hasattr(primitive, "view"):
+            for name in primitive.names:
+                primitive.view(name, twin.now_ms)
+    return twin
