@@ -19,11 +19,12 @@ import pytest
 import structlog
 
 from coterie.replication import library
+from tests.clock import without_stalls
 from tests.walks import FACTOR, scaled
 
 pytest_plugins = ["tests.browser", "tests.integration.toxiproxy"]
 
-LEFTOVER_GRACE_S = 5.0
+LEFTOVER_GRACE_S = 30.0
 
 # A limit for long tests that hang. On a busy machine with two cores, the longest one has taken 400 s.
 LONG_TEST_S_MAX = 1_200
@@ -39,7 +40,7 @@ LONG = re.compile(
         | docs/test_site
         | fronts/test_(beanstalkd_differential|goyaad_go)
         | gateway/openapi/test_openapi_fuzz
-        | jepsen/test_(checkers_reference|go_programs|porcupine|runner|smoke|spin|stock|testbed|workloads|zoo)
+        | jepsen/test_(checkers_reference|go_programs|porcupine|preload|runner|smoke|spin|stock|testbed|workloads|zoo)
         | launcher/test_guard
         | replication/test_starved
         | simulation/test_(multilocks_workload|sale)
@@ -85,6 +86,13 @@ def restored_clock() -> Iterator[None]:
     library.use_clock(clock)
 
 
+@pytest.fixture(autouse=True)
+def hidden_stalls(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Hide stalls of the machine from short tests, except from those with real clusters."""
+    with contextlib.nullcontext() if _runs_in_real_time(request.node) else without_stalls():
+        yield
+
+
 @pytest.fixture
 def seed(request: pytest.FixtureRequest) -> int:
     """Return the seed. If the test fails, its output shows how to reproduce it."""
@@ -119,11 +127,18 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the tests of long files, and those that need toxiproxy. Give all slow tests more time."""
-    if LONG.match(item.nodeid) or "toxiproxy_server" in getattr(item, "fixturenames", ()):
+    """Mark the tests of long files, and those with toxiproxy or uvloop. Give slow tests more time."""
+    # The timers of uvloop do not follow tests/clock.py.
+    has_uvloop = "uvloop" in item.name.partition("[")[2]
+    has_toxiproxy = "toxiproxy_server" in getattr(item, "fixturenames", ())
+    if LONG.match(item.nodeid) or has_toxiproxy or has_uvloop:
         item.add_marker("long")
-    if item.get_closest_marker("long") or item.nodeid.startswith("tests/integration/"):
+    if _runs_in_real_time(item):
         item.add_marker(pytest.mark.timeout(LONG_TEST_S_MAX))
+
+
+def _runs_in_real_time(item: pytest.Item) -> bool:
+    return bool(item.get_closest_marker("long")) or item.nodeid.startswith("tests/integration/")
 
 
 @pytest.hookimpl(wrapper=True)

@@ -8,8 +8,9 @@ SKEW_MS_MAX = 2_000
 """Wall clocks with a larger difference are reported as different."""
 
 
-# Seconds; never decreases, even if the wall clock is changed.
-monotonic = time.monotonic
+def monotonic() -> float:
+    """Return seconds that never decrease, even if the wall clock is changed."""
+    return time.monotonic()
 
 
 def wall_ms() -> int:
