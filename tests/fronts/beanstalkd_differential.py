@@ -5,8 +5,8 @@ process are ignored. The scripts avoid intended differences (see `Run._avoid`).
 
     python -m tests.fronts.beanstalkd_differential --seeds 0:1000
 
-The clock of our front follows that of the original. A script that sleeps must differ three
-times to fail, because a busy machine may be late by a second.
+The clock of our front follows that of the original. A script that sleeps needs an idle machine:
+its replies can differ if it is late by half a second.
 """
 
 from __future__ import annotations
@@ -577,18 +577,6 @@ async def run(seed: int, program: Path, folder: Path, *, is_told: bool = False) 
         await front.stop(1.0)
 
 
-async def alike(seed: int, program: Path, folder: Path, *, is_told: bool = False) -> Counter[str]:
-    """Run one script; repeat it if the difference may be caused by time."""
-    tries = 3 if drawn(seed).has_sleeps else 1
-    while True:
-        tries -= 1
-        try:
-            return await run(seed, program, folder, is_told=is_told)
-        except Difference:
-            if not tries:
-                raise
-
-
 def main() -> int:
     """Run a range of seeds, by default until the first difference."""
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
@@ -606,7 +594,7 @@ def main() -> int:
     with tempfile.TemporaryDirectory() as folder:
         for seed in range(int(first), int(beyond)):
             try:
-                one = alike(seed, program, Path(folder), is_told=arguments.tell)
+                one = run(seed, program, Path(folder), is_told=arguments.tell)
                 compared += asyncio.run(one)
                 scripts += 1
             except KeyboardInterrupt:

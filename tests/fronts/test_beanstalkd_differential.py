@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from jepsen.tools import debian_programs
 from tests.fronts import beanstalkd_differential
 from tests.fronts.beanstalkd_differential import Side
@@ -12,13 +14,14 @@ from tests.fronts.beanstalkd_differential import Side
 SEEDS = tuple(number for number in range(1, 40) if number % 8 or number in {8, 16})
 
 
+@pytest.mark.alone  # The original has real timeouts of one second.
 async def test_replies_are_those_of_the_original(tmp_path: Path, seed: int) -> None:
     """Except for ids, times and figures of the process."""
     program = debian_programs.found("beanstalkd")
     compared = 0
     for number in SEEDS:
         script = seed * 1000 + number
-        counts = await beanstalkd_differential.alike(script, program, tmp_path)
+        counts = await beanstalkd_differential.run(script, program, tmp_path)
         compared += counts.total()
     assert compared > 1_000
 

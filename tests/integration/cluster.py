@@ -16,7 +16,7 @@ import re
 import shutil
 import signal
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -541,19 +541,3 @@ async def started(
 def shared_processes() -> set[int]:
     """Return the nodes of clusters that exist longer than a test."""
     return {cluster.pid_of(name) for cluster in _clusters for name in cluster.running}
-
-
-def repeated(times: int, attempt: Callable[[], Awaitable[bool]]) -> Awaitable[None]:
-    """Check that one of several attempts succeeds.
-
-    Use this if a slow machine can cause failures, for example by an election, but a defect would
-    cause one in each attempt.
-    """
-
-    async def attempts() -> None:
-        for _ in range(times):
-            if await attempt():
-                return
-        raise AssertionError(f"it held in none of {times} attempts")
-
-    return attempts()

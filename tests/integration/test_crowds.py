@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import socket
 import time
 from collections.abc import AsyncIterator
@@ -15,7 +14,7 @@ import pytest_asyncio
 
 from coterie.client.rpc.requests import path_of
 from jepsen.progress import progress, until
-from tests.integration.cluster import NAMES, Cluster, Line, Reply, repeated, started
+from tests.integration.cluster import NAMES, Cluster, Line, Reply, started
 from tests.integration.crowds import (
     AGAIN_S,
     Watcher,
@@ -43,7 +42,7 @@ TOGETHER = 900
 REQUESTS_MAX = 64
 
 EXPIRING = scaled(5_000)
-EXPIRING_TTL_S = 5.0
+EXPIRING_TTL_S = 10.0
 SURVIVORS_TTL_S = 10.0
 RENEWED_AT_A_TIME = 2_000
 
@@ -129,28 +128,18 @@ async def test_requests_above_the_limit(
     cluster: Cluster,
 ) -> None:
     """Refused requests have no effect, granted ones have one, and no keepalive is refused."""
-    numbers = itertools.count(1)
-
-    async def attempt() -> bool:
-        refused = await _overloaded(cluster, f"rush-{next(numbers)}")
-        await cluster.agree()
-        return refused > 0
-
-    await repeated(3, attempt)
-
-
-async def _overloaded(cluster: Cluster, name: str) -> int:
-    """Run the test, and return the number of refused requests."""
     session = await _opened(cluster, "n1")
-    locks = [f"{name}-{number:03}" for number in range(10 * REQUESTS_MAX)]
+    locks = [f"rush-{number:03}" for number in range(10 * REQUESTS_MAX)]
     lines = {lock: await cluster.line("n1") for lock in locks}
     keepalives = [await cluster.line("n1") for _ in range(REQUESTS_MAX)]
-    # Connect first, so that the requests arrive at the same time.
+    # The node finds all requests at once when it is resumed.
+    cluster.pause("n1")
     for number, (lock, line) in enumerate(lines.items()):
         await line.ask("POST", path_of("locks", lock, "acquire"), {"session": session})
         if number % 10 == 9:
             keepalive = keepalives[number // 10]
             await keepalive.ask("POST", path_of("sessions", session, "keepalive"))
+    cluster.resume("n1")
     renewed = await asyncio.gather(*(line.answer() for line in keepalives))
     assert "overloaded" not in {reply.code for reply in renewed}
     replies = await asyncio.gather(*(line.answer() for line in lines.values()))
@@ -168,29 +157,24 @@ async def _overloaded(cluster: Cluster, name: str) -> int:
             assert "Retry-After" in reply.headers
         return reply.code == "overloaded"
 
-    return sum(await asyncio.gather(*map(checked, locks, replies)))
+    assert any(await asyncio.gather(*map(checked, locks, replies))), "no request was refused"
+    await cluster.agree()
 
 
+@pytest.mark.alone
 async def test_many_sessions_expire_together(cluster: Cluster) -> None:
     """One of them holds a lock, for which some of them and others wait.
 
     The others get it in order, not before the end of the TTL, and their keepalives succeed.
     """
-    numbers = itertools.count(1)
-
-    async def attempt() -> bool:
-        async with Traffic(cluster) as traffic:
-            is_done = await _end_at_once(cluster, f"herd-{next(numbers)}")
-            await traffic.grow(6)
-        await cluster.agree()
-        cluster.check_none_crashed()
-        return is_done
-
-    await repeated(3, attempt)
+    async with Traffic(cluster) as traffic:
+        await _end_at_once(cluster, "herd")
+        await traffic.grow(6)
+    await cluster.agree()
+    cluster.check_none_crashed()
 
 
-async def _end_at_once(cluster: Cluster, lock: str) -> bool:
-    """Run the test; return False if the machine was too slow to renew all sessions before."""
+async def _end_at_once(cluster: Cluster, lock: str) -> None:
     agent, is_over = Agent(cluster), asyncio.Event()
     opens = [{"call": "POST /v1/sessions", "ttl": f"{SURVIVORS_TTL_S:g}s"}] * 60
     survivors = [answer["session"] for answer in await _batch(cluster, "n1", opens)]
@@ -225,8 +209,7 @@ async def _end_at_once(cluster: Cluster, lock: str) -> bool:
         await renewing
         replies = await asyncio.gather(*(_passed_on(cluster, lock, line) for line in lines))
         is_over.set()
-    if agent.lost:
-        return False
+    assert agent.lost == []
     granted = sorted(
         (reply for reply in replies if reply.status == 200), key=lambda one: one.body["token"]
     )
@@ -241,7 +224,6 @@ async def _end_at_once(cluster: Cluster, lock: str) -> bool:
             assert reply.code in {"session_expired", "session_not_found"}, reply
     read = await settled(cluster, "n3", "GET", path_of("locks", lock))
     assert read.body["holders"] == []
-    return True
 
 
 class Agent:
@@ -285,14 +267,12 @@ class Agent:
                     await self.is_over.wait()
 
     async def keep(self, node: str, session: str, is_over: asyncio.Event) -> None:
-        """Renew a session repeatedly. It must not expire unless this process is too slow."""
+        """Renew a session repeatedly. It must not expire."""
         path, sent_s = path_of("sessions", session, "keepalive"), time.monotonic()
         while not is_over.is_set():
             reply = await self._cluster.ask(node, "POST", path)
-            if reply.sent_s - sent_s > SURVIVORS_TTL_S / 2:
-                # This process was too slow. Another attempt may succeed.
-                self.lost.append(session)
-            assert reply.status == 200 or reply.body["retryable"] is True or self.lost, reply
+            assert reply.sent_s - sent_s <= SURVIVORS_TTL_S / 2, "a keepalive took too long"
+            assert reply.status == 200 or reply.body["retryable"] is True, reply
             sent_s = reply.sent_s
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(0.5):

@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from jepsen.progress import until
-from tests.integration.cluster import NAMES, Cluster, Reply, repeated
+from tests.integration.cluster import NAMES, Cluster, Reply
 
 pytestmark = [pytest.mark.floods, pytest.mark.asyncio(loop_scope="module")]
 
@@ -90,13 +90,9 @@ async def test_jobs_until_the_memory_is_full(cluster: Cluster) -> None:
 
 async def check_leases(cluster: Cluster, work: Callable[[], Awaitable[object]]) -> None:
     """Check that no client loses its lease during the work of another one."""
-
-    async def attempt() -> bool:
-        async with leases(cluster) as lost:
-            await work()
-        return not lost
-
-    await repeated(3, attempt)
+    async with leases(cluster) as lost:
+        await work()
+    assert lost == []
 
 
 async def purge(cluster: Cluster, tube: str) -> None:

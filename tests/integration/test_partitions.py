@@ -7,7 +7,6 @@ CI=true, they fail.
 from __future__ import annotations
 
 import asyncio
-import itertools
 from collections.abc import AsyncIterator
 
 import pytest
@@ -15,15 +14,21 @@ import pytest_asyncio
 
 from coterie.client.rpc.requests import path_of
 from jepsen.progress import until
-from tests.integration.cluster import NAMES, Cluster, Reply, repeated, started
+from tests.integration.cluster import NAMES, Cluster, Reply, started
 from tests.integration.history import Load, Reads, hold, leave
 from tests.integration.toxiproxy import Server
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 SNAPSHOT_ENTRIES = 200
-# A low value, because a node that cannot send to the leader waits for this time.
-REQUEST_TIMEOUT = "3s"
+SETTINGS = {
+    "snapshot_entries": SNAPSHOT_ENTRIES,
+    # Long, so that only the faults of a test cause elections, and a busy machine does not.
+    "election_min_ms": "2s",
+    "election_max_ms": "3s",
+    # A node without a leader lets a request wait for this time: three election timeouts.
+    "request_timeout_ms": "9s",
+}
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -31,9 +36,8 @@ async def running(
     tmp_path_factory: pytest.TempPathFactory, toxiproxy_server: Server
 ) -> AsyncIterator[Cluster]:
     """Return the cluster of this module."""
-    settings = {"snapshot_entries": SNAPSHOT_ENTRIES, "request_timeout_ms": REQUEST_TIMEOUT}
     folder = tmp_path_factory.mktemp("partitions")
-    async with started(folder, server=toxiproxy_server, **settings) as cluster:
+    async with started(folder, server=toxiproxy_server, **SETTINGS) as cluster:
         yield cluster
 
 
@@ -45,17 +49,7 @@ async def test_a_leader_without_peers_returns_no_stale_data(
     Until the old leader notices, reads wait; then it refuses reads and writes. Definite refusals
     have no effect.
     """
-    numbers = itertools.count(1)
-
-    async def attempt() -> bool:
-        await cluster.repair()
-        return await _is_caught_alone(cluster, f"alone/{next(numbers)}")
-
-    await repeated(3, attempt)
-
-
-async def _is_caught_alone(cluster: Cluster, lock: str) -> bool:
-    """Run the test; return whether the old leader received a write before it noticed."""
+    lock = "alone"
     old, others = await cluster.roles()
     first, second, third = [await cluster.open_session(name) for name in NAMES]
     holds = [await hold(cluster, old, lock, first)]
@@ -76,6 +70,7 @@ async def _is_caught_alone(cluster: Cluster, lock: str) -> bool:
         assert late.body["definite"] is True
         early = await caught
         assert _is_unavailable(early)
+        assert early.body["definite"] is False
         stale = await cluster.get(old, path_of("locks", lock) + "?consistency=stale")
         assert _holders(stale) == [(first, holds[0].token)]
         assert int(stale.headers["Coterie-Stale-Ms"]) > 0
@@ -84,8 +79,6 @@ async def _is_caught_alone(cluster: Cluster, lock: str) -> bool:
         await reads.until(lambda reply: reply.status == 200)
     reads.check(holds)
 
-    held = await cluster.holders(new, f"{lock}/caught")
-    assert not held or not early.body["definite"], (early, held)
     # Repeat the indefinite requests at any node. The definite ones had no effect.
     again = await cluster.acquire(new, f"{lock}/caught", third, key=key)
     assert again.status == 200, again
@@ -93,7 +86,6 @@ async def _is_caught_alone(cluster: Cluster, lock: str) -> bool:
     assert await cluster.holders(old, f"{lock}/late") == []
     assert again.body["token"] > holds[1].token
     await cluster.agree()
-    return early.body["definite"] is False
 
 
 async def test_a_leader_that_cannot_send_is_replaced(cluster: Cluster) -> None:
@@ -140,29 +132,24 @@ async def test_a_leader_that_receives_nothing_steps_down(cluster: Cluster) -> No
 
 async def test_a_disconnected_follower_does_not_depose_the_leader(cluster: Cluster) -> None:
     """It cannot start a new term alone, and its return has no effect."""
+    leader, (away, other) = await cluster.roles()
+    before = await cluster.see(leader)
+    await cluster.network.cut(*cluster.links_of(away))
 
-    async def attempt() -> bool:
-        await cluster.repair()
-        leader, (away, other) = await cluster.roles()
-        before = await cluster.see(leader)
-        await cluster.network.cut(*cluster.links_of(away))
+    async def is_lost() -> bool:
+        return (await cluster.see(away)).leader is None
 
-        async def is_lost() -> bool:
-            return (await cluster.see(away)).leader is None
-
-        await until(is_lost, f"{away} without a leader")
-        session = await cluster.open_session(other)
-        for name in (f"away/{number}" for number in range(20)):
-            await cluster.granted(other, name, session)
-        # Longer than all election timeouts, so that it tries several times.
-        reply = await cluster.get(away, path_of("sessions", session))
-        assert _is_no_leader(reply)
-        assert (await cluster.see(away)).term == before.term
-        await cluster.network.repair_all()
-        after = await cluster.agree()
-        return (after.leader, after.term) == (leader, before.term)
-
-    await repeated(3, attempt)
+    await until(is_lost, f"{away} without a leader")
+    session = await cluster.open_session(other)
+    for name in (f"away/{number}" for number in range(20)):
+        await cluster.granted(other, name, session)
+    # Longer than all election timeouts, so that it tries several times.
+    reply = await cluster.get(away, path_of("sessions", session))
+    assert _is_no_leader(reply)
+    assert (await cluster.see(away)).term == before.term
+    await cluster.network.repair_all()
+    after = await cluster.agree()
+    assert (after.leader, after.term) == (leader, before.term)
 
 
 async def test_writes_in_a_minority(cluster: Cluster) -> None:
@@ -203,51 +190,37 @@ async def test_a_follower_with_one_blocked_direction(cluster: Cluster, way: str)
     others.
     """
     lock = f"one way {way}"
-
-    async def attempt() -> bool:
-        await cluster.repair()
-        leader, (half, other) = await cluster.roles()
-        before = await cluster.see(leader)
-        pair = (half, leader) if way == "to the leader" else (leader, half)
-        await cluster.cut(*pair)
-        session = await cluster.open_session(leader)
-        # Without new entries, its log is current, but it must not get any votes.
-        reply = await cluster.acquire(half, f"{lock}/{session}", session, key=session)
-        if reply.status == 200:
-            return False
-        assert _is_unavailable(reply), reply
-        async with Load(cluster, clients=4, locks=2, asked=(leader, other)) as load:
-            await load.grow(20)
-            after = await cluster.see(leader)
-            await cluster.network.repair_all()
-        again = await cluster.acquire(other, f"{lock}/{session}", session, key=session)
-        assert again.status == 200, again
-        return (after.leader, after.term) == (leader, before.term)
-
-    await repeated(3, attempt)
+    leader, (half, other) = await cluster.roles()
+    before = await cluster.see(leader)
+    pair = (half, leader) if way == "to the leader" else (leader, half)
+    await cluster.cut(*pair)
+    session = await cluster.open_session(leader)
+    # Without new entries, its log is current, but it must not get any votes.
+    reply = await cluster.acquire(half, f"{lock}/{session}", session, key=session)
+    assert _is_unavailable(reply), reply
+    async with Load(cluster, clients=4, locks=2, asked=(leader, other)) as load:
+        await load.grow(20)
+        after = await cluster.see(leader)
+        await cluster.network.repair_all()
+    again = await cluster.acquire(other, f"{lock}/{session}", session, key=session)
+    assert again.status == 200, again
+    assert (after.leader, after.term) == (leader, before.term)
 
 
 async def test_a_bridge_does_not_depose_the_leader(cluster: Cluster) -> None:
     """Leader and a follower are disconnected, and the third node is connected to both."""
-
-    async def attempt() -> bool:
-        await cluster.repair()
-        leader, (apart, bridge) = await cluster.roles()
-        before = await cluster.see(leader)
-        await cluster.cut(leader, apart)
-        await cluster.cut(apart, leader)
-        # It requests votes with a current log, but the third node has a leader.
-        reply = await cluster.get(apart, "/v1/locks/anything")
-        if reply.status == 200:
-            return False
-        assert _is_unavailable(reply), reply
-        async with Load(cluster, clients=4, locks=2, asked=(leader, bridge)) as load:
-            await load.grow(20)
-            after = await cluster.see(leader)
-            await cluster.network.repair_all()
-        return (after.leader, after.term) == (leader, before.term)
-
-    await repeated(3, attempt)
+    leader, (apart, bridge) = await cluster.roles()
+    before = await cluster.see(leader)
+    await cluster.cut(leader, apart)
+    await cluster.cut(apart, leader)
+    # It requests votes with a current log, but the third node has a leader.
+    reply = await cluster.get(apart, "/v1/locks/anything")
+    assert _is_unavailable(reply), reply
+    async with Load(cluster, clients=4, locks=2, asked=(leader, bridge)) as load:
+        await load.grow(20)
+        after = await cluster.see(leader)
+        await cluster.network.repair_all()
+    assert (after.leader, after.term) == (leader, before.term)
 
 
 async def test_a_ring_of_blocked_directions_has_no_leader(cluster: Cluster) -> None:

@@ -31,7 +31,7 @@ from coterie.gateway.openapi.examples import ExampleRequest
 from coterie.gateway.operations.router import Router
 from coterie.launcher.cluster import HOST, LocalMember
 from jepsen.progress import until
-from tests.integration.cluster import NAMES, Cluster, repeated, started
+from tests.integration.cluster import NAMES, Cluster, started
 from tests.integration.flooder import Flood, Run, flooder
 from tests.integration.test_memory_shares import MEMORY_MAX, peak_bytes
 
@@ -94,30 +94,24 @@ class Arena:
 
     async def attack(self, seconds: float, *floods: Flood) -> Counter[str]:
         """Check that the victim keeps its lease and is served during floods; return their statuses."""
-        statuses: Counter[str] = Counter()
         # If the floods cause an election, the victim must not escape to the new leader.
         url = self.cluster.members[self.leader].url
-
-        async def attempt() -> bool:
-            self.leader = await self.cluster.leader()
-            is_over = asyncio.Event()
-            cycles_s: list[float] = []
-            renewals_s: list[float] = []
-            async with Client(url, token=VICTIM) as client:
-                holding = asyncio.create_task(_hold(client, is_held := asyncio.Event(), is_over))
-                await is_held.wait()
-                cycles = (self._cycle(name, is_over, cycles_s) for name in NAMES)
-                renewing = _renew(client, is_over, renewals_s)
-                victim = asyncio.gather(holding, renewing, *cycles, return_exceptions=True)
-                statuses.update(await self.run(seconds, floods))
-                is_over.set()
-                failures = [*filter(None, await victim)]
-            seen = f"cycles {_summary(cycles_s)}, keepalives {_summary(renewals_s)}"
-            print(f"{floods[0].call[:60]}: {dict(statuses)}; victim: {seen}; failures: {failures}")
-            return not failures
-
-        # A busy machine can make any client lose a lease of two seconds.
-        await repeated(2, attempt)
+        self.leader = await self.cluster.leader()
+        is_over = asyncio.Event()
+        cycles_s: list[float] = []
+        renewals_s: list[float] = []
+        async with Client(url, token=VICTIM) as client:
+            holding = asyncio.create_task(_hold(client, is_held := asyncio.Event(), is_over))
+            await is_held.wait()
+            cycles = (self._cycle(name, is_over, cycles_s) for name in NAMES)
+            renewing = _renew(client, is_over, renewals_s)
+            victim = asyncio.gather(holding, renewing, *cycles, return_exceptions=True)
+            statuses = await self.run(seconds, floods)
+            is_over.set()
+            failures = [*filter(None, await victim)]
+        seen = f"cycles {_summary(cycles_s)}, keepalives {_summary(renewals_s)}"
+        print(f"{floods[0].call[:60]}: {dict(statuses)}; victim: {seen}; failures: {failures}")
+        assert failures == []
         print(f"peak memory: {peak_bytes(self.cluster) >> 20} MiB")
         assert peak_bytes(self.cluster) <= MEMORY_MAX
         await until(self._is_idle, "all shares back at zero")

@@ -25,7 +25,7 @@ from tests.browser import open_page
 from tests.cli.test_tls import pass_on
 from tests.docs.pages import blocks_of, commands_of, text_of
 from tests.integration.clients.suite import assert_conforms
-from tests.integration.cluster import NAMES, Cluster, repeated, started
+from tests.integration.cluster import NAMES, Cluster, started
 
 in_module_loop = pytest.mark.asyncio(loop_scope="module")
 
@@ -229,17 +229,12 @@ async def test_a_revoked_lock_is_kept_until_its_release_in_chromium(js: Script) 
 @in_module_loop
 async def test_the_clock_reports_the_loss_in_chromium(js: Script, cluster: Cluster) -> None:
     """Renewals keep a lock for longer than its TTL, until no node responds."""
-
-    async def is_kept() -> bool:
-        result = await js("""
-            await window.session?.close();
-            session = await client.session({ttlMs: 3000});
-            lock = await session.lock(lockName);
-            await new Promise(go => setTimeout(go, 3000));
-            lock.token""")
-        return result is None
-
-    await repeated(5, is_kept)
+    error = await js("""
+        session = await client.session({ttlMs: 10000});
+        lock = await session.lock(lockName);
+        await new Promise(go => setTimeout(go, 10000));
+        lock.token""")
+    assert error is None
     for name in NAMES:
         cluster.pause(name)
     assert "was not renewed in time" in await js("return lost(lock)")
