@@ -36,9 +36,11 @@ demo: $(RUNTIME) ## a guided tour: a cluster, a lock, a leader killed, nothing l
 
 # --- testing ----------------------------------------------------------------------------------
 
+PYTEST := $(BIN)/python -m pytest
+
 # Many tests wait for other processes, so there are more workers than processors on a small machine.
 # The tests of a file share a cluster. Files with few tests are often the slowest, so do not run them last.
-TESTS := $(BIN)/python -m pytest --numprocesses=4 --dist=loadfile --no-loadscope-reorder
+TESTS := $(PYTEST) --numprocesses=4 --dist=loadfile --no-loadscope-reorder
 
 .PHONY: test
 test: $(TESTING) ## lint, types, imports, and all tests except the long ones
@@ -50,18 +52,30 @@ $(VENV)/.bytecode: $(TESTING)
 	@$(BIN)/python -m pytest --collect-only -m "not long" >/dev/null || true
 	@touch $@
 
-# ARGS may select tests of only one step. For the other step, pytest then exits with 5.
-OR_NONE_SELECTED := || [ $$? = 5 ]
+EVERY ?= 3
 
-.PHONY: long
-long: toxiproxy programs ## the slow tests: partitions, most real clusters, browsers, recipes; CI runs them too
-	@$(TESTS) -m "long and not floods and not alone" $(ARGS) $(OR_NONE_SELECTED)
-	@$(BIN)/python -m pytest -m alone -o testpaths=tests/integration $(ARGS) $(OR_NONE_SELECTED)
+.PHONY: test-stalled
+test-stalled: $(TESTING) ## the short tests, while their processes are stopped for 1.2 s about every 3 s (EVERY=3)
+	@$(BIN)/python -m tests.stalls --every $(EVERY) $(TESTS) -m "not long" $(ARGS)
 
-# One at a time: with other tests beside them, the nodes would get too little of the processors.
-.PHONY: floods
-floods: $(READY) ## hostile clients beside a tenant with a short lease, and other tests at full load; CI runs them too
-	@$(BIN)/python -m pytest -m floods tests/integration $(ARGS)
+# tests/parts.py assigns each long test to one of them.
+PARTS = models storage gateway fronts sdk clients cli dashboard deploy docs recipes jepsen cluster floods
+LONG := $(addprefix long-,$(PARTS))
+
+.PHONY: long $(LONG)
+long: ## all other tests, part after part (PARTS="storage docs" selects; `make long-docs` runs one)
+	@$(MAKE) --no-print-directory --jobs=1 --keep-going $(or $(LONG),$(error PARTS is empty))
+
+# pytest exits with 5 if it selects no test. Only one of the two runs may do that.
+$(LONG): long-%: toxiproxy programs
+	@echo "make $@"
+	@$(TESTS) -m "part(name='$*') and not (alone or floods)" $(ARGS); together=$$?; \
+	$(PYTEST) -m "part(name='$*') and (alone or floods)" $(ARGS); alone=$$?; \
+	case $$together,$$alone in \
+		0,0 | 0,5 | 5,0) ;; \
+		5,5) echo "$@ selects no test; check PARTS and ARGS" >&2; exit 1 ;; \
+		*) exit 1 ;; \
+	esac
 
 DRIVER ?= $(BIN)/python clients/conformance/python_driver.py
 

@@ -20,6 +20,7 @@ import structlog
 
 from coterie.replication import library
 from tests.clock import without_stalls
+from tests.parts import FLOODS, part_of
 from tests.walks import FACTOR, scaled
 
 pytest_plugins = ["tests.browser", "tests.integration.toxiproxy"]
@@ -127,12 +128,15 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark the tests of long files, and those with toxiproxy or uvloop. Give slow tests more time."""
+    """Mark the long tests, each with one part of `make long`. Give slow tests more time."""
     # The timers of uvloop do not follow tests/clock.py.
     has_uvloop = "uvloop" in item.name.partition("[")[2]
     has_toxiproxy = "toxiproxy_server" in getattr(item, "fixturenames", ())
     if LONG.match(item.nodeid) or has_toxiproxy or has_uvloop:
         item.add_marker("long")
+    if item.get_closest_marker("long"):
+        part = FLOODS if item.get_closest_marker("floods") else part_of(item.nodeid)
+        item.add_marker(pytest.mark.part(name=part))
     if _runs_in_real_time(item):
         item.add_marker(pytest.mark.timeout(LONG_TEST_S_MAX))
 
