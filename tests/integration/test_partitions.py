@@ -26,9 +26,11 @@ SETTINGS = {
     # Long, so that only the faults of a test cause elections, and a busy machine does not.
     "election_min_ms": "2s",
     "election_max_ms": "3s",
-    # A node without a leader lets a request wait for this time: three election timeouts.
+    # Long enough for a node to notice that it has no leader.
     "request_timeout_ms": "9s",
 }
+# A node without a leader requests votes at least twice in this time.
+CANDIDATE_S = 6.0
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -143,7 +145,7 @@ async def test_a_disconnected_follower_does_not_depose_the_leader(cluster: Clust
     session = await cluster.open_session(other)
     for name in (f"away/{number}" for number in range(20)):
         await cluster.granted(other, name, session)
-    # Longer than all election timeouts, so that it tries several times.
+    await asyncio.sleep(CANDIDATE_S)
     reply = await cluster.get(away, path_of("sessions", session))
     assert _is_no_leader(reply)
     assert (await cluster.see(away)).term == before.term
@@ -198,6 +200,7 @@ async def test_a_follower_with_one_blocked_direction(cluster: Cluster, way: str)
     # Without new entries, its log is current, but it must not get any votes.
     reply = await cluster.acquire(half, f"{lock}/{session}", session, key=session)
     assert _is_unavailable(reply), reply
+    await asyncio.sleep(CANDIDATE_S)
     async with Load(cluster, clients=4, locks=2, asked=(leader, other)) as load:
         await load.grow(20)
         after = await cluster.see(leader)
@@ -216,6 +219,7 @@ async def test_a_bridge_does_not_depose_the_leader(cluster: Cluster) -> None:
     # It requests votes with a current log, but the third node has a leader.
     reply = await cluster.get(apart, "/v1/locks/anything")
     assert _is_unavailable(reply), reply
+    await asyncio.sleep(CANDIDATE_S)
     async with Load(cluster, clients=4, locks=2, asked=(leader, bridge)) as load:
         await load.grow(20)
         after = await cluster.see(leader)
