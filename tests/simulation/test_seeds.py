@@ -42,9 +42,7 @@ def test_random_plans(first: int) -> None:
     assert summary.counts["acknowledged"] > 20 * CHUNK
 
 
-@pytest.mark.parametrize(
-    "workload", [*(pytest.param(name, marks=pytest.mark.long) for name in OTHERS), workloads.MIXED]
-)
+@pytest.mark.parametrize("workload", [*OTHERS, workloads.MIXED])
 def test_all_workloads(workload: str) -> None:
     """Single ones, and all together."""
     seeds = range(scaled(3 if workload == workloads.MIXED else 1))
@@ -87,7 +85,6 @@ def test_an_unknown_workload_is_refused() -> None:
 
 
 @pytest.mark.parametrize("profile", sorted(set(PROFILES) - {"mixed"}))
-@pytest.mark.long
 def test_all_profiles(profile: str) -> None:
     seeds = range(scaled(1))
     check([Job(seed, profile, seconds=8.0, workload=workloads.DEFAULT) for seed in seeds])
@@ -107,7 +104,6 @@ def test_a_cluster_without_faults() -> None:
     assert result.counts["acknowledged"] > 50
 
 
-@pytest.mark.long
 def test_a_seed_can_be_repeated() -> None:
     """With and without a trace."""
     first = run_job(Job(11, seconds=8.0))
