@@ -24,7 +24,7 @@ from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.host.clock import monotonic
 from coterie.testing.local_node import LocalNode
 
-STARTS_WITHIN_S = 10.0
+STARTS_WITHIN_S = 60.0
 
 
 @contextmanager

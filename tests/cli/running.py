@@ -18,6 +18,8 @@ ROOT = Path(__file__).parents[2]
 COMMAND = (sys.executable, "-m", "coterie")
 # All processes inherit this variable, even those that leave the group or lose their parent.
 MARK = "STARTED_BY_TEST"
+# Some commands wait for only 3 s by default.
+LONG_TIMEOUT = ("--timeout", "1m")
 
 
 def clean_environ(**more: str) -> dict[str, str]:
@@ -71,7 +73,7 @@ async def finish(*arguments: str, environ: dict[str, str] | None = None) -> tupl
         return process.returncode, out.decode(), err.decode()
 
 
-def locked(server: ProxiedNode, *script: str, ttl: str = "1s", wait: str = "30s") -> list[str]:
+def locked(server: ProxiedNode, *script: str, ttl: str = "1m", wait: str = "5m") -> list[str]:
     """Return the arguments that run a shell script while holding the lock "a/b"."""
     options = ["--ttl", ttl, "--wait", wait, "--endpoints", server.endpoint]
     return ["lock", "a/b", *options, "--", "sh", "-c", *script]

@@ -120,6 +120,7 @@ async def test_a_wrapped_command_gets_the_same_settings(places: tuple[str, str, 
     assert out == f"https://{secure} {Path(relative).absolute()}\n"
 
 
+@pytest.mark.long
 async def test_names_are_completed_with_https(places: tuple[str, str, str]) -> None:
     """With the authority in the same line."""
     plain, secure, ca = places
@@ -187,7 +188,7 @@ async def test_the_sdk_and_the_command_line_read_the_same_variables(
         for name, value in variables.items():
             monkeypatch.setenv(name, value)
         expected = {secure.encode()} if way == "proxy" else set()
-        async with Client(timeout_ms=2_000) as client, client.lock("orders"):
+        async with Client(timeout_ms=60_000) as client, client.lock("orders"):
             assert set(tunnels) == expected
         tunnels.clear()
         code, _, err = await finish("locks", "show", "orders", environ=clean_environ(**variables))

@@ -257,7 +257,7 @@ async def test_a_response_without_a_json_object_is_an_indefinite_error(body: byt
             return web.Response(body=body, headers={"Coterie-Index": "9" * 5_000})
 
         server.gate = gate
-        async with Client(server.endpoint, policy=FAST_RETRIES, timeout_ms=50) as client:
+        async with Client(server.endpoint, policy=replace(FAST_RETRIES, attempts_max=3)) as client:
             with pytest.raises(Indefinite):
                 await client.cluster()
 

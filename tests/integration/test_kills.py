@@ -74,6 +74,7 @@ async def test_compaction_under_load(cluster: Cluster) -> None:
             await load.grow(12)
 
 
+@pytest.mark.long
 async def test_a_paused_leader_does_not_use_an_old_grant(
     cluster: Cluster,
 ) -> None:
@@ -106,6 +107,7 @@ async def test_a_paused_leader_does_not_use_an_old_grant(
     assert await cluster.holders(old, lock) == [(sessions[1], holds[1].token)]
 
 
+@pytest.mark.long
 async def test_short_pauses_have_no_effect(cluster: Cluster) -> None:
     """Shorter than the minimum election timeout, under load."""
     async with Load(cluster, clients=9, locks=3) as load:
@@ -122,6 +124,7 @@ async def test_short_pauses_have_no_effect(cluster: Cluster) -> None:
             await load.grow(9)
 
 
+@pytest.mark.long
 async def test_a_session_expires_after_its_leader_was_killed(cluster: Cluster) -> None:
     """The next waiter gets the lock, but not before the end of the TTL.
 

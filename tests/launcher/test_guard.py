@@ -60,7 +60,9 @@ class TestEnd:
     async def test_children_are_stopped_after_the_command(self) -> None:
         """At the deadlines of its last lease; the exit code does not change."""
         async with ProxiedNode() as server:
-            async with coterie(*locked(server, f"{STUBBORN} & sleep 0.5; exit 3")) as process:
+            async with coterie(
+                *locked(server, f"{STUBBORN} & sleep 0.5; exit 3", ttl="1s")
+            ) as process:
                 assert await line_of(process) == "ready"
                 code, _, err = await rest_of(process)
             assert server.count("POST", "/release") == 1
@@ -94,7 +96,7 @@ class TestForce:
         os.mkfifo(pipe)
         async with (
             ProxiedNode() as server,
-            coterie(*locked(server, f"exec >{pipe}; {script}")) as process,
+            coterie(*locked(server, f"exec >{pipe}; {script}", ttl="1s")) as process,
             reading(pipe) as written,
         ):
             assert await written.readline() == b"ready\n"

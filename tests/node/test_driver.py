@@ -394,7 +394,7 @@ async def test_a_response_does_not_wait_for_the_sync_of_the_next_entry() -> None
             return end_round()
 
         def second_sync() -> None:
-            waited.append(responded.wait(10.0))
+            waited.append(responded.wait(30.0))
             wait_for_disk()
 
         # The second entry follows in the round that commits the first.

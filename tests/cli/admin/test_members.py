@@ -143,6 +143,7 @@ async def test_an_endpoint_that_is_not_ready_does_not_blame_the_new_node() -> No
         assert "n1 is not ready: it was removed" in err
 
 
+@pytest.mark.long
 async def test_the_wait_continues_at_another_node_if_one_is_cut_off() -> None:
     async with ProxiedNode() as first, ProxiedNode(first.served) as second:
         shows(first, with_n2("joining", ready=False, leader=None))

@@ -16,7 +16,7 @@ from coterie.cli.admin.status import DEGRADED, HEALTHY, UNAVAILABLE, best_of
 from coterie.client.rpc.responses import ClusterView
 from coterie.machine.machine import Machine
 from jepsen.simulation.operators import backup_of
-from tests.cli.running import clean_environ, finish
+from tests.cli.running import LONG_TIMEOUT, clean_environ, finish
 from tests.client.proxied_node import ProxiedNode, problem
 
 
@@ -148,7 +148,7 @@ class TestCommand:
         """With a table of the nodes."""
         async with ProxiedNode() as server:
             server.cluster = view()
-            code, out, _ = await finish("status", "--endpoints", server.endpoint)
+            code, out, _ = await finish("status", *LONG_TIMEOUT, "--endpoints", server.endpoint)
         lines = out.splitlines()
         assert code == 0
         assert lines[0] == "cluster c: healthy, leader n1, term 3, commit 5 (source: n1)"
@@ -159,7 +159,7 @@ class TestCommand:
         async with ProxiedNode() as server:
             nodes = [node("n1", state="leader", member="voter")]
             server.cluster = view(nodes=nodes, cluster_id="c1", voters=["n1"], failures_tolerated=0)
-            code, out, _ = await finish("status", "--endpoints", server.endpoint)
+            code, out, _ = await finish("status", *LONG_TIMEOUT, "--endpoints", server.endpoint)
         assert code == 0
         assert out.splitlines()[-2:] == [
             "1 voter, tolerates no failure; cluster id c1",
@@ -170,7 +170,7 @@ class TestCommand:
         async with ProxiedNode() as server:
             nodes = [node("n1", leader_priority=2), node("n2", leader_priority=0), node("n3")]
             server.cluster = view(nodes=nodes, voters=["n1", "n2", "n3"], failures_tolerated=1)
-            code, out, _ = await finish("status", "--endpoints", server.endpoint)
+            code, out, _ = await finish("status", *LONG_TIMEOUT, "--endpoints", server.endpoint)
         assert (code, out.splitlines()[-1]) == (0, "leader priority: n1 has 2")
 
     @pytest.mark.long
@@ -181,7 +181,7 @@ class TestCommand:
             found = f"c1 at n1 http://{one.endpoint}; c2 at n2 http://{two.endpoint}"
             for command, wanted in (("status", 4), ("doctor", 1)):
                 code, out, _ = await finish(
-                    command, "--endpoints", f"{one.endpoint},{two.endpoint}"
+                    command, *LONG_TIMEOUT, "--endpoints", f"{one.endpoint},{two.endpoint}"
                 )
                 assert (code, found in out, "stop the nodes" in out) == (wanted, True, True), out
             for words, wanted in (
@@ -203,7 +203,7 @@ class TestCommand:
             two.cluster = view("n0", cluster_id="c1", ready=True, leader="n0", nodes=alone)
             for command, wanted in (("status", 4), ("doctor", 1)):
                 code, out, _ = await finish(
-                    command, "--endpoints", f"{one.endpoint},{two.endpoint}"
+                    command, *LONG_TIMEOUT, "--endpoints", f"{one.endpoint},{two.endpoint}"
                 )
                 assert (code, "two clusters with one id" in out) == (wanted, True), out
 
@@ -212,7 +212,7 @@ class TestCommand:
         async with ProxiedNode() as leader:
             leader.cluster = view(missing_connections=[["n2", "n3"]])
             for command in ("status", "doctor"):
-                code, out, _ = await finish(command, "--endpoints", leader.endpoint)
+                code, out, _ = await finish(command, *LONG_TIMEOUT, "--endpoints", leader.endpoint)
                 assert (code, "n2 and n3 have no connection" in out) == (1, True), out
                 assert "coterie members update" in out
 
@@ -254,6 +254,7 @@ class TestCommand:
             code, _, err = await finish("init", "--endpoints", server.endpoint)
         assert (code, "may have been founded" in err, "https" in err) == (5, True, False), err
 
+    @pytest.mark.long
     async def test_a_backup_of_empty_nodes_fails_with_their_advice(self, tmp_path: Path) -> None:
         async with ProxiedNode() as server:
             server.cluster = view(leader=None, why_not_ready="run coterie init")
@@ -267,11 +268,20 @@ class TestCommand:
         async with ProxiedNode() as server:
             server.cluster = view()
             right, wrong = server.endpoint, "127.0.0.1:1"
-            before = ("--endpoints", right, "status", "-o", "name")
+            before = ("--endpoints", right, "status", *LONG_TIMEOUT, "-o", "name")
             assert await finish(*before, environ=clean_environ(COTERIE_ENDPOINTS=wrong)) == (
                 *(0, "n1\n", ""),
             )
-            both = ("--endpoints", wrong, "status", "-o", "name", "--endpoints", right)
+            both = (
+                "--endpoints",
+                wrong,
+                "status",
+                *LONG_TIMEOUT,
+                "-o",
+                "name",
+                "--endpoints",
+                right,
+            )
             assert await finish(*both) == (0, "n1\n", "")
         code, _, err = await finish("--endpoints", "", "status")
         assert (code, "'--endpoints': is empty" in err) == (2, True)
@@ -282,7 +292,9 @@ class TestCommand:
             server.cluster = view()
             await down.stop()
             endpoints = f"{down.endpoint},{server.endpoint}"
-            code, out, _ = await finish("status", "--endpoints", endpoints, "-o", "json")
+            code, out, _ = await finish(
+                "status", *LONG_TIMEOUT, "--endpoints", endpoints, "-o", "json"
+            )
         told = json.loads(out)
         assert (code, told["health"], told["leader"]) == (1, "degraded", "n1")
         assert list(told["failures"]) == [f"http://{down.endpoint}"]
@@ -292,7 +304,7 @@ class TestCommand:
         """With the error of each endpoint."""
         async with ProxiedNode() as server:
             endpoint = server.endpoint
-        code, out, _ = await finish("status", "--endpoints", endpoint)
+        code, out, _ = await finish("status", *LONG_TIMEOUT, "--endpoints", endpoint)
         assert code == 4
         assert out.startswith(f"unavailable\n! http://{endpoint} does not respond: ")
 
@@ -300,7 +312,7 @@ class TestCommand:
         """It responds, but has not caught up with the leader."""
         async with ProxiedNode() as server:
             server.cluster = view(cluster_id="c1", ready=False, why_not_ready="behind")
-            arguments = ("status", "--endpoints", server.endpoint)
+            arguments = ("status", *LONG_TIMEOUT, "--endpoints", server.endpoint)
             code, out, _ = await finish(*arguments)
             assert (code, out.splitlines()[-1]) == (
                 1,

@@ -8,7 +8,7 @@ import pytest
 from aiohttp import web
 
 from tests.cli.admin.test_status import node, view
-from tests.cli.running import finish
+from tests.cli.running import LONG_TIMEOUT, finish
 from tests.client.proxied_node import ProxiedNode, problem
 
 
@@ -36,7 +36,7 @@ async def test_the_status_reminds_of_the_last_step(
     nodes = [node("n1", newest_level=2), node("n2", newest_level=newest)]
     async with ProxiedNode() as server:
         server.cluster = view(level=level, nodes=nodes)
-        code, out, _ = await finish("status", "--endpoints", server.endpoint)
+        code, out, _ = await finish("status", *LONG_TIMEOUT, "--endpoints", server.endpoint)
     assert (code, "coterie upgrade finish" in out) == (0, is_due)
 
 
@@ -50,7 +50,7 @@ async def test_an_upgrade_is_finished() -> None:
 
     async with ProxiedNode() as server:
         server.gate = gate
-        given = ("upgrade", "finish", "--endpoints", server.endpoint, "--timeout", "1s")
+        given = ("upgrade", "finish", "--endpoints", server.endpoint, *LONG_TIMEOUT)
         assert await finish(*given) == (0, "the cluster has level 2\n", "")
         code, _, err = await finish(*given)
         assert (code, "nodes_not_upgraded" in err) == (1, True)

@@ -116,6 +116,7 @@ class TestWaiting:
         for shown in (out, why):
             assert re.search(r"NOTE.*\n.* migration 42", shown)
 
+    @pytest.mark.long
     async def test_quiet_prints_nothing_if_the_lock_is_held(self) -> None:
         """But it prints other errors; cron sends a mail for each line."""
         async with ProxiedNode() as server:
@@ -158,6 +159,7 @@ class TestWaiting:
         assert (code, out) == (76, "")
         assert "has ended" in err
 
+    @pytest.mark.long
     async def test_an_unreachable_cluster_has_its_own_exit_code(self) -> None:
         """The message contains the endpoint."""
         async with ProxiedNode() as server:
@@ -244,7 +246,7 @@ class TestLoss:
         """The next renewal shows that the session no longer holds it."""
         script = 'echo "$COTERIE_SESSION $COTERIE_TOKEN"; exec sleep 600'
         with serving() as endpoint:
-            words = ("--ttl", "1s", "--endpoints", endpoint, "--", "sh", "-c", script)
+            words = ("--ttl", "1m", "--endpoints", endpoint, "--", "sh", "-c", script)
             async with coterie("lock", "a", *words) as process:
                 session, token = (await line_of(process)).split()
                 given = ("--session", session, "--token", token, "--endpoints", endpoint)

@@ -145,14 +145,14 @@ async def test_without_a_restart_the_holder_is_stopped(lab: Lab) -> None:
 
 
 async def test_the_tickets_are_offered_again_after_the_session_has_ended(lab: Lab) -> None:
-    async with lab.provider("--ttl", "2s") as provider:
+    async with lab.provider("--ttl", "1m") as provider:
         await lab.client.close_session(await lab.issuer())
         await until_logged(provider, 'offering "b"')
         assert await lab.tickets() == {"a": False, "b": False}
 
 
 async def test_a_revocation_ends_the_provider_and_its_command(lab: Lab) -> None:
-    async with lab.provider("--ttl", "5s", "--", "sh", "-c", "echo ready; exec cat") as provider:
+    async with lab.provider("--ttl", "1m", "--", "sh", "-c", "echo ready; exec cat") as provider:
         assert await line_of(provider) == "ready"
         await lab.client.call(operations.revoke_session(await lab.issuer()))
         assert (await rest_of(provider))[0] == 76

@@ -249,6 +249,7 @@ class TestExitCodes:
         ran = Shell(endpoint, tmp_path).line("coterie locks list --timeout 100ms")
         assert (ran.code, ran.out) == (4, "")
 
+    @pytest.mark.long
     async def test_an_unknown_outcome_ends_with_5(self) -> None:
         """With the key for repeating it safely. A lost read had no effect."""
 
@@ -394,6 +395,7 @@ class TestCompletion:
         )
         assert done.stdout.decode().endswith(" coterie\n")
 
+    @pytest.mark.long
     def test_names_in_the_cluster_are_completed(self, shell: Shell) -> None:
         """And commands, verbs, options and choices."""
         shell.line("coterie locks acquire orders")

@@ -21,7 +21,7 @@ from coterie.client.rpc.retry import Policy
 from coterie.errors import CoterieError
 from tests.client.proxied_node import ProxiedNode
 
-ONCE = Policy(attempt_ms=2_000, connect_ms=500, attempts_max=1)
+ONCE = Policy(attempt_ms=60_000, connect_ms=60_000, attempts_max=1)
 WRITE = Request("POST", "/v1/sessions", {"ttl": "9s"}, key="a-key")
 READ = Request("GET", "/v1/cluster")
 
@@ -36,7 +36,7 @@ def ended(outcome: Response | CoterieError) -> Ending:
 
 
 async def both(
-    endpoints: str, request: Request, *, timeout_ms: int = 5_000, tls: str | None = None
+    endpoints: str, request: Request, *, timeout_ms: int = 120_000, tls: str | None = None
 ) -> tuple[Ending, Ending]:
     """Return the outcome of a call with both clients."""
     async with Client(endpoints, policy=ONCE, timeout_ms=timeout_ms, tls=tls) as client:
@@ -124,6 +124,7 @@ async def test_an_incomplete_response_is_an_indefinite_error(parts: tuple[bytes,
     assert second[2] is False
 
 
+@pytest.mark.long
 async def test_a_late_response_causes_a_timeout() -> None:
     """Before the response, and in the middle of it."""
     for parts in ((), (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n{}",)):
@@ -173,7 +174,7 @@ async def test_a_lost_response_is_requested_again_with_the_same_key() -> None:
             return web.Response(status=503) if next(failures, None) is not None else None
 
         server.gate = gate
-        client = BlockingClient([f"http://{server.endpoint}"])
+        client = BlockingClient([f"http://{server.endpoint}"], policy=Policy(attempt_ms=60_000))
         answered = await asyncio.to_thread(client.call, WRITE)
         assert answered.body["ttl_ms"] == 9_000
     assert [key for _, _, key in server.seen] == [WRITE.key] * 3

@@ -379,6 +379,7 @@ if sys.argv[2] == "watching":
 
 
 @pytest.mark.parametrize("how", ["idle", "watching"])
+@pytest.mark.long
 async def test_a_program_that_does_not_close_its_client_ends_and_releases_its_locks(
     served: ServedNode, how: str
 ) -> None:

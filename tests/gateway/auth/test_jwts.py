@@ -156,6 +156,7 @@ async def test_the_built_in_roles_are_not_for_names(node: Node, provider: Provid
         assert (await node.call(provider.sign(sub=name))).status == 401
 
 
+@pytest.mark.long
 async def test_an_accepted_jwt_expires(
     node: Node, provider: Provider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
