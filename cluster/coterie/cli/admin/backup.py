@@ -234,7 +234,7 @@ def _download(
                 with progress_bar("backup (bytes)") as progress:
                     for piece in _pieces(url):
                         reader.feed(piece)
-                        file.write(piece)
+                        _write_all(file, piece)
                         progress(reader.size, None)
                 return reader.finish(), reader.size
             except (BackupInvalid, _DownloadFailed) as error:
@@ -247,6 +247,12 @@ def _download(
         if time.monotonic() >= until_s:
             raise _DownloadFailed("; ".join(failures))
         time.sleep(PAUSE_S)
+
+
+def _write_all(file: IO[bytes], data: bytes) -> None:
+    """Continue partial writes, which standard output can have with PYTHONUNBUFFERED."""
+    while data:
+        data = data[file.write(data) :]
 
 
 def _pieces(url: str) -> Iterator[bytes]:
