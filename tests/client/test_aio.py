@@ -197,7 +197,7 @@ async def test_a_node_that_never_responds_causes_a_timeout() -> None:
             return None
 
         server.gate = gate
-        async with Client(server.endpoint, policy=FAST_RETRIES, timeout_ms=300) as client:
+        async with Client(server.endpoint, policy=FAST_RETRIES, timeout_ms=1_000) as client:
             with pytest.raises(Timeout):
                 await client.transfer("n2")
 

@@ -109,7 +109,8 @@ def test_responses_need_no_member_that_the_last_release_lacks() -> None:
     code = (
         f"import sys; sys.path.insert(0, {str(RELEASE)!r})\n"
         "from coterie.gateway import openapi, server\n"
-        "sys.stdout.buffer.write(openapi.document(server.NATIVE_ROUTES, ''))"
+        # With PYTHONUNBUFFERED, a write to `sys.stdout` is cut short if the process is stopped.
+        "with open(1, 'wb') as out: out.write(openapi.document(server.NATIVE_ROUTES, ''))"
     )
     printed = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stdout
     schemas = json.loads(printed)["components"]["schemas"]

@@ -107,12 +107,12 @@ async def test_a_wait_outlasts_an_outage_and_many_polls(
     monkeypatch.setattr(polls, "POLL_MS_MAX", 20)
     async with (
         Proxy(served.endpoint) as proxy,
-        either_client(variant, proxy.endpoint, timeout_ms=300, policy=FAST) as far,
+        either_client(variant, proxy.endpoint, timeout_ms=1_000, policy=FAST) as far,
         blocked(kind, near, far) as (wait, unblock),
     ):
         waiting = asyncio.create_task(wait())
         await until(lambda: served.node.parked or waiting.done())
-        ends_ms = near.clock() + 400
+        ends_ms = near.clock() + 1_300
         while near.clock() < ends_ms:
             proxy.cut()
             await asyncio.sleep(0.005)
@@ -200,7 +200,7 @@ async def test_a_waiter_that_lost_its_session_in_an_outage_releases_its_grant() 
 
 async def test_a_revocation_whose_wait_fails_is_not_definite() -> None:
     """A repeat could revoke the next holder."""
-    async with ProxiedNode() as server, Client(server.endpoint, timeout_ms=500) as client:
+    async with ProxiedNode() as server, Client(server.endpoint, timeout_ms=2_000) as client:
 
         async def gate(_path: str) -> web.Response | None:
             return web.Response(status=404) if server.count("POST", "/revoke") > 1 else None

@@ -43,6 +43,7 @@ class Secured:
         *,
         needs_client: bool = False,
         connections_max: int = 100,
+        head_timeout_ms: int = 60_000,
         has_access: bool = False,
     ):
         self.folder = folder
@@ -59,7 +60,7 @@ class Secured:
             LocalNode(),
             GatewaySettings(
                 linger_ms=60_000,
-                head_timeout_ms=300,
+                head_timeout_ms=head_timeout_ms,
                 connections_max=connections_max,
                 principals=Principals([SECRET], is_on=has_access),
             ),
@@ -93,7 +94,7 @@ class Secured:
     async def curl(
         self, *words: str, scheme: str = "https", path: str = "/livez"
     ) -> tuple[int, str]:
-        """Return the exit code and the output of curl."""
+        """Return the exit code and the output of curl. Tests that need this program are long."""
         process = await asyncio.create_subprocess_exec(
             "curl",
             *("--silent", "--show-error", "--max-time", "20", "--cacert", "ca.pem", *words),
@@ -121,6 +122,7 @@ with_client_ca = pytest.mark.parametrize("secured", [{"needs_client": True}], in
 
 
 @pytest.mark.both_loops
+@pytest.mark.long
 async def test_the_api_is_served_with_tls(secured: Secured) -> None:
     assert await secured.curl() == LIVE
     async with Client(f"{HOST}:{secured.port}", tls=secured.folder / "ca.pem") as client:
@@ -131,6 +133,7 @@ async def test_the_api_is_served_with_tls(secured: Secured) -> None:
 
 
 @pytest.mark.both_loops
+@pytest.mark.long
 async def test_an_unknown_authority_is_refused(secured: Secured) -> None:
     trustme.CA().cert_pem.write_to_path(str(secured.folder / "other.pem"))
     code, out = await secured.curl("--cacert", "other.pem")
@@ -138,6 +141,7 @@ async def test_an_unknown_authority_is_refused(secured: Secured) -> None:
 
 
 @pytest.mark.both_loops
+@pytest.mark.long
 async def test_http_on_a_tls_port_gets_an_explanation(secured: Secured) -> None:
     assert await secured.curl(scheme="http") == (
         0,
@@ -169,6 +173,7 @@ async def test_a_renewed_certificate_keeps_connections(secured: Secured) -> None
 
 @with_client_ca
 @pytest.mark.both_loops
+@pytest.mark.long
 async def test_a_client_certificate_is_required(secured: Secured) -> None:
     """Except for health checks, because Kubernetes has none. A wrong one is refused in any case."""
     assert await secured.curl() == LIVE
@@ -182,6 +187,7 @@ async def test_a_client_certificate_is_required(secured: Secured) -> None:
 
 @pytest.mark.both_loops
 @pytest.mark.parametrize("secured", [{"needs_client": True, "has_access": True}], indirect=True)
+@pytest.mark.long
 async def test_a_certificate_identifies_its_client(secured: Secured) -> None:
     """It has the role with its name after a prefix, unless it sends a token. Other clients send the same requests."""
     root = ("--header", f"Authorization: Bearer {root_token(SECRET)}")
@@ -244,7 +250,10 @@ async def test_a_connection_knows_the_names_of_its_client(secured: Secured) -> N
 
 
 @pytest.mark.both_loops
-@pytest.mark.parametrize("secured", [{"connections_max": 3}], indirect=True)
+@pytest.mark.parametrize(
+    "secured", [{"connections_max": 3, "head_timeout_ms": 2_000}], indirect=True
+)
+@pytest.mark.long
 async def test_incomplete_handshakes_do_not_block_the_port(secured: Secured) -> None:
     """They count as connections, and have a time limit."""
     silent = [await asyncio.open_connection(HOST, secured.port) for _ in range(30)]

@@ -44,6 +44,7 @@ def test_only_the_owner_can_read_keys(folder: Path) -> None:
     }
 
 
+@pytest.mark.long
 def test_a_renewed_authority_keeps_its_certificates_valid(folder: Path) -> None:
     make("client", "alice")
     old = (folder / "ca.pem").read_bytes()

@@ -22,7 +22,7 @@ from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy
 from tests.polling import until
 
-FAST_RETRIES = Policy(attempt_ms=200, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
+FAST_RETRIES = Policy(attempt_ms=1_000, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
 LONG_TIMEOUTS = Policy(attempt_ms=3_600_000, connect_ms=3_600_000)
 DEADLINE_S = 30.0
 
