@@ -6,6 +6,7 @@ No test measures time: each waits for a condition, with a long time limit.
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import errno
 import logging
 import os
@@ -409,7 +410,8 @@ async def test_send_reports_a_frame_that_it_cannot_send() -> None:
 
 async def test_frames_sent_before_closing_arrive() -> None:
     """The last messages of a leader, which transfer its leadership, are not lost."""
-    one, two = pair(pace=PATIENT)
+    # A ping that reaches the closed socket would reset the connection, and drop the unsent bytes.
+    one, two = pair(pace=dataclasses.replace(PATIENT, ping_s=600.0))
     # More than the kernel's buffers.
     last_frame = b"farewell" * 2_000_000
     async with running(one, two):
