@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import aiohttp
 import pytest
@@ -163,6 +164,31 @@ async def test_only_admitted_visitors_reach_the_site(proxy: str, start: Start) -
     sale.node.advance(60_000)
     _, _, second = await sale.visit(second)
     assert (await sale.visit(second))[0] == 200
+
+
+@pytest.mark.parametrize("options", [("access",), ("access", "open")], ids=["closed", "open"])
+@pytest.mark.parametrize("proxy", PROXIES)
+async def test_no_request_line_reaches_the_api(
+    proxy: str, options: tuple[str, ...], start: Start
+) -> None:
+    """Caddy does not rewrite a target that has a scheme but no path, such as `x:y`."""
+    sale = await start(proxy, *options)
+    await sale.enter()
+    websocket = (
+        "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
+        "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
+    )
+    prefixes = ("", "x:", "x:http://a", "http:http://a", "http://a", "//a", "/../../..", "*", "?")
+    passed = {}
+    for prefix in prefixes:
+        for path, headers in (("/v1/channel", websocket), ("/livez", ""), ("/_gate", "")):
+            reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(sale.url).port)
+            with contextlib.closing(writer):
+                writer.write(f"GET {prefix}{path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n".encode())
+                status = int((await reader.readline()).split()[1])
+            if status not in {400, 401, 404}:
+                passed[prefix + path] = status
+    assert passed == {}
 
 
 @pytest.mark.parametrize("proxy", PROXIES)
