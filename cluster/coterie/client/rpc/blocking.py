@@ -184,7 +184,9 @@ class BlockingClient:
                     raise AttemptFailed(
                         "lost", f"the response is larger than {RESPONSE_BYTES_MAX} bytes"
                     )
-                connected.settimeout(_left_s(until_ms))
+                # Since Python 3.13, reading the last part can close the socket.
+                if not response.isclosed():
+                    connected.settimeout(_left_s(until_ms))
             if response.length:
                 raise AttemptFailed(
                     "lost", "the connection was closed in the middle of the response"
@@ -209,8 +211,10 @@ class BlockingClient:
             raise AttemptFailed("unsent", f"no connection within {step.connect_ms} ms") from error
         except OSError as error:
             raise AttemptFailed("unsent", _reason(error)) from error
-        # The header and the body are sent separately.
-        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        # The header and the body are sent separately. macOS refuses options after a reset, which
+        # the first write then reports.
+        with contextlib.suppress(OSError):
+            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         made.settimeout(_left_s(until_ms))
         if url.scheme != "https":
             return made
