@@ -7,6 +7,7 @@ complete. The process then crashes (version 0.22).
 from __future__ import annotations
 
 import os
+import sys
 import threading
 from typing import Any, TypeVar
 
@@ -17,9 +18,10 @@ T = TypeVar("T")
 _prepared: set[object] = set()
 _lock = threading.RLock()
 # A child process must not inherit a description that is half built.
-os.register_at_fork(
-    before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release
-)
+if sys.platform != "win32":
+    os.register_at_fork(
+        before=_lock.acquire, after_in_parent=_lock.release, after_in_child=_lock.release
+    )
 
 
 def prepare(*kinds: Any) -> None:

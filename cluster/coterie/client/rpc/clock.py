@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+import sys
 import time
-
-# Leases continue to run while the machine is suspended. On Linux, CLOCK_MONOTONIC stops then.
-_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 def now_ms() -> int:
-    """Return the time of a monotonic clock in ms, the same in all threads."""
-    return time.clock_gettime_ns(_CLOCK) // 1_000_000
+    """Return the time of a monotonic clock in ms, the same in all threads.
+
+    Like a lease, it continues while the machine is suspended. `time.monotonic` does so only on Windows.
+    """
+    if sys.platform == "win32":
+        now_ns = time.monotonic_ns()
+    elif sys.platform == "linux":
+        now_ns = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
+    else:
+        now_ns = time.clock_gettime_ns(time.CLOCK_MONOTONIC)
+    return now_ns // 1_000_000

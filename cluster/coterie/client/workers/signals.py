@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import sys
 import threading
 import traceback
 import weakref
@@ -130,22 +131,20 @@ def _is_default(handler: Any) -> bool:
     return getattr(getattr(handler, "func", None), "__module__", None) == "asyncio.runners"
 
 
-def _before_fork() -> None:
-    # Python discards signals that a child gets before it has restored the handlers.
-    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, NUMBERS)
+if sys.platform != "win32":
 
+    def _before_fork() -> None:
+        # Python discards signals that a child gets before it has restored the handlers.
+        _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, NUMBERS)
 
-def _after_fork() -> None:
-    signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+    def _after_fork() -> None:
+        signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
 
+    def _in_child() -> None:
+        """Restore the handlers: the child runs no services, and `multiprocessing` ends it with SIGTERM."""
+        _restore()
+        _listeners.clear()
+        _received.clear()
+        _after_fork()
 
-def _in_child() -> None:
-    """Restore the handlers: the child runs no services, and `multiprocessing` ends it with SIGTERM."""
-    _restore()
-    _listeners.clear()
-    _received.clear()
-    _after_fork()
-
-
-if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_in_child)
