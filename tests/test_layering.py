@@ -74,7 +74,11 @@ RANDOM_SOURCES = ("app.py", "node/driver.py", "client/", "cli/")
 
 TABLE = (
     Row("time.monotonic", ("host/clock.py", "cli/"), "import time\ntime.monotonic()"),
-    Row("time.monotonic_ns", ("host/clock.py",), "from time import monotonic_ns as now\nnow()"),
+    Row(
+        "time.monotonic_ns",
+        ("host/clock.py", "client/rpc/clock.py"),
+        "from time import monotonic_ns as now\nnow()",
+    ),
     Row("time.perf_counter", ("client/otel.py",), "import time as t\nt.perf_counter()"),
     Row("time.time", WALL_CLOCKS, "from time import time\ntime()"),
     Row("time.time_ns", WALL_CLOCKS, "import time\ntime.time_ns()"),
@@ -87,7 +91,7 @@ TABLE = (
     Row("random.SystemRandom", (), "import random\nrandom.SystemRandom"),
     Row("random.[a-z]*", (), "import random\nrandom.random()"),
     Row("random.[a-z]*", (), "from random import choice"),
-    Row("os.fsync", ("storage/disk.py", "cli/admin/backup.py"), "import os\nos.fsync(1)"),
+    Row("os.fsync", ("storage/disk.py",), "import os\nos.fsync(1)"),
     Row("os.fdatasync", ("storage/disk.py",), "from os import fdatasync\nfdatasync(1)"),
     Row("._SyncObj__*", ENGINE, "x._SyncObj__log = 1"),
     Row("._SyncObj__*", ENGINE, "f(x, '_SyncObj__log')"),

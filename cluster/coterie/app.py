@@ -63,6 +63,7 @@ EXIT_FATAL = 70
 EXIT_ADDRESS = 71
 
 _FILES = 65_536
+_FILES_ON_MACOS = 10_240
 
 FILES_S = 30.0
 """Interval between two checks of `secret_file`, `jwt_keys` and the `tls_*` files; SIGHUP causes an
@@ -368,7 +369,11 @@ def _allow_many_files() -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = _FILES if hard == resource.RLIM_INFINITY else min(_FILES, hard)
     if soft != resource.RLIM_INFINITY and soft < wanted:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        try:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+        except ValueError:
+            # macOS reports no hard limit, but may refuse more than its OPEN_MAX.
+            resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, _FILES_ON_MACOS), hard))
 
 
 def node_settings(config: Config, memory_max: int) -> NodeSettings:

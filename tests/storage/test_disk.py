@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import errno
+import fcntl
 import os
 import pathlib
 import resource
 import subprocess
 import sys
+from unittest import mock
 
 import pytest
 
-from coterie.storage.disk import RESERVE_STEP_BYTES, Disk, DiskFailed, DiskLocked, OsDisk
+from coterie.storage.disk import RESERVE_STEP_BYTES, Disk, DiskFailed, DiskLocked, OsDisk, sync
 
 
 def test_appended_data_is_read_back(disk: Disk) -> None:
@@ -159,6 +162,21 @@ def test_a_lock_dies_with_its_process(tmp_path: pathlib.Path) -> None:
     OsDisk(tmp_path).close()
 
 
+def test_macos_uses_fsync_only_if_a_full_sync_is_not_supported() -> None:
+    errors = [None, OSError(errno.EIO, "failed"), OSError(errno.ENOTSUP, "not supported")]
+    with (
+        mock.patch.object(sys, "platform", "darwin"),
+        mock.patch.object(fcntl, "F_FULLFSYNC", 51, create=True),
+        mock.patch.object(fcntl, "fcntl", side_effect=errors),
+        mock.patch.object(os, "fsync") as fsync,
+    ):
+        sync(1)
+        with pytest.raises(OSError, match="failed"):
+            sync(2)
+        sync(3)
+    fsync.assert_called_once_with(3)
+
+
 def test_nothing_is_written_after_a_failure(
     tmp_path: pathlib.Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -167,7 +185,7 @@ def test_nothing_is_written_after_a_failure(
     file = disk.create("a")
     file.append(b"x")
     with monkeypatch.context() as patch:
-        patch.setattr(os, "fdatasync", failing)
+        patch.setattr("coterie.storage.disk.sync", lambda descriptor, **_: failing(descriptor))
         with pytest.raises(DiskFailed, match=r"sync of a .*Input/output error"):
             file.sync()
     for write in (file.sync, disk.sync_directory, lambda: file.append(b"y")):
@@ -212,13 +230,13 @@ def test_the_disk_works_when_clients_have_taken_all_descriptors(tmp_path: pathli
 
 def test_a_closed_disk_keeps_no_descriptor(tmp_path: pathlib.Path) -> None:
     """Neither after use, nor after a refusal."""
-    before = sorted(pathlib.Path("/proc/self/fd").iterdir())
+    before = sorted(pathlib.Path("/dev/fd").iterdir())
     disk = OsDisk(tmp_path)
     disk.names()
     with pytest.raises(DiskLocked):
         OsDisk(tmp_path)
     disk.close()
-    assert sorted(pathlib.Path("/proc/self/fd").iterdir()) == before
+    assert sorted(pathlib.Path("/dev/fd").iterdir()) == before
 
 
 def test_a_path_is_not_a_valid_name(tmp_path: pathlib.Path) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
+import sys
 from pathlib import Path, PurePosixPath
 
 
@@ -45,7 +47,9 @@ def used_bytes(needed: int) -> int:
 
 
 def resident_bytes() -> int:
-    """Return the resident memory of this process; 0 if the system does not report it."""
+    """Return the resident memory of this process: its peak on macOS, and 0 if it is unknown."""
+    if sys.platform == "darwin":
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
     try:
         pages = int(Path("/proc/self/statm").read_text().split()[1])
     except OSError:

@@ -252,7 +252,7 @@ def processes() -> Iterator[Process]:
             for line in listing.stdout:
                 pid, parent, group, name = line.split(None, 3)
                 if int(pid) != listing.pid:
-                    yield Process(int(pid), int(parent), int(group), name.strip())
+                    yield Process(int(pid), int(parent), int(group), Path(name.strip()).name)
         return
     for file in Path("/proc").glob("[0-9]*/stat"):
         try:

@@ -32,6 +32,8 @@ def keep_alive(sock: Socket) -> None:
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in (
         ("TCP_KEEPIDLE", IDLE_S),
+        # The same option on macOS.
+        ("TCP_KEEPALIVE", IDLE_S),
         ("TCP_KEEPINTVL", INTERVAL_S),
         ("TCP_KEEPCNT", PROBES),
         # Also for sent data: otherwise, the operating system repeats it for a quarter of an hour.

@@ -8,9 +8,11 @@ power loss); Rebello et al., "Can Applications Recover from fsync Failures?".
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import pathlib
+import sys
 from collections.abc import Iterator
 from typing import Final, NoReturn, Protocol
 
@@ -23,6 +25,27 @@ _SPARE_DESCRIPTORS: Final = 4
 
 _ZEROS: Final = bytes(RESERVE_STEP_BYTES)
 _READ_BYTES: Final = 1 << 20
+
+
+def sync(descriptor: int, *, data_only: bool = False) -> None:
+    """Make a file or a directory survive a power loss.
+
+    Args:
+        data_only: metadata that is not needed to read the file, such as its times, may be lost.
+    """
+    if sys.platform == "darwin":
+        # On macOS, fsync leaves the data in the cache of the drive.
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as error:
+            # Some network file systems have only fsync. Any other failure must not be retried.
+            if error.errno != errno.ENOTSUP:
+                raise
+            os.fsync(descriptor)
+    elif data_only:
+        os.fdatasync(descriptor)
+    else:
+        os.fsync(descriptor)
 
 
 class DiskFailed(Exception):
@@ -243,7 +266,7 @@ class OsDisk:
         with self._fatal("sync", "directory"):
             descriptor = os.open(self._path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
             try:
-                os.fsync(descriptor)
+                sync(descriptor)
             finally:
                 os.close(descriptor)
 
@@ -342,7 +365,7 @@ class _OsFile:
         """See `File`."""
         self._disk.check()
         try:
-            os.fdatasync(self._descriptor)
+            sync(self._descriptor, data_only=True)
         except OSError as error:
             self._disk.fail("sync", self._name, error)
 

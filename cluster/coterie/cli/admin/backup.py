@@ -33,6 +33,7 @@ from coterie.cli.support.progress import progress_bar
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.environment import proxy_for
+from coterie.storage.disk import sync
 
 if TYPE_CHECKING:
     from coterie.storage.backups import BackupInfo
@@ -185,7 +186,7 @@ def _save(
         with temporary.open("wb") as opened:
             info, size = _download(endpoints, until_s, opened)
             opened.flush()
-            os.fsync(opened.fileno())
+            sync(opened.fileno())
         if is_folder:
             at = datetime.fromtimestamp(info.wall_ms / 1_000, UTC)
             file = folder / f"{info.cluster}-{at:%Y%m%dT%H%M%SZ}.backup"
@@ -194,7 +195,7 @@ def _save(
         temporary.unlink(missing_ok=True)
     directory = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(directory)
+        sync(directory)
     finally:
         os.close(directory)
     return info, size, file
