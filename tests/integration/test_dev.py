@@ -133,7 +133,29 @@ class TestDev:
             assert await process.wait() == 0
         assert (holder.session, holder.token) == (granted["session"], granted["token"])
 
-    async def test_a_killed_node_can_be_restarted(self, tmp_path: Path) -> None:
+    async def test_killed_nodes_are_restarted(self, tmp_path: Path) -> None:
+        """Even all at once. A node that cannot start stays down, and Ctrl-C ends a pause."""
+        base = free_base()
+        async with coterie(*dev_arguments(tmp_path, base)) as process:
+            await lines_until(process, "Ctrl-C")
+            (tmp_path / "n3.toml").write_text("invalid")
+            async with Client(f"127.0.0.1:{base}", timeout_ms=60_000) as client:
+                session = await client.open_session(ttl_ms=600_000)
+                for child in children_of(process.pid):
+                    os.kill(child, signal.SIGKILL)
+                lines = await lines_until(process, "to restart it, run")
+                assert "n3 was restarted" in lines
+                if not any("new leader: " in line for line in lines):
+                    await lines_until(process, "new leader: ")
+                await client.keepalive(session.session)
+            first, _ = children_of(process.pid)
+            os.kill(first, signal.SIGKILL)
+            await lines_until(process, "restarting it in 10 s")
+            process.send_signal(signal.SIGINT)
+            out, _ = await process.communicate()
+            assert (process.returncode, b"restart" in out) == (0, False)
+
+    async def test_a_stopped_node_can_be_restarted(self, tmp_path: Path) -> None:
         """With the command that is printed."""
         base = free_base()
         async with coterie(*dev_arguments(tmp_path / "data", base)) as process:
@@ -142,13 +164,12 @@ class TestDev:
             async with Client(endpoints) as client:
                 leader = (await client.cluster()).leader
                 victim = children_of(process.pid)[int(str(leader)[1:]) - 1]
-                os.kill(victim, signal.SIGKILL)
-                result = (await lines_until(process, "was killed by SIGKILL"))[-1]
-                await lines_until(process, "new leader: ")
+                os.kill(victim, signal.SIGTERM)
+                result = (await lines_until(process, "to restart it"))[-1]
                 session = await client.open_session(ttl_ms=60_000)
 
                 found = re.fullmatch(
-                    rf"{leader} was .*; to restart it, run: .* -m coterie (.*)", result
+                    rf"{leader} .*; to restart it, run: .* -m coterie (.*)", result
                 )
                 assert found is not None
                 async with coterie(*shlex.split(found[1])):

@@ -27,8 +27,9 @@ Examples:
   coterie dev --nodes 5 --data /tmp/five --http-base 8101 --peer-base 8201
 
 The command prints warnings of the nodes and changes of the leader, or their complete output with
---verbose. Kill a node to see what happens; the command that restarts it is printed. The data is kept for
-the next start. Ctrl-C stops all nodes; a second Ctrl-C kills them.
+--verbose. Kill a node with kill -9 to see a failover; it is restarted after 10 s. A node that ends in any
+other way stays down, and the command that starts it is printed. The data is kept for the next start.
+Ctrl-C stops all nodes; a second Ctrl-C kills them.
 """
 
 EXAMPLES = r"""
@@ -43,6 +44,8 @@ Ctrl-C stops all nodes."""
 
 READY_WITHIN_S = 60.0
 POLL_EVERY_S = 0.5
+# Long enough to type a command, and to see that the cluster works without the node.
+RESTART_AFTER_S = 10.0
 
 
 @click.command("dev", epilog=EPILOG)
@@ -86,8 +89,7 @@ def command(
         front_base=front_base,
     )
     screen = Screen(is_verbose=verbose)
-    running = local.LocalCluster(data, members, on_line=screen.line, on_end=screen.end)
-    screen.cluster = running
+    running = local.LocalCluster(data, members, on_line=screen.line)
     try:
         running.prepare()
         for name in running.members:
@@ -106,7 +108,6 @@ class Screen:
     """
 
     def __init__(self, *, is_verbose: bool):
-        self.cluster: LocalCluster | None = None
         self.is_ready = False
         self.is_stopping = False
         self._is_verbose = is_verbose
@@ -120,15 +121,6 @@ class Screen:
         shown = line if self._is_verbose else relevant(line, is_stopping=self.is_stopping)
         if shown is not None:
             _print(f"{name} | {shown}")
-
-    def end(self, name: str, returncode: int) -> None:
-        """Report that a node has ended, and how to restart it."""
-        if self.is_stopping or not self.is_ready or self.cluster is None:
-            return
-        from coterie.launcher import processes
-
-        command = shlex.join(self.cluster.command_of(name))
-        _print(f"{name} {processes.ending_of(returncode)}; to restart it, run: {command}")
 
     def print_buffered(self) -> None:
         """Print the output of the nodes during a failed start."""
@@ -181,12 +173,30 @@ async def _show(cluster: LocalCluster, screen: Screen) -> int:
     screen.is_ready = True
     _print(welcome(cluster, state))
     leader = (state.leader, state.term)
-    while cluster.running:
-        await asyncio.sleep(POLL_EVERY_S)
-        states = await asyncio.gather(*(cluster.state(name) for name in cluster.running))
-        leader = _print_leader(leader, [state for state in states if state is not None])
+    async with asyncio.TaskGroup() as group:
+        supervisors = [group.create_task(_supervise(cluster, name)) for name in cluster.members]
+        while not all(supervisor.done() for supervisor in supervisors):
+            await asyncio.sleep(POLL_EVERY_S)
+            states = await asyncio.gather(*(cluster.state(name) for name in cluster.running))
+            leader = _print_leader(leader, [state for state in states if state is not None])
     echo_err("coterie dev: all nodes have ended")
     return 1
+
+
+async def _supervise(cluster: LocalCluster, name: str) -> None:
+    """Restart a node after each SIGKILL; return when it ends in another way.
+
+    Such a node was stopped on purpose, or has failed and would probably fail again.
+    """
+    from coterie.launcher.processes import ending_of
+
+    while (returncode := await cluster.ended(name)) == -signal.SIGKILL:
+        _print(f"{name} {ending_of(returncode)}; restarting it in {RESTART_AFTER_S:.0f} s")
+        await asyncio.sleep(RESTART_AFTER_S)
+        await cluster.start(name)
+        _print(f"{name} was restarted")
+    command = shlex.join(cluster.command_of(name))
+    _print(f"{name} {ending_of(returncode)}; to restart it, run: {command}")
 
 
 def _print(text: str) -> None:
