@@ -9,6 +9,7 @@ import logging
 import os
 import random
 import re
+import resource
 import signal
 import threading
 from collections.abc import Callable, Generator, Iterator, Mapping
@@ -17,6 +18,7 @@ from pathlib import Path
 import hypothesis
 import pytest
 import structlog
+from hypothesis.internal.entropy import deterministic_PRNG
 
 from coterie.replication import library
 from tests.walks import FACTOR, scaled
@@ -70,6 +72,11 @@ structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.p
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGQUIT, signal.SIG_DFL)
+
+# On macOS, a process starts with a limit of 256 open files.
+_soft, _hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+with contextlib.suppress(ValueError):
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(_soft, 10_240), _hard))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -132,6 +139,10 @@ def pytest_collection() -> Generator[None, object, object]:
 
     It would take a third of the time of the imports, and it runs after each test.
     """
+    # At its first use, hypothesis warns unless the collector sees a reference to its generator. Since
+    # Python 3.13, that reference is in an object that is frozen below.
+    with deterministic_PRNG():
+        pass
     gc.disable()
     try:
         return (yield)
@@ -188,9 +199,9 @@ def _outlives_grace(thread: threading.Thread) -> bool:
 
 
 def _open_files() -> int:
-    """Return the number of open files and sockets; 0 without /proc."""
+    """Return the number of open files and sockets; 0 if it is unknown."""
     with contextlib.suppress(OSError):
-        return len(os.listdir("/proc/self/fd"))  # noqa: PTH208 - a count, in every test
+        return len(os.listdir("/dev/fd"))  # noqa: PTH208 - a count, in every test
     return 0
 
 

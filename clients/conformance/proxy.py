@@ -7,6 +7,7 @@ import contextlib
 import json
 import socket
 import ssl
+import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -22,7 +23,8 @@ from conformance.faults import Fault, Request, Response, with_unknown_fields
 from coterie.api import channel
 
 # Not the address of the nodes: a port of the proxy could otherwise be that of a node that is starting.
-HOST = "127.0.0.2"
+# Other systems have only one loopback address.
+HOST = "127.0.0.2" if sys.platform == "linux" else "127.0.0.1"
 REQUEST_HEADERS = (
     "accept",
     "authorization",

@@ -82,11 +82,13 @@ class Proxy:
         finally:
             self._open.discard(task)
             self._forgotten.discard(task)
-            for end in (writer, onwards):
-                if end is not None:
-                    end.close()
-                    with contextlib.suppress(ConnectionError):
-                        await end.wait_closed()
+            # Close both before waiting, because the end of the test cancels the wait.
+            ends = [end for end in (writer, onwards) if end is not None]
+            for end in ends:
+                end.close()
+            for end in ends:
+                with contextlib.suppress(ConnectionError):
+                    await end.wait_closed()
 
     async def _move(
         self,

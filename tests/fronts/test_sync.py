@@ -783,7 +783,7 @@ def test_damaged_requests_do_not_affect_others(
 
 
 def _descriptors() -> int:
-    return len(list(Path("/proc/self/fd").iterdir()))
+    return len(list(Path("/dev/fd").iterdir()))
 
 
 _MONOTONIC: Any = syncobj.monotonicTime

@@ -19,6 +19,9 @@ from pathlib import Path
 import pytest
 
 from jepsen.preload.disk import Moment, NodeDisk, Operation, build
+from tests.host.systems import needs_linux
+
+pytestmark = needs_linux
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -26,6 +26,7 @@ from coterie.storage.identity import Identity, IdentityMismatch
 from coterie.storage.snapshots import InlineDumper
 from coterie.wire.commands import COMMAND_BYTES_MAX
 from jepsen.simulation.disk import SimDisk
+from tests.host.systems import needs_linux
 from tests.node.drivers import SECRET, Trio, trio
 from tests.polling import until
 
@@ -268,6 +269,7 @@ async def test_draining_ends_waits_and_their_places() -> None:
         await until(lambda: other.node.machine.counts().waiters == 0)
 
 
+@needs_linux
 async def test_a_stopped_node_keeps_no_file_open(tmp_path: Path) -> None:
     """Its journal is closed, so the node can be started again in this process."""
     disk = OsDisk(tmp_path)

@@ -32,11 +32,9 @@ from coterie.storage.snapshots import (
 )
 from coterie.wire.frames import SnapshotHead
 from jepsen.simulation.disk import SimDisk, Stopped
+from tests.host.systems import needs_linux
 
 DEADLINE_S = 20.0
-needs_proc = pytest.mark.skipif(
-    not pathlib.Path("/proc/self/fd").exists(), reason="descriptors are looked up in /proc"
-)
 OLD = [b"old state", b"in two chunks"]
 NEW = [b"new state", b"", b"x" * 300, b"end"]
 
@@ -390,9 +388,8 @@ def test_a_stop_in_a_transfer_leaves_a_whole_snapshot() -> None:
 
 def finished(dumper: Dumper) -> SnapshotHead:
     """Wait for the dumper's result: for the end of its child process, if there is one."""
-    if isinstance(dumper, ForkDumper) and dumper.pid:
-        os.waitid(os.P_PID, dumper.pid, os.WEXITED | os.WNOWAIT)
-    found = dumper.poll()
+    while (found := dumper.poll()) is None and dumper.busy:
+        time.sleep(0.001)
     assert found is not None
     return found
 
@@ -555,7 +552,7 @@ def event_loops() -> list[str]:
     return ["asyncio", "uvloop"]
 
 
-@needs_proc
+@needs_linux
 @pytest.mark.parametrize("kind", event_loops())
 def test_a_child_runs_beside_a_loop_and_keeps_no_socket(
     store: SnapshotStore, gate: pathlib.Path, kind: str
@@ -638,7 +635,7 @@ def test_a_child_has_the_state_as_it_was(store: SnapshotStore, gate: pathlib.Pat
     assert content(store) == [b"then"]
 
 
-@needs_proc
+@needs_linux
 def test_a_child_keeps_its_file_when_a_destructor_of_the_parent_runs(
     store: SnapshotStore,
 ) -> None:
@@ -738,6 +735,7 @@ def test_a_dump_without_a_descriptor_left_is_a_failed_dump(store: SnapshotStore)
     assert not dumper.busy
 
 
+@needs_linux
 def test_a_child_runs_no_exit_handler_and_flushes_nothing(tmp_path: pathlib.Path) -> None:
     """Unflushed output of the parent is printed once."""
     script = (

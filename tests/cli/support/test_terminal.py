@@ -17,6 +17,7 @@ from coterie.cli import PRIMITIVES
 from coterie.cli.support import rendering
 from tests.cli.machine import Shell, serving
 from tests.cli.test_examples import group_of
+from tests.host.systems import needs_linux
 
 WORKER = "invoice_worker.py@billing-7d9f8b6c5-x2x7k:4711"
 LONG_NAMES = {
@@ -119,12 +120,14 @@ def in_terminal(shell: Shell, script: str, *, key_after: bytes | None = None) ->
 
 
 @pytest.mark.long
+@needs_linux
 def test_q_quits_top(shell: Shell) -> None:
     """The terminal gets its settings back."""
     in_terminal(shell, "coterie top", key_after=b"leader")
 
 
 @pytest.mark.long
+@needs_linux
 def test_progress_bars(shell: Shell) -> None:
     """Only in a terminal."""
     assert re.search(

@@ -20,6 +20,7 @@ from coterie.errors import ConnectionLost, CoterieError, NoLeader, Overloaded, R
 from tests.cli.machine import Shell, serving
 from tests.cli.running import coterie, finish, seen_at
 from tests.client.proxied_node import ProxiedNode
+from tests.host.systems import needs_linux
 
 
 class Terminal:
@@ -386,6 +387,7 @@ class TestCompletion:
         script = Shell("127.0.0.1:1", tmp_path).run("completion", "fish").out
         assert 'string split --max 1 "," $completion' in script
 
+    @needs_linux  # click needs bash 4.4, and macOS has 3.2.
     def test_bash_accepts_its_script(self, tmp_path: Path) -> None:
         """It calls the command `coterie`."""
         script = Shell("127.0.0.1:1", tmp_path).run("completion", "bash").out

@@ -20,6 +20,7 @@ from coterie.net.http import Connection
 from coterie.net.keepalive import keep_alive
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy
+from tests.host.systems import needs_linux
 from tests.polling import until
 
 FAST_RETRIES = Policy(attempt_ms=200, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
@@ -238,6 +239,7 @@ async def test_a_new_client_leaves_a_first_node_that_hangs(
         assert proxy.opened == 1
 
 
+@needs_linux
 async def test_a_name_is_resolved_again_if_its_address_does_not_respond(
     node: LocalNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -84,7 +84,7 @@ CLIENTS_LEAVE_NO_DESCRIPTORS = """
 def ask():
     with SyncClient(sys.argv[1]) as client:
         client.cluster()
-    return len(os.listdir("/proc/self/fd"))
+    return len(os.listdir("/dev/fd"))
 
 ask()
 print(ask() == [ask() for _ in range(5)][-1])
