@@ -20,6 +20,9 @@ SEEDS ?= 0:100
 # For pytest: make test ARGS="-k locks".
 ARGS ?=
 
+# macOS has make 3.81, which lacks this option.
+OUTPUT_SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync)
+
 .PHONY: help
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' Makefile
@@ -28,7 +31,7 @@ help: ## list the targets
 
 .PHONY: run
 run: $(RUNTIME) ## a cluster of three nodes on this machine, at 127.0.0.1:7101 to 7103; Ctrl-C ends it
-	@exec $(BIN)/coterie dev --nodes 3 --data .data/dev
+	@exec $(BIN)/coterie dev
 
 .PHONY: demo
 demo: $(RUNTIME) ## a guided tour: a cluster, a lock, a leader killed, nothing lost
@@ -42,7 +45,7 @@ TESTS := $(BIN)/python -m pytest --numprocesses=4 --dist=loadfile --no-loadscope
 
 .PHONY: test
 test: $(TESTING) ## lint, types, imports, and all tests except the long ones
-	@$(MAKE) --no-print-directory --jobs=2 --output-sync $(VENV)/.bytecode lint types contracts
+	@$(MAKE) --no-print-directory --jobs=2 $(OUTPUT_SYNC) $(VENV)/.bytecode lint types contracts
 	@$(TESTS) -m "not long" $(ARGS)
 
 # In a new clone, each worker would compile all modules at the same time. The tests report any errors.
@@ -88,9 +91,15 @@ lint: $(TESTING) ## check rules and format with ruff
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 
-.PHONY: types
-types: $(TESTING) ## check types with mypy --strict
-	@$(BIN)/mypy
+SDK := $(addprefix cluster/coterie/,client django fencing.py)
+
+# Each platform has its own cache, because a change of the platform invalidates it.
+.PHONY: types types-linux types-darwin types-win32
+types: types-linux types-darwin types-win32 ## check types for Linux and macOS, and those of the SDK for Windows
+types-linux types-darwin: types-%: $(TESTING)
+	@$(BIN)/mypy --platform $* --cache-dir .mypy_cache/$*
+types-win32: $(TESTING)
+	@$(BIN)/mypy --platform win32 --cache-dir .mypy_cache/win32 $(SDK)
 
 .PHONY: contracts
 contracts: $(TESTING) ## check imports between packages
@@ -209,7 +218,7 @@ lock: ## write the lock files again from pyproject.toml (needs uv; ARGS=--upgrad
 
 .PHONY: clean
 clean: ## remove the environment, built tools, data of `make run` and every cache
-	rm -rf $(VENV) .tools .data dist site .coverage .hypothesis
+	rm -rf $(VENV) .tools .coterie .data dist site .coverage .hypothesis
 	rm -rf .import_linter_cache .mypy_cache .pytest_cache .ruff_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
@@ -228,11 +237,11 @@ INSTALL = if command -v uv >/dev/null; then set -- uv pip install --python $(BIN
 	set -- "$$@" --quiet --no-deps
 
 $(RUNTIME): requirements-build.lock requirements-run.lock pyproject.toml
-	@python=$$(for name in $(PYTHON) python3.13 python3.12 python3.11 python3 python; do \
+	@python=$$(for name in $(PYTHON) python3.14 python3.13 python3.12 python3.11 python3 python; do \
 		if $$name -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; \
 		then echo $$name; break; fi; done); \
 	if [ -z "$$python" ]; then \
-		echo "Coterie needs Python 3.11 or newer; none of python3.13, python3.12, python3.11 and" \
+		echo "Coterie needs Python 3.11 or newer; none of python3.11 to python3.14 and" \
 			"python3 is one. Install it, or name one: make PYTHON=/path/to/python3" >&2; \
 		exit 1; \
 	fi; \

@@ -14,23 +14,35 @@ concurrency:
 
 jobs:
   test:
-    name: make ${{ matrix.target }}, Python ${{ matrix.python }}
-    runs-on: ubuntu-24.04
+    name: make test, ${{ matrix.os }}, Python ${{ matrix.python }}
+    runs-on: ${{ matrix.os }}
     timeout-minutes: 90
     strategy:
       fail-fast: false
       matrix:
+        os: [ubuntu-24.04]
         python: ["3.11", "3.12", "3.13", "3.14"]
-        target: [test]
         include:
-          - { python: "3.11", target: long }
-          - { python: "3.11", target: floods }
-    # The long tests download Chromium and other programs from Debian; Ubuntu has Chromium only as a snap.
-    container: python:${{ matrix.python }}-bookworm
+          - { os: macos-15, python: "3.14" }
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - if: matrix.target == 'long'
-        run: apt-get update && apt-get install --yes --no-install-recommends default-jdk-headless maven nodejs npm jq procps
-      - run: make ${{ matrix.target }} PYTHON=python${{ matrix.python }} ARGS="--color=yes --durations=10"
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make test PYTHON=python${{ matrix.python }} ARGS="--color=yes --durations=10"
+
+  windows:
+    name: SDK, Windows
+    runs-on: windows-2025
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: python -m pip install . pytest
+      - run: python tests/host/sdk_program.py

@@ -101,7 +101,7 @@ async def test_the_readme_works_from_top_to_bottom(
     await cluster.repair()
     await end_all_sessions(cluster)
     place = place_of(cluster)
-    text = (ROOT / "README.md").read_text(encoding="utf-8").replace(".data/dev/", ".coterie/")
+    text = (ROOT / "README.md").read_text(encoding="utf-8")
     text = re.sub(r"(?m)^\$ (make |\. \.venv/).*", "$ true", text)
     async with Shell(
         forker.pipes, tmp_path, {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
