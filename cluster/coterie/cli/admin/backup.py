@@ -33,6 +33,7 @@ from coterie.cli.support.progress import progress_bar
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.environment import proxy_for
+from coterie.storage.disk import sync
 
 if TYPE_CHECKING:
     from coterie.storage.backups import BackupInfo
@@ -196,7 +197,7 @@ def _save(
         with temporary.open("wb") as opened:
             info, size = _download(endpoints, until_s, opened)
             opened.flush()
-            os.fsync(opened.fileno())
+            sync(opened.fileno())
         _read_back(temporary)
         if is_folder:
             at = datetime.fromtimestamp(info.wall_ms / 1_000, UTC)
@@ -206,7 +207,7 @@ def _save(
         temporary.unlink(missing_ok=True)
     directory = os.open(folder, os.O_RDONLY)
     try:
-        os.fsync(directory)
+        sync(directory)
     finally:
         os.close(directory)
     return info, size, file
