@@ -17,6 +17,7 @@ from coterie.api.jobs import (
     PutJob,
     ReserveJob,
     ReserveJobs,
+    TouchJob,
 )
 from coterie.api.locks import (
     AcquireLock,
@@ -36,10 +37,12 @@ from coterie.api.schema.base import (
     Refusal,
     StaleToken,
 )
+from coterie.api.schema.levels import LEVEL
 from coterie.api.sessions import (
     CloseSession,
     KeepAlive,
     OpenSession,
+    RevokeSession,
     SessionClosed,
     SessionOpened,
     SessionRenewed,
@@ -55,6 +58,7 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.api.tickets import ClaimTicket
+from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands, snapshot
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive
@@ -357,3 +361,14 @@ def state(drive: Drive) -> list[Any]:
     """Return the state without stored requests and outcomes."""
     rows = [row for row in drive.machine.dump() if row[0] not in {"machine", "answers", "end"}]
     return [row for row in rows if row[0] not in {"origins", "asked"}]
+
+
+def test_the_touch_of_a_revoked_session_refuses_an_atomic_batch() -> None:
+    drive = Drive(Machine(level=LEVEL))
+    (worker,) = drive.open(60_000)
+    drive.one(PutJob("mail", b""))
+    (held,) = drive.one(ReserveJobs(("mail",), worker)).jobs
+    drive.one(RevokeSession(worker))
+    batch = Batch((PutJob("mail", b""), TouchJob(held.job, held.token)), atomic=True)
+    assert isinstance(drive.one(batch), BatchRefused)
+    assert drive.machine.counts().jobs == 1

@@ -123,7 +123,7 @@ class Jobs(WallTimePrimitive):
             DeleteJob: Check(_job_target, self._refuse_delete),
             ReleaseJob: Check(_job_target, self._check_token),
             BuryJob: Check(_job_target, self._check_token),
-            TouchJob: Check(_job_target, self._check_token),
+            TouchJob: Check(_job_target, self._refuse_touch),
             CancelJob: Check(_job_target, self._missing_or_reserved),
         }
         self.tables = job_records.tables(self.store)
@@ -281,13 +281,11 @@ class Jobs(WallTimePrimitive):
 
         A deadline can only be moved to a later time: see `Deadlines.arm`.
         """
-        if (refusal := self._check_token(command)) is not None:
+        if (refusal := self._refuse_touch(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
         hold, now_ms = job.hold, self._core.now_ms
         assert hold is not None
-        if isinstance(worker := self._worker(hold.session), Revoked):
-            return worker
         hold.deadline_ms = max(hold.deadline_ms, now_ms + job.ttr_ms)
         return Touched(job.id, job.tube.name, hold.deadline_ms - now_ms)
 
@@ -573,6 +571,14 @@ class Jobs(WallTimePrimitive):
         if quotas.names and not self._core.is_in_atomic_batch:
             return quotas.refusal_to_store(*_stores(command), {})
         return None
+
+    def _refuse_touch(self, command: TouchJob) -> Refusal | None:
+        if (refusal := self._check_token(command)) is not None:
+            return refusal
+        hold = self.store.jobs[command.job].hold
+        assert hold is not None
+        worker = self._worker(hold.session)
+        return worker if isinstance(worker, Revoked) else None
 
     def _refuse_delete(self, command: DeleteJob) -> Refusal | None:
         if command.token is not None:
