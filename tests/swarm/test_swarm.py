@@ -28,7 +28,9 @@ def test_the_laws_hold_for_every_command_and_field() -> None:
     """
     fields = {command: msgspec.structs.fields(command) for command in COMMANDS}
     unused = {(command.__name__, field.name) for command in COMMANDS for field in fields[command]}
-    for seed in range(scaled(200)):
+    for seed in range(scaled(1_000)):
+        if seed >= scaled(200) and not unused:
+            break
         for command, outcome in run(seed):
             for field in () if isinstance(outcome, Refusal) else fields[type(command)]:
                 if getattr(command, field.name) != field.default:

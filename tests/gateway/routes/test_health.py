@@ -94,7 +94,7 @@ async def test_metrics_of_the_disk_follow_its_files(
         os.utime(snapshot, (0, time.time() - hours_ago * 3_600))
         assert values()["coterie_snapshot_age_seconds"] // 3_600 == shown
     snapshot.unlink()
-    assert values().keys() == {"coterie_elections_started"}
+    assert values().keys() == {"coterie_elections_started", "coterie_snapshot_failing"}
 
 
 async def test_metrics_have_their_documented_names(api: Api) -> None:
