@@ -1,4 +1,4 @@
-"""A clock for the short tests that stands still while their process does not run.
+"""A clock for the short tests that almost stands still while their process does not run.
 
 The SDK and the gateway have many timeouts of a second or less. On the real clock, a stall of the
 machine can trigger any of them in any test with sockets.
@@ -20,11 +20,13 @@ import pytest
 
 TICK_S = 0.01
 STALL_NS_MAX = 20_000_000
-"""A longer time between two ticks counts as this long."""
+"""A longer time between two ticks is a stall."""
+SLOWDOWN = 1_000
+"""The clock is this much slower in a stall. It never stops, so no measured duration is 0."""
 
 
 class StallFreeClock:
-    """Follows a real clock, but only up to `STALL_NS_MAX` after each tick."""
+    """Follows a real clock, at full speed only up to `STALL_NS_MAX` after each tick."""
 
     def __init__(self, real_ns: Callable[[], int]) -> None:
         self._real_ns = real_ns
@@ -46,7 +48,7 @@ class StallFreeClock:
         passed_ns = real_ns - ticked_ns
         # A forked child has no thread that ticks.
         if os.getpid() == self._pid:
-            passed_ns = min(passed_ns, STALL_NS_MAX)
+            passed_ns = min(passed_ns, STALL_NS_MAX + (passed_ns - STALL_NS_MAX) // SLOWDOWN)
         return real_ns, own_ns + passed_ns
 
 

@@ -7,17 +7,17 @@ import ctypes
 
 from coterie.client.rpc.clock import now_ms
 from coterie.host.clock import monotonic
-from tests.clock import STALL_NS_MAX, StallFreeClock
+from tests.clock import SLOWDOWN, STALL_NS_MAX, StallFreeClock
 
 
 def test_a_stall_counts_as_a_short_time() -> None:
     real_ns = 0
     clock = StallFreeClock(lambda: real_ns)
-    real_ns += 100 * STALL_NS_MAX
-    assert clock.now_ns() == STALL_NS_MAX
+    real_ns += STALL_NS_MAX + 100 * SLOWDOWN
+    assert clock.now_ns() == STALL_NS_MAX + 100
     clock.tick()
     real_ns += 7
-    assert clock.now_ns() == STALL_NS_MAX + 7
+    assert clock.now_ns() == STALL_NS_MAX + 107
 
 
 async def test_the_loop_the_node_and_the_sdk_see_no_stall() -> None:
