@@ -45,17 +45,20 @@ def _can_wait(command: type[Command]) -> bool:
 class RandomCommands:
     """The commands of one seed.
 
+    Args:
+        focus: a command that is frequent, with all its fields, among those of its primitive.
+
     Attributes:
         seq: number of the last request.
     """
 
-    def __init__(self, rng: random.Random, machine: Machine) -> None:
+    def __init__(self, rng: random.Random, machine: Machine, focus: type[Command] | None) -> None:
         self._rng, self._machine = rng, machine
         self.seq = 0
         # A primitive gets more seeds if it has more commands, and more of them that can wait.
         odds = [1 + 6 * _can_wait(command) for command in SINGLE_COMMANDS]
         some = rng.choices(SINGLE_COMMANDS, odds, k=rng.choice([1, 1, 2, 3]))
-        chosen = {command.__module__ for command in some}
+        chosen = {command.__module__ for command in ([focus] if focus else some)}
         self._weights = {command: self._weight(command, chosen) for command in COMMANDS}
         self._weights[Batch] = rng.choice([0, 0.1, 0.3]) * sum(self._weights.values())
         self._has_fronts = rng.random() < 0.4
@@ -68,6 +71,9 @@ class RandomCommands:
         self._names = [name + padding for name in "abc"[: rng.randint(1, 3)]]
         self._parts = [name + padding for name in "abcde"[: rng.randint(2, 5)]]
         self._is_in_batch = False
+        if focus:
+            self._weights[focus], self._has_fronts = 4, True
+            self._use.update({(focus, name): 0.4 for name in focus.__struct_fields__})
 
     def next(self) -> Command:
         """Return a command that fits the present state more often than not."""

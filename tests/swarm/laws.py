@@ -49,8 +49,8 @@ SMALL_LIMITS = {
 """Values that a short log can reach. Every second seed uses some of them."""
 
 
-def run(seed: int) -> list[tuple[Command, Outcome]]:
-    """Check one seed. Return its commands with their first outcomes."""
+def run(seed: int, focus: type[Command] | None = None) -> list[tuple[Command, Outcome]]:
+    """Check one seed (`focus`: see `RandomCommands`). Return its commands with their first outcomes."""
     rng = random.Random(seed)
     small: dict[str, Any] = {
         name: dict.fromkeys(real, value) if isinstance(real := vars(limits)[name], dict) else value
@@ -59,15 +59,16 @@ def run(seed: int) -> list[tuple[Command, Outcome]]:
     }
     try:
         with mock.patch.dict(vars(limits), small):
-            return list(_play(rng))
+            return list(_play(rng, focus))
     except Exception as error:
-        error.add_note(f"replay: make swarm SEEDS={seed}:{seed + 1}")
+        replay = "pytest tests/swarm" if focus else f"make swarm SEEDS={seed}:{seed + 1}"
+        error.add_note(f"replay: {replay}")
         raise
 
 
-def _play(rng: random.Random) -> Iterator[tuple[Command, Outcome]]:
+def _play(rng: random.Random, focus: type[Command] | None) -> Iterator[tuple[Command, Outcome]]:
     machine, twin = Machine(level=levels.LEVEL), Machine(level=levels.LEVEL)
-    log, restart_every = RandomLog(rng, machine), rng.choice([8, 16, 32])
+    log, restart_every = RandomLog(rng, machine, focus), rng.choice([8, 16, 32])
     outcomes: list[RequestOutcome] = []
     keys: set[str | None] = set()
     for index in range(1, ENTRIES + 1):

@@ -25,9 +25,11 @@ class Request(NamedTuple):
 class RandomLog:
     """The entries of one seed. Apply each to the machine before asking for the next."""
 
-    def __init__(self, rng: random.Random, machine: Machine) -> None:
+    def __init__(
+        self, rng: random.Random, machine: Machine, focus: type[Command] | None = None
+    ) -> None:
         self._rng, self._machine = rng, machine
-        self._commands = RandomCommands(rng, machine)
+        self._commands = RandomCommands(rng, machine, focus)
         self._principals = rng.choice([[""], ["p", "q"], ["", "p", "q"]])
         self._memory_pool = rng.choice([0, 0, 60_000, 10**9])
         self._time_passes = rng.choice([0.05, 0.2, 0.6])

@@ -27,15 +27,17 @@ def test_the_laws_hold_for_every_command_and_field() -> None:
     needs to know how to choose its values.
     """
     fields = {command: msgspec.structs.fields(command) for command in COMMANDS}
-    unused = {(command.__name__, field.name) for command in COMMANDS for field in fields[command]}
-    for seed in range(scaled(1_000)):
-        if seed >= scaled(200) and not unused:
+    unused = {(command, field.name): None for command in COMMANDS for field in fields[command]}
+    plain_seeds = scaled(120)
+    for seed in range(plain_seeds + 300):
+        if seed >= plain_seeds and not unused:
             break
-        for command, outcome in run(seed):
+        focus = None if seed < plain_seeds else next(command for command, _ in unused)
+        for command, outcome in run(seed, focus):
             for field in () if isinstance(outcome, Refusal) else fields[type(command)]:
                 if getattr(command, field.name) != field.default:
-                    unused.discard((type(command).__name__, field.name))
-    assert sorted(unused) == []
+                    unused.pop((type(command), field.name), None)
+    assert [*unused] == []
 
 
 def tables_in(machine: Machine) -> Iterator[dict[Any, Any] | list[Any]]:
