@@ -408,10 +408,23 @@ async def test_send_reports_a_frame_that_it_cannot_send() -> None:
     assert not one.transport.send("n2", b"late")
 
 
-async def test_frames_sent_before_closing_arrive() -> None:
+@pytest.mark.both_loops
+@pytest.mark.parametrize("has_tls", [False, True])
+async def test_frames_sent_before_closing_arrive(has_tls: bool) -> None:
     """The last messages of a leader, which transfer its leadership, are not lost."""
-    # A ping that reaches the closed socket would reset the connection, and drop the unsent bytes.
-    one, two = pair(pace=dataclasses.replace(PATIENT, ping_s=600.0))
+    authority, at = trustme.CA(), {"n1": bound(), "n2": bound()}
+    # A ping that reaches a closed socket resets the connection, which drops the unsent bytes.
+    pace = dataclasses.replace(PATIENT, ping_s=0.001)
+    one, two = (
+        Node(
+            name,
+            at[name],
+            {peer: address(at[peer])},
+            pace=pace,
+            **(contexts(authority, name) if has_tls else {}),
+        )
+        for name, peer in (("n1", "n2"), ("n2", "n1"))
+    )
     # More than the kernel's buffers.
     last_frame = b"farewell" * 2_000_000
     async with running(one, two):

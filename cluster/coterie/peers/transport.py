@@ -11,7 +11,8 @@ A frame consists of its length (u32), a tag of 16 bytes (keyed BLAKE2b over a fr
 payload), and the payload. A frame without payload is a ping: the dialler sends one every `ping_s`
 unless it has sent other frames, and the listener confirms received bytes at the same rate. A dialler
 that receives nothing for `silence_s` closes the connection, so a peer that hangs or is unreachable is
-not reported as connected.
+not reported as connected. A node that stops sends a frame of length 2**32 - 1 without a payload, and the
+peer then closes the connection.
 """
 
 from __future__ import annotations
@@ -54,6 +55,7 @@ LOGGED_ERRORS_MAX = 8
 _HEAD_BYTES = 20
 _HEAD = struct.Struct(">I16s").pack
 _TAG_BYTES = 16
+_END_OF_STREAM = 2**32 - 1
 # Payloads from this size on are written separately instead of being copied into a buffer.
 _ALONE_BYTES = 64 * 1024
 # Limit of unsent pings for a peer that sends but does not read.
@@ -262,6 +264,7 @@ class Transport:
             return
         self.flush()
         self._is_closed = True
+        self._senders.chosen.clear()
         if self._socket is not None:
             asyncio.get_running_loop().remove_reader(self._socket)
             self._socket.close()
@@ -273,7 +276,7 @@ class Transport:
         await asyncio.gather(*tasks, return_exceptions=True)
         wires = list(self._open)
         for wire in wires:
-            wire.close()
+            wire.end_stream()
         try:
             async with asyncio.timeout(self._pace.goodbye_s):
                 for wire in wires:
@@ -285,7 +288,6 @@ class Transport:
             await wire.lost.wait()
         self._outbound.clear()
         self._inbound.clear()
-        self._senders.chosen.clear()
 
     @property
     def port(self) -> int:
@@ -643,7 +645,8 @@ class _Wire(asyncio.Protocol):
         if buffer:
             buffer += data
             if len(buffer) < self._needed:
-                self._owner._receiver.on_receiving(self.hello.node)
+                if not self._owner._is_closed:
+                    self._owner._receiver.on_receiving(self.hello.node)
                 return
             data = bytes(buffer)
             buffer.clear()
@@ -688,6 +691,18 @@ class _Wire(asyncio.Protocol):
         self.is_dead = True
         if self._transport is not None and not self.lost.is_set():
             self._transport.close()
+
+    def end_stream(self) -> None:
+        """Ask the peer to close the connection after it has read all frames.
+
+        If this side closed it, the next ping of the peer would reset it and drop the unsent bytes
+        (RFC 1122, 4.2.2.13). asyncio has no half-close with TLS.
+        """
+        assert self._transport is not None
+        if self.is_dead or self.session is None or self._transport.is_closing():
+            self.close()
+        else:
+            self._transport.write(_HEAD(_END_OF_STREAM, b""))
 
     def waiting_bytes(self) -> int:
         """Number of bytes that the socket has not accepted yet."""
@@ -776,6 +791,9 @@ class _Wire(asyncio.Protocol):
         needed = _HEAD_BYTES
         while end - position >= _HEAD_BYTES:
             size = int.from_bytes(data[position : position + 4], "big")
+            if size == _END_OF_STREAM:
+                self.fail("it closed the connection")
+                return
             if size > longest:
                 self.fail(f"a frame of {size} bytes; the limit is {longest}")
                 return
@@ -792,7 +810,7 @@ class _Wire(asyncio.Protocol):
                 return
             self._received += 1
             position = start + size
-            if size:
+            if size and not self._owner._is_closed:
                 self.stats.frames_in += 1
                 self.stats.bytes_in += size
                 self._owner._receiver.on_frame(self.hello, payload)
