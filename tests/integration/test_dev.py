@@ -133,6 +133,21 @@ class TestDev:
             assert await process.wait() == 0
         assert (holder.session, holder.token) == (granted["session"], granted["token"])
 
+    async def test_it_starts_again_after_a_member_was_removed(self, tmp_path: Path) -> None:
+        base = free_base()
+        async with coterie(*dev_arguments(tmp_path, base)) as process:
+            await lines_until(process, "Ctrl-C")
+            endpoints = f"--endpoints=127.0.0.1:{base + 1}"
+            code, _, err = await finish("members", "remove", "n1", endpoints)
+            assert code == 0, err
+            process.send_signal(signal.SIGINT)
+            await process.wait()
+        async with coterie(*dev_arguments(tmp_path, base)) as process:
+            shown = "\n".join(await lines_until(process, "Ctrl-C"))
+            assert f"127.0.0.1:{base}/" not in shown
+            process.send_signal(signal.SIGINT)
+            assert await process.wait() == 0
+
     async def test_killed_nodes_are_restarted(self, tmp_path: Path) -> None:
         """Even all at once. A node that cannot start stays down, and Ctrl-C ends a pause."""
         base = free_base()

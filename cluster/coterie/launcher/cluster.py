@@ -311,7 +311,7 @@ class LocalCluster:
                 return
 
     async def until_ready(self, *names: str, within_s: float) -> ClusterView:
-        """Wait until these nodes (by default, all running ones) are ready and agree on the leader.
+        """Wait until these nodes (by default, all running members) are ready and agree on the leader.
 
         Raises:
             CannotStart: a node has ended.
@@ -322,6 +322,13 @@ class LocalCluster:
             while True:
                 self._check_running(expected)
                 states = await asyncio.gather(*(self.state(name) for name in expected))
+                ready = next((state for state in states if state and state.ready), None)
+                if ready and not names:
+                    # A node that was removed runs, but never gets ready.
+                    members = {node.id for node in ready.nodes}
+                    states = [
+                        one for name, one in zip(expected, states, strict=True) if name in members
+                    ]
                 if agreed_leader(states) is not None and states[0] is not None:
                     return states[0]
                 await asyncio.sleep(POLL_EVERY_S)
