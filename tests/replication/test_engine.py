@@ -1513,6 +1513,23 @@ def test_a_failed_dump_is_reported_and_retried(
     assert engine.first_index > 1
 
 
+def test_a_dump_that_hangs_is_reported_and_retried_with_more_time(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coterie.replication.catchup.DUMP_TIMEOUT_S", 3.0)
+    group = make(settings=SMALL)
+    engine = group.elect("a")
+    monkeypatch.setattr("coterie.storage.snapshots.InlineDumper.poll", lambda _: None)
+    group.commit(*numbered(50))
+    group.run(4)
+    assert engine.snapshot_error == "not finished after 3 s"
+    group.run(16)
+    assert engine.snapshot_error == "not finished after 6 s"
+    monkeypatch.undo()
+    group.until(lambda: engine.snapshot_error is None)
+    assert engine.first_index > 1
+
+
 # ---- leadership transfer: G13 ---------------------------------------------------------------
 
 

@@ -29,6 +29,9 @@ from coterie.wire.members import encode_members
 
 logger = logging.getLogger(__name__)
 
+DUMP_TIMEOUT_S = 600.0
+"""Time for writing a snapshot. It doubles after each timeout, so a slow machine still gets one."""
+
 
 class CatchUp(EngineBase):
     """A member that creates snapshots, and sends them to followers that need entries no longer in
@@ -292,12 +295,13 @@ class _Serializer:
         self._engine = engine
         self._dumper = dumper
         self._began = 0.0
+        self._timeout_s = DUMP_TIMEOUT_S
 
     def checkSerializing(self) -> tuple[int, int | None]:
         if not self._dumper.busy:
             return SERIALIZER_STATE.NOT_SERIALIZING, None
         try:
-            done = self._dumper.poll()
+            done = self._poll()
         except DumpFailed as error:
             # The log is kept, so nothing is lost; try again later.
             self._engine.dump_failed(error)
@@ -307,6 +311,14 @@ class _Serializer:
         self._engine.snapshot_error = None
         self._engine.log_snapshot("snapshot written", done, self._began)
         return SERIALIZER_STATE.SUCCESS, done.index - 1
+
+    def _poll(self) -> SnapshotHead | None:
+        done, timeout_s = self._dumper.poll(), self._timeout_s
+        if done is None and self._engine._now() - self._began > timeout_s:
+            self._dumper.cancel()
+            self._timeout_s *= 2
+            raise DumpFailed(f"not finished after {timeout_s:g} s")
+        return done
 
     def serialize(self, data: tuple[Any, ...], previous_index: int) -> None:
         _, index, term = data[1]
