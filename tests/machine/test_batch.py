@@ -26,6 +26,7 @@ from coterie.api.locks import (
     LockHeld,
     LockReleased,
     ReleaseLock,
+    RevokeLock,
 )
 from coterie.api.schema.base import (
     SESSION_OBJECTS,
@@ -58,6 +59,7 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.api.tickets import ClaimTicket
+from coterie.machine.kernel.outcomes import size_of
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands, snapshot
 from coterie.wire.cbor import WireError
@@ -363,12 +365,29 @@ def state(drive: Drive) -> list[Any]:
     return [row for row in rows if row[0] not in {"origins", "asked"}]
 
 
-def test_the_touch_of_a_revoked_session_refuses_an_atomic_batch() -> None:
-    drive = Drive(Machine(level=LEVEL))
+@pytest.mark.parametrize(("level", "outcome", "jobs"), [(2, Batched, 2), (LEVEL, BatchRefused, 1)])
+def test_the_touch_of_a_revoked_session_refuses_an_atomic_batch(
+    level: int, outcome: type[Outcome], jobs: int
+) -> None:
+    """An entry of an earlier level keeps the effect that was acknowledged."""
+    drive = Drive(Machine(level=level))
     (worker,) = drive.open(60_000)
     drive.one(PutJob("mail", b""))
     (held,) = drive.one(ReserveJobs(("mail",), worker)).jobs
     drive.one(RevokeSession(worker))
     batch = Batch((PutJob("mail", b""), TouchJob(held.job, held.token)), atomic=True)
-    assert isinstance(drive.one(batch), BatchRefused)
-    assert drive.machine.counts().jobs == 1
+    assert isinstance(drive.one(batch), outcome)
+    assert drive.machine.counts().jobs == jobs
+
+
+def test_a_batch_ends_when_its_response_is_too_large() -> None:
+    """Each of these refusals lists all revoked grants, so all of them would have 400 MB."""
+    drive = Drive(Machine(level=LEVEL))
+    (session,) = drive.open(60_000)
+    for name in (f"{number:0200}" for number in range(1_000)):
+        drive.ask(AcquireLock(session, name), RevokeLock(name, reason="r" * 200))
+    batched = drive.one(Batch((*[KeepAlive(session)] * 999, PutJob("mail", b""))))
+    size = size_of(batched)
+    assert size < limits.BATCH_ANSWER_BYTES_MAX + 2**20
+    assert isinstance(batched.outcomes[999], QueueFull)
+    assert drive.machine.counts().jobs == 0

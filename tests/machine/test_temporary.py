@@ -68,7 +68,7 @@ def release_of(grant: TemporaryGrant) -> Command:
 
 @pytest.fixture
 def drive() -> Drive:
-    return Drive(Machine(level=2))
+    return Drive(Machine(level=3))
 
 
 @pytest.fixture(params=["lock", "semaphore", "ticket"])

@@ -264,7 +264,7 @@ def test_messages_of_a_later_version_are_ignored(make: Make) -> None:
 def test_a_diverged_node_stops_serving(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """It hands over its leadership, and serves again when it has the right state."""
     monkeypatch.setattr(digests, "EVERY", 8)
-    nodes = make()
+    nodes = make(newest=2)
     nodes.elect("a")
     session = nodes.session("a")
     nodes["a"].machine.tokens.last += 1

@@ -172,7 +172,8 @@ MULTI_WAITS_PER_SESSION_MAX = 100
 
 COMMANDS_PER_BATCH_MAX = 1_000
 BATCH_ANSWER_BYTES_MAX = 32 * 1024 * 1024
-"""Size of the response to a batch, estimated from the maximum of each command."""
+"""Size of the response to a batch, estimated from the maximum of each command. If the real size
+exceeds it, the remaining commands are refused."""
 
 PARKED_MAX = 1_000_000
 """Waiting requests in all queues of the cluster."""

@@ -10,11 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from coterie.api import limits
 from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
 from coterie.api.primitives import COLLECTIONS
-from coterie.api.schema.base import Command, Outcome
+from coterie.api.schema.base import Command, Outcome, QueueFull
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.outcomes import size_of
 from coterie.machine.kernel.primitive import Check, Handler
 from coterie.machine.kernel.waits import Parked
 
@@ -53,13 +55,20 @@ class Batches:
             if refusal is not None:
                 return refusal
             self._core.limited = ""
-        outcomes = []
+        outcomes: list[Outcome] = []
+        size, limit = 0, limits.BATCH_ANSWER_BYTES_MAX
         for single in command.commands:
+            if size > limit and self._core.level >= 3:
+                outcomes.append(QueueFull("bytes in the response to a batch", limit))
+                continue
             outcome = self._handlers[type(single)](single, request_id)
             assert not isinstance(outcome, Parked), "a command of a batch waits"
             outcomes.append(outcome)
             if not command.atomic:
                 self._core.settle()
+                # The size of a refusal depends on the state, so no estimate covers it. An atomic
+                # batch has only one refusal.
+                size += size_of(outcome)
         return Batched(tuple(outcomes))
 
     def _unfit(self, command: Batch) -> BatchUnfit | None:

@@ -65,7 +65,7 @@ def size(drive: Drive, session: str) -> int:
 @pytest.mark.parametrize("kind", ACQUIRE)
 def test_the_steps_have_the_result_of_one_step(kind: str, why: str) -> None:
     """Level 1 is the model. A snapshot is loaded before each step, and the last step has the event."""
-    model, drive = Drive(Machine(level=1)), Drive(Machine(level=2))
+    model, drive = Drive(Machine(level=1)), Drive(Machine(level=3))
     for each in (model, drive):
         session = holder(each, 10, kind)
         each.ask(CloseSession(session), now_ms=1_000 if why == "expired" else 0)
@@ -85,7 +85,7 @@ def test_the_steps_have_the_result_of_one_step(kind: str, why: str) -> None:
 
 
 def test_an_ending_session_is_skipped_in_a_queue() -> None:
-    drive = Drive(Machine(level=2))
+    drive = Drive(Machine(level=3))
     large, (first, last) = holder(drive, 10), drive.open(1_000, 1_000)
     grant = drive.one(AcquireLock(first, "door"))
     assert isinstance(grant, LockGranted)
@@ -98,7 +98,7 @@ def test_an_ending_session_is_skipped_in_a_queue() -> None:
 def test_many_closes_are_spread_over_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     """A small session still ends in one step, and does not wait for the end of a large one."""
     monkeypatch.setattr(limits, "EXPIRED_PER_ENTRY_MAX", {2: 4})
-    drive = Drive(Machine(level=2))
+    drive = Drive(Machine(level=3))
     sessions = [holder(drive, number) for number in (10, 3, 3, 3)]
     drive.ask(*map(CloseSession, sessions))
     for expected in ([10, 0, 3, 3], [7, 0, 3, 3], [7, 0, 0, 3], [7, 0, 0, 0], [4, 0, 0, 0]):

@@ -404,7 +404,7 @@ class TestKeys:
     ) -> None:
         """The principal with the most bytes loses its oldest key, even if another one has more keys."""
         monkeypatch.setattr(limits, "IDEMPOTENCY_BYTES_MAX", 3_000)
-        drive = Drive(Machine(level=2))
+        drive = Drive(Machine(level=3))
         for number in range(5):
             drive.ask(PutJob("other", b""), key=f"{number} ann", fingerprint=b"f")
         for number in range(5):

@@ -311,7 +311,7 @@ def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> Non
 @pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
-    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(level=2), Machine(level=2)
+    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(level=3), Machine(level=3)
     moves = set(walk.rng.sample(range(ENTRIES), 6))
     for index in range(1, ENTRIES + 1):
         made = walk.entry(steady.next_deadline_ms())
@@ -406,7 +406,7 @@ def test_the_walks_cover_every_outcome() -> None:
     """All types of outcomes occur in the walks."""
     met: set[str] = set()
     for number in WALKS:
-        walk, machine = Walk(walk_rng(0, number)), Machine(level=2)
+        walk, machine = Walk(walk_rng(0, number)), Machine(level=3)
         for index in range(1, ENTRIES + 1):
             made = walk.entry(machine.next_deadline_ms())
             responses = applied(machine, index, walk, made)

@@ -37,7 +37,7 @@ from tests.machine.snapshots import reloaded
 
 @pytest.fixture
 def drive() -> WallDrive:
-    return WallDrive(Machine(level=2))
+    return WallDrive(Machine(level=3))
 
 
 def kept(drive: Drive) -> list[int]:

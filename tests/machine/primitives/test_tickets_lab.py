@@ -39,7 +39,7 @@ ANDROID, IOS, FAST = ("os", "android"), ("os", "ios"), ("speed", "fast")
 @pytest.fixture
 def drive() -> Drive:
     """Return a machine with the permanent tickets a and b."""
-    drive = Drive(Machine(level=2))
+    drive = Drive(Machine(level=3))
     drive.ask(*(IssuePermanentTicket(LAB, name) for name in "ab"))
     return drive
 
@@ -211,7 +211,7 @@ def test_the_queue_behaves_like_the_model(
 ) -> None:
     """The indexes are also those that a snapshot gives."""
     monkeypatch.setattr(limits, "POSITION_KEPT_MS", 0)  # The other model has kept positions.
-    rng, drive, model = walk_rng(seed, number), Drive(Machine(level=2)), LabModel()
+    rng, drive, model = walk_rng(seed, number), Drive(Machine(level=3)), LabModel()
     drive.principal = "ann"
     sessions = drive.open(*[HOUR_MS] * 4)
     for step in range(200):

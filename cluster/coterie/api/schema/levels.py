@@ -23,7 +23,7 @@ import msgspec
 
 from coterie.api.schema.base import Command, Outcome
 
-LEVEL = 2
+LEVEL = 3
 """The newest level that this version reads."""
 
 LEAST = 1

@@ -123,7 +123,7 @@ class Jobs(WallTimePrimitive):
             DeleteJob: Check(_job_target, self._refuse_delete),
             ReleaseJob: Check(_job_target, self._check_token),
             BuryJob: Check(_job_target, self._check_token),
-            TouchJob: Check(_job_target, self._refuse_touch),
+            TouchJob: Check(_job_target, self._check_touch),
             CancelJob: Check(_job_target, self._missing_or_reserved),
         }
         self.tables = job_records.tables(self.store)
@@ -571,6 +571,9 @@ class Jobs(WallTimePrimitive):
         if quotas.names and not self._core.is_in_atomic_batch:
             return quotas.refusal_to_store(*_stores(command), {})
         return None
+
+    def _check_touch(self, command: TouchJob) -> Refusal | None:
+        return self._refuse_touch(command) if self._core.level >= 3 else self._check_token(command)
 
     def _refuse_touch(self, command: TouchJob) -> Refusal | None:
         if (refusal := self._check_token(command)) is not None:

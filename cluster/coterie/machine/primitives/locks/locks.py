@@ -222,6 +222,10 @@ class Locks(Primitive):
                 continue  # Its end removed the entry.
             if isinstance(entry, MultiLockWait):
                 self._multi.serve(entry, session)
+            elif core.level < 3 and (own := table.own(session, name)) is not None:
+                # Wrong for a shared wait, but later tokens and session ids in the log depend on it.
+                table.remove(lock, entry)
+                core.grant(entry, table.upgrade(lock, session, own.token, entry.note))
             else:
                 table.serve(lock, entry, session)
         if table.candidates:
