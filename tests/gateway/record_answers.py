@@ -32,7 +32,9 @@ async def record() -> bytes:
     def token_hex(count: int) -> str:
         return f"{next(numbers) * 0x9E3779B97F4A7C15:0x}"[-2 * count :].zfill(2 * count)
 
-    gateway = Gateway(LocalNode(), GatewaySettings(linger_ms=20, room_keys=(b"an example" * 4,)))
+    # The default number of connections would be reduced to this machine's limit of open files.
+    settings = GatewaySettings(linger_ms=20, room_keys=(b"an example" * 4,), connections_max=100)
+    gateway = Gateway(LocalNode(), settings)
     await gateway.start("127.0.0.1", 0)
     answers: dict[str, Any] = {}
     try:

@@ -58,13 +58,22 @@ def interrupt_step(do: Callable[[], object], step: int, *, real: bool) -> bool:
             left -= 1
         return trace
 
-    tracing = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        do()
-    except SignalError:
-        pass
-    finally:
-        sys.settrace(tracing)
+    def run() -> Iterator[None]:
+        tracing = sys.gettrace()
+        # Python 3.12 traces instructions only if some frame has asked for them before `settrace`.
+        sys._getframe().f_trace_opcodes = True
+        sys.settrace(trace)
+        try:
+            do()
+        except SignalError:
+            pass
+        finally:
+            sys.settrace(tracing)
+        yield
+
+    # An interrupt at the end of an `except` block leaves its exception current for all later tests,
+    # except in a generator, which has its own exception state.
+    list(run())
+    assert sys.exception() is None
     # Also if it did not arrive here: Python ignores exceptions in finalizers, which may run at any step.
     return was_raised
