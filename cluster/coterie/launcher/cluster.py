@@ -311,7 +311,7 @@ class LocalCluster:
                 return
 
     async def until_ready(self, *names: str, within_s: float) -> ClusterView:
-        """Wait until these nodes (by default, all running members) are ready and agree on the leader.
+        """Wait until these nodes (by default, all running voters) are ready and agree on the leader.
 
         Raises:
             CannotStart: a node has ended.
@@ -325,9 +325,10 @@ class LocalCluster:
                 ready = next((state for state in states if state and state.ready), None)
                 if ready and not names:
                     # A node that was removed runs, but never gets ready.
-                    members = {node.id for node in ready.nodes}
                     states = [
-                        one for name, one in zip(expected, states, strict=True) if name in members
+                        one
+                        for name, one in zip(expected, states, strict=True)
+                        if name in ready.voters
                     ]
                 if agreed_leader(states) is not None and states[0] is not None:
                     return states[0]
@@ -388,14 +389,14 @@ class LocalCluster:
     def _check_size(self) -> None:
         """Reject another number of nodes: they are not members of this cluster."""
         known = {
-            path.name
+            int(path.name[1:])
             for path in self.folder.glob("n*")
             if path.is_dir() and re.fullmatch(r"n[0-9]+", path.name)
         }
-        if known and known != set(self.members):
+        if known and max(known) != len(self.members):
             raise CannotStart(
-                f"{self.folder} contains a cluster of {len(known)} nodes, not "
-                f"{len(self.members)}; use --nodes {len(known)}, or another folder with --data"
+                f"{self.folder} contains a cluster of {max(known)} nodes, not "
+                f"{len(self.members)}; use --nodes {max(known)}, or another folder with --data"
             )
 
 
