@@ -380,14 +380,19 @@ def test_the_touch_of_a_revoked_session_refuses_an_atomic_batch(
     assert drive.machine.counts().jobs == jobs
 
 
-def test_a_batch_ends_when_its_response_is_too_large() -> None:
+@pytest.mark.parametrize("is_repeat", [False, True])
+def test_the_response_to_a_batch_is_limited(is_repeat: bool) -> None:
     """Each of these refusals lists all revoked grants, so all of them would have 400 MB."""
     drive = Drive(Machine(level=LEVEL))
     (session,) = drive.open(60_000)
+    batch = Batch((*[KeepAlive(session)] * 999, PutJob("mail", b"")))
+    if is_repeat:
+        drive.one(batch, key="k")
     for name in (f"{number:0200}" for number in range(1_000)):
         drive.ask(AcquireLock(session, name), RevokeLock(name, reason="r" * 200))
-    batched = drive.one(Batch((*[KeepAlive(session)] * 999, PutJob("mail", b""))))
+    batched = drive.one(batch, key="k")
     size = size_of(batched)
     assert size < limits.BATCH_ANSWER_BYTES_MAX + 2**20
-    assert isinstance(batched.outcomes[999], QueueFull)
-    assert drive.machine.counts().jobs == 0
+    assert isinstance(batched.outcomes[998], QueueFull)
+    assert isinstance(batched.outcomes[999], QueueFull) != is_repeat
+    assert drive.machine.counts().jobs == is_repeat

@@ -20,6 +20,8 @@ from coterie.machine.kernel.outcomes import size_of
 from coterie.machine.kernel.primitive import Check, Handler
 from coterie.machine.kernel.waits import Parked
 
+RESPONSE_FULL = QueueFull("bytes in the response to a batch", limits.BATCH_ANSWER_BYTES_MAX)
+
 
 class Batches:
     """Executes batches."""
@@ -56,10 +58,10 @@ class Batches:
                 return refusal
             self._core.limited = ""
         outcomes: list[Outcome] = []
-        size, limit = 0, limits.BATCH_ANSWER_BYTES_MAX
+        size = 0
         for single in command.commands:
-            if size > limit and self._core.level >= 3:
-                outcomes.append(QueueFull("bytes in the response to a batch", limit))
+            if size > RESPONSE_FULL.limit and self._core.level >= 3:
+                outcomes.append(RESPONSE_FULL)
                 continue
             outcome = self._handlers[type(single)](single, request_id)
             assert not isinstance(outcome, Parked), "a command of a batch waits"

@@ -21,8 +21,10 @@ from coterie.api.sessions import (
     SessionOpened,
     SessionRenewed,
 )
+from coterie.machine.batch import RESPONSE_FULL
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.outcomes import size_of
 from coterie.machine.kernel.primitive import Handler, Refresh
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.revocations import Revocations
@@ -61,9 +63,7 @@ class Repeats:
         if type(first) is RevokeStatus and isinstance(command, Revoke | RevokeSession):
             return self._revocations.wait(first.holders, command.wait_ms)
         if type(first) is Batched and type(command) is Batch:
-            pairs = zip(command.commands, first.outcomes, strict=False)
-            answers = [self.answer(one, request_id, its, age_ms) for one, its in pairs]
-            return Batched(cast(tuple[Outcome, ...], tuple(answers)))
+            return self._answer_batch(command, request_id, first, age_ms)
         if type(first) is SessionRenewed:
             command = KeepAlive(first.session)  # The TTL is changed only once.
         if command.renews:
@@ -87,3 +87,17 @@ class Repeats:
             if left_ms := getattr(first, field):
                 first = replace(first, **{field: max(0, left_ms - age_ms)})
         return first
+
+    def _answer_batch(
+        self, batch: Batch, request_id: RequestId, first: Batched, age_ms: int
+    ) -> Batched:
+        outcomes: list[Outcome] = []
+        size = 0
+        for command, stored in zip(batch.commands, first.outcomes, strict=False):
+            # Only renewals are executed again, so only they can still be refused.
+            if command.renews and size > RESPONSE_FULL.limit and self._core.level >= 3:
+                outcomes.append(RESPONSE_FULL)
+            else:
+                outcomes.append(cast(Outcome, self.answer(command, request_id, stored, age_ms)))
+                size += size_of(outcomes[-1])
+        return Batched(tuple(outcomes))
