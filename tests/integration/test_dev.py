@@ -133,15 +133,25 @@ class TestDev:
             assert await process.wait() == 0
         assert (holder.session, holder.token) == (granted["session"], granted["token"])
 
-    async def test_it_starts_again_after_a_member_was_removed(self, tmp_path: Path) -> None:
+    @pytest.mark.parametrize("then", ["kept", "deleted", "added again"])
+    async def test_it_starts_again_after_a_member_was_removed(
+        self, tmp_path: Path, then: str
+    ) -> None:
         base = free_base()
         async with coterie(*dev_arguments(tmp_path, base)) as process:
             await lines_until(process, "Ctrl-C")
             endpoints = f"--endpoints=127.0.0.1:{base + 1}"
             code, _, err = await finish("members", "remove", "n1", endpoints)
             assert code == 0, err
+            if then == "added again":
+                # With its old data, it never becomes a voter.
+                peer = f"127.0.0.1:{base + 10}"
+                await finish("members", "add", "n1", peer, "--wait=1s", endpoints)
+                assert peer in (await finish("members", endpoints))[1]
             process.send_signal(signal.SIGINT)
             await process.wait()
+        if then == "deleted":
+            shutil.rmtree(tmp_path / "n1")
         async with coterie(*dev_arguments(tmp_path, base)) as process:
             shown = "\n".join(await lines_until(process, "Ctrl-C"))
             assert f"127.0.0.1:{base}/" not in shown

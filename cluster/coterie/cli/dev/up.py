@@ -222,8 +222,7 @@ def _print_leader(
 
 def welcome(cluster: LocalCluster, state: ClusterView) -> str:
     """Return the addresses of the nodes, and example commands that work in this order."""
-    names = {node.id for node in state.nodes}
-    members = [member for member in cluster.members.values() if member.name in names]
+    members = [member for member in cluster.members.values() if member.name in state.voters]
     rows = [
         (member.name, member.url, "leader" if member.name == state.leader else "follower")
         for member in members
