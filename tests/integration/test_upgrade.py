@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 import tomllib
@@ -95,7 +96,8 @@ async def test_upgrade_the_last_release_under_load_and_go_back(tmp_path: Path) -
         added = cluster.configure("n3", **dict.fromkeys(settings_of_the_page()))
         await cluster.start("n3")
         assert await cluster.ended("n3") == 65
-        assert f"this cluster uses level {LEVEL}" in cluster.lines["n3"][-1]
+        # Its own data has the exact level. A peer that refuses it only reports a higher one.
+        assert re.search(f"cluster uses level ({LEVEL}|2 or higher) ", cluster.lines["n3"][-1])
         del cluster.sources["n3"]
         cluster.configure("n3", **added)
         await cluster.start("n3")
@@ -141,19 +143,19 @@ async def test_a_node_with_a_wrong_state_stops_serving(tmp_path: Path) -> None:
 
 def test_the_later_version_of_the_fault_tests_can_be_built(tmp_path: Path) -> None:
     """Its changes name lines of the source, and only long runs use it."""
-    program = "from coterie.machine.machine import Machine; Machine(3)"
+    program = f"from coterie.machine.machine import Machine; Machine({LEVEL + 1})"
     subprocess.run([sys.executable, "-c", program], cwd=copy_with(tmp_path, LATER), check=True)
 
 
 def test_a_later_version_writes_and_reads_nested_commands_as_this_one(tmp_path: Path) -> None:
     """Otherwise only some nodes apply an entry, and their states differ."""
-    program = """if True:
+    program = f"""if True:
         from coterie.api.indirect import Undo
         from coterie.api.locks import ReleaseLock
         from coterie.wire import commands
         undo = Undo(1, ReleaseLock("1-a", "l", 1))
-        print(commands.at(2).encode(undo).hex())
-        assert commands.at(2).decode_each([commands.at(3).encode(undo)]) == [None]
+        print(commands.at({LEVEL}).encode(undo).hex())
+        assert commands.at({LEVEL}).decode_each([commands.at({LEVEL + 1}).encode(undo)]) == [None]
     """
     later = copy_with(tmp_path, LATER)
     ended = subprocess.run(
