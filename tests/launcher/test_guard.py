@@ -228,3 +228,22 @@ def test_processes_are_listed_without_proc(monkeypatch: pytest.MonkeyPatch) -> N
         assert expected == guard.Process(process.pid, os.getpid(), os.getpgrp(), "cat")
         monkeypatch.setattr(sys, "platform", "darwin")
         assert expected in list(guard.processes())
+
+
+@pytest.mark.parametrize("has_wrapped", [False, True])
+def test_a_script_is_signalled_before_its_children(
+    has_wrapped: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise it sees its child end, and starts its next step without the lock.
+
+    Processes are listed by id, and children have the smaller ids after the ids wrap around.
+    """
+    with socket.socket() as parent, subprocess.Popen(["cat"], stdin=subprocess.PIPE) as command:
+        script = guard.Process(command.pid, os.getpid(), command.pid, "script")
+        step = guard.Process(command.pid + 1, script.pid, command.pid, "step")
+        helper = guard.Process(command.pid + 2, step.pid, command.pid, "helper")
+        family = [script, step, helper]
+        monkeypatch.setattr(guard, "processes", lambda: sorted(family, reverse=has_wrapped))
+        running = guard.CommandGuard(parent)
+        running._command, running._is_group_leader, running._is_ending = command, True, True
+        assert running._members() == family

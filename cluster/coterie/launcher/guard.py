@@ -209,14 +209,19 @@ class CommandGuard:
 
         Daemons, which have left the session and whose parent has ended, are included only if all
         processes have to stop.
+
+        Parents come first: a script whose child is stopped before it would start its next step.
         """
         command = self._command
         if command is None:
             return []
+        visible = list(processes())
+        group = {one.pid for one in visible if self._is_group_leader and one.group == command.pid}
         children = defaultdict(list)
-        for each in processes():
-            is_in_group = self._is_group_leader and each.group == command.pid
-            children[os.getpid() if is_in_group else each.parent].append(each)
+        for each in visible:
+            # Except on Linux, only the group shows that an orphaned process belongs to the command.
+            is_root = each.pid in group and each.parent not in group
+            children[os.getpid() if is_root else each.parent].append(each)
         members = [
             each
             for each in children[os.getpid()]
