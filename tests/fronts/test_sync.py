@@ -582,7 +582,7 @@ class TestDisconnects:
                 await asked
             await until(lambda: api.front.connections == 0)  # type: ignore[attr-defined]
             node.fail_with = None
-            await until(lambda: isinstance(node.taken[-1], then))
+            await until(lambda: isinstance(node.taken[-1], then) and not node.in_progress)
             assert node.machine.counts() == before
 
     async def test_unfinished_requests_end_with_the_front(self) -> None:

@@ -95,7 +95,7 @@ class TestShown:
     def test_the_welcome_has_urls_and_examples(self, tmp_path: Path) -> None:
         """For different nodes."""
         cluster = LocalCluster(tmp_path, members_from_ports(3, http_base=7101, peer_base=7201))
-        state = view_of(leader="n2")
+        state = view_of(leader="n2", voters=["n1", "n2", "n3"])
         lines = up.welcome(cluster, state).splitlines()
         tries = [line for line in lines if "curl" in line]
         assert lines[2].split() == ["n2", "http://127.0.0.1:7102", "leader"]
@@ -121,7 +121,7 @@ class TestShown:
         """As the user called `coterie`, with endpoints if they are not the default."""
         monkeypatch.setattr("sys.argv", [".venv/bin/coterie", "dev"])
         cluster = LocalCluster(tmp_path, members_from_ports(3, http_base=http_base, peer_base=7201))
-        state = view_of(leader="n2")
+        state = view_of(leader="n2", voters=["n1", "n2", "n3"])
         lines = [shlex.split(line) for line in up.welcome(cluster, state).splitlines()]
         assert [".venv/bin/coterie", *words] in lines
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import Any
 
 import pytest
@@ -142,15 +142,15 @@ def test_a_second_exception_while_the_first_one_is_handled(
     monkeypatch.setattr(portal._Background, "abandon", interrupt_step)
     lock = session.lock("orders")
 
-    def use() -> None:
-        lock.acquire()
-        lock.release()
+    for step in interrupt_each_step(lock.acquire, real=True):
+        until(lambda: not held_by(client, session) and lock.state == "free", step)
 
-    for step in interrupt_each_step(use, real=True):
-        if lock.state == "held":
-            # The exception was raised before the release started.
+    for step in interrupt_each_step(lock.release, real=True):
+        # The release may not have started, or may still be running in the other thread.
+        with suppress(RuntimeError):
             lock.release()
         until(lambda: not held_by(client, session), step)
+        lock.acquire()
 
 
 def test_an_exception_at_the_moment_of_the_grant(
