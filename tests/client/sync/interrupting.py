@@ -6,6 +6,7 @@ This is deterministic: `sys.settrace` counts the steps, and no signal is sent.
 from __future__ import annotations
 
 import dis
+import gc
 import sys
 from collections.abc import Callable, Iterator
 from types import FrameType
@@ -62,6 +63,8 @@ def interrupt_step(do: Callable[[], object], step: int, *, real: bool) -> bool:
         tracing = sys.gettrace()
         # Python 3.12 traces instructions only if some frame has asked for them before `settrace`.
         sys._getframe().f_trace_opcodes = True
+        # A finalizer of unrelated garbage would swallow the exception, and `do` would succeed.
+        gc.disable()
         sys.settrace(trace)
         try:
             do()
@@ -69,11 +72,12 @@ def interrupt_step(do: Callable[[], object], step: int, *, real: bool) -> bool:
             pass
         finally:
             sys.settrace(tracing)
+            gc.enable()
         yield
 
     # An interrupt at the end of an `except` block leaves its exception current for all later tests,
     # except in a generator, which has its own exception state.
     list(run())
     assert sys.exception() is None
-    # Also if it did not arrive here: Python ignores exceptions in finalizers, which may run at any step.
+    # Also if it did not arrive here: Python ignores exceptions in finalizers.
     return was_raised

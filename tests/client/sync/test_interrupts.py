@@ -99,7 +99,7 @@ def test_a_with_statement_releases_what_it_acquires(
 
 
 def test_a_finalizer_does_not_end_the_search() -> None:
-    """The garbage collector may run one at any step, and Python ignores its exception."""
+    """Python ignores its exception."""
 
     class Garbage:
         def __del__(self) -> None:
