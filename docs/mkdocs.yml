@@ -123,7 +123,6 @@ nav:
       - primitives/sessions.md
       - primitives/locks.md
       - primitives/semaphores.md
-      - primitives/barriers.md
       - primitives/tickets.md
       - primitives/fifos.md
       - primitives/rooms.md
@@ -178,7 +177,6 @@ nav:
       - Command line:
           - reference/cli/index.md
           - coterie backup: reference/cli/backup.md
-          - coterie barriers: reference/cli/barriers.md
           - coterie batch: reference/cli/batch.md
           - coterie bench: reference/cli/bench.md
           - coterie certs: reference/cli/certs.md

@@ -15,7 +15,6 @@ from coterie.client.sync import SyncClient
 # They send no requests, and are not awaited.
 MAKERS = frozenset(
     {
-        "barrier",
         "candidate",
         "claim",
         "ensure_held",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
@@ -16,7 +15,7 @@ HELD: dict[str, Callable[[Any], Any]] = {
     "claim": lambda session: session.claim("resource"),
     "election": lambda session: session.candidate("group"),
 }
-KINDS = [*HELD, "turn", "enter", "finish", "reserve", "revoke"]
+KINDS = [*HELD, "turn", "reserve", "revoke"]
 
 Action = Callable[[], Coroutine[Any, Any, Any]]
 
@@ -37,16 +36,6 @@ async def blocked(kind: str, near: Client, far: Any) -> AsyncIterator[tuple[Acti
             turn = near.fifo("fifo").turn()
             await turn.acquire()
             yield far.fifo("fifo").turn().acquire, turn.release
-        elif kind == "enter":
-            yield session.barrier("enter", 2).acquire, other.barrier("enter", 2).acquire
-        elif kind == "finish":
-            first, second = other.barrier("finish", 2), session.barrier("finish", 2)
-            await asyncio.gather(first.acquire(), second.acquire())
-
-            async def finish() -> bool:
-                return bool(await second.finish("2h") == 0)
-
-            yield finish, first.finish
         elif kind == "reserve":
             yield lambda: far.tube("tube").reserve(wait="2h"), lambda: near.tube("tube").put("job")
         else:

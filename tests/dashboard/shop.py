@@ -17,7 +17,6 @@ PAGES = {
     "semaphores": "Semaphores",
     "resources": "Tickets",
     "resource?name=gpus": "gpus",
-    "barriers": "Barriers",
     "sessions": "Sessions",
     "session?id={billing-1}": "billing-1",
     "tubes": "Jobs",
@@ -206,7 +205,6 @@ class Shop:
             labels = {"model": "a100" if client else "t4"}
             await self._call("POST resources/gpus/tickets", client, ticket=ticket, labels=labels)
         await self._call("POST resources/gpus/claim", "report-3")
-        await self._call("POST barriers/import/enter", "report-2", size=1)
         await self._call("PUT roles/mailer", rights=["use jobs/mail", "read cluster"])
         await self._call("PUT tokens/mail-1", principal="mail", roles=["mailer"], digest="0" * 64)
         await self._call("PUT quotas/tubes%2F", limit=20)

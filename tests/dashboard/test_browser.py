@@ -179,7 +179,6 @@ async def test_revoke_shows_what_it_waits_for(shop: Shop, page: Page) -> None:
     for address, heading, row in (
         ("semaphores", "Semaphores", "database"),
         ("resources", "Tickets", ""),
-        ("barriers", "Barriers", ""),
         ("pool?name=reports", "reports", ""),
         ("locks", "Locks", "nightly-report"),
     ):

@@ -40,7 +40,6 @@ WRITES: tuple[tuple[str, str, dict[str, object]], ...] = (
     ("POST", "/v1/locks/NAME/acquire", {"session": "S"}),
     ("PUT", "/v1/semaphores/NAME", {"limit": 3}),
     ("POST", "/v1/semaphores/NAME/acquire", {"session": "S", "units": 2}),
-    ("POST", "/v1/barriers/NAME/enter", {"session": "S", "size": 1}),
     ("POST", "/v1/resources/NAME/tickets", {"session": "S", "ticket": "seat", "data": "12A"}),
     ("POST", "/v1/resources/NAME/claim", {"session": "S"}),
     ("POST", "/v1/fifos", {"name": "NAME"}),

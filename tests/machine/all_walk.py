@@ -11,7 +11,6 @@ from typing import Any
 
 import msgspec
 
-from coterie.api.barriers import LeaveBarrier, RevokeMember
 from coterie.api.batch import Batch, Batched
 from coterie.api.jobs import ReserveJobs
 from coterie.api.locks import ReleaseLock, RevokeLock
@@ -52,7 +51,6 @@ from coterie.machine.machine import Machine
 from coterie.machine.temporary import TemporaryGrant
 from coterie.wire import commands as wire
 from tests.machine.primitives.test_access import AccessWalk
-from tests.machine.primitives.test_barriers import BarrierWalk
 from tests.machine.primitives.test_fifos_model import FifoWalk
 from tests.machine.primitives.test_jobs_model import Walk as JobWalk
 from tests.machine.primitives.test_rooms_gate import GateWalk
@@ -68,9 +66,7 @@ NOT_ALONE = (OpenSession, Abandon, Batch)
 
 PRINCIPALS = ("", "ann", "ann", "bob", "root")
 
-REVOKES = {
-    one.kind: one for one in (RevokeLock, RevokeUnits, RevokeClaim, RevokeMember, RevokeTasks)
-}
+REVOKES = {one.kind: one for one in (RevokeLock, RevokeUnits, RevokeClaim, RevokeTasks)}
 
 
 class AllWalk:
@@ -91,7 +87,6 @@ class AllWalk:
         self.tasks = TaskWalk(rng)
         self.others: tuple[Any, ...] = (
             SemaphoreWalk(rng),
-            BarrierWalk(rng),
             TicketWalk(rng),
             FifoWalk(rng),
             GateWalk(rng),
@@ -187,7 +182,6 @@ class AllWalk:
                 "lock": ReleaseLock(session.id, name, token),
                 "semaphore": ReleaseSemaphore(session.id, name, token),
                 "ticket": ReleaseTicket(session.id, name, part or "-", token),
-                "barrier": LeaveBarrier(session.id, name, token),
                 "task": ReleaseTasks(session.id, name, ((part or "-", token),)),
             }
             return releases.get(kind, CloseSession(session.id))

@@ -201,8 +201,7 @@ class Invariants:
         assert held["tube"] == with_session("reservations") + with_session("kept tubes")
         at_tasks = ("pool workers", "task runs", "tasks to stop")
         assert held["task"] == sum(with_session(kind) for kind in at_tasks)
-        assert held["barrier"] == with_session("barrier members")
-        assert set(held) <= {"lock", "semaphore", "ticket", "tube", "task", "barrier"}
+        assert set(held) <= {"lock", "semaphore", "ticket", "tube", "task"}
 
         mine = [place for s in machine.sessions for place in (s.entries or {}).values()]
         theirs = [place for primitive in machine.primitives for place in primitive.entries()]
@@ -255,7 +254,6 @@ class Invariants:
         assert counts.jobs_reserved == number("reservations")
         assert counts.pools == number("pools")
         assert counts.tasks == number("tasks")
-        assert counts.barriers == number("barriers")
         assert counts.pool_workers == number("pool workers")
         assert counts.parked == number("waits")
         assert counts.keys == number("keys")

@@ -8,10 +8,9 @@ import msgspec
 import pytest
 
 from coterie.api import limits
-from coterie.api.barriers import EnterBarrier
 from coterie.api.batch import Batch
 from coterie.api.contract import COMMANDS, OUTCOMES
-from coterie.api.locks import AcquireLock, LockGranted
+from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome, Undecodable
 from coterie.api.schema.levels import LevelNotSupported, LevelRaised, RaiseLevel
@@ -27,7 +26,7 @@ from tests.wire import record_levels
 
 RELEASE = ReleaseSemaphore("1-s", "pool", 7, 2)
 RELEASE_ALL = ReleaseSemaphore("1-s", "pool", 7)
-ENTER = EnterBarrier("1-s", "start", 2)
+SEVERAL = AcquireLocks("1-s", ("a", "b"))
 NOTED = AcquireLock("1-s", "a", note="deploy 812")
 
 
@@ -97,7 +96,7 @@ def test_fields_that_are_newer_than_the_level_are_not_written() -> None:
 
 
 @pytest.mark.parametrize(
-    "command", [RELEASE, ENTER, NOTED, Batch((RELEASE_ALL, RELEASE)), Batch((ENTER,))]
+    "command", [RELEASE, SEVERAL, NOTED, Batch((RELEASE_ALL, RELEASE)), Batch((SEVERAL,))]
 )
 @pytest.mark.usefixtures("later")
 def test_a_command_above_the_level_is_neither_written_nor_read(command: Command) -> None:

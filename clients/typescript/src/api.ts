@@ -265,23 +265,6 @@ export type TaskNotScheduled = {
   pool: string;
   task: string;
 };
-/** Not all sessions are at the barrier. `present` sessions wait, without this one. `inside` sessions have not left the previous round. */
-export type BarrierIncomplete = {
-  name: string;
-  size: number;
-  present: number;
-  inside: number;
-};
-/** The barrier has another size. */
-export type BarrierSizeDiffers = {
-  name: string;
-  size: number;
-  current_size: number;
-};
-/** No such barrier. */
-export type BarrierNotFound = {
-  name: string;
-};
 /** No such role. */
 export type RoleNotFound = {
   role: string;
@@ -1834,77 +1817,6 @@ export type PoolSummary = {
   share: number;
   session_count: number;
 };
-/** Enter a barrier together with others, waiting at most `wait` until `size` sessions are there. All of them enter in the same step. A session that is inside gets the same response again. While a round is not over, further sessions wait for the next one. */
-export type EnterBarrier = {
-  /** id of a session */
-  session: string;
-  /** number of sessions that have to be there */
-  size: number;
-  /** maximum time to wait; default: do not wait */
-  wait?: string | null;
-};
-/** All sessions are there, and have entered. Each has a fencing token of its own. */
-export type BarrierEntered = {
-  name: string;
-  session: string;
-  /** fencing token of the grant */
-  token: number;
-  size: number;
-};
-/** Leave a barrier if `token` is still valid, and wait at most `wait` until all have left. The session has left even if others remain: repeat the request to wait longer. When all have left, the round is over, and the next one can begin. */
-export type LeaveBarrier = {
-  /** id of a session */
-  session: string;
-  /** fencing token of the grant */
-  token: number;
-  /** maximum time to wait; default: do not wait */
-  wait?: string | null;
-};
-/** The session has left; `remaining` sessions are still inside. */
-export type BarrierLeft = {
-  remaining: number;
-};
-/** Make members leave a barrier, so that the others can continue. The holder is asked to stop, and its session cannot be renewed until it has released the grant. The response comes when the grant has ended, or after `wait`. */
-export type RevokeMember = {
-  /** only the grant with this token; default: all */
-  token?: number | null;
-  /** why, such as "deploy 812"; the holder sees it */
-  reason?: string | null;
-  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
-  force?: boolean;
-  /** maximum time to wait; default: do not wait */
-  wait?: string | null;
-};
-/** One barrier: the sessions of the current round, and those that wait, by arrival. */
-export type BarrierView = {
-  name: string;
-  size: number;
-  inside: number;
-  members: Array<BarrierMember>;
-  waiters: Array<BarrierWaiter>;
-};
-/** A session of the current round. */
-export type BarrierMember = {
-  session: string;
-  /** fencing token of the grant */
-  token: number;
-  /** milliseconds */
-  entered_for_ms: number;
-  has_left: boolean;
-};
-/** A session that waits to enter. Its request is withdrawn after `expires_in_ms`. */
-export type BarrierWaiter = {
-  session: string;
-  /** milliseconds */
-  waited_ms: number;
-  /** milliseconds */
-  expires_in_ms: number;
-};
-/** Barriers by name; pass `next` as `after` to get the next page. */
-export type BarrierPage = {
-  barriers: Array<BarrierView>;
-  next?: string | null;
-};
 /** Set the rights of a role. Tokens with this role have them immediately. */
 export type SetRole = {
   /** such as "use locks/orders" for all locks whose names begin with orders, or "read *" */
@@ -2776,35 +2688,6 @@ export type RunTaskCommand = {
   pool: string;
   task: string;
 };
-/** Enter a barrier together with others, waiting at most `wait` until `size` sessions are there. */
-export type EnterBarrierCommand = {
-  call: "enterBarrier";
-  name: string;
-  /** id of a session */
-  session: string;
-  /** number of sessions that have to be there */
-  size: number;
-};
-/** Leave a barrier if `token` is still valid, and wait at most `wait` until all have left. */
-export type LeaveBarrierCommand = {
-  call: "leaveBarrier";
-  name: string;
-  /** id of a session */
-  session: string;
-  /** fencing token of the grant */
-  token: number;
-};
-/** Make members leave a barrier, so that the others can continue. */
-export type RevokeBarrierCommand = {
-  call: "revokeBarrier";
-  name: string;
-  /** only the grant with this token; default: all */
-  token?: number | null;
-  /** why, such as "deploy 812"; the holder sees it */
-  reason?: string | null;
-  /** do not wait for the holder. It may still be working, so there can be two holders until its next renewal, or for one TTL */
-  force?: boolean;
-};
 /** Set the rights of a role. Tokens with this role have them immediately. */
 export type SetRoleCommand = {
   call: "setRole";
@@ -2838,7 +2721,7 @@ export type DeleteQuotaCommand = {
   objects: string;
 };
 /** A command of a batch. Its `call` is an operation id, or method and path. */
-export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RevokeTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | EnterBarrierCommand | LeaveBarrierCommand | RevokeBarrierCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand | SetQuotaCommand | DeleteQuotaCommand;
+export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RevokeTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand | SetQuotaCommand | DeleteQuotaCommand;
 export type BadRequestProblem = ProblemDocument & BadRequestReason & {
   code?: "bad_request";
 };
@@ -3085,15 +2968,6 @@ export type TaskNotFoundProblem = ProblemDocument & TaskNotFound & {
 export type TaskNotScheduledProblem = ProblemDocument & TaskNotScheduled & {
   code?: "task_not_scheduled";
 };
-export type BarrierIncompleteProblem = ProblemDocument & BarrierIncomplete & {
-  code?: "barrier_incomplete";
-};
-export type BarrierSizeDiffersProblem = ProblemDocument & BarrierSizeDiffers & {
-  code?: "barrier_size_differs";
-};
-export type BarrierNotFoundProblem = ProblemDocument & BarrierNotFound & {
-  code?: "barrier_not_found";
-};
 export type RoleNotFoundProblem = ProblemDocument & RoleNotFound & {
   code?: "role_not_found";
 };
@@ -3187,9 +3061,6 @@ export interface Problems {
   "pool_not_found": PoolNotFoundProblem;
   "task_not_found": TaskNotFoundProblem;
   "task_not_scheduled": TaskNotScheduledProblem;
-  "barrier_incomplete": BarrierIncompleteProblem;
-  "barrier_size_differs": BarrierSizeDiffersProblem;
-  "barrier_not_found": BarrierNotFoundProblem;
   "role_not_found": RoleNotFoundProblem;
   "access_token_not_found": AccessTokenNotFoundProblem;
   "quota_not_found": QuotaNotFoundProblem;
@@ -4166,61 +4037,6 @@ export interface Operations {
     };
     response: PoolPage;
   };
-  /** Enter a barrier together with others, waiting at most `wait` until `size` sessions are there. */
-  enterBarrier: {
-    call: "POST /v1/barriers/{name}/enter";
-    request: {
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      name: string;
-    } & EnterBarrier;
-    response: BarrierEntered;
-  };
-  /** Leave a barrier if `token` is still valid, and wait at most `wait` until all have left. */
-  leaveBarrier: {
-    call: "POST /v1/barriers/{name}/leave";
-    request: {
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      name: string;
-    } & LeaveBarrier;
-    response: BarrierLeft;
-  };
-  /** Make members leave a barrier, so that the others can continue. */
-  revokeBarrier: {
-    call: "POST /v1/barriers/{name}/revoke";
-    request: {
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      name: string;
-    } & RevokeMember;
-    response: RevokeStatus;
-  };
-  /** Show a barrier: the sessions inside, and those that wait. */
-  getBarrier: {
-    call: "GET /v1/barriers/{name}";
-    request: {
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      name: string;
-      /** linearizable: reflects every acknowledged write; stale: the state of this node */
-      consistency?: "linearizable" | "stale";
-    };
-    response: BarrierView;
-  };
-  /** List the barriers that are in use, by name. */
-  listBarriers: {
-    call: "GET /v1/barriers";
-    request: {
-      /** only names with this prefix */
-      prefix?: string;
-      /** only results with this text in their name, or in the id, name or meta of a session; ignores case. A page can be empty and still have `next` */
-      search?: string;
-      /** start after this entry: `next` of the previous page */
-      after?: string;
-      /** maximum number of results */
-      limit?: number;
-      /** linearizable: reflects every acknowledged write; stale: the state of this node */
-      consistency?: "linearizable" | "stale";
-    };
-    response: BarrierPage;
-  };
   /** Set the rights of a role. Tokens with this role have them immediately. */
   setRole: {
     call: "PUT /v1/roles/{role}";
@@ -4601,11 +4417,6 @@ export const routes = {
   runTask: {"call": "POST /v1/pools/{pool}/tasks/{task}/run"},
   getTaskHistory: {"call": "GET /v1/pools/{pool}/tasks/{task}/history", "query": ["consistency"]},
   listPools: {"call": "GET /v1/pools", "query": ["prefix", "after", "limit", "consistency"]},
-  enterBarrier: {"call": "POST /v1/barriers/{name}/enter"},
-  leaveBarrier: {"call": "POST /v1/barriers/{name}/leave"},
-  revokeBarrier: {"call": "POST /v1/barriers/{name}/revoke"},
-  getBarrier: {"call": "GET /v1/barriers/{name}", "query": ["consistency"]},
-  listBarriers: {"call": "GET /v1/barriers", "query": ["prefix", "search", "after", "limit", "consistency"]},
   setRole: {"call": "PUT /v1/roles/{role}"},
   deleteRole: {"call": "DELETE /v1/roles/{role}"},
   listRoles: {"call": "GET /v1/roles", "query": ["prefix", "after", "limit", "consistency"]},

@@ -701,38 +701,6 @@ class TaskNotScheduled(KnownRefusal):
     task: str
 
 
-class BarrierIncomplete(Occupied):
-    """Not all sessions are at the barrier.
-
-    `present` sessions wait, without this one. `inside` sessions have not left the previous round.
-    """
-
-    code = "barrier_incomplete"
-    member_names = ("name", "size", "present", "inside")
-    name: str
-    size: int
-    present: int
-    inside: int
-
-
-class BarrierSizeDiffers(KnownRefusal):
-    """The barrier has another size."""
-
-    code = "barrier_size_differs"
-    member_names = ("name", "size", "current_size")
-    name: str
-    size: int
-    current_size: int
-
-
-class BarrierNotFound(NotFound):
-    """No such barrier."""
-
-    code = "barrier_not_found"
-    member_names = ("name",)
-    name: str
-
-
 class RoleNotFound(NotFound):
     """No such role."""
 
@@ -869,9 +837,6 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         PoolNotFound,
         TaskNotFound,
         TaskNotScheduled,
-        BarrierIncomplete,
-        BarrierSizeDiffers,
-        BarrierNotFound,
         RoleNotFound,
         AccessTokenNotFound,
         QuotaNotFound,

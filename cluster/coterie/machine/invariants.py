@@ -12,13 +12,12 @@ from collections.abc import Hashable, Iterable, Iterator
 from itertools import islice, pairwise
 from typing import Any, TypeAlias, cast
 
-from coterie.api import barriers, fifos, limits, tasks
+from coterie.api import fifos, limits, tasks
 from coterie.machine.kernel import ksuids
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.kernel.sessions import token_of
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.machine import Machine
-from coterie.machine.primitives.barriers import Barrier
 from coterie.machine.primitives.fifos.turns import Fifo
 from coterie.machine.primitives.jobs import tubes
 from coterie.machine.primitives.locks.records import LockQueueEntry, is_enough
@@ -38,7 +37,7 @@ def broken_rules(machine: Machine) -> Iterator[str]:
     """
     parts = (
         _sessions, _waits, _requests, _locks, _semaphores, _tickets, _fifos, _rooms, _tubes, _jobs,
-        _pools, _barriers,
+        _pools,
     )  # fmt: skip
     for part in parts:
         try:
@@ -390,18 +389,6 @@ def _tasks(machine: Machine, pool: Pool) -> Rules:
                 ),
             }
             yield f"a run of {subject}", rules
-
-
-def _barriers(machine: Machine) -> Rules:
-    for name, barrier in cast("dict[str, Barrier]", machine.barriers.names).items():
-        has_round = bool(barrier.members)
-        rules = {
-            "its size is valid": 0 < barrier.size <= barriers.SIZE_MAX,
-            "it is in use": has_round or bool(barrier.entering),
-            "a round ends when all have left": not has_round or barrier.inside > 0,
-            "a round begins when all are there": has_round or len(barrier.entering) < barrier.size,
-        }
-        yield f'barrier "{name}"', rules
 
 
 def _issued(machine: Machine, *tokens: int) -> bool:

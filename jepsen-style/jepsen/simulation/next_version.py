@@ -12,7 +12,7 @@ from typing import Any
 from unittest import mock
 
 from coterie.api import limits
-from coterie.api.barriers import EnterBarrier
+from coterie.api.locks import AcquireLocks
 from coterie.api.schema import levels
 from coterie.api.schema.base import SESSION_OBJECTS, QueueFull
 from coterie.api.semaphores import ReleaseSemaphore
@@ -30,7 +30,7 @@ def _check_session_limit(core: Core, session: Session, more: int = 1) -> QueueFu
 
 CHANGES: tuple[tuple[Any, str, Any], ...] = (
     # A command, a field of a command, and another value of a limit.
-    (EnterBarrier, "since", 2),
+    (AcquireLocks, "since", 2),
     (ReleaseSemaphore, "newer", {"units": 2}),
     (Core, "check_session_limit", _check_session_limit),
 )

@@ -19,7 +19,6 @@ from coterie.api.rooms import JoinRoom
 from coterie.machine import batch
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.sessions import Owned, Session
-from coterie.machine.primitives.barriers import Barriers
 from coterie.machine.primitives.fifos.fifos import Fifos
 from coterie.machine.primitives.jobs.finished import FinishedJobs
 from coterie.machine.primitives.jobs.jobs import Jobs
@@ -156,18 +155,6 @@ def _queue_barged() -> Off:
 def _units_outlive() -> Off:
     """The units of a session are not released when it ends."""
     return replaced(Semaphores, free=lambda self, session, owned_key, token: None)
-
-
-def _one_too_few() -> Off:
-    """A round begins without its last session."""
-    return replaced(
-        Barriers, _has_waiters=lambda self, barrier, count: len(barrier.entering) >= count - 1
-    )
-
-
-def _dead_member_stays() -> Off:
-    """A session that has ended is still inside."""
-    return replaced(Barriers, free=lambda self, session, owned_key, token: None)
 
 
 def _claimed_twice() -> Off:
@@ -617,25 +604,6 @@ PLANTS: Final = (
             frozenset({"no orphaned grants", "semaphores"}),
             "mixed",
             "semaphores",
-            seconds=_SECONDS,
-        ),
-    ),
-    Plant(
-        "barriers-incomplete",
-        "a round begins with one session too few",
-        "barriers",
-        _one_too_few,
-        Simulated(frozenset({"barriers"}), "mixed", "barriers", seconds=_SECONDS),
-    ),
-    Plant(
-        "barriers-orphan",
-        "an ended session stays inside a barrier",
-        "barriers",
-        _dead_member_stays,
-        Simulated(
-            frozenset({"no orphaned grants", "barriers"}),
-            "mixed",
-            "barriers",
             seconds=_SECONDS,
         ),
     ),

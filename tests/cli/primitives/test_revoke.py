@@ -25,7 +25,6 @@ ACQUIRE = {
     "locks revoke": "locks acquire x",
     "semaphores revoke": "semaphores acquire x",
     "resources revoke-claim": "resources claim x",
-    "barriers revoke": "barriers enter x --size 1",
     "tasks revoke": "tasks work x",
 }
 READY = 'echo "$COTERIE_SESSION"; '

@@ -26,7 +26,6 @@ HANDLES: dict[str, tuple[str, Callable[[Session], HeldBySession]]] = {
     "leadership": ("locks/election%2Fx", lambda session: session.candidate("x")),
     "units": ("semaphores/x", lambda session: session.semaphore("x")),
     "claim": ("resources/x", lambda session: session.claim("x")),
-    "barrier": ("barriers/x", lambda session: session.barrier("x", size=1)),
 }
 
 

@@ -59,11 +59,6 @@ FIELDS = {
         "DeleteSemaphore": "@name",
         "RevokeUnits": _REVOKE,
     },
-    "use barriers": {
-        "EnterBarrier": "$session @name size wait_ms",
-        "LeaveBarrier": "$session @name token wait_ms",
-    },
-    "admin barriers": {"RevokeMember": _REVOKE},
     "use tickets": {
         "IssueTicket": "$session @name ticket data is_text refresh labels",
         # `anybody` equals issuing the ticket again, and then revoking it.

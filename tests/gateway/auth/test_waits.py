@@ -48,9 +48,6 @@ async def blocked_calls(api: Api, root: Caller, ann: Caller) -> dict[str, tuple[
     await root.call("POST /v1/resources/x/tickets", theirs | {"ticket": "a"})
     for call in ("locks/x/acquire", "semaphores/x/acquire", "resources/x/claim", "pools/held/work"):
         assert (await root.call(f"POST /v1/{call}", theirs)).status == 200
-    entering = api.start(root.call("POST /v1/barriers/held/enter", theirs | WAIT | {"size": 2}))
-    inside = await ann.call("POST /v1/barriers/held/enter", ours | WAIT | {"size": 2})
-    member = {"token": (await entering).body["token"]}
     tickets = [(await each.call("POST /v1/fifos/x/tickets")).body["ticket"] for each in (root, ann)]
     names = {"name": "x", "tube": "x", "fifo": "x", "pool": "x", "ticket": tickets[1]} | theirs
     bodies: dict[str, tuple[dict[str, str], Any]] = {
@@ -62,15 +59,9 @@ async def blocked_calls(api: Api, root: Caller, ann: Caller) -> dict[str, tuple[
         "POST /v1/tubes/{tube}/reserve": ({}, {}),
         "POST /v1/reserve": ({}, {"tubes": ["x"]}),
         "POST /v1/pools/{pool}/work": ({}, ours),
-        "POST /v1/barriers/{name}/enter": ({}, ours | {"size": 2}),
-        "POST /v1/barriers/{name}/leave": (
-            {"name": "held"},
-            ours | {"token": inside.body["token"]},
-        ),
         "POST /v1/locks/{name}/revoke": ({}, {}),
         "POST /v1/semaphores/{name}/revoke": ({}, {}),
         "POST /v1/resources/{name}/revoke": ({}, {}),
-        "POST /v1/barriers/{name}/revoke": ({"name": "held"}, member),
         "POST /v1/pools/{name}/revoke": ({"name": "held"}, {}),
         "POST /v1/sessions/{session}/revoke": ({}, {}),
     }

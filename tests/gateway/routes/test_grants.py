@@ -87,7 +87,6 @@ KINDS = {
     "locks": Kind("/v1/locks/acquire", "/v1/locks/x/release", {"locks": [{"name": "x"}]}),
     "semaphore": Kind("/v1/semaphores/x/acquire", "/v1/semaphores/x/release", {}),
     "ticket": Kind("/v1/resources/x/claim", "/v1/resources/x/release", {}),
-    "barrier": Kind("/v1/barriers/x/enter", "/v1/barriers/x/leave", {"size": 1}),
     "task": Kind("/v1/pools/x/work", "/v1/pools/x/release", {}),
     "jobs": Kind("/v1/tubes/x/reserve", "/v1/jobs/1/release", {}, has_session=False),
     "job": Kind("/v1/jobs/1/reserve", "/v1/jobs/1/release", {}, has_session=False),

@@ -97,10 +97,9 @@ async def test_search_in_other_primitives(api: Api) -> None:
         body = {"session": await api.open(name=client)}
         await api.call("PUT", f"/v1/semaphores/{name}", {"limit": 1})
         await api.post(f"/v1/semaphores/{name}/acquire", body)
-        await api.post(f"/v1/barriers/{name}/enter", body | {"size": 1})
         await api.post(f"/v1/resources/{name}/tickets", body | {"ticket": "t"})
         await api.post(f"/v1/resources/{name}/claim", body)
-    for kind in ("semaphores", "barriers", "resources"):
+    for kind in ("semaphores", "resources"):
         assert await _names(api, kind, search="zeus", limit=1) == ["a1x", "c1x"]
         assert await _names(api, kind, search="X", prefix="b") == ["b1x"]
 

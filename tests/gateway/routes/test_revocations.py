@@ -15,7 +15,7 @@ from tests.gateway.conftest import Api, ApiResponse
 from tests.gateway.routes.test_grants import Kind, is_free, prepare
 from tests.polling import until
 
-PARTS = {"lock": "", "semaphore": "", "ticket": "t", "barrier": "", "task": "t"}
+PARTS = {"lock": "", "semaphore": "", "ticket": "t", "task": "t"}
 
 
 @dataclass
@@ -105,7 +105,7 @@ async def test_after_force_renewals_fail_until_the_holder_has_released(
         assert [grant["force"] for grant in (await held.renew()).body["grants"]] == [True]
     await held.release()
     assert (await held.renew()).status == 200
-    assert held.name == "barrier" or not await is_free(api, held.kind)
+    assert not await is_free(api, held.kind)
 
 
 async def test_a_wait_that_is_over_reports_the_remaining_time(api: Api, held: Holding) -> None:
@@ -196,18 +196,6 @@ async def test_some_units_are_not_the_whole_grant(api: Api) -> None:
     for status in (409, 200):
         await api.post("/v1/semaphores/x/release", body | {"token": token, "units": 1})
         assert (await api.post(f"/v1/sessions/{body['session']}/keepalive")).status == status
-
-
-async def test_a_member_that_has_left_need_not_wait_for_the_round(api: Api) -> None:
-    sessions = [await api.open() for _ in range(2)]
-    entering = (
-        api.post("/v1/barriers/x/enter", {"session": one, "size": 2, "wait": "1m"})
-        for one in sessions
-    )
-    token = (await asyncio.gather(*entering))[0].body["token"]
-    await api.post("/v1/barriers/x/revoke", {"token": token})
-    await api.post("/v1/barriers/x/leave", {"session": sessions[0], "token": token})
-    assert (await api.post("/v1/sessions/keepalive", {"sessions": sessions})).body["expired"] == []
 
 
 @pytest.mark.parametrize("how", ["finish", "leave", "removed"])

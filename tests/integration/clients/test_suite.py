@@ -21,8 +21,8 @@ from tests.integration.clients.suite import SUITE
 from tests.integration.cluster import started
 
 CASES = {case.name: case for case in catalog.load()}
-# Drivers have no commands for grants with their own TTL, barriers, FIFO queues and rooms.
-UNTESTED = ("L", "B", "F", "R")
+# Drivers have no commands for grants with their own TTL, FIFO queues and rooms.
+UNTESTED = ("L", "F", "R")
 
 
 def test_each_case_has_its_own_name_and_a_rule_of_the_page() -> None:

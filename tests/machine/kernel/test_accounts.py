@@ -12,7 +12,6 @@ import pytest
 
 from coterie.api import limits
 from coterie.api.access import DeleteToken, SetToken
-from coterie.api.barriers import EnterBarrier
 from coterie.api.batch import Batch, BatchRefused
 from coterie.api.contract import COMMANDS
 from coterie.api.failures import Failure
@@ -197,7 +196,6 @@ FLOODS: dict[str, Callable[[Client, int], Command]] = {
     "semaphores": lambda c, n: SetSemaphore(f"semaphore-{n}", 1),
     "units": lambda c, n: AcquireSemaphore(c.session, "s"),
     "waits": lambda c, n: AcquireSemaphore(c.session, "closed", wait_ms=HOUR),
-    "barriers": lambda c, n: EnterBarrier(c.session, f"barrier-{n}", 1),
     "resources": lambda c, n: IssueTicket(c.session, f"resource-{n}", "t"),
     "tickets": lambda c, n: IssueTicket(c.session, "r", f"ticket-{n}", b"%100d" % n),
     "claims": claimed,

@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pytest
 
 from coterie.api import limits
-from coterie.api.barriers import EnterBarrier
 from coterie.api.jobs import PutJob, ReserveJobs
 from coterie.api.locks import AcquireLock, LockGranted, ReleaseLock
 from coterie.api.schema.base import Command, SessionExpired
@@ -38,7 +37,6 @@ ACQUIRE: dict[str, Callable[[str, str], list[Command]]] = {
         PutTasks("p", (NewTask(name),)),
         Work(session=session, pool="p"),
     ],
-    "barriers": lambda session, name: [EnterBarrier(session, name, 1)],
 }
 
 

@@ -19,7 +19,6 @@ from coterie.api.access import (
     SetToken,
     TokenSet,
 )
-from coterie.api.barriers import EnterBarrier
 from coterie.api.batch import Batch, Batched, BatchRefused
 from coterie.api.failures import Failure
 from coterie.api.fifos import CreateFifo
@@ -96,7 +95,6 @@ CREATE: dict[str, Callable[[str], Command]] = {
     "room": lambda name: SetRoom(name, 1, 1000, 1),
     "tube": lambda name: PutJob(name, b""),
     "task": lambda name: PutTasks(name, (NewTask("1"),)),
-    "barrier": lambda name: EnterBarrier(SESSION, name, 1),
 }
 """Commands that create an object with a name, by kind."""
 

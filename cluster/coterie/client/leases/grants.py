@@ -1,4 +1,4 @@
-"""The protocol of the grants that a session holds: locks, units of semaphores, claims and barriers.
+"""The protocol of the grants that a session holds: locks, units of semaphores and claims.
 
 Acquire with retries, keep the grant while the session is renewed, and release. Subclasses define the requests.
 """

@@ -900,48 +900,6 @@ class PoolView(Result, frozen=True, kw_only=True):
     next: str | None = None
 
 
-class BarrierEntered(Result, frozen=True, kw_only=True):
-    """All sessions are there, and have entered. Each has a fencing token of its own."""
-
-    name: str
-    session: str
-    token: int
-    size: int
-
-
-class BarrierLeft(Result, frozen=True, kw_only=True):
-    """The session has left; `remaining` sessions are still inside."""
-
-    remaining: int
-
-
-class BarrierMember(Result, frozen=True, kw_only=True):
-    """A session of the current round."""
-
-    session: str
-    token: int
-    entered_for_ms: int
-    has_left: bool
-
-
-class BarrierWaiter(Result, frozen=True, kw_only=True):
-    """A session that waits to enter. Its request is withdrawn after `expires_in_ms`."""
-
-    session: str
-    waited_ms: int
-    expires_in_ms: int
-
-
-class BarrierView(Result, frozen=True, kw_only=True):
-    """One barrier: the sessions of the current round, and those that wait, by arrival."""
-
-    name: str
-    size: int
-    inside: int
-    members: list[BarrierMember]
-    waiters: list[BarrierWaiter]
-
-
 class BlockerView(Result, frozen=True, kw_only=True):
     """A holder, or a waiter that is ahead. `session` is null for clients without a session.
 

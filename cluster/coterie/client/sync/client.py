@@ -11,7 +11,6 @@ from typing import Any, Literal
 
 from coterie.api.schema.durations import Length
 from coterie.client.aio import Client
-from coterie.client.barriers import Barrier
 from coterie.client.fifos import Fifo, Turn
 from coterie.client.jobs import Job, Tube
 from coterie.client.leases.grants import HeldBySession
@@ -382,26 +381,6 @@ class SyncSession(SessionMixin):
             ),
         )
 
-    def barrier(
-        self, name: str, size: int, *, wait: Length = "1h", on_state: OnState | None = None
-    ) -> SyncBarrier:
-        """Return a barrier, which `size` sessions enter together by `with`.
-
-        Args:
-            name: name of the barrier.
-            size: number of sessions that have to be there.
-            wait: maximum time to wait for the others.
-            on_state: called with "grace", "held" or "lost" when the state changes.
-
-        Examples:
-            >>> with session.barrier("load-test", size=1):
-            ...     print("all are here")
-            all are here
-        """
-        return SyncBarrier(
-            self._portal, self._inner.barrier(name, size, wait=wait, on_state=on_state)
-        )
-
     def claim(
         self,
         resource: str,
@@ -635,33 +614,6 @@ class SyncUnits(SyncHeldBySession):
             2
         """
         self._portal.run(self._inner.release(units))
-
-
-class SyncBarrier(SyncHeldBySession):
-    """A barrier: `with` enters when `size` sessions are there, and leaves.
-
-    Use one session for each participant: to the cluster, the tasks of a session are one.
-
-    Examples:
-        >>> with session.barrier("load-test", size=1):
-        ...     print("all are here")
-        all are here
-    """
-
-    _inner: Barrier
-
-    def finish(self, wait: Length = "1h") -> int:
-        """Leave, and wait until all have left; return how many remain after `wait`.
-
-        Raises:
-            LockLost: the session ended, so that the others may have gone on without this one.
-
-        Examples:
-            >>> with session.barrier("load-test", size=1) as barrier:
-            ...     barrier.finish(wait="10m")
-            0
-        """
-        return self._portal.run(self._inner.finish(wait))
 
 
 class SyncClaim(SyncHeldBySession):
