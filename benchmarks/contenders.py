@@ -321,7 +321,6 @@ class Coterie(Contender):
             *("--listen", f"127.0.0.1:{self.peer_ports[number]}"),
             *("--peers", peers),
             *("--front-beanstalkd", f"127.0.0.1:{self._job_ports[number]}"),
-            *("--bootstrap", "on"),  # For checkouts from before `coterie init`.
         )
 
     def status(self, number: int) -> Seen | None:

@@ -29,7 +29,6 @@ from benchmarks.load import repeat
 from coterie.api import limits
 from coterie.api.locks import AcquireLock
 from coterie.api.schema.base import Command
-from coterie.api.schema.levels import LEVEL
 from coterie.api.sessions import OpenSession
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
@@ -69,7 +68,7 @@ class LargeCluster(Coterie):
 def write_state(folder: Path, addresses: dict[str, str], size: int) -> list[str]:
     """Write the data folders, and return the sessions. The first tenth has a short TTL."""
     gc.disable()
-    machine = Machine(level=LEVEL)
+    machine = Machine()
     numbers = itertools.count(1)
 
     def apply(commands: Iterable[Command]) -> None:

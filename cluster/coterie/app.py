@@ -45,7 +45,7 @@ from coterie.node.settings import NodeSettings
 from coterie.replication.engine import EngineSettings, check_library, use_clock
 from coterie.replication.guard import EngineFault
 from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
-from coterie.storage.identity import Identity, IdentityMismatch
+from coterie.storage.identity import Identity, IdentityMismatch, OtherFormat, check_format
 from coterie.storage.journal import JournalCorrupt
 from coterie.storage.snapshots import ForkDumper, SnapshotCorrupt
 from coterie.telemetry import logs
@@ -88,8 +88,9 @@ def serve(config: Config) -> int:
         log.warning(warning)
     try:
         check_library()
+        check_format(config.data)
         disk = OsDisk(config.data)
-    except (EngineFault, DiskLocked, OSError) as error:
+    except (EngineFault, OtherFormat, DiskLocked, OSError) as error:
         log.error("cannot start", reason=str(error))
         return EXIT_DATA
     except DiskFailed as error:

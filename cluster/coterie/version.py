@@ -1,3 +1,21 @@
-"""The version of Coterie."""
+"""The version of Coterie, and that of its formats."""
 
-__version__ = "0.3.0"
+__version__ = "0.4.0.dev0"
+
+FORMAT = 3
+"""The version of data folders, backups and the peer protocol. A node refuses all others.
+
+Raising it is a break without an upgrade. After the first release, changes get a feature level instead
+(`api/schema/levels.py`).
+"""
+
+LAST_COMMITS = {2: "5bbcfcf8"}
+"""For earlier formats, the last commit that reads them."""
+
+
+def describe_format(found: int) -> str:
+    """Return the part of an error message that follows the name of data with another format."""
+    text = f"has format {found}, but this version reads format {FORMAT}"
+    if found in LAST_COMMITS:
+        return f"{text}; the last commit of Coterie that reads it is {LAST_COMMITS[found]}"
+    return f"{text}; {'a later' if found > FORMAT else 'an earlier'} version of Coterie wrote it"

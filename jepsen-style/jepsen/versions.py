@@ -15,7 +15,7 @@ Change = tuple[str, str, str]
 """A file, a text in it, and its replacement."""
 
 LATER: tuple[Change, ...] = (
-    ("api/schema/levels.py", "\nLEVEL = 3\n", "\nLEVEL = 4\n"),
+    ("api/schema/levels.py", "\nLEVEL = 1\n", "\nLEVEL = 2\n"),
     # A new field of a command and of an outcome.
     (
         "api/locks.py",
@@ -25,7 +25,7 @@ LATER: tuple[Change, ...] = (
 
 
 class AcquireLocks(""",
-        """    newer = {"reason": 4}
+        """    newer = {"reason": 2}
 
     session: SessionId
     name: Name
@@ -41,7 +41,7 @@ class AcquireLocks(""",
 
 
 class GrantedLock(""",
-        """    newer = {"reason": 4}
+        """    newer = {"reason": 2}
 
     name: str
     reason: str | None = None
@@ -58,7 +58,7 @@ class GrantedLock(""",
     (
         "api/limits.py",
         "WAITERS_PER_SEMAPHORE_MAX = 10_000",
-        "WAITERS_PER_SEMAPHORE_MAX = {1: 10_000, 4: 100}",
+        "WAITERS_PER_SEMAPHORE_MAX = {1: 10_000, 2: 100}",
     ),
     (
         "machine/primitives/semaphores.py",
@@ -68,7 +68,7 @@ class GrantedLock(""",
             return QueueFull("waiters of a semaphore", most)""",
     ),
 )
-"""A later version, with feature level 4."""
+"""A later version, with feature level 2."""
 
 DAMAGED: tuple[Change, ...] = (
     (

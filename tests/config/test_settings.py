@@ -312,17 +312,6 @@ class TestTogether:
         peers = ("n1=127.0.0.1:1", "n2=127.0.0.1:2,n3=127.0.0.1:3")
         assert list(load(LEAST | {"peers": peers}, {}).peers) == ["n2", "n3"]
 
-    def test_bootstrap_of_an_earlier_release_is_ignored(self, tmp_path: Path) -> None:
-        """From every source, with a warning."""
-        file = tmp_path / "n1.toml"
-        file.write_text("bootstrap = true\n")
-        for found in (
-            load(LEAST, {}, file=file),
-            load(LEAST, {"COTERIE_BOOTSTRAP": "on"}),
-            load(LEAST | {"bootstrap": "on"}, {}),
-        ):
-            assert [warning.split(";")[0] for warning in found.warnings] == ["bootstrap: ignored"]
-
     def test_proxies_are_chosen_by_address(self) -> None:
         config = load(LEAST | {"connect_to": "n2:7201=proxy:2, [::1]:7201=proxy:3"}, {})
         assert {key: str(at) for key, at in config.connect_to.items()} == {

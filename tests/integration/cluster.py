@@ -170,8 +170,7 @@ class Cluster(LocalCluster):
     async def found(self) -> None:
         """Start the nodes, and found their cluster."""
         await self.start()
-        if not self._extra.get("bootstrap"):  # Release 0.2.0 needs it, and has no init.
-            await self.init(within_s=CALL_S)
+        await self.init(within_s=CALL_S)
         await self.until_ready()
 
     async def __aexit__(self, *_: object) -> None:
@@ -188,16 +187,8 @@ class Cluster(LocalCluster):
         super().prepare(log_level=log_level)
         for name in self.members:
             self.configure(name, **self._extra)
-            if self.network is None:
-                continue
-            proxies = self.network.connect_to(name)
-            if name in self.sources:
-                # Release 0.2.0 has no connect_to.
-                addresses = {peer: str(member.listen) for peer, member in self.members.items()}
-                peers = {peer: proxies.get(at, at) for peer, at in addresses.items()}
-                self.configure(name, peers=peers)
-            else:
-                self.configure(name, connect_to=proxies)
+            if self.network is not None:
+                self.configure(name, connect_to=self.network.connect_to(name))
 
     async def start_new(self, name: str, **settings: object) -> LocalMember:
         """Start a node with an empty data folder. It belongs to no cluster yet."""

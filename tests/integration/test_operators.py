@@ -66,13 +66,10 @@ def only(cluster: Cluster, *names: str) -> dict[str, str]:
 
 
 async def test_empty_nodes_wait_for_one_init(empty: Cluster) -> None:
-    """They show the command, also with the settings of release 0.2.0."""
-    for name in NAMES:
-        empty.configure(name, bootstrap=True)
+    """They show the command."""
     await empty.start()
     for name in NAMES:
         await empty.until_reported(name, "run coterie init")
-    assert any("bootstrap: ignored" in line for line in empty.lines["n1"])
     out = await empty.succeeds("init", at=["n2"])
     assert any("run coterie init" in line for line in empty.lines["n2"])
     for name in NAMES:
@@ -102,8 +99,6 @@ async def test_three_wiped_nodes_of_five_found_no_cluster(cluster: Cluster) -> N
     for name in ("n4", "n5"):
         await cluster.start_new(name)
         await add(cluster, name)
-    for name in NAMES:
-        cluster.configure(name, bootstrap=True)
     await cluster.start_empty(*NAMES)
     for name in NAMES:
         await cluster.until_reported(name, "has lost its data")

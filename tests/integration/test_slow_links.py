@@ -9,7 +9,6 @@ import pytest
 
 from jepsen.progress import until
 from tests.integration.cluster import Cluster, started
-from tests.integration.releases import install_release
 from tests.integration.toxiproxy import Server
 
 MB = 1_000_000
@@ -61,16 +60,3 @@ async def test_a_snapshot_arrives(
         leader, _ = await cluster.roles()
         await cluster.kill("n2" if leader == "n1" else "n1")
         await put(cluster, leader)
-
-
-@pytest.mark.parametrize(("upgraded", "mbit_per_s"), [(("n1", "n2"), 5), (("n3",), 50)])
-async def test_a_snapshot_arrives_during_an_upgrade(
-    tmp_path: Path, toxiproxy: Server, upgraded: tuple[str, ...], mbit_per_s: int
-) -> None:
-    """A leader of 0.2.0 still repeats chunks after a timeout, so it needs a faster link."""
-    old, folder = install_release("0.2.0", tmp_path / "old"), tmp_path / "cluster"
-    settings = {"snapshot_bytes": 10 * MB, "bootstrap": True}
-    async with started(folder, server=toxiproxy, source=old, **settings) as cluster:
-        for name in upgraded:
-            await cluster.swap(name, None)
-        await catch_up(cluster, "n3", size_mb=10, mbit_per_s=mbit_per_s)

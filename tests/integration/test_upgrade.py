@@ -1,13 +1,13 @@
-"""A rolling upgrade from the last release and back, and a node with a wrong state."""
+"""A rolling upgrade to a later version and back, other formats, and a node with a wrong state."""
 
 from __future__ import annotations
 
-import re
 import subprocess
 import sys
-import tomllib
 from pathlib import Path
 from typing import get_args, get_type_hints
+
+import aiohttp
 
 from coterie.api.batch import Batch
 from coterie.api.contract import COMMANDS
@@ -15,100 +15,86 @@ from coterie.api.indirect import Undo
 from coterie.api.locks import ReleaseLock
 from coterie.api.schema.base import Command
 from coterie.api.schema.levels import LEVEL
-from coterie.client.aio import Client
+from coterie.version import FORMAT, LAST_COMMITS
 from coterie.wire import commands
 from jepsen.progress import until
 from jepsen.versions import DAMAGED, LATER, copy_with
 from tests.cli.running import finish
-from tests.docs.pages import blocks_of, text_of
-from tests.integration.cluster import NAMES, Cluster, Reply, started
+from tests.integration.cluster import NAMES, started
 from tests.integration.history import Load
-from tests.integration.releases import install_release
 
 
-async def fail_a_job(cluster: Cluster, node: str) -> None:
-    """Check that a failure is stored, although its traceback cannot be."""
-    async with Client(cluster.members[node].url, timeout_ms=120_000) as client:
-        tube = client.tube("failing")
-        await tube.put("x")
-        [job] = await tube.reserve()
-        try:
-            int("x")
-        except ValueError as error:
-            await job.bury(error=error)
-        assert (await tube.job(job.id)).failures == 1
-
-
-def settings_of_the_page() -> dict[str, object]:
-    """Return the lines that the manual adds to the settings file of 0.2.0."""
-    section = text_of("operations.md").partition("### From 0.2.0")[2]
-    block = next(one for one in blocks_of("operations.md", section) if one.language == "toml")
-    return tomllib.loads(block.text)
-
-
-async def change_version(cluster: Cluster, name: str, release: Path | None) -> None:
-    """Upgrade a node as the manual describes it, or go back to the release."""
-    added = settings_of_the_page()
-    cluster.configure(name, **(dict.fromkeys(added) if release else added))
-    await cluster.swap(name, release)
-
-
-async def test_upgrade_the_last_release_under_load_and_go_back(tmp_path: Path) -> None:
+async def test_upgrade_under_load_and_go_back(tmp_path: Path) -> None:
     """No lock has two holders, and going back is possible until the upgrade is finished."""
-    release = install_release("0.2.0", tmp_path / "release")
-    # The settings that the release has shipped in `deploy/`.
-    settings = {"snapshot_entries": 100, "bootstrap": True, "replace_lost": True}
-    folder = tmp_path / "cluster"
-    async with started(folder, source=release, is_founded=False, **settings) as cluster:
-        for name, member in cluster.members.items():
-            # This is 127.0.0.1, but a node takes it for an address that other machines can reach.
-            cluster.configure(name, http=f"127.1:{member.http.port}", advertise_http=member.url)
-        await cluster.found()
-        code, _, err = await finish("serve", "--config", str(folder / "n3.toml"))
-        assert (code, "insecure" in err) == (2, True), err
+    later = copy_with(tmp_path / "later", LATER)
+    async with started(tmp_path / "cluster", snapshot_entries=100) as cluster:
         session = await cluster.open_session("n1")
         other = await cluster.open_session("n2")
-        await cluster.granted("n1", "orders", session)
+        token = await cluster.granted("n1", "orders", session)
+        # Only the later version has a reason.
+        release = "/v1/locks/orders/release", {"session": session, "token": token, "reason": "done"}
         async with Load(cluster, clients=9, locks=3) as load:
-            for name, source in [("n3", None), ("n2", None), ("n3", release), ("n3", None)]:
-                await change_version(cluster, name, source)
-                await fail_a_job(cluster, name)
+            for name, source in [("n3", later), ("n2", later), ("n3", None), ("n3", later)]:
+                await cluster.swap(name, source)
                 for asked in NAMES:
                     reply = await cluster.acquire(asked, "orders", other)
                     assert (reply.status, reply.code) == (409, "lock_held"), reply
                 await load.grow(12)
-            reply = await acquire_with_note(cluster, other)
+            reply = await cluster.ask("n2", "POST", *release)
             assert (reply.status, reply.code) == (409, "upgrade_not_finished"), reply
             reply = await cluster.ask("n2", "POST", "/v1/cluster/upgrade/finish")
             assert (reply.status, reply.code) == (409, "nodes_not_upgraded"), reply
             assert "n1 has version" in reply.body["detail"]
-            await change_version(cluster, "n1", None)
+            await cluster.swap("n1", later)
             endpoints = ",".join(cluster.endpoints)
             code, out, _ = await finish("upgrade", "finish", "--endpoints", endpoints)
-            assert (code, out) == (0, f"the cluster has level {LEVEL}\n")
+            assert (code, out) == (0, f"the cluster has level {LEVEL + 1}\n")
             await load.grow(12)
         await cluster.agree()
-        assert (await acquire_with_note(cluster, other)).status == 200
+        assert (await cluster.ask("n2", "POST", *release)).body["reason"] == "done"
 
         # The earlier version stops, and its data stays valid.
         await cluster.kill("n3")
-        cluster.sources["n3"] = release
-        added = cluster.configure("n3", **dict.fromkeys(settings_of_the_page()))
+        del cluster.sources["n3"]
         await cluster.start("n3")
         assert await cluster.ended("n3") == 65
-        # Its own data has the exact level. A peer that refuses it only reports a higher one.
-        assert re.search(f"cluster uses level ({LEVEL}|2 or higher) ", cluster.lines["n3"][-1])
-        del cluster.sources["n3"]
-        cluster.configure("n3", **added)
+        assert f"cluster uses level {LEVEL + 1} " in cluster.lines["n3"][-1]
+        cluster.sources["n3"] = later
         await cluster.start("n3")
         await cluster.until_ready(*NAMES)
         await cluster.agree()
 
 
-async def acquire_with_note(cluster: Cluster, session: str) -> Reply:
-    """Use a field that the release does not have."""
-    body = {"session": session, "note": "maintenance"}
-    return await cluster.ask("n2", "POST", "/v1/locks/invoices/acquire", body)
+async def test_an_earlier_format_is_refused_and_left_untouched(tmp_path: Path) -> None:
+    """Each command that reads a folder or a backup names the last commit that can read it."""
+    change = ("version.py", f"FORMAT = {FORMAT}", f"FORMAT = {FORMAT - 1}")
+    folder, backup = tmp_path / "cluster", str(tmp_path / "old.backup")
+
+    def files() -> dict[Path, bytes]:
+        return {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()}
+
+    async with started(folder, source=copy_with(tmp_path / "earlier", (change,))) as cluster:
+        async with aiohttp.request("GET", f"{cluster.endpoints[0]}/v1/cluster/backup") as response:
+            Path(backup).write_bytes(await response.read())
+        del cluster.sources["n3"]
+        await cluster.start_empty("n3")
+
+        async def both_refuse() -> bool:
+            return all("peer protocol" in str(cluster.lines[name]) for name in ("n1", "n3"))
+
+        await until(both_refuse, "refusals")
+        await cluster.stop()
+    before = files()
+    for command in (
+        ("serve", "--config", str(folder / "n1.toml")),
+        ("recover", "--from", str(folder / "n1")),
+        ("backup", "verify", backup),
+        ("dev", "--data", str(folder)),
+    ):
+        code, _, err = await finish(*command)
+        assert (code != 0, LAST_COMMITS[FORMAT - 1] in err) == (True, True), err
+    assert f"rm -r {folder}" in err
+    assert files() == before
 
 
 async def test_a_node_with_a_wrong_state_stops_serving(tmp_path: Path) -> None:

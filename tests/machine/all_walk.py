@@ -221,7 +221,7 @@ class AllWalk:
                 return command
 
     def of_a_lab(self, command: IssueTicket | ClaimTicket) -> Command:
-        """Return a similar command of feature level 2."""
+        """Return a similar command with further options."""
         rng, name, ticket = self.rng, command.name, command.ticket or "a"
         if isinstance(command, ClaimTicket):
             claim = random_claim(rng, command.session, name, "abc")

@@ -15,7 +15,6 @@ import pytest
 from coterie.api import limits
 from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
 from coterie.api.schema.base import GrantEnded, Queued, QueueFull, Refusal, Void, Withdrawn
-from coterie.api.schema.levels import LEVEL
 from coterie.api.watch import WatchEvent
 from coterie.gateway.events.matching import event_fields
 from coterie.machine.kernel.entry import LogEntry, RequestOutcome
@@ -262,7 +261,7 @@ class Invariants:
 
 @pytest.mark.parametrize("number", mostly_long(range(WALKS)))
 def test_invariants(number: int, seed: int) -> None:
-    walk, machine, invariants = walk_of(seed, number), Machine(level=LEVEL), Invariants()
+    walk, machine, invariants = walk_of(seed, number), Machine(), Invariants()
     for index in range(1, ENTRIES + 1):
         walk.pass_time(machine)
         answers = machine.apply(index, walk.batch(machine))
@@ -273,7 +272,7 @@ def test_invariants(number: int, seed: int) -> None:
 @pytest.mark.parametrize("number", mostly_long(range(WALKS // 2)))
 def test_a_machine_loaded_from_a_snapshot_behaves_like_the_original(number: int, seed: int) -> None:
     """With the same outcomes, events, digests and final state."""
-    walk, machine = walk_of(seed, number), Machine(level=LEVEL)
+    walk, machine = walk_of(seed, number), Machine()
     copy: Machine | None = None
     for index in range(1, ENTRIES + 1):
         walk.pass_time(machine)
@@ -349,8 +348,8 @@ def test_invariants_at_the_limits(
     for limit, most in low.items():
         assert hasattr(limits, limit)
         monkeypatch.setattr(limits, limit, most)
-    walk, machine, invariants = walk_of(seed, number), Machine(level=LEVEL), Invariants()
-    copy = Machine(level=LEVEL)
+    walk, machine, invariants = walk_of(seed, number), Machine(), Invariants()
+    copy = Machine()
     for index in range(1, ENTRIES + 1):
         walk.pass_time(machine)
         entry = walk.batch(machine)
@@ -376,7 +375,7 @@ def test_invariants_at_the_limits(
 @pytest.mark.parametrize("number", mostly_long(range(WALKS)))
 def test_checks_predict_refusals(number: int, seed: int) -> None:
     """They do not change the state."""
-    walk, machine = walk_of(seed, number), Machine(level=LEVEL)
+    walk, machine = walk_of(seed, number), Machine()
     for _ in range(ENTRIES):
         walk.pass_time(machine)
         walk.read(machine.apply(machine.index + 1, walk.of([])))
@@ -412,7 +411,7 @@ def test_the_walks_cover_all_primitives(seed: int) -> None:
     met: Counter[str] = Counter()
     full = 0
     for number in range(WALKS):
-        walk, machine = walk_of(seed, number), Machine(level=LEVEL)
+        walk, machine = walk_of(seed, number), Machine()
         for index in range(1, ENTRIES + 1):
             walk.pass_time(machine)
             before = {s.id: s.size for s in machine.sessions}

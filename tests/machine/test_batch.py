@@ -38,7 +38,6 @@ from coterie.api.schema.base import (
     Refusal,
     StaleToken,
 )
-from coterie.api.schema.levels import LEVEL
 from coterie.api.sessions import (
     CloseSession,
     KeepAlive,
@@ -60,7 +59,6 @@ from coterie.api.tasks import (
 )
 from coterie.api.tickets import ClaimTicket
 from coterie.machine.kernel.outcomes import size_of
-from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands, snapshot
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive
@@ -365,25 +363,21 @@ def state(drive: Drive) -> list[Any]:
     return [row for row in rows if row[0] not in {"origins", "asked"}]
 
 
-@pytest.mark.parametrize(("level", "outcome", "jobs"), [(2, Batched, 2), (LEVEL, BatchRefused, 1)])
-def test_the_touch_of_a_revoked_session_refuses_an_atomic_batch(
-    level: int, outcome: type[Outcome], jobs: int
-) -> None:
-    """An entry of an earlier level keeps the effect that was acknowledged."""
-    drive = Drive(Machine(level=level))
+def test_the_touch_of_a_revoked_session_refuses_an_atomic_batch() -> None:
+    drive = Drive()
     (worker,) = drive.open(60_000)
     drive.one(PutJob("mail", b""))
     (held,) = drive.one(ReserveJobs(("mail",), worker)).jobs
     drive.one(RevokeSession(worker))
     batch = Batch((PutJob("mail", b""), TouchJob(held.job, held.token)), atomic=True)
-    assert isinstance(drive.one(batch), outcome)
-    assert drive.machine.counts().jobs == jobs
+    assert isinstance(drive.one(batch), BatchRefused)
+    assert drive.machine.counts().jobs == 1
 
 
 @pytest.mark.parametrize("is_repeat", [False, True])
 def test_the_response_to_a_batch_is_limited(is_repeat: bool) -> None:
     """Each of these refusals lists all revoked grants, so all of them would have 400 MB."""
-    drive = Drive(Machine(level=LEVEL))
+    drive = Drive()
     (session,) = drive.open(60_000)
     batch = Batch((*[KeepAlive(session)] * 999, PutJob("mail", b"")))
     if is_repeat:

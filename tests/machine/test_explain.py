@@ -13,7 +13,6 @@ from coterie.api.jobs import ReserveJobs
 from coterie.api.locks import AcquireLock, AcquireLocks, LockHeld
 from coterie.api.rooms import JoinRoom
 from coterie.api.schema.base import Command, Refusal
-from coterie.api.schema.levels import LEVEL
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.tasks import Work, Worked
 from coterie.api.tickets import ClaimTicket
@@ -230,7 +229,7 @@ ASKS: Mapping[str, Callable[[str, str], Command]] = {
 def test_a_prediction_equals_the_outcome(number: int, seed: int) -> None:
     """This is checked for all sessions and kinds, and for objects that do not exist."""
     rng = random.Random(seed * 1000 + number)
-    walk, machine = AllWalk(rng), Machine(level=LEVEL)
+    walk, machine = AllWalk(rng), Machine()
     seen: Counter[tuple[str, bool]] = Counter()
     for index in range(1, 161):
         walk.pass_time(machine)
@@ -293,7 +292,7 @@ def test_every_state_can_be_explained_without_changing_it(number: int, seed: int
 
     A likely deadlock is a real cycle: each of its sessions waits, and is blocked by the next one.
     """
-    walk, machine = AllWalk(random.Random(seed * 1000 + number)), Machine(level=LEVEL)
+    walk, machine = AllWalk(random.Random(seed * 1000 + number)), Machine()
     for index in range(1, 121):
         walk.pass_time(machine)
         walk.read(machine.apply(index, walk.batch(machine)))

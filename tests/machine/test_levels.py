@@ -26,8 +26,7 @@ from tests.wire import record_levels
 
 RELEASE = ReleaseSemaphore("1-s", "pool", 7, 2)
 RELEASE_ALL = ReleaseSemaphore("1-s", "pool", 7)
-SEVERAL = AcquireLocks("1-s", ("a", "b"))
-NOTED = AcquireLock("1-s", "a", note="deploy 812")
+SEVERAL = AcquireLocks("1-s", (("a", False), ("b", False)))
 
 
 @pytest.fixture
@@ -96,7 +95,7 @@ def test_fields_that_are_newer_than_the_level_are_not_written() -> None:
 
 
 @pytest.mark.parametrize(
-    "command", [RELEASE, SEVERAL, NOTED, Batch((RELEASE_ALL, RELEASE)), Batch((SEVERAL,))]
+    "command", [RELEASE, SEVERAL, Batch((RELEASE_ALL, RELEASE)), Batch((SEVERAL,))]
 )
 @pytest.mark.usefixtures("later")
 def test_a_command_above_the_level_is_neither_written_nor_read(command: Command) -> None:
@@ -116,18 +115,16 @@ def test_idempotency_keys_survive_the_upgrade() -> None:
     """The digest of a request does not change with a new field that it does not use."""
     assert levels.stable(RELEASE_ALL) == [23, "1-s", "pool", 7]
     assert levels.stable(RELEASE) == [23, "1-s", "pool", 7, 2]
-    assert levels.stable(AcquireLock("1-s", "a")) == [5, "1-s", "a", False, 0, 0]
-    assert levels.stable(NOTED) == [5, "1-s", "a", False, 0, 0, "deploy 812", None]
     assert levels.stable(Batch((RELEASE_ALL,))) == [150, [[23, "1-s", "pool", 7]], False]
 
 
 @pytest.mark.usefixtures("later")
 def test_the_level_rises_after_its_entry() -> None:
     """All commands of an entry have the same level."""
-    drive = Drive()
+    drive = Drive(Machine(level=1))
     session = drive.open(60_000)[0]
     assert drive.machine.level == 1
-    assert drive.ask(RaiseLevel(2, "0.3.0"), AcquireLock(session, "a")) == [
+    assert drive.ask(RaiseLevel(2, "2.0"), AcquireLock(session, "a")) == [
         LevelRaised(2),
         LockGranted("a", session, 2, False),
     ]
@@ -136,7 +133,7 @@ def test_the_level_rises_after_its_entry() -> None:
     assert drive.machine.core.level == 2
     assert drive.machine.core.at_level({1: "old", 2: "new", 3: "newer"}) == "new"
     # A repeat changes nothing.
-    assert drive.ask(RaiseLevel(1, "0.2.0")) == [LevelRaised(2)]
+    assert drive.ask(RaiseLevel(1, "1.0")) == [LevelRaised(2)]
     copy = reloaded(drive.machine)
     assert (copy.level, copy.digest) == (2, drive.machine.digest)
 
@@ -149,11 +146,11 @@ def test_an_earlier_version_stops_where_it_cannot_follow() -> None:
         drive.entry(1_000)
     sentence = (
         "this cluster uses level 2 since log entry 2; this version reads levels 1 to 1: install "
-        "version 0.3.0 or newer"
+        "version 2.0 or newer"
     )
     with pytest.raises(LevelNotSupported, match=sentence):
-        earlier.one(RaiseLevel(2, "0.3.0"))
-    later.one(RaiseLevel(2, "0.3.0"))
+        earlier.one(RaiseLevel(2, "2.0"))
+    later.one(RaiseLevel(2, "2.0"))
     with pytest.raises(LevelNotSupported, match="since this snapshot"):
         Machine.load(later.machine.dump(), newest=1)
     # A later version may have more columns in the first row: the level comes before them.

@@ -10,7 +10,6 @@ import pytest
 from coterie.api import limits
 from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted, LocksGranted
 from coterie.api.schema.base import Outcome, Queued, Void
-from coterie.api.schema.levels import LEVEL
 from coterie.api.sessions import (
     SessionClosed,
     SessionHold,
@@ -34,7 +33,7 @@ ENTRIES = 100
 @pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_the_machine_behaves_like_the_model(number: int, seed: int) -> None:
     """All outcomes are those of the model, in the same order."""
-    walk, machine, model = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Model()
+    walk, machine, model = Walk(walk_rng(seed, number)), Machine(), Model()
     index = 0
     for _ in range(ENTRIES):
         index += walk.rng.choice((1, 1, 1, 7))
@@ -53,7 +52,7 @@ def test_the_machine_behaves_like_the_model_where_many_locks_are_asked_for_at_on
     """A few sessions acquire several locks and single ones, in random order."""
     walk, machine, model = (
         Walk(walk_rng(seed, 2000 + number), several=0.6),
-        Machine(level=LEVEL),
+        Machine(),
         Model(),
     )
     for index in range(1, 2 * ENTRIES + 1):
@@ -79,7 +78,7 @@ def test_the_machine_keeps_its_limits_as_the_model_does(
     monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 4)
     monkeypatch.setattr(limits, "IDEMPOTENCY_KEY_MS", 60)
     monkeypatch.setattr(limits, "RECORDS_PER_ROW_MAX", 3)
-    walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(level=LEVEL), Model()
+    walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(), Model()
     for index in range(1, ENTRIES + 1):
         batch = walk.batch(machine.next_deadline_ms())
         answers = machine.apply(index, batch)
@@ -91,7 +90,7 @@ def test_the_machine_keeps_its_limits_as_the_model_does(
 @pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines with the same log have equal outcomes, digests and dumps, even if one was loaded."""
-    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Machine(level=LEVEL)
+    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(), Machine()
     moves = set(walk.rng.sample(range(ENTRIES), 5))
     for index in range(1, ENTRIES + 1):
         batch = walk.batch(steady.next_deadline_ms())
@@ -107,7 +106,7 @@ def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> N
 @pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_the_invariants_hold_on_every_walk(number: int, seed: int) -> None:
     """Check mutual exclusion, tokens, TTLs, the end of sessions, and exactly-once execution."""
-    walk, machine, invariants = Walk(walk_rng(seed, number)), Machine(level=LEVEL), Invariants()
+    walk, machine, invariants = Walk(walk_rng(seed, number)), Machine(), Invariants()
     for index in range(1, ENTRIES + 1):
         batch = walk.batch(machine.next_deadline_ms())
         answers = machine.apply(index, batch)
@@ -242,7 +241,7 @@ def test_the_walks_cover_every_outcome() -> None:
     """All types of outcomes occur."""
     met: set[str] = set()
     for number in WALKS:
-        walk, machine = Walk(walk_rng(0, number)), Machine(level=LEVEL)
+        walk, machine = Walk(walk_rng(0, number)), Machine()
         for index in range(1, ENTRIES + 1):
             batch = walk.batch(machine.next_deadline_ms())
             answers = machine.apply(index, batch)

@@ -23,7 +23,6 @@ from coterie.api.sessions import OpenSession
 from coterie.api.tasks import Work
 from coterie.machine.kernel.entry import Origin
 from coterie.machine.kernel.primitive import Layout, Record
-from coterie.machine.machine import Machine
 from coterie.wire import commands as wire
 from tests.machine.drive import Drive
 from tests.machine.live_state import differences
@@ -56,7 +55,7 @@ class Run:
 
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
-        self.drive = Drive(Machine(level=levels.LEVEL))
+        self.drive = Drive()
         self.drive.principal = "a"
         self.ids: dict[str, list[Any]] = defaultdict(list)
 

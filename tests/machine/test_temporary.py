@@ -25,7 +25,6 @@ from coterie.api.schema.base import (
 from coterie.api.semaphores import AcquireSemaphore, ReleaseSemaphore, RevokeUnits, SetSemaphore
 from coterie.api.sessions import ChangeTtl, KeepAlive, RevokeSession, SessionRenewed
 from coterie.api.tickets import ClaimTicket, IssueTicket, RevokeClaim
-from coterie.machine.machine import Machine
 from coterie.machine.temporary import TemporaryGrant
 from coterie.machine.undo import undo
 from tests.machine.drive import Drive
@@ -61,14 +60,14 @@ class Case:
 
 
 def release_of(grant: TemporaryGrant) -> Command:
-    (command,) = undo(grant, level=2)
+    (command,) = undo(grant)
     assert isinstance(command, Undo)
     return command.command
 
 
 @pytest.fixture
 def drive() -> Drive:
-    return Drive(Machine(level=3))
+    return Drive()
 
 
 @pytest.fixture(params=["lock", "semaphore", "ticket"])
@@ -150,7 +149,7 @@ def test_a_waiter_returns_to_its_position_with_its_key(case: Case) -> None:
 
 
 def test_an_undone_grant_takes_its_session_with_it(case: Case) -> None:
-    case.drive.ask(*undo(case.ask(), level=2))
+    case.drive.ask(*undo(case.ask()))
     assert case.deadlines() == []
 
 

@@ -32,9 +32,9 @@ def compare_step(walk: PrimitiveWalk, machine: Machine, model: PrimitiveModel) -
     assert records_of(machine) == model.records()
 
 
-def check_snapshots(walk: PrimitiveWalk, level: int = 1) -> None:
+def check_snapshots(walk: PrimitiveWalk) -> None:
     """Check that a machine that is reloaded at times has the outcomes and digests of the original."""
-    original, loaded = Machine(level=level), Machine(level=level)
+    original, loaded = Machine(), Machine()
     reloads = set(walk.rng.sample(range(ENTRIES), 5))
     for index in range(1, ENTRIES + 1):
         now_ms, commands = walk.entry(original.next_deadline_ms())

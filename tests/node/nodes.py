@@ -98,9 +98,6 @@ class Nodes(Network):
         super().__init__(size)
         self.newest = dict.fromkeys(self.names, newest) if isinstance(newest, int) else newest
         self._empty = empty
-        if newest == levels.LEVEL and not empty:
-            # Their first members are written by hand, without a level.
-            settings.setdefault("finish_upgrade_after", 0.0)
         self.admissions: dict[str, Admission] = {}
         self.disks = {name: SimDisk(random.Random(f"{seed} {name}")) for name in self.names}
         self.nodes: dict[str, Node] = {}

@@ -8,7 +8,6 @@ import sys
 import weakref
 
 from coterie.api.locks import AcquireLock
-from coterie.api.schema.levels import LEVEL
 from coterie.machine.machine import Machine
 from coterie.node.garbage import Collector, dismantle
 from tests.machine.all_walk import AllWalk
@@ -47,7 +46,7 @@ def test_a_replaced_state_is_freed_in_steps() -> None:
 
 
 def test_dismantling_changes_no_other_state_and_no_events(rng: random.Random) -> None:
-    walk, machine, copy = AllWalk(rng), Machine(level=LEVEL), Machine(level=LEVEL)
+    walk, machine, copy = AllWalk(rng), Machine(), Machine()
     for index in range(1, 100):
         walk.pass_time(machine)
         entry = walk.batch(machine)

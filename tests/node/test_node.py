@@ -14,7 +14,6 @@ from coterie import errors
 from coterie.api.jobs import PutJob
 from coterie.api.locks import AcquireLock, LockGranted, LockHeld, LockReleased
 from coterie.api.schema.base import Command, KeyReused, Queued, SessionExpired, SessionNotFound
-from coterie.api.schema.levels import LEVEL
 from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOpened, SessionRenewed
 from coterie.api.tasks import NewTask, PutTasks
 from coterie.machine.kernel.entry import RequestId
@@ -199,7 +198,6 @@ def test_requests_that_wait_share_one_entry(make: Make) -> None:
     """While one entry is replicated, the next one is filled."""
     nodes = make()
     leader = nodes.elect("a")
-    nodes.until(lambda: leader.machine.level == LEVEL)
     last, sealed = leader.engine.last_index, leader.counters.commands_sealed
     asks = [nodes.submit(name, OpenSession(f"x{n}", 60_000)) for name in "abc" for n in range(20)]
     nodes.until(lambda: all(ask.is_over for ask in asks))
@@ -1148,7 +1146,6 @@ def test_a_deposed_leader_drops_its_queued_requests(make: Make) -> None:
     """Every node sends its unresolved requests to the next leader itself."""
     nodes = make(engine=EngineSettings(window=1))
     leader = nodes.elect("a")
-    nodes.until(lambda: leader.machine.level == LEVEL)
     before = leader.counters.commands_sealed
     nodes.drop(carries(AppendResponse, target="a"))
     asks = [nodes.submit("b", OpenSession("first", 60_000))]

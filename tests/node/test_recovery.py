@@ -167,7 +167,7 @@ def test_a_second_restore_with_a_slow_clock_needs_above() -> None:
 
 
 def test_the_operator_decides_which_access_tokens_work_again() -> None:
-    drive = Drive(Machine(level=levels.LEVEL))
+    drive = Drive()
     for id in ("aa", "bb"):
         drive.one(SetToken(id, "0" * 64, f"owner-{id}", ()))
     backup = backup_of(drive.machine)
@@ -195,7 +195,7 @@ def test_broken_rules_are_reported_and_can_be_accepted(tmp_path: Path) -> None:
 
 
 def test_an_incomplete_or_foreign_upload_is_refused() -> None:
-    backup, upload = backup_of(Machine(level=levels.LEVEL)), Upload("a")
+    backup, upload = backup_of(Machine()), Upload("a")
     with pytest.raises(Refused, match="incomplete"):
         restore(backup[:-1])
     with pytest.raises(Refused, match="checksum"):

@@ -11,7 +11,6 @@ from coterie.api.jobs import KeepTubes, KickTube, PurgeTube, PutJob, ReserveJobs
 from coterie.api.schema.base import Command
 from coterie.api.sessions import CloseSession, KeepAlive, KeepAliveMany, RevokeSession
 from coterie.api.tasks import LeavePool, NewTask, PutTasks, Work
-from coterie.machine.machine import Machine
 from coterie.machine.primitives.jobs.tubes import Job, JobQueue
 from tests.machine.drive import Drive
 from tests.node.nodes import Make
@@ -79,13 +78,12 @@ def test_abandoned_waits_end_in_steps_and_in_turns(make: Make) -> None:
     assert node.machine.index >= before + 10
 
 
-@pytest.mark.parametrize(("level", "waiting"), [(1, [0, 0, 0]), (2, [70, 20, 0])])
-def test_waits_for_many_objects_time_out_in_steps(level: int, waiting: list[int]) -> None:
+def test_waits_for_many_objects_time_out_in_steps() -> None:
     """A wait for one object is not late because of them."""
-    drive = Drive(Machine(level=level))
+    drive = Drive()
     drive.ask(*[ReserveJobs(NAMES, wait_ms=100)] * 120, ReserveJobs(("t",), wait_ms=100), now_ms=0)
-    for step, number in enumerate(waiting):
-        drive.ask(now_ms=100 + step * limits.QUEUES_LEFT_EVERY_MS[2])
+    for step, number in enumerate([70, 20, 0]):
+        drive.ask(now_ms=100 + step * limits.QUEUES_LEFT_EVERY_MS)
         assert drive.machine.core.parked == number
 
 

@@ -629,7 +629,7 @@ def founders_of(names: Iterable[str], prefix: str = "") -> Members:
 
 
 def add_founders(journal: Journal, founders: Members) -> None:
-    """Give an empty journal the first entry that release 0.2.0 wrote on all founders."""
+    """Give an empty journal a first entry with the members, so that a test needs no founding."""
     if not journal:
         journal.add(MEMBERS + encode_members(founders), 1, 0)
 

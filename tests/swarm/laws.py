@@ -16,7 +16,6 @@ from unittest import mock
 
 from coterie.api import limits
 from coterie.api.batch import Batch, Batched
-from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome, Queued, Refusal
 from coterie.api.tasks import SlotVoid
 from coterie.gateway import replies
@@ -67,7 +66,7 @@ def run(seed: int, focus: type[Command] | None = None) -> list[tuple[Command, Ou
 
 
 def _play(rng: random.Random, focus: type[Command] | None) -> Iterator[tuple[Command, Outcome]]:
-    machine, twin = Machine(level=levels.LEVEL), Machine(level=levels.LEVEL)
+    machine, twin = Machine(), Machine()
     log, restart_every = RandomLog(rng, machine, focus), rng.choice([8, 16, 32])
     outcomes: list[RequestOutcome] = []
     keys: set[str | None] = set()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from typing import NamedTuple
 
-from coterie.api.schema import levels
 from coterie.api.schema.base import Command
 from coterie.machine.kernel.entry import LogEntry, Origin, RequestOutcome
 from coterie.machine.machine import Machine
@@ -78,7 +77,7 @@ class RandomLog:
         ]
         for one in outcomes:
             if rng.random() < 0.04:
-                own += undo(one.outcome, level=levels.LEVEL, has_key=True)
+                own += undo(one.outcome, has_key=True)
         return own
 
     def _of_a_client(self) -> Request:

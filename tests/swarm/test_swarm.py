@@ -10,7 +10,6 @@ import msgspec
 import pytest
 
 from coterie.api.contract import COMMANDS
-from coterie.api.schema import levels
 from coterie.api.schema.base import Refusal
 from coterie.machine.kernel.entry import RequestOutcome
 from coterie.machine.machine import Machine
@@ -58,7 +57,7 @@ def tables_in(machine: Machine) -> Iterator[dict[Any, Any] | list[Any]]:
 @pytest.mark.parametrize("number", range(scaled(40)))
 def test_a_damaged_state_is_either_not_saved_or_loaded(number: int) -> None:
     """Each table in turn lacks an item, as after a bug that forgets to update it."""
-    rng, machine = random.Random(number), Machine(level=levels.LEVEL)
+    rng, machine = random.Random(number), Machine()
     log = RandomLog(rng, machine)
     outcomes: list[RequestOutcome] = []
     for index in range(1, 60):

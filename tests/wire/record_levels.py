@@ -30,7 +30,7 @@ from coterie.wire import batch, cbor, commands
 from coterie.wire.frames import ForwardedRequest
 from tests.machine.all_walk import AllWalk
 
-RELEASED = 2
+RELEASED = 0
 """The newest level that a release has. Its files are never written again."""
 
 ENTRIES = 3_000
@@ -66,20 +66,7 @@ NOT_REPLICATED = {
 }
 """Limits that do not change the effect of a log entry."""
 
-SINCE = dict.fromkeys(
-    (
-        *("SESSIONS_REVOKED", "TUBE_RATE", "FINISHED_JOBS_EXPIRE", "GROUPED"),
-        *("LABELS_PER_TICKET_MAX", "TICKETS_PER_CLAIM_MAX", "CLAIM_GROUPS_PER_RESOURCE_MAX"),
-        *(
-            "ROOM_OPENS",
-            "ROOM_ROUND_MS",
-            "ROOM_GATE_PLACES_MAX",
-            "ROOM_INVITED_FACTOR_MAX",
-            "_ROUNDS",
-        ),
-    ),
-    2,
-)
+SINCE: dict[str, int] = {}
 """The levels that added constants."""
 
 
@@ -90,7 +77,7 @@ def file_of(level: int, kind: str = "txt") -> Path:
 
 def recorded_log(level: int) -> bytes:
     """Return a random log of all primitives and its digest, compressed."""
-    machine, walk = Machine(), AllWalk(random.Random(level))
+    machine, walk = Machine(level=levels.LEAST), AllWalk(random.Random(level))
     codec = commands.at(level)
     walk.memory_pool = 200_000
     log = []
@@ -125,7 +112,7 @@ def recorded_log(level: int) -> bytes:
 def replayed(data: bytes) -> tuple[str, str]:
     """Apply a recorded log; return its recorded digest, and the digest that this version gives."""
     digest, log = cbor.decode(gzip.decompress(data), max_bytes=2**30)
-    machine = Machine()
+    machine = Machine(level=levels.LEAST)
     for index, payload in enumerate(log, 1):
         machine.apply(index, batch.decode(payload, commands.at(machine.level)))
     return digest, machine.digest

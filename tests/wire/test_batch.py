@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import cbor2
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -154,12 +153,8 @@ def test_raises_nothing_but_wire_errors_for_damaged_batches(
         pass
 
 
-def test_principals_and_the_memory_pool_need_level_2() -> None:
-    """At level 1, the entry is the same as without them."""
+def test_an_entry_has_principals_and_the_memory_pool() -> None:
     plain = ForwardedRequest(1, commands.encode(KeepAlive("1-a")))
     groups = [EncodedGroup(Origin("n1", 3), 1, [replace(plain, principal="ann")])]
-    entry = batch.decode(batch.encode(1, 2, groups, level=2, memory_pool=7))
+    entry = batch.decode(batch.encode(1, 2, groups, memory_pool=7))
     assert (entry.groups[0].requests[0].principal, entry.memory_pool) == ("ann", 7)
-    assert batch.encode(1, 2, groups, level=1, memory_pool=7) == cbor2.dumps(
-        [1, 1, 2, [["n1", 3, 1, [[1, plain.body, None, None]], 0]]]
-    )

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 
 from coterie.api import contract, limits
 from coterie.api.locks import AcquireLock, ReleaseLock
-from coterie.api.schema import levels
 from coterie.api.schema.base import Abandon, Command
 from coterie.api.schema.fields import Name
 from coterie.api.sessions import CloseSession, KeepAlive, KeepAliveMany, Nonce, OpenSession
@@ -111,8 +110,11 @@ def test_one_that_is_refused_spoils_no_neighbour(value: object) -> None:
 
 @given(COMMANDS)
 def test_the_optimized_encoder_writes_normal_cbor(command: Command) -> None:
-    """The optimized encoder writes normal CBOR, without newer fields that are not used."""
-    assert commands.encode(command) == cbor.encode(levels.stable(command))
+    """The optimized encoder writes normal CBOR, without last fields that are None."""
+    data = commands.encode(command)
+    written, whole = (cbor.decode(one, max_bytes=2**24) for one in (data, cbor.encode(command)))
+    assert data == cbor.encode(whole[: len(written)])
+    assert set(whole[len(written) :]) <= {None}
 
 
 @given(st.lists(COMMANDS.map(commands.encode) | st.binary(max_size=20), max_size=6))

@@ -99,7 +99,7 @@ def test_the_decoders_allow_the_deepest_record_and_command() -> None:
 
 def test_save_decodes_all_records_as_a_stream() -> None:
     """The first chunks come before the last record is read, and that record is checked too."""
-    drive = Drive(Machine(level=LEVEL))
+    drive = Drive()
     for _ in range(10):
         drive.one(PutJob("mail", bytes(snapshot.CHUNK_BYTES)))
     assert [*snapshot.save(drive.machine)] == [*snapshot.encode(drive.machine.dump())]
@@ -112,7 +112,7 @@ def test_save_decodes_all_records_as_a_stream() -> None:
 
 def test_a_machine_survives_a_round_trip(rng: random.Random) -> None:
     """A state machine that is dumped, encoded, decoded and loaded has the same state."""
-    walk, machine = Walk(rng), Machine(level=LEVEL)
+    walk, machine = Walk(rng), Machine()
     for index in range(1, 200):
         walk.read(machine.apply(index, walk.batch(machine.next_deadline_ms())))
     chunks = list(snapshot.encode(machine.dump()))

@@ -33,14 +33,14 @@ from coterie.api.schema.operations import (
     write,
 )
 
-ROLES_MAX = {2: 10_000}
-TOKENS_MAX = {2: 100_000}
-QUOTAS_MAX = {2: 10_000}
+ROLES_MAX = 10_000
+TOKENS_MAX = 100_000
+QUOTAS_MAX = 10_000
 
 JOB_BYTES: Final = "job-bytes"
 """The kind of quotas for the size of all jobs in some tubes."""
 
-JOB_OVERHEAD_BYTES = {2: 400}
+JOB_OVERHEAD_BYTES = 400
 """Added to the size of each job for these quotas: about the memory of a job without a body."""
 
 BUILT_IN_ROLES: Final = {"admin": ("admin *",), "reader": ("read *",)}
@@ -74,7 +74,6 @@ RoleNames = Annotated[tuple[Name, ...], Meta(max_length=100, description="names 
 class SetRole(Command, frozen=True, tag=170):
     """Set the rights of a role. Tokens with this role have them immediately."""
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     role: Name
@@ -99,7 +98,6 @@ class SetRole(Command, frozen=True, tag=170):
 class DeleteRole(Command, frozen=True, tag=171):
     """Delete a role. Tokens with this role lose its rights."""
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     role: Name
@@ -111,7 +109,6 @@ class SetToken(Command, frozen=True, tag=172):
     The secret is a random text that only the client knows. `coterie tokens create` chooses it.
     """
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     id: Name
@@ -137,7 +134,6 @@ class SetToken(Command, frozen=True, tag=172):
 class DeleteToken(Command, frozen=True, tag=173):
     """Delete a token. Nodes refuse it as soon as they apply this."""
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     id: Name
@@ -154,7 +150,6 @@ class SetQuota(Command, frozen=True, tag=174):
     Existing objects remain, even if they are more.
     """
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     objects: Objects
@@ -164,7 +159,6 @@ class SetQuota(Command, frozen=True, tag=174):
 class DeleteQuota(Command, frozen=True, tag=175):
     """Delete a quota."""
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     objects: Objects
@@ -172,8 +166,6 @@ class DeleteQuota(Command, frozen=True, tag=175):
 
 class RoleSet(Outcome, frozen=True, tag=170):
     """The role has these rights."""
-
-    since: ClassVar[int] = 2
 
     role: str
     rights: tuple[str, ...]
@@ -183,7 +175,6 @@ class RoleSet(Outcome, frozen=True, tag=170):
 class RoleDeleted(Outcome, frozen=True, tag=171):
     """The role was deleted."""
 
-    since: ClassVar[int] = 2
     http_statuses: ClassVar[tuple[int, ...]] = (204,)
 
     role: str
@@ -191,8 +182,6 @@ class RoleDeleted(Outcome, frozen=True, tag=171):
 
 class TokenSet(Outcome, frozen=True, tag=172):
     """The token can be used. `expires_ms`: milliseconds since 1970, or null."""
-
-    since: ClassVar[int] = 2
 
     id: str
     principal: str
@@ -203,7 +192,6 @@ class TokenSet(Outcome, frozen=True, tag=172):
 class TokenDeleted(Outcome, frozen=True, tag=173):
     """The token was deleted."""
 
-    since: ClassVar[int] = 2
     http_statuses: ClassVar[tuple[int, ...]] = (204,)
 
     id: str
@@ -212,7 +200,6 @@ class TokenDeleted(Outcome, frozen=True, tag=173):
 class RoleNotFound(NotFound, frozen=True, tag=174):
     """No such role."""
 
-    since: ClassVar[int] = 2
     code: ClassVar[str] = "role_not_found"
 
     role: str
@@ -224,7 +211,6 @@ class RoleNotFound(NotFound, frozen=True, tag=174):
 class AccessTokenNotFound(NotFound, frozen=True, tag=175):
     """No such token."""
 
-    since: ClassVar[int] = 2
     code: ClassVar[str] = "access_token_not_found"
 
     id: str
@@ -236,8 +222,6 @@ class AccessTokenNotFound(NotFound, frozen=True, tag=175):
 class QuotaSet(Outcome, frozen=True, tag=176):
     """The quota is in force."""
 
-    since: ClassVar[int] = 2
-
     objects: str
     limit: int
 
@@ -245,7 +229,6 @@ class QuotaSet(Outcome, frozen=True, tag=176):
 class QuotaDeleted(Outcome, frozen=True, tag=177):
     """The quota was deleted."""
 
-    since: ClassVar[int] = 2
     http_statuses: ClassVar[tuple[int, ...]] = (204,)
 
     objects: str
@@ -254,7 +237,6 @@ class QuotaDeleted(Outcome, frozen=True, tag=177):
 class QuotaNotFound(NotFound, frozen=True, tag=178):
     """No such quota."""
 
-    since: ClassVar[int] = 2
     code: ClassVar[str] = "quota_not_found"
 
     objects: str

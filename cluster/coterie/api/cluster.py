@@ -5,8 +5,7 @@ These operations are not commands of the state machine.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Annotated, Any, ClassVar
+from typing import Annotated, Any
 
 import msgspec
 
@@ -111,10 +110,6 @@ class NodeView(msgspec.Struct, frozen=True):
     `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported.
     """
 
-    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
-        ("expired_certificates", "round_trip_ms", "measured_round_trip_ms", "leader_priority"), 2
-    )
-
     id: str
     http: str
     state: str
@@ -150,10 +145,6 @@ class ClusterView(msgspec.Struct, frozen=True):
     reach this node, but not each other; one of each pair also counts as failed. `refusals` says why
     the last connection with an unreachable member was refused, if it was.
     """
-
-    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
-        ("voters", "failures_tolerated", "missing_connections", "refusals"), 2
-    )
 
     cluster: str
     cluster_id: str | None
@@ -199,8 +190,6 @@ class Readiness(msgspec.Struct, frozen=True):
     `requests` counts its writes and linearizable reads since its start; on a leader, also the writes of the
     other nodes. Clients compare how fast it grows to find a node with less load.
     """
-
-    newer: ClassVar[Mapping[str, int]] = {"requests": 2}
 
     ready: bool = True
     requests: int = 0
@@ -301,7 +290,7 @@ OPERATIONS = (
         path="/v1/cluster/members/{name}/update",
         summary="Change the address of a node.",
         body=UpdateMember,
-        codes=("member_exists", "not_supported"),
+        codes=("member_exists",),
     ),
     _member(
         path="/v1/cluster/members/{name}/promote",

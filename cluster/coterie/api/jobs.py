@@ -6,7 +6,7 @@ Commands and outcomes have the numbers 80 to 119.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
@@ -80,8 +80,8 @@ TubeList = Annotated[tuple[Name, ...], Meta(max_length=limits.TUBES_PER_KEEP_MAX
 JobState: TypeAlias = Literal["ready", "delayed", "reserved", "buried"]
 STATES: Final[tuple[JobState, ...]] = get_args(JobState)
 FinishedState: TypeAlias = Literal["done", "cancelled"]
-JobResult = Annotated[bytes, Meta(max_length=limits.JOB_RESULT_BYTES_MAX[2])]
-Traceback = Annotated[str, Meta(max_length=limits.TRACEBACK_LENGTH_MAX[2])]
+JobResult = Annotated[bytes, Meta(max_length=limits.JOB_RESULT_BYTES_MAX)]
+Traceback = Annotated[str, Meta(max_length=limits.TRACEBACK_LENGTH_MAX)]
 TracebackText = Annotated[
     str, Meta(description="where the error occurred; the last 4,000 characters are stored")
 ]
@@ -153,7 +153,6 @@ class PutJob(Command, frozen=True, tag=80):
     adds: ClassVar[str] = "jobs"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     internal: ClassVar[tuple[str, ...]] = ("by_due", "overdue_ms", "is_id", "counts_downtime")
-    newer: ClassVar[Mapping[str, int]] = {"group": 2, "keep_ms": 2, "replace": 2}
 
     tube: Name
     body: JobBody
@@ -189,7 +188,6 @@ class ReserveJobs(Command, frozen=True, tag=81):
 
     adds: ClassVar[str] = "reservations"
     internal: ClassVar[tuple[str, ...]] = ("hold_ms",)
-    newer: ClassVar[Mapping[str, int]] = {"worker": 2}
 
     tubes: TubeNames
     session: SessionId | None = None
@@ -230,7 +228,6 @@ class DeleteJob(Command, frozen=True, tag=83):
     """
 
     is_urgent: ClassVar[bool] = True
-    newer: ClassVar[Mapping[str, int]] = {"result": 2, "is_text": 2}
 
     job: JobId
     token: Token | None = None
@@ -246,7 +243,6 @@ class ReleaseJob(Command, frozen=True, tag=84):
 
     is_urgent: ClassVar[bool] = True
     internal: ClassVar[tuple[str, ...]] = ("counts_downtime",)
-    newer: ClassVar[Mapping[str, int]] = {"traceback": 2}
 
     job: JobId
     token: Token
@@ -262,7 +258,6 @@ class BuryJob(Command, frozen=True, tag=85):
     """Bury a reserved job until it is kicked."""
 
     is_urgent: ClassVar[bool] = True
-    newer: ClassVar[Mapping[str, int]] = {"traceback": 2}
 
     job: JobId
     token: Token
@@ -369,7 +364,6 @@ class PurgeTube(Command, frozen=True, tag=94):
 class SetTube(Command, frozen=True, tag=95):
     """Replace the settings of a tube; those that are left out are removed."""
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     tube: Name
@@ -380,8 +374,6 @@ class SetTube(Command, frozen=True, tag=95):
 
 class RetryJobs(Command, frozen=True, tag=96):
     """Make the buried or the dead jobs of a tube ready again; at most 2,000 per request."""
-
-    since: ClassVar[int] = 2
 
     tube: Name
     dead_letter: (
@@ -554,8 +546,6 @@ class Reservation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
     stays with its result after it is done.
     """
-
-    newer: ClassVar[Mapping[str, int]] = {"group": 2, "keep_ms": 2}
 
     job: JobId
     tube: str
@@ -759,8 +749,6 @@ class TubePurged(Outcome, frozen=True, tag=95):
 class TubeSet(Outcome, frozen=True, tag=96):
     """The tube has these settings."""
 
-    since: ClassVar[int] = 2
-
     tube: str
     group_limit: int | None
     rate: Rate | None
@@ -769,8 +757,6 @@ class TubeSet(Outcome, frozen=True, tag=96):
 
 class JobsRetried(Outcome, frozen=True, tag=97):
     """`retried` jobs are ready again; repeat the request if some are `left`."""
-
-    since: ClassVar[int] = 2
 
     tube: str
     retried: int
@@ -789,7 +775,6 @@ class JobView(msgspec.Struct, frozen=True):
     """
 
     internal: ClassVar[tuple[str, ...]] = ("due_in_ms", "entry")
-    newer: ClassVar[Mapping[str, int]] = {"group": 2, "keep_ms": 2, "traceback": 2, "result": 2}
 
     job: JobId
     tube: str
@@ -848,16 +833,6 @@ class TubeView(msgspec.Struct, frozen=True):
     time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs.
     `throttled_for_ms`: time until the `rate` allows the next reservation.
     """
-
-    newer: ClassVar[Mapping[str, int]] = {
-        "dead": 2,
-        "oldest_ready_ms": 2,
-        "group_limit": 2,
-        "rate": 2,
-        "keep_ms": 2,
-        "groups": 2,
-        "throttled_for_ms": 2,
-    }
 
     tube: str
     ready: int = 0
@@ -990,7 +965,7 @@ OPERATIONS = (
         *_HELD,
         JobReserved,
         body=DeleteJobBody,
-        body_bytes_max=limits.JOB_RESULT_BYTES_MAX[2] * JSON_PER_BYTE_MAX + 4096,
+        body_bytes_max=limits.JOB_RESULT_BYTES_MAX * JSON_PER_BYTE_MAX + 4096,
     ),
     write("POST /v1/jobs/{job}/release", ReleaseJob, JobMoved, *_HELD, body=ReleaseJobBody),
     write("POST /v1/jobs/{job}/bury", BuryJob, JobMoved, *_HELD, body=BuryJobBody),

@@ -12,16 +12,16 @@ LOCKS_MAX = 1_000_000
 OWNED_PER_SESSION_MAX = 100_000
 """Objects that one session may hold and wait for."""
 
-EXPIRED_PER_ENTRY_MAX = {2: 1_000}
+EXPIRED_PER_ENTRY_MAX = 1_000
 """Sessions that expire in one log entry, and the objects that they hold. The others follow in the next
 entries, so that no entry takes long. The same number can be closed."""
 
-QUEUES_LEFT_PER_ENTRY_MAX = {2: 5_000}
-QUEUES_LEFT_EVERY_MS = {2: 20}
+QUEUES_LEFT_PER_ENTRY_MAX = 5_000
+QUEUES_LEFT_EVERY_MS = 20
 """Queues that waits for several objects leave in one log entry because they time out. Further ones are
 extended, so that this number follows in each interval."""
 
-RELEASED_PER_STEP_MAX = {2: 250}
+RELEASED_PER_STEP_MAX = 250
 """A session that holds and waits for more objects ends in several steps, one in each log entry."""
 
 WAITERS_PER_LOCK_MAX = 10_000
@@ -68,20 +68,20 @@ JOBS_DUE_PER_ENTRY_MAX = 2_000
 """Delayed jobs that become ready in one log entry. The others follow a millisecond later, so that no
 entry takes long if a million jobs are due at the same time."""
 
-JOBS_RETRIED_PER_ENTRY_MAX = {2: 2_000}
+JOBS_RETRIED_PER_ENTRY_MAX = 2_000
 
-RATE_STEPS = {2: 32}
+RATE_STEPS = 32
 """A tube with a rate counts its reservations in this many steps per period."""
 
-JOB_RESULT_BYTES_MAX = {2: 16 * 1024}
-TRACEBACK_LENGTH_MAX = {2: 4_000}
+JOB_RESULT_BYTES_MAX = 16 * 1024
+TRACEBACK_LENGTH_MAX = 4_000
 
-FINISHED_BYTES_MAX = {2: 256 * 1024 * 1024}
-FINISHED_PART = {2: 8}
+FINISHED_BYTES_MAX = 256 * 1024 * 1024
+FINISHED_PART = 8
 """Memory of all finished jobs that are kept. They also use at most this part of the memory that principals
 share."""
 
-FINISHED_EXPIRED_PER_ENTRY_MAX = {2: 2_000}
+FINISHED_EXPIRED_PER_ENTRY_MAX = 2_000
 
 JOB_DATE_MARGIN_MS = 2_000
 """A job is ready this long after its date, even if its delay in cluster time has not passed. Smaller
@@ -219,23 +219,23 @@ META_BYTES_MAX = 16 * 1024
 RECORDS_PER_ROW_MAX = 1_000
 """Records in one row of a snapshot."""
 
-REPEATED_GRANTS_MAX = {2: 10_000}
+REPEATED_GRANTS_MAX = 10_000
 """Grants for which the cluster counts how many requests have received them."""
 
-REVOKED_GRANTS_MAX = {2: 1_000}
+REVOKED_GRANTS_MAX = 1_000
 """Grants that one request can revoke, and that a refused renewal lists."""
 
-SESSIONS_EXAMINED_PER_STEP_MAX = {2: 2_000}
+SESSIONS_EXAMINED_PER_STEP_MAX = 2_000
 """Sessions that one step of a revocation of all sessions of a principal examines."""
 
-ALLOWANCE_PART = {2: 128}
-ALLOWANCE_BYTES_MIN = {2: 512 * 1024}
+ALLOWANCE_PART = 128
+ALLOWANCE_BYTES_MIN = 512 * 1024
 """A principal that has its share of the memory can still use this part of the pool for sessions, as much for
 reservations, and so on."""
 
-SHORT_ERROR_TYPE_LENGTH = {2: 40}
+SHORT_ERROR_TYPE_LENGTH = 40
 """Characters that are stored of an error while the principal of the job or task has its share."""
 
-KEYS_PART = {2: 4}
-KEYS_MEMORY_MIN = {2: 8 * 1024 * 1024}
+KEYS_PART = 4
+KEYS_MEMORY_MIN = 8 * 1024 * 1024
 """Idempotency-Keys use at most this part of the memory that principals share."""

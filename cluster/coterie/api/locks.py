@@ -6,7 +6,7 @@ Commands have the numbers 5, 6, 30 and 31, outcomes 7, 9, 10 and 30 to 32.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Annotated, ClassVar, Final, Literal, TypeAlias
 
 import msgspec
@@ -72,7 +72,6 @@ class AcquireLock(Command, frozen=True, tag=5):
     adds: ClassVar[str] = "lock"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
     may_open_session: ClassVar[bool] = True
-    newer: ClassVar[Mapping[str, int]] = {"note": 2, "ttl_ms": 2}
 
     session: SessionId
     name: Name
@@ -220,7 +219,6 @@ class LockHeld(Occupied, frozen=True, tag=9):
     `blocked`, if several locks were requested: all that are unavailable; `name` is the first.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"holder_note": 2}
     code: ClassVar[str] = "lock_held"
 
     name: str

@@ -33,7 +33,6 @@ class Revoke(Command, frozen=True):
         kind: of the object.
     """
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
     kind: ClassVar[str]
 
@@ -82,8 +81,6 @@ class RevokeStatus(Outcome, frozen=True, tag=181):
     A repeated request reports on the same grants, and waits for them again.
     """
 
-    since: ClassVar[int] = 2
-
     ended: bool
     ends_within_ms: Ms
     holders: tuple[Holder, ...]
@@ -96,7 +93,6 @@ class Revoked(Refusal, frozen=True, tag=182):
     refused, but it counts.
     """
 
-    since: ClassVar[int] = 2
     code: ClassVar[str] = "revoked"
     retryable: ClassVar[bool] = True
 
@@ -121,7 +117,6 @@ class Revoked(Refusal, frozen=True, tag=182):
 class TooManyGrants(Refusal, frozen=True, tag=183):
     """The object has too many grants for one revocation."""
 
-    since: ClassVar[int] = 2
     code: ClassVar[str] = "too_many_grants"
 
     kind: str

@@ -5,7 +5,6 @@ Commands and outcomes have the numbers 70 to 79.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, Final, Literal
 
 import msgspec
@@ -72,7 +71,6 @@ class SetRoom(Command, frozen=True, tag=70):
         seed: random; it decides the order of the visitors who join before the opening.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"opens_at_ms": 2, "paused": 2, "seed": 2}
     adds: ClassVar[str] = "rooms"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     verb: ClassVar[Verb] = "admin"
@@ -101,7 +99,6 @@ class DeleteRoom(Command, frozen=True, tag=71):
 class JoinRoom(Command, frozen=True, tag=72):
     """Join the queue and get a pass."""
 
-    newer: ClassVar[Mapping[str, int]] = {"at_gate": 2}
     internal: ClassVar[tuple[str, ...]] = ("at_gate",)
 
     room: Name
@@ -111,8 +108,6 @@ class JoinRoom(Command, frozen=True, tag=72):
 
 class ConfirmPlace(Command, frozen=True, tag=73):
     """Note that the visitor of an invited place is still there. A repeat has no effect."""
-
-    since: ClassVar[int] = 2
 
     room: Name
     room_token: Token
@@ -126,7 +121,6 @@ class RoomSet(Outcome, frozen=True, tag=70):
     since 1970; null if the room has opened.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"opens_at_ms": 2, "paused": 2}
     http_statuses: ClassVar[tuple[int, ...]] = (200, 201)
     internal: ClassVar[tuple[str, ...]] = ("created",)
 
@@ -162,15 +156,12 @@ class RoomNotFound(NotFound, frozen=True, tag=72):
 class PlaceConfirmed(Outcome, frozen=True, tag=74):
     """The confirmation was processed. `counted`: the place was invited, and not confirmed before."""
 
-    since: ClassVar[int] = 2
-
     counted: bool
 
 
 class RoomInUse(Refusal, frozen=True, tag=75):
     """Visitors wait in the open room."""
 
-    since: ClassVar[int] = 2
     code: ClassVar[str] = "room_in_use"
 
     name: str

@@ -5,7 +5,6 @@ Commands and outcomes have the numbers 20 to 29.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Annotated, ClassVar
 
 import msgspec
@@ -86,7 +85,6 @@ class AcquireSemaphore(Command, frozen=True, tag=22):
     adds: ClassVar[str] = "semaphore"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
     may_open_session: ClassVar[bool] = True
-    newer: ClassVar[Mapping[str, int]] = {"note": 2, "ttl_ms": 2}
 
     session: SessionId
     name: Name
@@ -200,7 +198,6 @@ class SemaphoreFull(Occupied, frozen=True, tag=25):
     include this request; `position` is its position in the queue, from 1.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"holder_note": 2}
     code: ClassVar[str] = "semaphore_full"
     internal: ClassVar[tuple[str, ...]] = ("held",)
 

@@ -5,7 +5,6 @@ Commands and outcomes have the numbers 1 to 4, and some are among those of `revo
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar
 
 import msgspec
@@ -114,7 +113,6 @@ class ChangeTtl(Command, frozen=True, tag=187):
     change. A repeat is a `KeepAlive`.
     """
 
-    since: ClassVar[int] = 2
     is_urgent: ClassVar[bool] = True
 
     session: SessionId
@@ -163,8 +161,6 @@ class RevokeSession(Command, frozen=True, tag=185):
     has expired, or after `wait`.
     """
 
-    since: ClassVar[int] = 2
-
     session: SessionId
     reason: Reason | None = None
     force: Force = False
@@ -178,7 +174,6 @@ class RevokeSessions(Command, frozen=True, tag=186):
     many, the last ones are revoked shortly after the response.
     """
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     principal: Annotated[Name, Meta(description="whose sessions are revoked")]
@@ -226,7 +221,6 @@ class SessionsRenewed(Outcome, frozen=True, tag=3):
     `holds_revisions`: the `holds_revision` of each renewed session.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"revoked": 2}
     internal: ClassVar[tuple[str, ...]] = ("renewed",)
 
     renewed: tuple[tuple[str, int, int], ...]
@@ -253,8 +247,6 @@ class SessionClosed(Outcome, frozen=True, tag=4):
 
 class SessionsRevoked(Outcome, frozen=True, tag=185):
     """The principal had this number of sessions, which are revoked."""
-
-    since: ClassVar[int] = 2
 
     principal: str
     sessions: int

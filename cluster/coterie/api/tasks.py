@@ -5,7 +5,7 @@ Commands and outcomes have the numbers 120 to 149.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple, TypeAlias, get_args
 
 import msgspec
@@ -141,7 +141,6 @@ class PutTasks(Command, frozen=True, tag=120):
         jobs: by the id of a task with a schedule: its slots put this job, and start no runs.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"jobs": 2}
     adds: ClassVar[str] = "tasks"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
 
@@ -307,8 +306,6 @@ class SetSlot(Command, frozen=True, tag=129):
         wall_ms: the leader's clock.
         catchup_ms: catch-up window of this slot, if the schedule has none.
     """
-
-    newer: ClassVar[Mapping[str, int]] = {"catchup_ms": 2}
 
     pool: Name
     task: Name

@@ -5,7 +5,7 @@ Commands and outcomes have the numbers 40 to 49, and one is among those of `revo
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Annotated, Any, ClassVar, Final
 from urllib.parse import quote
 
@@ -93,7 +93,6 @@ class IssueTicket(Command, frozen=True, tag=40):
     adds: ClassVar[str] = "tickets"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     internal: ClassVar[tuple[str, ...]] = ("refresh",)
-    newer: ClassVar[Mapping[str, int]] = {"labels": 2}
 
     session: SessionId
     name: Name
@@ -108,7 +107,6 @@ class IssueTicket(Command, frozen=True, tag=40):
 class IssuePermanentTicket(Command, frozen=True, tag=46):
     """Issue a ticket that needs no session, or change it; see `IssueTicket`."""
 
-    since: ClassVar[int] = 2
     adds: ClassVar[str] = "tickets"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     verb: ClassVar[Verb] = "admin"
@@ -135,7 +133,6 @@ class RevokeTicket(Command, frozen=True, tag=41):
 class DeleteTicket(Command, frozen=True, tag=47):
     """Revoke a ticket of any issuer, or a permanent one; see `RevokeTicket`."""
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     name: Name
@@ -147,8 +144,6 @@ class DrainTicket(Command, frozen=True, tag=48):
 
     It stays drained until it is resumed or ends, even if another session takes it over.
     """
-
-    since: ClassVar[int] = 2
 
     name: Name
     ticket: Name
@@ -166,7 +161,6 @@ class DrainTicket(Command, frozen=True, tag=48):
 class ResumeTicket(Command, frozen=True, tag=49):
     """Let a drained ticket be claimed again."""
 
-    since: ClassVar[int] = 2
     verb: ClassVar[Verb] = "admin"
 
     name: Name
@@ -178,9 +172,6 @@ class ClaimTicket(Command, frozen=True, tag=42):
 
     adds: ClassVar[str] = "ticket"
     may_open_session: ClassVar[bool] = True
-    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
-        ("ttl_ms", "labels", "count", "priority", "note"), 2
-    )
 
     session: SessionId
     name: Name
@@ -315,8 +306,6 @@ class TicketRevoked(Outcome, frozen=True, tag=41):
 class TicketDrained(Outcome, frozen=True, tag=49):
     """`drained`: no claim gets the ticket. `claimant` still holds it."""
 
-    since: ClassVar[int] = 2
-
     name: str
     ticket: str
     drained: bool
@@ -347,7 +336,6 @@ class TicketClaimed(Outcome, frozen=True, tag=42):
     other members are those of the first.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"pairs": 2, "tickets": 2}
     internal: ClassVar[tuple[str, ...]] = ("pairs",)
 
     name: str
@@ -442,7 +430,6 @@ class NoTicketFree(Occupied, frozen=True, tag=47):
     that the request could get, if some do not have its labels or are drained, or if it needs several.
     """
 
-    newer: ClassVar[Mapping[str, int]] = {"holder_note": 2, "matching": 2}
     code: ClassVar[str] = "no_ticket_free"
 
     name: str
@@ -501,8 +488,6 @@ class TicketView(msgspec.Struct, frozen=True):
     `issuer` is empty for a permanent ticket. `drained`: no further claim gets it.
     """
 
-    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(("note", "labels", "drained"), 2)
-
     ticket: str
     issuer: str
     token: Token
@@ -524,8 +509,6 @@ class ClaimWaiter(msgspec.Struct, frozen=True):
     `position` counts from 1, among the requests for the same ticket. The request is withdrawn after
     `expires_in_ms`.
     """
-
-    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(("labels", "count", "priority", "note"), 2)
 
     session: str
     ticket: str | None

@@ -86,10 +86,8 @@ def load(
     table = {} if file is None else _read_table(file, problems)
     problems.extend(
         f"{key} (file {file}) is an unknown setting{_did_you_mean(key)}"
-        for key in sorted(table.keys() - DEFAULTS.keys() - {"bootstrap"})
+        for key in sorted(table.keys() - DEFAULTS.keys())
     )
-    if "bootstrap" in table or flags.get("bootstrap") or environ.get("COTERIE_BOOTSTRAP"):
-        warnings.append("bootstrap: ignored; remove it, and found a new cluster with coterie init")
     warnings.extend(_misspelt(environ))
     warnings.extend(_exposed(table, file))
 
@@ -229,7 +227,7 @@ def _check_access(
             problems.append(
                 f"http: every machine that can reach {values['http']} could do everything; set access to on "
                 "(tokens are then required: see coterie tokens root --help), or insecure to on if only trusted "
-                "machines can reach it, or during an upgrade from 0.2.0"
+                "machines can reach it"
             )
         return
     if origins["secret"].kind == "derived":

@@ -28,7 +28,6 @@ from coterie.gateway.auth.access import Need, check, check_command
 from coterie.gateway.auth.principals import ANYBODY, NotYetKnown, Principal
 from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_LEADER_MS, Watcher
 from coterie.gateway.operations.context import Context, Credentials
-from coterie.gateway.operations.downgrades import downgraded
 from coterie.gateway.operations.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, check_key
 from coterie.gateway.operations.payloads import has_large_payloads
@@ -166,7 +165,7 @@ class Exchange(ABC):
         try:
             request = self._parse(body, content_type)
             if isinstance(route, Write):
-                self._write(route, request, key, is_current)
+                self._write(route, request, key)
             elif isinstance(route, Read) and not (route.pending and request.query["wait"]):
                 self._read(self._authorize(request))
             else:
@@ -225,20 +224,13 @@ class Exchange(ABC):
         if number := sum(one is None or not one.is_urgent for one in commands):
             self._context.admission.count_rate(self.owner, rate, number, self._started)
 
-    def _write(
-        self, route: Write, request: ParsedRequest, key: str | None, is_current: bool
-    ) -> None:
+    def _write(self, route: Write, request: ParsedRequest, key: str | None) -> None:
         command, fingerprint = route.command(request), None
         if key is not None:
             check_key(key, identifies_holder=_opens_session(command))
             fingerprint = fingerprint_of(route, command)
-            # A renewal must be executed again, even by a cluster at feature level 1.
+            # A renewal is always executed, so its key would only take space in the log.
             key = None if command.renews else request.principal.scoped_key(key)
-        # After the fingerprint, which must be the same when the upgrade is finished.
-        if self._context.node.machine.level < 2 and (earlier := downgraded(command)) != command:
-            if not is_current:
-                raise NotYetKnown("upgrade_not_finished", "the upgrade may be finished by now")
-            command = earlier
         if route.seal is not None:
             command = route.seal(command, request.principal.mark)
         if self._is_guarded:
@@ -440,7 +432,7 @@ class Exchange(ABC):
             node.abandon(self._handle, is_cancelled=is_cancelled)
         if is_cancelled and isinstance(reply, RequestAnswered) and reply.outcome is not None:
             # The node has replied, but the response was not sent yet.
-            for command in undo(reply.outcome, level=node.machine.level, has_key=True):
+            for command in undo(reply.outcome, has_key=True):
                 node.issue(command, principal=self.owner)
         if self._task is not None:
             self._task.cancel()

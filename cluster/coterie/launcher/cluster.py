@@ -12,6 +12,7 @@ import json
 import os
 import re
 import secrets
+import shlex
 import shutil
 import signal
 import socket
@@ -31,6 +32,8 @@ from coterie.config.settings import FRONTS
 from coterie.config.values import Address
 from coterie.errors import CoterieError
 from coterie.launcher import processes
+from coterie.storage.identity import OtherFormat, check_format
+from coterie.version import describe_format
 
 HOST = "127.0.0.1"
 PROBE = Policy(attempt_ms=1_000, connect_ms=500)
@@ -186,8 +189,9 @@ class LocalCluster:
         """Write secret and settings, and check that all ports are free.
 
         Raises:
-            CannotStart: the folder contains a cluster of another size, or a port is in use.
+            CannotStart: the folder contains a cluster of another size or format, or a port is in use.
         """
+        self._check_format()
         self._check_size()
         for member in self.members.values():
             for address in (member.http, member.listen, *member.fronts.values()):
@@ -385,6 +389,16 @@ class LocalCluster:
         fresh.touch(mode=0o600)
         fresh.write_text(secrets.token_urlsafe(32) + "\n", encoding="ascii")
         fresh.rename(secret)
+
+    def _check_format(self) -> None:
+        try:
+            for name in self.members:
+                check_format(self.folder / name)
+        except OtherFormat as error:
+            raise CannotStart(
+                f"{self.folder} {describe_format(error.found)}; to start again without its data, "
+                f"run: rm -r {shlex.quote(str(self.folder))}"
+            ) from None
 
     def _check_size(self) -> None:
         """Reject another number of nodes: they are not members of this cluster."""

@@ -60,7 +60,7 @@ class Batches:
         outcomes: list[Outcome] = []
         size = 0
         for single in command.commands:
-            if size > RESPONSE_FULL.limit and self._core.level >= 3:
+            if size > RESPONSE_FULL.limit:
                 outcomes.append(RESPONSE_FULL)
                 continue
             outcome = self._handlers[type(single)](single, request_id)

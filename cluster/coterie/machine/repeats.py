@@ -95,7 +95,7 @@ class Repeats:
         size = 0
         for command, stored in zip(batch.commands, first.outcomes, strict=False):
             # Only renewals are executed again, so only they can still be refused.
-            if command.renews and size > RESPONSE_FULL.limit and self._core.level >= 3:
+            if command.renews and size > RESPONSE_FULL.limit:
                 outcomes.append(RESPONSE_FULL)
             else:
                 outcomes.append(cast(Outcome, self.answer(command, request_id, stored, age_ms)))

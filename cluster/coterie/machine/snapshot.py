@@ -19,11 +19,11 @@ it too.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from functools import reduce
 from itertools import chain
 from operator import itemgetter, or_
-from typing import Annotated, Any, ClassVar, TypeVar
+from typing import Annotated, Any, TypeVar
 
 import msgspec
 
@@ -65,8 +65,6 @@ class Head(Record):
 
 
 class _SessionRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2, "is_temporary": 2}
-
     token: int
     id: str
     ttl_ms: int
@@ -80,16 +78,12 @@ class _SessionRecord(Record):
 
 
 class _EndingRecord(Record):
-    since: ClassVar[int] = 2
-
     id: str
     has_expired: bool
     remains_until_ms: int
 
 
 class _WaitRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
-
     arrival: int
     order: int
     deadline_ms: int
@@ -99,8 +93,6 @@ class _WaitRecord(Record):
 
 
 class _KeptPositionRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
-
     owner: str
     kind: str
     name: str
@@ -140,8 +132,6 @@ class _KeyRecord(Record):
 
 class _ReceiversRecord(Record):
     """The count of a grant, or with None, the token up to which counts are unknown."""
-
-    since: ClassVar[int] = 2
 
     token: int
     further: int | None

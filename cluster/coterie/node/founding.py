@@ -199,8 +199,7 @@ class Founding:
                 hello.node,
                 now + self._settings.after(CONTACT_S, round_trips=5),
             )
-            # Release 0.2.0 does not report it.
-            self._contact_has_log = hello.committed[0] > 0 or not hello.revision
+            self._contact_has_log = hello.committed[0] > 0
         return self._contact if now < self._contact_until else None
 
     def _objection(self, now: float) -> Refused | None:

@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from coterie.errors import CoterieError, NoLeader, NotSupported, Refused, Timeout
+from coterie.errors import CoterieError, NoLeader, Refused, Timeout
 from coterie.node.capacity import Capacity
 from coterie.node.peers import Peers, Send
 from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
@@ -333,12 +333,6 @@ class MembersAdmin:
             self._continue(members)
 
     def _ask(self, leader: str, pending: _Change, request: MembersRequest, now: float) -> None:
-        hello = self._admission.peers.get(leader)
-        if request.action == "update" and hello is not None and not hello.revision:
-            # It would take this for another action.
-            pending.error = NotSupported(f"the leader {leader} cannot change addresses; upgrade it")
-            self._fail(request.id, pending.failure())
-            return
         pending.ask_at = now + self._settings.after(_ASK_AGAIN_S, round_trips=2)
         pending.open += 1
         if leader == self._node:

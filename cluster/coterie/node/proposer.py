@@ -157,7 +157,6 @@ class Proposer:
         sealed = self.batcher.seal(
             self._cluster_clock.now_ms(self._round_at),
             self._wall_clock.now_ms(),
-            level=self._replica.machine.level,
             memory_pool=self._capacity.pool if self._settings.access else 0,
         )
         self.pace.add(self._engine.last_index + 1, sealed, self._round_at)

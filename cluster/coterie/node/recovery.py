@@ -17,7 +17,7 @@ from typing import Final
 
 from coterie.api.access import DeleteToken
 from coterie.api.schema.base import Command
-from coterie.api.schema.levels import LevelNotSupported
+from coterie.api.schema.levels import LEAST, LevelNotSupported
 from coterie.api.sessions import CloseSession
 from coterie.errors import Refused
 from coterie.machine import invariants
@@ -33,11 +33,11 @@ from coterie.storage.backups import (
     write_backup,
 )
 from coterie.storage.disk import LOCK_NAME
-from coterie.storage.identity import Identity, IdentityMismatch
+from coterie.storage.identity import Identity, IdentityMismatch, OtherFormat
 from coterie.storage.journal import Journal, JournalCorrupt
 from coterie.storage.snapshots import SnapshotCorrupt, SnapshotStore
 from coterie.version import __version__
-from coterie.wire import batch, snapshot
+from coterie.wire import batch, commands, snapshot
 from coterie.wire.frames import SnapshotHead
 from coterie.wire.members import decode_members
 
@@ -287,6 +287,8 @@ def _reading(folder: Path) -> Iterator[None]:
     """Name the folder in the errors of the block."""
     try:
         yield
+    except OtherFormat as error:
+        raise FolderUnusable(f"{folder}: {error}") from error
     except (IdentityMismatch, JournalCorrupt, SnapshotCorrupt, ValueError) as error:
         raise FolderUnusable(
             f"{folder}: the folder cannot be read; leave it out, and use those of other nodes, or a "
@@ -327,14 +329,14 @@ class SavedFolder:
 
     def replay(self) -> tuple[BackupInfo, Machine]:
         """Load the snapshot, and apply all entries after it."""
-        latest, machine = self._snapshots.latest, Machine()
+        latest, machine = self._snapshots.latest, Machine(level=LEAST)
         if latest is not None:
             machine = Machine.load(snapshot.decode(self._snapshots.chunks(latest)))
         for command, index, _ in self._journal:
             if index <= max(machine.index, 1):
                 continue  # Nodes do not apply the first entry either.
             if command[:1] == REGULAR:
-                machine.apply(index, batch.decode(command[1:]))
+                machine.apply(index, batch.decode(command[1:], commands.at(machine.level)))
             else:
                 machine.skip(index)
         info = BackupInfo(

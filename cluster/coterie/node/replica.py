@@ -50,7 +50,7 @@ class Replica:
         counters: Counters,
         clock: Callable[[], float],
     ) -> None:
-        self.machine = Machine(settings.newest_level)
+        self.machine = Machine(settings.newest_level, levels.LEAST)
         self.codec = commands.at(self.machine.level)
         self.origin = Origin(admission.identity.node, admission.identity.boot)
         self.is_member = False

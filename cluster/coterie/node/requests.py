@@ -538,7 +538,7 @@ class Requests:
     def _undo(self, request: PendingRequest, outcome: Outcome) -> None:
         """Undo a grant that its client will never receive."""
         has_key = request.encoded.key is not None
-        for command in undo(outcome, level=self._replica.level, has_key=has_key):
+        for command in undo(outcome, has_key=has_key):
             self.issue(command, principal=request.encoded.principal)
 
 

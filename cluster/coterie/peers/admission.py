@@ -30,9 +30,6 @@ from coterie.wire.members import FormerAddress, Members
 FIELD_BYTES_MAX = 128
 """Maximum length of a cluster name, node name or identity in UTF-8."""
 
-REVISION: Final = 1
-"""What a version understands. 0: release 0.2.0. 1: frames on a connection that it has opened, and new
-addresses of members."""
 
 _COUNTED: Final = frozenset({AppendResponse, SnapshotResponse, VoteResponse, PreVoteResponse})
 """Messages that count for a majority."""
@@ -75,7 +72,7 @@ class PeerHello(msgspec.Struct, frozen=True, kw_only=True):
         start: id of this start. history: those of the latest starts of the data folder.
         least, most: feature levels that the node can read.
         began: see `Identity.began`. acknowledged: the known positions of the other side.
-        committed: see `Admission`. revision: see `REVISION`.
+        committed: see `Admission`.
     """
 
     cluster: _Text
@@ -89,7 +86,6 @@ class PeerHello(msgspec.Struct, frozen=True, kw_only=True):
     began: dict[_Text, Position] = {}
     acknowledged: Acknowledged = {}
     committed: tuple[_Number, _Number] = (0, 0)
-    revision: _Number = 0
 
 
 class Admission:
@@ -180,7 +176,6 @@ class Admission:
             began=copies.latest(identity.began),
             acknowledged={theirs: self._seen_of(theirs)} if theirs else {},
             committed=self.committed,
-            revision=REVISION,
         )
 
     def probe(self, former: FormerAddress) -> Probe:
@@ -281,13 +276,9 @@ class Admission:
         self.on_change()
 
     def is_refused(self, reason: Reason) -> bool:
-        """Return whether a member has proved that it refuses this node for this reason.
-
-        Release 0.2.0 does not prove it; then as many nodes as a majority of the voters must report it.
-        """
-        found = [refusal for refusal in self.refused_by.values() if refusal.reason is reason]
-        return self.members is not None and (
-            any(refusal.is_proven for refusal in found) or len(found) > len(self.members.voters) / 2
+        """Return whether a member has proved that it refuses this node for this reason."""
+        return self.members is not None and any(
+            refusal.reason is reason and refusal.is_proven for refusal in self.refused_by.values()
         )
 
     def is_lost(self, name: str, *, is_connected: bool) -> bool:

@@ -34,10 +34,10 @@ from typing import NoReturn, TypeVar
 import msgspec
 
 from coterie.peers.admission import Admission, PeerHello, PeerRefusal, Reason
+from coterie.version import FORMAT
 
 T = TypeVar("T")
 
-VERSION = 2
 NONCE_BYTES = 32
 HANDSHAKE_BYTES_MAX = 4096
 """Limit of the bytes that a side may send before it is authenticated."""
@@ -196,10 +196,10 @@ class _Side:
         if len(body) < 2:
             self._refuse(Reason.MALFORMED, "no protocol version")
         version = int.from_bytes(body[:2], "big")
-        if version != VERSION:
+        if version != FORMAT:
             self._refuse(
                 Reason.VERSION,
-                f"it uses version {version} of the peer protocol, this node version {VERSION}",
+                f"it uses version {version} of the peer protocol, this node version {FORMAT}",
             )
         if len(body) != _VERSION_AND_NONCE.size:
             self._refuse(Reason.MALFORMED, f"a nonce of {len(body)} bytes")
@@ -222,7 +222,7 @@ class Dialler(_Side):
 
     def hello(self) -> bytes:
         """Return the first bytes to send on a new connection."""
-        self._transcript = _message(_HELLO, _VERSION_AND_NONCE.pack(VERSION, self._nonce))
+        self._transcript = _message(_HELLO, _VERSION_AND_NONCE.pack(FORMAT, self._nonce))
         return self._transcript
 
     def _take(self, kind: int, body: bytes, whole: bytes) -> bytes:
@@ -299,7 +299,7 @@ class Listener(_Side):
 
     def _challenge(self, body: bytes) -> bytes:
         self._nonces = self._unpack_nonce(body) + self._nonce
-        challenge = _message(_CHALLENGE, _VERSION_AND_NONCE.pack(VERSION, self._nonce))
+        challenge = _message(_CHALLENGE, _VERSION_AND_NONCE.pack(FORMAT, self._nonce))
         self._transcript += challenge
         self._expected = _PROOF
         return challenge

@@ -349,10 +349,7 @@ class Transport:
     def _choose_sender(self, peer: str) -> None:
         if self._is_closed:
             return
-        inbound = self._inbound.get(peer)
-        if inbound is not None and not inbound.hello.revision:
-            inbound = None  # Release 0.2.0 would close the connection.
-        self._senders.choose(peer, self._outbound.get(peer), inbound)
+        self._senders.choose(peer, self._outbound.get(peer), self._inbound.get(peer))
 
     # Inbound connections.
 

@@ -275,7 +275,7 @@ class EngineBase(syncobj.SyncObj):
         journal, snapshot = self.journal, self.snapshots.latest
         if snapshot is None:
             if len(journal) == 0:
-                # The first entry is never sent. In folders of release 0.2.0, it may contain the founders.
+                # The first entry is never sent.
                 journal.add(NO_OP, 1, 0)
             elif journal[0][1] != 1:
                 raise EngineFault(

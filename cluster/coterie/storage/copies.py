@@ -48,7 +48,7 @@ def has_gap(
 ) -> bool:
     """Return whether `is_old_copy` cannot judge a hello, because it lacks the positions of unknown starts.
 
-    A copy that has led alone may have a higher term at its latest starts. Release 0.2.0 sends no positions.
+    A copy that has led alone may have a higher term at its latest starts.
     """
     if not began or not acknowledged:
         return False

@@ -13,15 +13,16 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Mapping
+from pathlib import Path
 
 import msgspec
 
 from coterie.storage import copies
 from coterie.storage.disk import Disk
 from coterie.storage.snapshots import remove_unfinished
+from coterie.version import FORMAT, describe_format
 from coterie.wire.frames import Acknowledged, Position
 
-_FORMAT = 2
 _STARTS_MAX = 100
 _NAME = "identity"
 _TEMPORARY = "identity.tmp"
@@ -33,6 +34,23 @@ class IdentityMismatch(Exception):
     """
 
 
+class OtherFormat(IdentityMismatch):
+    """A version with another `FORMAT` wrote the data folder."""
+
+    def __init__(self, found: int) -> None:
+        super().__init__(
+            f"the data folder {describe_format(found)}; nothing was changed: run that version, or "
+            "found a new cluster with empty folders"
+        )
+        self.found = found
+
+
+class _Format(msgspec.Struct):
+    """The only field that all formats have."""
+
+    format: int = 1
+
+
 class _Stored(msgspec.Struct):
     cluster: str
     node: str
@@ -41,7 +59,7 @@ class _Stored(msgspec.Struct):
     segment: int = 0
     history: list[str] = []
     starts: dict[str, str] = {}
-    format: int = 1
+    format: int = FORMAT
     cluster_id: str = ""
     began: dict[str, Position] = {}
     acknowledged: Acknowledged = {}
@@ -93,7 +111,7 @@ class Identity:
                 "replace this node"
             )
         else:
-            stored = _Stored(cluster, node, fresh_unique, 0, format=_FORMAT)
+            stored = _Stored(cluster, node, fresh_unique, 0)
         # Before the first write, because an unfinished snapshot may have filled the disk.
         remove_unfinished(disk)
         stored.boot += 1
@@ -231,18 +249,24 @@ class Identity:
         disk.sync_directory()
 
 
+def check_format(folder: Path) -> None:
+    """Raise OtherFormat if this version cannot use the folder. Unlike `OsDisk`, it writes no lock file."""
+    try:
+        _parse((folder / _NAME).read_bytes())
+    except OtherFormat:
+        raise
+    except (OSError, IdentityMismatch):
+        pass  # The folder is new, or opening it reports the problem.
+
+
 def _parse(data: bytes) -> _Stored:
     hint = "restore it from a backup, or replace this node"
     checksum, _, body = data.rstrip(b"\n").partition(b" ")
     if checksum != b"%08x" % zlib.crc32(body):
         raise IdentityMismatch(f"the identity file is damaged: {hint}")
     try:
-        stored = msgspec.json.decode(body, type=_Stored)
+        if (found := msgspec.json.decode(body, type=_Format).format) != FORMAT:
+            raise OtherFormat(found)
+        return msgspec.json.decode(body, type=_Stored)
     except msgspec.MsgspecError as error:
         raise IdentityMismatch(f"the identity file cannot be read ({error}): {hint}") from None
-    if stored.format != _FORMAT:
-        raise IdentityMismatch(
-            f"the data folder has format {stored.format}, but this version reads format {_FORMAT}: "
-            "start the version that wrote it, or use a new data folder"
-        )
-    return stored

@@ -36,6 +36,7 @@ from typing import Final, Self, TypeAlias
 from zlib import crc32
 
 from coterie.storage.disk import Disk, DiskFailed, File
+from coterie.version import FORMAT, describe_format
 
 Entry: TypeAlias = tuple[bytes, int, int]
 """Command, index and term, in the format that pysyncobj expects."""
@@ -45,7 +46,6 @@ COMMAND_BYTES_MAX: Final = 1 << 30
 ENTRY_OVERHEAD_BYTES: Final = 25
 """Size of an entry's record without its command."""
 
-_VERSION: Final = 1
 _START_MAGIC: Final = b"COTERIEJ"
 _BATCH_MAGIC: Final = b"\x93batch\xd1\x0a"
 _NOTHING_COMMITTED: Final = 1
@@ -434,7 +434,7 @@ class Journal(list["Entry"]):
         payload = _START.pack(
             _KIND_START,
             _START_MAGIC,
-            _VERSION,
+            FORMAT,
             number,
             self._crc,
             self._term,
@@ -655,8 +655,8 @@ class _Replay:
         )
         if kind != _KIND_START or magic != _START_MAGIC or own != number:
             self._refuse("not a journal segment")
-        if version != _VERSION:
-            self._refuse(f"format version {version}; this program supports version {_VERSION}")
+        if version != FORMAT:
+            self._refuse(f"it {describe_format(version)}")
         vote = _vote(payload[_START.size :])
         if self.segments:
             # The checksum alone proves that the previous segment was read completely.

@@ -30,6 +30,7 @@ from zlib import crc32
 import msgspec
 
 from coterie.storage.disk import Disk, DiskFailed, File
+from coterie.version import FORMAT, describe_format
 from coterie.wire.frames import SnapshotHead
 
 CHUNK_BYTES_MAX: Final = 64 << 20
@@ -39,7 +40,6 @@ SYNC_EVERY_BYTES: Final = 1 << 20
 _PIECE_BYTES: Final = 1 << 20
 JOURNAL_ROOM_BYTES: Final = 8 << 20
 """Space that snapshots leave free: if the journal cannot be written, the process ends."""
-_VERSION: Final = 2
 _MAGIC: Final = b"COTERIES"
 _END: Final = 0xFFFFFFFF
 
@@ -623,7 +623,7 @@ def write_snapshot(file: File, head: SnapshotHead, chunks: Iterable[bytes]) -> S
         gathered += len(data)
 
     members = head.members
-    first = _HEAD.pack(_MAGIC, _VERSION, head.index, head.term, head.level, len(members)) + members
+    first = _HEAD.pack(_MAGIC, FORMAT, head.index, head.term, head.level, len(members)) + members
     put(first + _CRC.pack(crc32(first)))
     count = 0
     for chunk in chunks:
@@ -726,10 +726,8 @@ class SnapshotReader:
         magic, version, index, term, level, members_bytes = _HEAD.unpack_from(data)
         if magic != _MAGIC:
             raise SnapshotCorrupt(self._name, "not a snapshot")
-        if version != _VERSION:
-            raise SnapshotCorrupt(
-                self._name, f"format version {version}; this program supports version {_VERSION}"
-            )
+        if version != FORMAT:
+            raise SnapshotCorrupt(self._name, f"it {describe_format(version)}")
         end: int = _HEAD.size + members_bytes
         if members_bytes > _MEMBERS_BYTES_MAX:
             raise SnapshotCorrupt(self._name, f"the head has {end} bytes")

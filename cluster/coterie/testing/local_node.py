@@ -67,7 +67,7 @@ class LocalNode:
     """
 
     def __init__(self, *, wall_ms: int | None = None) -> None:
-        self.machine = Machine(level=levels.LEVEL)
+        self.machine = Machine()
         self.counters = Counters()
         self.refuse_with: CoterieError | None = None
         self.fail_with: CoterieError | None = None
@@ -146,7 +146,7 @@ class LocalNode:
 
     def _undo(self, has_key: bool, reply: RequestAnswered | RequestFailed) -> None:
         if isinstance(reply, RequestAnswered) and reply.outcome is not None:
-            for command in undo(reply.outcome, level=self.machine.level, has_key=has_key):
+            for command in undo(reply.outcome, has_key=has_key):
                 self.issue(command)
 
     def read(self, on_ready: OnReply, *, timeout_ms: int = 10_000) -> None:

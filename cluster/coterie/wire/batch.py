@@ -7,7 +7,7 @@ cannot stop a node. An invalid envelope raises an error, because no correct lead
     [version, now_ms, wall_ms, [[node, boot, ack, [request, ...], delivered], ...]]
     request: [seq, body, key, fingerprint], and with a key the position that its node had applied
 
-From feature level 2, a request with a principal has both that position and the name, and an entry may end
+A request with a principal has both that position and the name, and an entry may end
 with the memory that principals share.
 """
 
@@ -74,28 +74,27 @@ def encode(
     wall_ms: int,
     groups: Sequence[EncodedGroup] = (),
     *,
-    level: int = levels.LEVEL,
     memory_pool: int = 0,
 ) -> bytes:
     """Encode one entry. Without groups, it contains only the time.
 
     Args:
-        level: feature level of the cluster.
         memory_pool: see `LogEntry`.
     """
-    row = _row if level >= 2 else _row_without_principal
     rows = [
-        [*group.origin, group.ack, list(map(row, group.requests)), group.delivered]
+        [*group.origin, group.ack, list(map(_row, group.requests)), group.delivered]
         for group in groups
     ]
-    if memory_pool and level >= 2:
+    if memory_pool:
         return cbor.encode([VERSION, now_ms, wall_ms, rows, memory_pool])
     return cbor.encode([VERSION, now_ms, wall_ms, rows])
 
 
 def _row(request: ForwardedRequest) -> list[object]:
     if not request.principal:
-        return _row_without_principal(request)
+        if request.key is None and request.fingerprint is None:
+            return [request.seq, request.body, None, None]
+        return [request.seq, request.body, request.key, request.fingerprint, request.applied]
     return [
         request.seq,
         request.body,
@@ -104,12 +103,6 @@ def _row(request: ForwardedRequest) -> list[object]:
         request.applied,
         request.principal,
     ]
-
-
-def _row_without_principal(request: ForwardedRequest) -> list[object]:
-    if request.key is None and request.fingerprint is None:
-        return [request.seq, request.body, None, None]
-    return [request.seq, request.body, request.key, request.fingerprint, request.applied]
 
 
 def decode(data: bytes | memoryview, codec: commands.Codec | None = None) -> LogEntry:

@@ -96,7 +96,7 @@ class Codec:
                 return self._encode_changed(command)
             values = _fields_of(command)
             while values[-1] is None and head in _SHORTER:
-                # A newer field that is not used takes no space in the log.
+                # An optional field that is not used takes no space in the log.
                 head, values = _SHORTER[head], values[:-1]
             # Encoded here for speed: calling the encoder for each command takes twice the time.
             parts = [head]
@@ -252,9 +252,9 @@ _SHORTER = {
     _head_of(kind, size): _head_of(kind, size - 1)
     for kind in COMMANDS
     for size, field in enumerate(msgspec.structs.fields(kind), 1)
-    if field.name in kind.newer and field.default is None
+    if size > 1 and field.default is None
 }
-"""The first bytes of a command without its last field, if this one was added later."""
+"""The first bytes of a command without its last field, if the default of this one is None."""
 
 _fields_of = msgspec.structs.astuple
 _SMALL = [cbor.encode(number) for number in range(256)]

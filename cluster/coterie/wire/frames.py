@@ -263,9 +263,6 @@ class TransferResponse(PeerMessage, frozen=True, tag=26):
     error: Text | None
 
 
-# Tag 27 was used by release 0.2.0, whose nodes founded a cluster by themselves.
-
-
 class FoundingRequest(PeerMessage, frozen=True, tag=30):
     """Asks an empty node whether the sender may found a cluster of the nodes `names`."""
 

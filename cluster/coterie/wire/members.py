@@ -55,7 +55,7 @@ class Members(msgspec.Struct, frozen=True, array_like=True):
         nodes: by name.
         removed: identities of the latest nodes that were removed; peers refuse them.
         last_start: the highest `first_start` so far.
-        former: the latest addresses that members have left. A leader of release 0.2.0 drops them.
+        former: the latest addresses that members have left.
         first_level: the feature level that the cluster must have before it serves clients.
     """
 

@@ -129,9 +129,9 @@ async def init_beside(context: FaultContext) -> AsyncIterator[Touched]:
 
 @asynccontextmanager
 async def settings_again(context: FaultContext) -> AsyncIterator[Touched]:
-    """Start a node without its data, and with the settings that founded a cluster in release 0.2.0."""
+    """Start a node without its data, and with the settings of a single node."""
     (name,) = context.some_nodes(1)
-    before = await _restart(context, name, is_wiped=True, peers={}, bootstrap=True)
+    before = await _restart(context, name, is_wiped=True, peers={})
     async with context.nodes:
         await check_refused(context, name)
     yield {"nodes": [name]}

@@ -1,4 +1,4 @@
-"""A version of Coterie with more features of level 2, for tests.
+"""A version of Coterie with feature level 2, for tests.
 
 Inside `next_version`, some existing features are declared as new in level 2. So this code is the later
 version, and a node or machine with `newest=1` is the earlier one.
@@ -29,6 +29,7 @@ def _check_session_limit(core: Core, session: Session, more: int = 1) -> QueueFu
 
 
 CHANGES: tuple[tuple[Any, str, Any], ...] = (
+    (levels, "LEVEL", 2),
     # A command, a field of a command, and another value of a limit.
     (AcquireLocks, "since", 2),
     (ReleaseSemaphore, "newer", {"units": 2}),

@@ -11,6 +11,7 @@ from dataclasses import replace
 from unittest.mock import patch
 
 from coterie.api import limits
+from coterie.api.schema import levels
 from coterie.errors import Refused
 from coterie.machine.invariants import summary
 from coterie.machine.kernel.entry import Origin
@@ -198,8 +199,13 @@ def _orphans(subject: Node) -> Sequence[int]:
 def simulate(plan: Plan, *, trace: Trace | None = None) -> Result:
     """Run a seed. Violations are part of the result, not exceptions."""
     with (
-        next_version() if plan.versions else contextlib.nullcontext(),
-        patch.dict(limits.RELEASED_PER_STEP_MAX, {2: 1} if plan.slow_ends else {}),
+        # A new cluster of a later version must raise its level first. Every other seed tests that.
+        next_version()
+        if plan.versions
+        else patch.object(levels, "LEVEL", levels.LEVEL + plan.seed % 2),
+        patch.object(limits, "RELEASED_PER_STEP_MAX", 1)
+        if plan.slow_ends
+        else contextlib.nullcontext(),
     ):
         return _simulate(plan, trace or Trace())
 

@@ -115,7 +115,7 @@ class Timeline:
         self._drift = drift
         self._served = served
         self.checkers = checkers
-        self.machine = Machine()
+        self.machine = Machine(level=1)
         self._digests: list[object] = [None, self.machine.digest]
         self._asked: dict[RequestId, int] = {}
         self._answers: dict[RequestId, tuple[Outcome, int]] = {}
@@ -291,7 +291,7 @@ class Timeline:
                 self._commands.setdefault(
                     name, command.command if isinstance(command, Undo) else command
                 )
-                is_renewal = command is not None and command.renews and self.machine.core.level >= 2
+                is_renewal = command is not None and command.renews
                 if request.key is not None and not is_renewal and type(command) is not ChangeTtl:
                     self._keys[name] = request.key, request.applied
 
@@ -440,13 +440,12 @@ class Timeline:
         self, index: int, request: RequestId, first: Outcome, outcome: Outcome
     ) -> list[tuple[RequestId, str]]:
         """Check the outcome of a request with a known key, and return the session that it renews."""
-        is_current = self.machine.core.level >= 2
-        if not (_is_repeat(first, outcome) if is_current else first == outcome):
+        if not _is_repeat(first, outcome):
             key = self._keys[request][0]
             self._complain(
                 "exactly once", f"key {key} had the outcome {first}, now {outcome} at {index}"
             )
-        if is_current and isinstance(outcome, SessionOpened):
+        if isinstance(outcome, SessionOpened):
             return [(request, outcome.session)]
         return []
 

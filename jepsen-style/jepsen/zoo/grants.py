@@ -51,11 +51,11 @@ def _force_is_forgotten() -> Off:
 
 
 def _claim_ends_with_ticket() -> Off:
-    return edited(TicketStore, "_drop", ("core.level >= 2", "False"))
+    return edited(TicketStore, "_drop", ("not claimant.sweep_ms", "False"))
 
 
 def _same_claim_twice() -> Off:
-    return edited(Tickets, "_find", ("core.level >= 2", "False"))
+    return edited(Tickets, "_find", ("if entry.another:", "if entry.another and wanted is None:"))
 
 
 @contextmanager

@@ -30,9 +30,8 @@ from coterie.machine.primitives.locks import records as book_module
 from coterie.machine.primitives.locks.locks import Locks
 from coterie.machine.primitives.locks.multilocks import MultiLocks
 from coterie.machine.primitives.locks.records import Lock, LockTable, MultiLockWait, Wants
-from coterie.machine.primitives.rooms import WindowStep
 from coterie.machine.primitives.rooms.gate import Gate
-from coterie.machine.primitives.rooms.room import Room, WindowTimer
+from coterie.machine.primitives.rooms.room import Room, WindowStep, WindowTimer
 from coterie.machine.primitives.rooms.rooms import Rooms
 from coterie.machine.primitives.semaphores import Semaphore, Semaphores
 from coterie.machine.primitives.tasks import tasks as tasks_module

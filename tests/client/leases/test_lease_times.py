@@ -10,7 +10,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
 
-from coterie.api.schema.levels import LEVEL
 from coterie.client.aio import Client
 from coterie.client.jobs import Job
 from coterie.client.leases.renewer import LeaseRenewer
@@ -44,11 +43,10 @@ class LossyProxy(Proxy):
         return self.losses < 0
 
 
-@pytest.fixture(params=[1, LEVEL])
-async def proxy(request: pytest.FixtureRequest) -> AsyncIterator[LossyProxy]:
-    """The network of each test. At feature level 1, a repeat gets the first response unchanged."""
+@pytest.fixture
+async def proxy() -> AsyncIterator[LossyProxy]:
+    """The network of each test."""
     node = LocalNode()
-    node.machine.level = request.param
     gateway = Gateway(node, GatewaySettings(linger_ms=20))
     await gateway.start("127.0.0.1", 0)
     async with LossyProxy(node, gateway) as proxy:

@@ -94,7 +94,7 @@ async def test_a_wait_has_several_polls(client: Client, monkeypatch: pytest.Monk
 
 
 async def test_retry_all_dead_jobs(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "JOBS_RETRIED_PER_ENTRY_MAX", {2: 2})
+    monkeypatch.setattr(limits, "JOBS_RETRIED_PER_ENTRY_MAX", 2)
     tube = client.tube("t")
     await tube.configure(group_limit=5)
     await tube.put_many(["x"] * 5, group="g", dead_letter={"tube": "failed", "after": 1})

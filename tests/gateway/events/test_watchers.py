@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 from coterie.api import limits
-from coterie.api.schema.levels import LEVEL
 from coterie.client.rpc.requests import path_of
 from coterie.gateway.events.matching import END, EntryEvents, Filter, event_fields, keys_of
 from coterie.gateway.events.watchers import CHUNK_BYTES_MAX, NOTIFY_EVERY_S, Hub, Watcher
@@ -37,7 +36,7 @@ class Member:
     """A node with an event log, which applies entries at its own pace."""
 
     def __init__(self, log: list[tuple[int, LogEntry]]) -> None:
-        self.machine = Machine(level=LEVEL)
+        self.machine = Machine()
         self._log = log
         self._at = 0
         self._heard: list[Callable[[], None]] = []
@@ -139,7 +138,7 @@ async def test_a_client_that_changes_nodes_gets_all_events(
     rng = random.Random(f"{seed}/{number}")
     loop = asyncio.get_running_loop()
     log: list[tuple[int, LogEntry]] = []
-    whole, walk = Machine(level=LEVEL), Walk(rng, several=0.3)
+    whole, walk = Machine(), Walk(rng, several=0.3)
     members = [Member(log) for _ in range(3)]
     hubs = [Hub(cast(NodeApi, member), loop, watchers_max=100) for member in members]
     clients = [Client(wanted) for wanted in FILTERS for _ in range(2)]
@@ -286,7 +285,7 @@ def test_events_have_paths_of_the_api(
 @pytest.mark.parametrize("number", range(8))
 def test_all_events_can_be_encoded(number: int, seed: int) -> None:
     """Their own members do not replace the common ones."""
-    walk, machine = AllWalk(random.Random(seed * 100 + number)), Machine(level=LEVEL)
+    walk, machine = AllWalk(random.Random(seed * 100 + number)), Machine()
     common = {*event_fields(1, 0, Event("", "lock", ""))}
     received = 0
     for index in range(1, 200):

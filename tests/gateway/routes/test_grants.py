@@ -308,7 +308,7 @@ async def test_a_cancelled_upgrade_does_not_release_the_lock(api: Api) -> None:
 async def test_the_end_of_a_large_session_is_pushed_before_its_first_release(api: Api) -> None:
     channel = await ChannelClient.open(api)
     session = await channel.session()
-    for number in range(limits.RELEASED_PER_STEP_MAX[2] + 1):
+    for number in range(limits.RELEASED_PER_STEP_MAX + 1):
         await api.acquire(f"x{number}", session)
     await channel.pushes()
     await api.delete(f"/v1/sessions/{session}")

@@ -213,7 +213,7 @@ async def test_a_closed_session_holds_nothing(
     any_api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also if it ends in several steps."""
-    monkeypatch.setattr(limits, "RELEASED_PER_STEP_MAX", {2: 1})
+    monkeypatch.setattr(limits, "RELEASED_PER_STEP_MAX", 1)
     session = await any_api.open()
     for number in range(30):
         await any_api.acquire(f"lock-{number}", session)

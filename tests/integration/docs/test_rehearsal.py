@@ -1,4 +1,4 @@
-"""Run the page "Maintenance rehearsal" with the last release and this version."""
+"""Run the page "Maintenance rehearsal" with this version and a later one."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from jepsen.ports import claimed_ports
+from jepsen.versions import LATER, copy_with
 from tests.docs.pages import ROOT, blocks_of, text_of
 from tests.integration.docs.examples import Place, run_console
 from tests.integration.docs.shell import Shell
-from tests.integration.releases import install_release
 
 PAGE = "rehearsal.md"
 PORTS = [str(first + number) for first in (7100, 7200) for number in range(1, 7)]
@@ -22,9 +22,9 @@ PORTS = [str(first + number) for first in (7100, 7200) for number in range(1, 7)
 @pytest.mark.alone
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
 async def test_the_rehearsal_works(tmp_path: Path) -> None:
-    """`old` is the release, and `new` is this version."""
-    install(tmp_path / "old", install_release("0.2.0", tmp_path / "release"))
-    install(tmp_path / "new", ROOT / "cluster")
+    """`old` is this version, and `new` is a changed copy."""
+    install(tmp_path / "old", ROOT / "cluster")
+    install(tmp_path / "new", copy_with(tmp_path / "later", LATER))
     with contextlib.ExitStack() as claims:
         ports = map(str, claimed_ports(len(PORTS), claims))
         place = Place(dict(zip(PORTS, ports, strict=True)))

@@ -32,7 +32,6 @@ from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted, ReleaseLoc
 from coterie.api.revocations import Revoked
 from coterie.api.rooms import DeleteRoom, SetRoom
 from coterie.api.schema.base import Command, MemoryShareUsed, Outcome, QueueFull, Refusal
-from coterie.api.schema.levels import LEVEL
 from coterie.api.semaphores import AcquireSemaphore, DeleteSemaphore, SetSemaphore
 from coterie.api.sessions import (
     CloseSession,
@@ -89,8 +88,8 @@ class Client:
 
 @pytest.fixture
 def drive(monkeypatch: pytest.MonkeyPatch) -> Drive:
-    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", {2: POOL // 128})
-    drive = Drive(Machine(level=LEVEL))
+    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", POOL // 128)
+    drive = Drive()
     drive.memory_pool = POOL
     return drive
 
@@ -107,8 +106,8 @@ def test_accounts_follow_the_objects(
 ) -> None:
     """They count every named object, equal those of a snapshot, and end with the last object."""
     monkeypatch.setattr(all_walk, "PRINCIPALS", ("ann", "bob", "root"))
-    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", {2: 4_000})
-    walk, machine = all_walk.AllWalk(walk_rng(seed, number)), Machine(level=LEVEL)
+    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", 4_000)
+    walk, machine = all_walk.AllWalk(walk_rng(seed, number)), Machine()
     walk.memory_pool, accounts = 80_000 * (number % 2), machine.core.accounts
     for index in range(1, 301):
         walk.pass_time(machine)
@@ -223,7 +222,7 @@ def test_a_principal_gets_half_of_the_real_memory(
     """Whatever it creates. The estimate includes some room for the allocator."""
     monkeypatch.setattr(limits, "EVENTS_KEPT_MAX", 0)
     monkeypatch.setattr(history, "GRANTS_KEPT_MAX", 1)
-    drive.machine = Machine(level=LEVEL)
+    drive.machine = Machine()
     drive.ask(
         SetSemaphore("s", 10**6), SetSemaphore("closed", 0), CreateFifo("f", HOUR, HOUR, HOUR, HOUR)
     )
@@ -307,7 +306,7 @@ def test_data_counts_for_the_principal_that_replaces_it(drive: Drive) -> None:
 
 def test_keys_get_a_quarter_of_the_pool(drive: Drive, monkeypatch: pytest.MonkeyPatch) -> None:
     """They do not use up the share of their principal, and do not push out the keys of others."""
-    monkeypatch.setattr(limits, "KEYS_MEMORY_MIN", {2: 0})
+    monkeypatch.setattr(limits, "KEYS_MEMORY_MIN", 0)
     ann, bob = Client(drive, "ann"), Client(drive, "bob")
     first, used = bob.send(PutJob("t", b""), key="first"), ann.used
     for number in range(1_500):
@@ -362,7 +361,7 @@ def test_long_texts_shorten_events_and_history(
 ) -> None:
     monkeypatch.setattr(history, "GRANTS_KEPT_MAX", 100)
     monkeypatch.setattr(limits, "EVENT_BYTES_MIN", 0)
-    machine = drive.machine = Machine(level=LEVEL)
+    machine = drive.machine = Machine()
     ann, name = Client(drive, "ann"), "x" * 196 + "🔒"
     for _ in range(100):
         granted = ann.send(AcquireLock(ann.session, name))
@@ -377,7 +376,7 @@ def test_all_sessions_of_a_principal_are_revoked_in_steps(
     force: bool, drive: Drive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without force, they keep their grants. Later sessions, and those of others, are not affected."""
-    monkeypatch.setattr(limits, "SESSIONS_EXAMINED_PER_STEP_MAX", {2: 3})
+    monkeypatch.setattr(limits, "SESSIONS_EXAMINED_PER_STEP_MAX", 3)
     ann, bob, root = (Client(drive, name) for name in ("ann", "bob", "root"))
     ann.send(AcquireLock(ann.session, "l"))
     last = [ann.open() for _ in range(5)][-1]

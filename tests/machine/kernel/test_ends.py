@@ -14,7 +14,6 @@ from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.sessions import CloseSession, KeepAlive
 from coterie.api.tasks import NewTask, PutTasks, Work
 from coterie.api.tickets import ClaimTicket, IssueTicket
-from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
 from tests.machine.snapshots import load_checked
 from tests.machine.test_all import objects
@@ -42,7 +41,7 @@ ACQUIRE: dict[str, Callable[[str, str], list[Command]]] = {
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "RELEASED_PER_STEP_MAX", {2: STEP})
+    monkeypatch.setattr(limits, "RELEASED_PER_STEP_MAX", STEP)
 
 
 def holder(drive: Drive, number: int, kind: str = "locks") -> str:
@@ -61,10 +60,13 @@ def size(drive: Drive, session: str) -> int:
 
 @pytest.mark.parametrize("why", ["closed", "expired"])
 @pytest.mark.parametrize("kind", ACQUIRE)
-def test_the_steps_have_the_result_of_one_step(kind: str, why: str) -> None:
-    """Level 1 is the model. A snapshot is loaded before each step, and the last step has the event."""
-    model, drive = Drive(Machine(level=1)), Drive(Machine(level=3))
-    for each in (model, drive):
+def test_the_steps_have_the_result_of_one_step(
+    kind: str, why: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A snapshot is loaded before each step, and the last step has the event."""
+    model, drive = Drive(), Drive()
+    for each, step in ((model, 1_000), (drive, STEP)):
+        monkeypatch.setattr(limits, "RELEASED_PER_STEP_MAX", step)
         session = holder(each, 10, kind)
         each.ask(CloseSession(session), now_ms=1_000 if why == "expired" else 0)
     assert size(model, session) == 0
@@ -76,14 +78,11 @@ def test_the_steps_have_the_result_of_one_step(kind: str, why: str) -> None:
         assert drive.one(KeepAlive(session)) == SessionExpired(session)
         assert size(drive, session) == max(0, before - STEP)
     assert drive.machine.core.events[0].what == why
-    model.machine.level = 2
-    for job in model.machine.jobs.store.jobs.values():
-        job.counters.ready_ms = model.machine.now_ms  # Level 1 does not store it.
     assert objects(drive.machine) == objects(model.machine)
 
 
 def test_an_ending_session_is_skipped_in_a_queue() -> None:
-    drive = Drive(Machine(level=3))
+    drive = Drive()
     large, (first, last) = holder(drive, 10), drive.open(1_000, 1_000)
     grant = drive.one(AcquireLock(first, "door"))
     assert isinstance(grant, LockGranted)
@@ -95,8 +94,8 @@ def test_an_ending_session_is_skipped_in_a_queue() -> None:
 
 def test_many_closes_are_spread_over_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     """A small session still ends in one step, and does not wait for the end of a large one."""
-    monkeypatch.setattr(limits, "EXPIRED_PER_ENTRY_MAX", {2: 4})
-    drive = Drive(Machine(level=3))
+    monkeypatch.setattr(limits, "EXPIRED_PER_ENTRY_MAX", 4)
+    drive = Drive()
     sessions = [holder(drive, number) for number in (10, 3, 3, 3)]
     drive.ask(*map(CloseSession, sessions))
     for expected in ([10, 0, 3, 3], [7, 0, 3, 3], [7, 0, 0, 3], [7, 0, 0, 0], [4, 0, 0, 0]):

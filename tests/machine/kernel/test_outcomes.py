@@ -27,7 +27,6 @@ from coterie.api.sessions import KeepAlive, OpenSession, SessionOpened
 from coterie.client.rpc.requests import new_key
 from coterie.machine.kernel.entry import Group, LogRequest, Origin, RequestId
 from coterie.machine.kernel.outcomes import RequestMemory, size_of
-from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
 from tests.machine.snapshots import load_checked, reloaded
 
@@ -382,29 +381,31 @@ class TestKeys:
         drive.at(2 * DAY_MS)
         assert drive.machine.requests.key_bytes == 0
 
-    @pytest.mark.parametrize("level", [1, 2])
     def test_a_client_with_many_keys_does_not_push_out_those_of_others(
-        self, level: int, monkeypatch: pytest.MonkeyPatch
+        self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """At level 2, the oldest key of the principal with the most keys is dropped."""
+        """The oldest key of the principal with the most keys is dropped."""
         monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 6)
-        drive = Drive(Machine(level=level))
+        drive = Drive()
         for key in ("1 ann", "2 ann", "3", *(f"{number} bob" for number in range(10)), "4 ann"):
             drive.ask(PutJob("mail", b""), key=key, fingerprint=b"f")
             drive = Drive(load_checked(drive.machine.dump()))
             drive.seqs["n1", 1] = 100 + drive.machine.index
-        kept = {
-            1: ["5 bob", "6 bob", "7 bob", "8 bob", "9 bob", "4 ann"],
-            2: ["1 ann", "2 ann", "3", "8 bob", "9 bob", "4 ann"],
-        }
-        assert list(drive.machine.requests.keys) == kept[level]
+        assert list(drive.machine.requests.keys) == [
+            "1 ann",
+            "2 ann",
+            "3",
+            "8 bob",
+            "9 bob",
+            "4 ann",
+        ]
 
     def test_a_client_with_large_outcomes_does_not_push_out_those_of_others(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """The principal with the most bytes loses its oldest key, even if another one has more keys."""
         monkeypatch.setattr(limits, "IDEMPOTENCY_BYTES_MAX", 3_000)
-        drive = Drive(Machine(level=3))
+        drive = Drive()
         for number in range(5):
             drive.ask(PutJob("other", b""), key=f"{number} ann", fingerprint=b"f")
         for number in range(5):
@@ -427,7 +428,7 @@ class TestKeys:
                     most = min(counts, key=lambda name: (-counts[name], name))
                     del keys[next(known for known in keys if known[-1] == most)]
                 keys[key] = None
-                memory.settle_key(key, None, Void(), step, step, level=2)
+                memory.settle_key(key, None, Void(), step, step)
                 assert list(memory.keys) == list(keys)
         memory.forget_keys(10 * DAY_MS)
         assert not memory.keys

@@ -137,7 +137,6 @@ class JobTables(PrimitiveModel):
     wall_ms: int = 0  # For the next entry.
     kicks_left: int = 0
     purges_left: int = 0
-    level: int = 1
 
     def job(self, job_id: int) -> ModelJob | None:
         """Return the job with this id."""
@@ -462,7 +461,7 @@ class JobModel(JobTables):
 
     def note_ready(self, job: ModelJob) -> None:
         """Store when a job with a history became ready."""
-        if job.state == "ready" and self.level >= 2 and (job.until_ms or job.kicks or job.buries):
+        if job.state == "ready" and (job.until_ms or job.kicks or job.buries):
             job.ready_ms = self.time_ms
 
     def fail(self, job: ModelJob, why: Failure, traceback: str | None = None) -> None:
@@ -476,7 +475,7 @@ class JobModel(JobTables):
 
     def counted(self, job: ModelJob) -> int:
         """Return the failures that count towards a limit."""
-        return job.recent_failures if self.level >= 2 else job.failures
+        return job.recent_failures
 
     def back(
         self, job: ModelJob, delay_ms: int = 0, date_ms: int | None = None, *, has_failed: bool

@@ -1,4 +1,4 @@
-"""A plain model of tickets at feature level 2: permanent ones, labels, counts, priorities and drains.
+"""A plain model of tickets: permanent ones, labels, counts, priorities and drains.
 
 It has no indexes, and decides from the whole queue each time. `ticket_model.py` covers issuers.
 """

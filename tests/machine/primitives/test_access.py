@@ -27,7 +27,6 @@ from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted, ReleaseLoc
 from coterie.api.primitives import COLLECTIONS
 from coterie.api.rooms import DeleteRoom, SetRoom
 from coterie.api.schema.base import Command, Outcome, QueueFull, Refusal
-from coterie.api.schema.levels import RaiseLevel
 from coterie.api.semaphores import SetSemaphore
 from coterie.api.tasks import NewTask, PutTasks
 from coterie.api.tickets import IssueTicket
@@ -66,7 +65,6 @@ def test_roles_and_tokens_can_be_set_read_and_deleted() -> None:
     """A token expires after its TTL, by the wall clock."""
     drive = Drive()
     machine = drive.machine
-    drive.one(RaiseLevel(2, ""))
     assert drive.one(SetToken("a7", DIGEST, "worker", ("reader", "mailer"))) == RoleNotFound(
         "mailer"
     )
@@ -100,9 +98,8 @@ CREATE: dict[str, Callable[[str], Command]] = {
 
 
 def driven() -> Drive:
-    """Return a machine at level 2 with a session."""
+    """Return a machine with a session."""
     drive = Drive()
-    drive.one(RaiseLevel(2, ""))
     drive.open(60_000)
     return drive
 

@@ -58,7 +58,6 @@ from coterie.api.schema.base import (
     StaleToken,
     Withdrawn,
 )
-from coterie.api.schema.levels import RaiseLevel
 from coterie.api.sessions import CloseSession, OpenSession, SessionOpened, SessionWait
 from coterie.machine.kernel.entry import LogEntry
 from coterie.machine.machine import Machine
@@ -582,7 +581,6 @@ class TestFailures:
     def test_failures_count_from_the_last_kick_or_move(self) -> None:
         """The job still shows all of them, and its last error."""
         drive = Drive()
-        drive.one(RaiseLevel(2, ""))
         job, token = held(drive, dead_letter=DeadLetter("dead", 2))
         drive.one(BuryJob(job, token, error=FAILURE))
         drive.one(KickJob(job))

@@ -66,8 +66,8 @@ WAITS_MS = (0, 0, 10, 60, 300)
 class Walk:
     """Random entries of one node, which learns ids and tokens from the answers."""
 
-    def __init__(self, rng: random.Random, level: int = 2) -> None:
-        self.level = level
+    def __init__(self, rng: random.Random, *, is_basic: bool = False) -> None:
+        self.is_basic = is_basic
         self.rng = rng
         self.now_ms = 0
         self.offset_ms = 10_000
@@ -96,9 +96,9 @@ class Walk:
         return made
 
     def command(self) -> Command:
-        """Return a command that the feature level has."""
-        rng, command = self.rng, self.first_level_command()
-        if self.level < 2:
+        """Return a command; unless the walk is basic, also with groups, rates and results."""
+        rng, command = self.rng, self.basic_command()
+        if self.is_basic:
             return command
         if (draw := rng.random()) < 0.06:
             rate = Rate(rng.choice((1, 2, 3)), rng.choice((10, 30))) if rng.random() < 0.4 else None
@@ -117,7 +117,7 @@ class Walk:
                 return replace(command, traceback=rng.choice((None, "line 7")))
         return command
 
-    def first_level_command(self) -> Command:
+    def basic_command(self) -> Command:
         rng = self.rng
         draw = rng.random()
         if draw < 0.06 or not self.sessions:
@@ -227,7 +227,7 @@ def short_ttrs(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reservations that run out within a walk, and a kick that is bounded."""
     monkeypatch.setattr(limits, "JOB_TTR_MS_MIN", 10)
     monkeypatch.setattr(limits, "JOBS_KICKED_PER_ENTRY_MAX", 5)
-    monkeypatch.setattr(limits, "JOBS_RETRIED_PER_ENTRY_MAX", {2: 5})
+    monkeypatch.setattr(limits, "JOBS_RETRIED_PER_ENTRY_MAX", 5)
     monkeypatch.setattr(limits, "JOBS_PURGED_PER_ENTRY_MAX", 3)
     monkeypatch.setattr(limits, "JOB_DATE_MARGIN_MS", 5)
 
@@ -280,7 +280,6 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
 def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, their order, all views and all deadlines are equal."""
     walk, machine, model = Walk(walk_rng(seed, number)), Machine(), JobModel()
-    machine.level = model.level = walk.level = 2 if number % 3 else 1
     index = 0
     for _ in range(ENTRIES):
         index += walk.rng.choice((1, 1, 9))
@@ -297,7 +296,6 @@ def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
 def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> None:
     """Also when the machine is loaded from a snapshot after every entry."""
     walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(), JobModel()
-    machine.level = model.level = walk.level = 2 - number % 2
     for index in range(1, ENTRIES + 1):
         made = walk.entry(machine.next_deadline_ms())
         responses = applied(machine, index, walk, made)
@@ -311,7 +309,7 @@ def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> Non
 @pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
-    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(level=3), Machine(level=3)
+    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(), Machine()
     moves = set(walk.rng.sample(range(ENTRIES), 6))
     for index in range(1, ENTRIES + 1):
         made = walk.entry(steady.next_deadline_ms())
@@ -392,7 +390,7 @@ class Invariants:
 @pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_the_invariants_of_jobs_hold_on_every_walk(number: int, seed: int) -> None:
     """No job is lost, early, reserved after its cancel, or held twice; no waiter is stuck."""
-    walk, machine, invariants = Walk(walk_rng(seed, number), level=1), Machine(), Invariants()
+    walk, machine, invariants = Walk(walk_rng(seed, number), is_basic=True), Machine(), Invariants()
     asked: dict[int, Command] = {}
     for index in range(1, ENTRIES + 1):
         made = walk.entry(machine.next_deadline_ms())
@@ -406,7 +404,7 @@ def test_the_walks_cover_every_outcome() -> None:
     """All types of outcomes occur in the walks."""
     met: set[str] = set()
     for number in WALKS:
-        walk, machine = Walk(walk_rng(0, number)), Machine(level=3)
+        walk, machine = Walk(walk_rng(0, number)), Machine()
         for index in range(1, ENTRIES + 1):
             made = walk.entry(machine.next_deadline_ms())
             responses = applied(machine, index, walk, made)

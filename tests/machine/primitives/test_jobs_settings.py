@@ -37,7 +37,7 @@ from tests.machine.snapshots import reloaded
 
 @pytest.fixture
 def drive() -> WallDrive:
-    return WallDrive(Machine(level=3))
+    return WallDrive(Machine())
 
 
 def kept(drive: Drive) -> list[int]:
@@ -146,7 +146,7 @@ class TestFinishedJobs:
     def test_an_entry_removes_a_limited_number(
         self, drive: Drive, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(limits, "FINISHED_EXPIRED_PER_ENTRY_MAX", {2: 2})
+        monkeypatch.setattr(limits, "FINISHED_EXPIRED_PER_ENTRY_MAX", 2)
         drive.ask(*(put(keep_ms=100) for _ in range(3)), *map(CancelJob, (1, 2, 3)))
         assert [kept(drive) for now_ms in (99, 100, 101) if not drive.at(now_ms)] == [
             [1, 2, 3],

@@ -90,7 +90,7 @@ class TestAcquire:
         first, second = drive.open(1000, 1000)
         drive.ask(exclusive(first), AcquireLock(second, "gate"))
         drive.ask(exclusive(second, wait_ms=100))
-        full = QueueFull("things of a session", 2)  # As in the digests of release 0.2.0.
+        full = QueueFull("objects of a session", 2)
         assert drive.one(AcquireLock(second, "hatch")) == full
         assert "the limit of 2 objects of a session" in full.detail()
         assert isinstance(drive.one(AcquireLock(second, "gate")), LockGranted)

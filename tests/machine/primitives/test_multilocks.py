@@ -414,8 +414,8 @@ def test_names_inside_are_bounded_as_all_names_are() -> None:
 
 
 def test_a_shared_holder_that_also_waits_is_never_upgraded() -> None:
-    """Version 0.3.0 could write such a state. It then granted exclusive mode beside the other holder."""
-    drive = Drive(Machine(level=3))
+    """A node also loads a wrong state. It must not grant exclusive mode beside the other holder."""
+    drive = Drive()
     reader, second, writer, waiter = drive.open(*[60_000] * 4)
     _, own = drive.ask(AcquireLock(reader, "a", True), AcquireLock(second, "a", True))
     drive.ask(AcquireLock(writer, "a", wait_ms=100), AcquireLock(waiter, "a", True, wait_ms=900))
@@ -425,13 +425,3 @@ def test_a_shared_holder_that_also_waits_is_never_upgraded() -> None:
     assert summary(drive.machine) == ['lock "a": expected that no holder waits for it']
     assert drive.at(100)[-1] == own
     assert summary(drive.machine) == []
-
-
-def test_an_overtaken_wait_keeps_its_effect_in_the_log_of_version_0_3_0() -> None:
-    """Its grant was wrong, but used a token. Without it, all later sessions would get other ids."""
-    drive = Drive(Machine(level=2))
-    reader, writer, session = drive.open(*[60_000] * 3)
-    drive.one(AcquireLock(reader, "a", True))
-    drive.ask(AcquireLock(writer, "a", wait_ms=100), AcquireLock(session, "a", True, wait_ms=900))
-    (own,) = drive.one(AcquireLocks(session, both("a", shared=True), priority=-1)).locks
-    assert drive.at(100)[-1] == LockGranted("a", session, own.token + 1, False)

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.rooms import ConfirmPlace, JoinRoom, PlaceConfirmed, RoomInUse, SetRoom
-from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.rooms.lottery import Lottery
@@ -49,7 +48,7 @@ class Bench:
     """A machine with the room "r". Wall time is cluster time."""
 
     def __init__(self, settings: SetRoom) -> None:
-        self.machine, self.settings = Machine(level=levels.LEVEL), settings
+        self.machine, self.settings = Machine(), settings
         self.do(settings)
 
     @property
@@ -179,7 +178,7 @@ def test_a_gate_behaves_like_the_model(number: int, seed: int) -> None:
 @pytest.mark.parametrize("number", mostly_long(range(scaled(20))))
 def test_no_place_goes_back_and_a_closed_room_admits_none(number: int, seed: int) -> None:
     walk, order = GateWalk(walk_rng(seed, number)), ("waiting", "active", "expired")
-    walk.machine = Machine(level=levels.LEVEL)
+    walk.machine = Machine()
     seen: dict[tuple[int, int], int] = {}
     for index in range(1, 200):
         asked = walk.entry(walk.machine.next_deadline_ms())[:1]

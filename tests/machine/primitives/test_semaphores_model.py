@@ -11,7 +11,6 @@ import pytest
 from msgspec.structs import replace
 
 from coterie.api.schema.base import Command, Outcome, Queued
-from coterie.api.schema.levels import LEVEL
 from coterie.api.semaphores import (
     AcquireSemaphore,
     DeleteSemaphore,
@@ -75,7 +74,7 @@ def test_semaphores_behave_like_the_model(number: int, seed: int) -> None:
     """All outcomes, views and deadlines equal those of the model."""
     walk, machine, model = (
         SemaphoreWalk(walk_rng(seed, number)),
-        Machine(level=LEVEL),
+        Machine(),
         SemaphoreModel(),
     )
     for _ in range(ENTRIES):
@@ -93,7 +92,7 @@ def test_semaphores_behave_like_the_model(number: int, seed: int) -> None:
 @pytest.mark.parametrize("number", mostly_long(WALKS))
 def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
-    check_snapshots(SemaphoreWalk(walk_rng(seed, number)), LEVEL)
+    check_snapshots(SemaphoreWalk(walk_rng(seed, number)))
 
 
 @pytest.mark.parametrize("number", mostly_long(WALKS))
@@ -101,7 +100,7 @@ def test_no_grant_ever_goes_over_the_limit(number: int, seed: int) -> None:
     """Check by the events: capacity, conservation, one end per grant, increasing tokens."""
     walk, machine, checker = (
         SemaphoreWalk(walk_rng(seed, number)),
-        Machine(level=LEVEL),
+        Machine(),
         EventChecker(),
     )
     for _ in steps(walk, machine):
@@ -173,7 +172,7 @@ def test_the_walks_cover_every_outcome() -> None:
     """All types of outcomes of semaphores occur in the walks."""
     met: set[str] = set()
     for number in WALKS:
-        for outcomes in steps(SemaphoreWalk(walk_rng(0, number)), Machine(level=LEVEL)):
+        for outcomes in steps(SemaphoreWalk(walk_rng(0, number)), Machine()):
             met.update(type(outcome).__name__ for outcome in outcomes)
     assert met >= {
         Queued.__name__,
@@ -195,6 +194,6 @@ def test_the_walks_cover_every_outcome() -> None:
 @pytest.mark.parametrize("number", mostly_long(range(scaled(8))))
 def test_a_check_predicts_the_refusal_of_a_command(number: int, seed: int) -> None:
     """The check of a command predicts its refusal, and changes nothing."""
-    machine = Machine(level=LEVEL)
+    machine = Machine()
     successes = {"SemaphoreSet", "SemaphoreDeleted", "UnitsGranted", "UnitsReleased"}
     check_predictions(SemaphoreWalk(walk_rng(seed, number)), machine, machine.semaphores, successes)

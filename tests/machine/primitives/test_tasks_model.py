@@ -924,9 +924,8 @@ class Model:
 class Walk:
     """Random entries with ids and tokens from earlier outcomes."""
 
-    def __init__(self, rng: random.Random, level: int = 2) -> None:
+    def __init__(self, rng: random.Random) -> None:
         self.rng = rng
-        self.level = level
         self.some_are_choosy = rng.random() < 0.5
         self.now_ms = 0
         self.wall_ms = 10_000_000
@@ -1046,7 +1045,7 @@ class Walk:
         jobs = tuple(
             (new.id, JobTemplate("mail", key=rng.choice((None, "k1"))))
             for new in tasks
-            if self.level >= 2 and new.schedule and rng.random() < 0.3
+            if new.schedule and rng.random() < 0.3
         )
         return PutTasks(pool, tuple(tasks), rng.random() < 0.15, cap, give_back, jobs or None)
 
@@ -1201,9 +1200,9 @@ class Invariants:
 
 def walked(number: int, seed: int, entries: int = ENTRIES) -> set[str]:
     """Run a walk, and return the types of its outcomes."""
-    walk = Walk(walk_rng(seed, number), level=1 + number % 2)
+    walk = Walk(walk_rng(seed, number))
     machine, model, invariants = (
-        Machine(level=walk.level),
+        Machine(),
         Model(),
         Invariants(walk.some_are_choosy),
     )

@@ -25,7 +25,6 @@ from coterie.api.tickets import (
     RevokeTicket,
     TicketClaimed,
 )
-from coterie.machine.machine import Machine
 from coterie.machine.undo import undo
 from tests.machine.drive import Drive
 from tests.machine.primitives.lab_model import Device, LabModel, Waiting
@@ -39,7 +38,7 @@ ANDROID, IOS, FAST = ("os", "android"), ("os", "ios"), ("speed", "fast")
 @pytest.fixture
 def drive() -> Drive:
     """Return a machine with the permanent tickets a and b."""
-    drive = Drive(Machine(level=3))
+    drive = Drive()
     drive.ask(*(IssuePermanentTicket(LAB, name) for name in "ab"))
     return drive
 
@@ -51,7 +50,7 @@ def claim(drive: Drive, **fields: Any) -> Any:
 
 def release(drive: Drive, claimed: TicketClaimed) -> list[TicketClaimed]:
     """Release, and return the grants of waiters."""
-    outcomes = drive.ask(*undo(claimed, level=2))
+    outcomes = drive.ask(*undo(claimed))
     return [one for one in outcomes if isinstance(one, TicketClaimed)]
 
 
@@ -211,7 +210,7 @@ def test_the_queue_behaves_like_the_model(
 ) -> None:
     """The indexes are also those that a snapshot gives."""
     monkeypatch.setattr(limits, "POSITION_KEPT_MS", 0)  # The other model has kept positions.
-    rng, drive, model = walk_rng(seed, number), Drive(Machine(level=3)), LabModel()
+    rng, drive, model = walk_rng(seed, number), Drive(), LabModel()
     drive.principal = "ann"
     sessions = drive.open(*[HOUR_MS] * 4)
     for step in range(200):

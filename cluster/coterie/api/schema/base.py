@@ -319,7 +319,6 @@ class NotHolder(Refusal, frozen=True, tag=12):
 class GrantEnded(Refusal, frozen=True, tag=180):
     """The request was granted earlier, but the grant has ended since."""
 
-    since: ClassVar[int] = 2
     code: ClassVar[str] = "grant_ended"
 
     kind: str
@@ -333,8 +332,8 @@ class GrantEnded(Refusal, frozen=True, tag=180):
         )
 
 
-SESSION_OBJECTS = "things of a session"
-"""`QueueFull.what` for the limit of a session. The text is part of digests, so it cannot change."""
+SESSION_OBJECTS = "objects of a session"
+"""`QueueFull.what` for the limit of a session."""
 
 
 class QueueFull(Refusal, frozen=True, tag=13):
@@ -352,14 +351,12 @@ class QueueFull(Refusal, frozen=True, tag=13):
     limit: int
 
     def detail(self) -> str:
-        what = "objects of a session" if self.what == SESSION_OBJECTS else self.what
-        return f"the limit of {self.limit} {what} is reached; try again later"
+        return f"the limit of {self.limit} {self.what} is reached; try again later"
 
 
 class MemoryShareUsed(Refusal, frozen=True, tag=184):
     """The principal has used up its share of the memory."""
 
-    since: ClassVar[int] = 2
     code: ClassVar[str] = "memory_share_exceeded"
     http_statuses: ClassVar[tuple[int, ...]] = (429,)
     retryable: ClassVar[bool] = True

@@ -23,7 +23,7 @@ import msgspec
 
 from coterie.api.schema.base import Command, Outcome
 
-LEVEL = 3
+LEVEL = 1
 """The newest level that this version reads."""
 
 LEAST = 1

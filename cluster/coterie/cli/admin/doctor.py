@@ -221,11 +221,7 @@ async def _clocks(urls: dict[str, str], timeout_ms: int) -> list[Finding]:
 
 def _show(findings: Sequence[Finding], output: str) -> None:
     if output in {"json", "yaml"}:
-        # The names of release 0.2.0.
-        rows = [
-            dict(zip(("check", "state", "found", "cure"), each, strict=True)) for each in findings
-        ]
-        click.echo(dump({"findings": rows}, output))
+        click.echo(dump({"findings": [each._asdict() for each in findings]}, output))
         return
     if output == "name":
         for each in findings:

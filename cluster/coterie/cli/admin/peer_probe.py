@@ -26,7 +26,7 @@ _HINTS = {
     Reason.CLUSTER: "use the same cluster name on both nodes, or correct the address",
     Reason.WRONG_NODE: "correct the addresses in peers: another node uses this address",
     Reason.ITSELF: "use a unique name for each node, and check the address in peers",
-    Reason.VERSION: "upgrade the older node: the two versions are too far apart",
+    Reason.VERSION: "run the same version on all nodes: these two cannot form a cluster",
 }
 
 

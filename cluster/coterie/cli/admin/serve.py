@@ -72,7 +72,6 @@ config_option = click.option(
 @click.command("serve", epilog=EPILOG)
 @config_option
 @click.option("--print-config", is_flag=True, help="Print every setting with its source, and exit.")
-@click.option("--bootstrap", hidden=True)  # Of release 0.2.0; it is ignored with a warning.
 @output_option
 def command(file: Path | None, print_config: bool, output: str, **flags: Any) -> None:
     """Run one node of a cluster until SIGTERM or Ctrl-C.

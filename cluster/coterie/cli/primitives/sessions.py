@@ -125,7 +125,6 @@ GROUP = PrimitiveCommand(
                     metavar="SESSION...",
                 ),
             ),
-            # Without an Idempotency-Key: nodes of release 0.2.0 would return an old response.
             is_repeatable=True,
             success=lambda response: not response["expired"],
             columns=("session", "expires_in_ms", "alive", "revoked"),

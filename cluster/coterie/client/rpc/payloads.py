@@ -52,7 +52,7 @@ def result_of(data: Any) -> object:
     Raises:
         TypeError, ValueError: as `payload_of`, or it is too large.
     """
-    value, most = payload_of(data), JOB_RESULT_BYTES_MAX[2]
+    value, most = payload_of(data), JOB_RESULT_BYTES_MAX
     if not isinstance(data, bytes):
         data = data.encode() if isinstance(data, str) else msgspec.json.encode(value)
     if len(data) > most:
@@ -128,4 +128,4 @@ def traceback_of(error: BaseException | None) -> str | None:
     # A long message must not displace the frames.
     parts = traceback.format_exception(None, error, frames)
     text = "".join(part[:_MESSAGE_LENGTH_MAX].rstrip("\n") + "\n" for part in parts)
-    return text[-TRACEBACK_LENGTH_MAX[2] :].encode(errors="replace").decode()
+    return text[-TRACEBACK_LENGTH_MAX:].encode(errors="replace").decode()

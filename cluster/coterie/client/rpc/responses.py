@@ -27,7 +27,7 @@ class SessionsRenewed(Result, frozen=True, kw_only=True):
     """
 
     expired: list[str]
-    revoked: list[str] = []
+    revoked: list[str]
     alive: dict[str, int]
     holds_revisions: dict[str, int]
 
@@ -282,7 +282,7 @@ class ClaimedTicket(Result, frozen=True, kw_only=True):
     token: int
     issuer: str
     data: Any
-    labels: dict[str, str] = {}
+    labels: dict[str, str]
 
 
 class TicketClaimed(Result, frozen=True, kw_only=True):
@@ -299,7 +299,7 @@ class TicketClaimed(Result, frozen=True, kw_only=True):
     issuer: str
     data: Any
     tickets: list[ClaimedTicket] | None = []
-    labels: dict[str, str] = {}
+    labels: dict[str, str]
 
 
 class TicketDrained(Result, frozen=True, kw_only=True):
@@ -329,8 +329,8 @@ class TicketView(Result, frozen=True, kw_only=True):
     claim_token: int | None = None
     held_for_ms: int | None = None
     note: str | None = None
-    labels: dict[str, str] = {}
-    drained: bool | None = None
+    labels: dict[str, str]
+    drained: bool
 
 
 class ClaimWaiter(Result, frozen=True, kw_only=True):
@@ -459,7 +459,7 @@ class RoomSet(Result, frozen=True, kw_only=True):
     active_windows: int
     room_token: int
     opens_at_ms: int | None = None
-    paused: bool | None = None
+    paused: bool
 
 
 class RoomJoined(Result, frozen=True, kw_only=True):
@@ -556,7 +556,7 @@ class Reservation(Result, frozen=True, kw_only=True):
     failures: int
     dead_letter: DeadLetter | None = None
     group: str | None = None
-    keep_ms: int | None = None
+    keep_ms: int
 
 
 class Reserved(Result, frozen=True, kw_only=True):
@@ -637,9 +637,9 @@ class JobView(Result, frozen=True, kw_only=True):
     reserved_for_ms: int | None = None
     worker: str | None = None
     group: str | None = None
-    keep_ms: int | None = None
+    keep_ms: int
     traceback: str | None = None
-    result: Any | None = None
+    result: Any
 
 
 class TubeKicked(Result, frozen=True, kw_only=True):
@@ -696,13 +696,13 @@ class TubeView(Result, frozen=True, kw_only=True):
     paused_for_ms: int
     resumes_in_ms: int
     oldest_wait_ms: int | None = None
-    dead: int | None = None
+    dead: int
     oldest_ready_ms: int | None = None
     group_limit: int | None = None
     rate: Rate | None = None
-    keep_ms: int | None = None
-    groups: int | None = None
-    throttled_for_ms: int | None = None
+    keep_ms: int
+    groups: int
+    throttled_for_ms: int
     paused: bool
 
 
@@ -1031,7 +1031,7 @@ class NodeView(Result, frozen=True, kw_only=True):
     storage: Storage | None = None
     backup_at_ms: int | None = None
     access: bool | None = None
-    expired_certificates: list[str] = []
+    expired_certificates: list[str]
     round_trip_ms: int | None = None
     measured_round_trip_ms: int | None = None
     leader_priority: int | None = None
@@ -1060,10 +1060,10 @@ class ClusterView(Result, frozen=True, kw_only=True):
     ready: bool
     why_not_ready: str | None = None
     level: int
-    voters: list[str] = []
-    failures_tolerated: int | None = None
-    missing_connections: list[list[str]] = []
-    refusals: dict[str, str] = {}
+    voters: list[str]
+    failures_tolerated: int
+    missing_connections: list[list[str]]
+    refusals: dict[str, str]
     nodes: list[NodeView]
 
 

@@ -225,7 +225,7 @@ class NodeClient:
         if isinstance(reply, RequestFailed) or reply.outcome is None:
             return
         principal = "" if self._guard is None else self._guard.principal
-        for command in undo(reply.outcome, level=self.machine.level, has_key=has_key):
+        for command in undo(reply.outcome, has_key=has_key):
             self._node.issue(command, principal=principal)
 
 

@@ -141,7 +141,7 @@ ANYBODY: Final = Principal("", ("admin *",))
 
 
 class NotYetKnown(Problem):
-    """The request needs a token, a job or a feature level that this node does not have, or not yet."""
+    """The request needs a token or a job that this node does not have, or not yet."""
 
 
 class Principals:

@@ -46,8 +46,7 @@ class WorkerChecker:
 
     def retire(self, session: str, pool: str, principal: str) -> None:
         """Retire one worker."""
-        if self._node.machine.level >= RetireWorker.since:
-            self._node.issue(RetireWorker(session, pool), principal=principal)
+        self._node.issue(RetireWorker(session, pool), principal=principal)
 
     def _refresh(self, now_s: float) -> None:
         access = self._node.machine.access

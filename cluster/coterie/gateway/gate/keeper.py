@@ -26,7 +26,6 @@ from coterie.api.rooms import (
 from coterie.api.schema.base import Command, Outcome
 from coterie.errors import CoterieError, NoLeader
 from coterie.gateway.auth.passes import Admission, Passes
-from coterie.gateway.replies import Problem
 from coterie.gateway.replies.derived import problem_of
 from coterie.machine.primitives.rooms.room import Room
 from coterie.node.api import NodeApi
@@ -169,9 +168,6 @@ class Gatekeeper:
         passes: Passes,
         after_join: Callable[[Decision], None],
     ) -> Decision | None:
-        if self._node.machine.level < ConfirmPlace.since:
-            detail = "gates need feature level 2; run `coterie upgrade finish`"
-            raise Problem("upgrade_not_finished", detail)
         if self._joining >= WRITES_MAX:
             return _BUSY
         if address is not None and not self._count_join(room, address):

@@ -68,7 +68,7 @@ def _response_bytes_max(command: Command) -> int:
             copies = 1 + (command.count or 0)
             return copies * (_ESCAPED * limits.TICKET_DATA_BYTES_MAX + _ROW_BYTES)
         case Revoke():
-            return max(limits.REVOKED_GRANTS_MAX.values()) * _ROW_BYTES
+            return limits.REVOKED_GRANTS_MAX * _ROW_BYTES
     return 0
 
 

@@ -108,7 +108,7 @@ def delete(request: ParsedRequest) -> DeleteJob:
         return DeleteJob(job, body.token)
     if body.token is None:
         raise bad_request("result", "requires the token of the reservation")
-    result, is_text = to_bytes(body.result, "result", limits.JOB_RESULT_BYTES_MAX[2])
+    result, is_text = to_bytes(body.result, "result", limits.JOB_RESULT_BYTES_MAX)
     return DeleteJob(job, body.token, result, is_text)
 
 
@@ -157,7 +157,7 @@ def _traceback(body: ReleaseJobBody | BuryJobBody) -> str | None:
         raise bad_request("traceback", "requires an error")
     if not body.traceback:
         return None
-    return body.traceback[-limits.TRACEBACK_LENGTH_MAX[2] :]
+    return body.traceback[-limits.TRACEBACK_LENGTH_MAX :]
 
 
 def cancel_key(request: ParsedRequest) -> CancelKey:

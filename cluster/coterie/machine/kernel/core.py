@@ -74,7 +74,7 @@ class Core:
     """
 
     def __init__(self) -> None:
-        self.level = 1
+        self.level = levels.LEAST
         self.now_ms = 0
         self.wall_ms = 0
         self.arrivals = 0
@@ -210,7 +210,7 @@ class Core:
 
     def refusal_to_renew(self, session: Session) -> Revoked:
         """Return the refusal of a renewal, for a session with a revocation."""
-        return Revoked(session.id, session.revoked_grants(self.at_level(limits.REVOKED_GRANTS_MAX)))
+        return Revoked(session.id, session.revoked_grants(limits.REVOKED_GRANTS_MAX))
 
     def refusal_to_open(self) -> QueueFull | None:
         """Return the refusal if there are as many sessions as there may be."""
@@ -260,11 +260,7 @@ class Core:
         """
         session.has_expired = why == "expired"
         size = session.size
-        if (
-            size
-            and self.level >= 2
-            and (self.end_budget <= 0 or size > self.at_level(limits.RELEASED_PER_STEP_MAX))
-        ):
+        if size and (self.end_budget <= 0 or size > limits.RELEASED_PER_STEP_MAX):
             self.end_budget -= 1
             self.end_later(session)
             more = (("why", why),)
@@ -285,7 +281,7 @@ class Core:
     def continue_ends(self) -> None:
         """Release a limited number of objects of the ending sessions, which take turns."""
         ending = self.sessions.ending
-        budget = step = self.at_level(limits.RELEASED_PER_STEP_MAX)
+        budget = step = limits.RELEASED_PER_STEP_MAX
         while ending and budget > 0:
             session = ending.popleft()
             budget -= 1 + session.size
@@ -410,8 +406,7 @@ class Core:
 
     def granted_again(self, token: int, number: int = 1) -> None:
         """Note that further requests receive a grant, so that a cancel of one does not undo it."""
-        if self.level >= 2:
-            self.receivers.add(token, number, self.at_level(limits.REPEATED_GRANTS_MAX))
+        self.receivers.add(token, number, limits.REPEATED_GRANTS_MAX)
 
     def wait_ended(self, parked: Parked) -> None:
         """Resolve a wait that timed out. If it was the last one of its entry, remove the entry."""
@@ -461,7 +456,6 @@ class Core:
                 outcome,
                 self.now_ms,
                 self.tokens.index,
-                level=self.level,
                 pool=self.accounts.pool,
             )
 

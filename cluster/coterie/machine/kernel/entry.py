@@ -33,7 +33,7 @@ class LogRequest(msgspec.Struct, frozen=True, gc=False):
         key: Idempotency-Key of the client, if any.
         fingerprint: digest of the client's request, to detect reused keys.
         applied: log position of the node when it accepted the request.
-        principal: name of the client; empty if access control is off, and below feature level 2.
+        principal: name of the client; empty if access control is off.
     """
 
     seq: int

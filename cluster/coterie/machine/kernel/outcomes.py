@@ -14,7 +14,7 @@ others. Keys do not count in accounts, because their principal could not delete 
 the principal to a key after a space, which the keys of clients cannot contain. An outcome that changed
 nothing, such as a refusal, is repeated only for copies of the request that were sent before it: a
 client that repeats the request later gets a new attempt. Keys that begin with FINAL keep any outcome.
-From feature level 2, renewals are never answered from storage, and `repeats.py` updates other outcomes.
+Renewals are never answered from storage, and `repeats.py` updates other outcomes.
 Source: Ongaro's thesis 6.3 (linearizable semantics); Lee et al., RIFL (2015).
 """
 
@@ -271,7 +271,6 @@ class RequestMemory:
         now_ms: int,
         index: int,
         *,
-        level: int,
         pool: int = 0,
     ) -> None:
         """Store the outcome of the first request with a key, after making room for it.
@@ -283,12 +282,10 @@ class RequestMemory:
         if key in self.keys:
             self._forget_key(key)
         settled = Key(key, fingerprint, now_ms, index, outcome, size_of(outcome))
-        room = pool // limits.KEYS_PART[2] if pool else math.inf
+        room = pool // limits.KEYS_PART if pool else math.inf
         if self.key_memory > room:
             # If the pool has shrunk, each request drops only a few more keys.
-            room = max(
-                room, limits.KEYS_MEMORY_MIN[2], self.key_memory - _memory_of(settled) - 10_000
-            )
+            room = max(room, limits.KEYS_MEMORY_MIN, self.key_memory - _memory_of(settled) - 10_000)
         # An outcome contains all jobs that were reserved, so it may be large.
         while self.keys:
             if len(self.keys) >= limits.IDEMPOTENCY_KEYS_MAX:
@@ -300,10 +297,7 @@ class RequestMemory:
                 amounts = self._bytes
             else:
                 break
-            if level < 2:
-                self._forget_key(next(iter(self.keys)))
-            else:
-                self._forget_key(self._by_principal[amounts.largest()][0].text)
+            self._forget_key(self._by_principal[amounts.largest()][0].text)
         self.add_key(settled)
 
     def add_key(self, settled: Key) -> None:

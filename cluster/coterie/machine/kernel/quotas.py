@@ -109,7 +109,7 @@ class Quotas:
 
 def _with_overhead(size: int) -> int:
     # Also at level 1: jobs from before an upgrade count towards later quotas.
-    return size + JOB_OVERHEAD_BYTES[2]
+    return size + JOB_OVERHEAD_BYTES
 
 
 def _prefix_of(objects: str) -> str:

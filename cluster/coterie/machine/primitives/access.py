@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import ClassVar
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -41,24 +40,18 @@ from coterie.machine.kernel.restoring import Restoring
 
 
 class _RoleRecord(Record):
-    since: ClassVar[int] = 2
-
     role: str
     rights: tuple[str, ...]
     rate: int | None = None
 
 
 class _QuotaRecord(Record):
-    since: ClassVar[int] = 2
-
     objects: str
     limit: int
 
 
 class AccessToken(Record):
     """A token; see `api.access.SetToken`."""
-
-    since: ClassVar[int] = 2
 
     id: str
     digest: str
@@ -136,7 +129,7 @@ class Access(Primitive):
     def set_role(self, command: SetRole, _: RequestId) -> Outcome:
         """Create or change a role."""
         roles = self.roles.names
-        limit = self._core.at_level(ROLES_MAX)
+        limit = ROLES_MAX
         if command.role not in roles and len(roles) >= limit:
             return QueueFull("roles", limit)
         self.roles.set(command.role, command.rights, command.rate)
@@ -157,7 +150,7 @@ class Access(Primitive):
             if role not in self.roles.names and role not in BUILT_IN_ROLES:
                 return RoleNotFound(role)
         tokens, id = self.tokens.names, command.id
-        limit = self._core.at_level(TOKENS_MAX)
+        limit = TOKENS_MAX
         if id not in tokens and len(tokens) >= limit:
             return QueueFull("tokens", limit)
         ends_ms = min(self._core.wall_ms + command.ttl_ms, limits.WALL_MS_MAX)
@@ -178,7 +171,7 @@ class Access(Primitive):
 
     def set_quota(self, command: SetQuota, _: RequestId) -> Outcome:
         """Create or change a quota. Objects that exist remain."""
-        quotas, limit = self.quotas, self._core.at_level(QUOTAS_MAX)
+        quotas, limit = self.quotas, QUOTAS_MAX
         if command.objects not in quotas.names and len(quotas.names) >= limit:
             return QueueFull("quotas", limit)
         quotas.set(command.objects, command.limit)

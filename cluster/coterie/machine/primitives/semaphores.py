@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import ClassVar
@@ -124,16 +124,12 @@ class Semaphore:
 
 
 class _SemaphoreRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
-
     name: str
     limit: int
     principal: str = ""
 
 
 class _GrantRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"note": 2}
-
     name: str
     session: str
     token: int
@@ -143,8 +139,6 @@ class _GrantRecord(Record):
 
 
 class _EntryRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"note": 2}
-
     name: str
     session: str
     units: int

@@ -289,7 +289,7 @@ def _visit_gate(client: Client) -> Script:
     opens_at_ms, paused = 1_700_000_003_000, rng.random() < 0.15
     settings = replace(GATED, opens_at_ms=opens_at_ms, paused=paused, seed=rng.getrandbits(62))
     if not isinstance((yield from client.call(settings)), RoomSet):
-        return  # The cluster may still have feature level 1.
+        return
     places = []
     for _ in range(rng.randrange(1, 6)):
         joined = yield from client.call(JoinRoom(GATED.room, at_gate=True))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import ClassVar, Final
+from typing import Final
 
 from coterie.api.fifos import ACCEPTED, NOTIFIED, WAITING, TurnState
 from coterie.machine.kernel.core import Core
@@ -20,8 +20,6 @@ _STATES: Final[Mapping[str, TurnState]] = {state: state for state in (WAITING, N
 
 class FifoRecord(Record):
     """One queue; `holds` is the number of `HoldStatistics`, followed by its other fields."""
-
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
 
     name: str
     number: int
@@ -40,8 +38,6 @@ class FifoRecord(Record):
 
 class TicketRecord(Record):
     """One ticket; `deadline_ms` is of its timer, `arrival` of its queue entry or 0."""
-
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
 
     fifo: str
     id: str

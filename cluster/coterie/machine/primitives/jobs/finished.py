@@ -32,7 +32,6 @@ class FinishedJob(Record, gc=False):
         expires_ms: cluster time at which it is removed.
     """
 
-    since: ClassVar[int] = 2
     counts_as: ClassVar[str] = "finished jobs"
 
     id: int
@@ -125,9 +124,9 @@ class FinishedJobs:
             is_text,
             core.now_ms + job.keep_ms,
         )
-        most = core.at_level(limits.FINISHED_BYTES_MAX)
+        most = limits.FINISHED_BYTES_MAX
         if core.accounts.pool:
-            most = min(most, core.accounts.pool // core.at_level(limits.FINISHED_PART))
+            most = min(most, core.accounts.pool // limits.FINISHED_PART)
         # If the pool has shrunk, each further job removes only a few.
         most = max(most, self.bytes - finished.memory)
         self._add(finished)
@@ -138,7 +137,7 @@ class FinishedJobs:
 
     def expire(self, timer: ExpiryTimer) -> None:
         """Remove a limited number of jobs whose time is over. The others follow a millisecond later."""
-        for _ in range(self._core.at_level(limits.FINISHED_EXPIRED_PER_ENTRY_MAX)):
+        for _ in range(limits.FINISHED_EXPIRED_PER_ENTRY_MAX):
             if not self._expiries or self._expiries[0] >> ID_BITS > self._core.now_ms:
                 break
             self._remove(self._expiries[0] & ID_MASK)

@@ -281,7 +281,7 @@ class Jobs(WallTimePrimitive):
 
         A deadline can only be moved to a later time: see `Deadlines.arm`.
         """
-        if (refusal := self._refuse_touch(command)) is not None:
+        if (refusal := self._check_touch(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
         hold, now_ms = job.hold, self._core.now_ms
@@ -328,7 +328,7 @@ class Jobs(WallTimePrimitive):
     def retry(self, command: RetryJobs, _: RequestId) -> JobsRetried | Refusal:
         """Make the buried jobs of a tube ready, or bring its jobs back from a dead letter tube."""
         core, store, name = self._core, self.store, command.tube
-        most = core.at_level(limits.JOBS_RETRIED_PER_ENTRY_MAX)
+        most = limits.JOBS_RETRIED_PER_ENTRY_MAX
         room = max(0, store.kicked.room(core.tokens.index, most))
         only = command.only
         if command.dead_letter is None:
@@ -573,9 +573,6 @@ class Jobs(WallTimePrimitive):
         return None
 
     def _check_touch(self, command: TouchJob) -> Refusal | None:
-        return self._refuse_touch(command) if self._core.level >= 3 else self._check_token(command)
-
-    def _refuse_touch(self, command: TouchJob) -> Refusal | None:
         if (refusal := self._check_token(command)) is not None:
             return refusal
         hold = self.store.jobs[command.job].hold

@@ -15,7 +15,7 @@ from coterie.machine.primitives.jobs.tubes import RateTimer, Tube
 def count(core: Core, tube: Tube) -> None:
     """Count a reservation in a tube that has a rate."""
     assert tube.rate is not None
-    now_ms, per_ms, steps = core.now_ms, tube.rate.per_ms, limits.RATE_STEPS[2]
+    now_ms, per_ms, steps = core.now_ms, tube.rate.per_ms, limits.RATE_STEPS
     starts = [start for start in tube.starts if start[0] + per_ms > now_ms]
     number = 1
     # After a change of the period, there may be more steps.

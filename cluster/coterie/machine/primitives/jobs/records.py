@@ -7,15 +7,14 @@ tube places: by the first tube, in queue order; in the other queues by arrival.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from operator import attrgetter
-from typing import Annotated, ClassVar
+from typing import Annotated
 
 from msgspec import Meta
-from msgspec.structs import asdict
+from msgspec.structs import asdict, astuple
 
 from coterie.api.jobs import DeadLetter, GroupLimit, Rate
-from coterie.api.schema.levels import needed_by, plain
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.jobs import compat, rates
@@ -47,15 +46,6 @@ class _CountersRecord(Record):
 
 
 class _TubeRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {
-        "principal": 2,
-        "group_limit": 2,
-        "rate": 2,
-        "keep_ms": 2,
-        "turn": 2,
-        "starts": 2,
-    }
-
     name: str
     number: int
     total: int
@@ -72,8 +62,6 @@ class _TubeRecord(Record):
 
 
 class _GroupRecord(Record):
-    since: ClassVar[int] = 2
-
     tube: str
     name: str
     turn: int
@@ -81,8 +69,6 @@ class _GroupRecord(Record):
 
 class _JobRecord(Record):
     """`rank`: due time of a delayed job, burial number of a buried one, else 0."""
-
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2, "group": 2, "keep_ms": 2}
 
     id: int
     tube: str
@@ -105,8 +91,6 @@ class _JobRecord(Record):
 
 
 class _HoldRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"worker": 2, "principal": 2}
-
     token: int
     job: int
     session: str | None
@@ -117,8 +101,6 @@ class _HoldRecord(Record):
 
 
 class _EntryRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"worker": 2}
-
     tubes: tuple[str, ...]
     session: str | None
     limit: int
@@ -213,7 +195,7 @@ class _Rows:
                 tube=job.tube.name,
                 due_ms=NOT_BY_DUE if job.due_ms is None else job.due_ms,
                 rank=job.rank if job.state in {DELAYED, BURIED} else 0,
-                history=None if job.history is None else plain(job.history, needed_by(job.history)),
+                history=None if job.history is None else astuple(job.history),
             )
             yield weight_of(job.size), row
 

@@ -333,7 +333,7 @@ class JobStore:
         """
         tube = job.tube
         if delay_ms <= 0:
-            if job.history is not None and self.core.level >= 2:
+            if job.history is not None:
                 job.history.ready_ms = self.core.now_ms
             job.mark_ready()
             self.enqueue(job)
@@ -507,8 +507,7 @@ class JobStore:
         self._weigh(job, 1)
 
     def _restart_failures(self, job: Job) -> None:
-        if self.core.level >= 2:
-            job.counters.earlier_failures = job.counters.failures
+        job.counters.earlier_failures = job.counters.failures
 
     def give_up(self, job: Job) -> bool:
         """Move a job to its dead letter tube if too many attempts have failed.
@@ -532,8 +531,7 @@ class JobStore:
         self.core.tallies.count_loss(KIND, job.tube.name, "given up", self.core.wall_ms)
         self._detach(job)
         counters.came_from, job.dead_letter = job.tube.name, None
-        if self.core.level >= 2:
-            counters.dead_after = letter.after
+        counters.dead_after = letter.after
         self._move(job, self.tube(letter.tube, job.principal), "dead_lettered")
         return True
 

@@ -9,7 +9,7 @@ collector, whose runs would otherwise take longer with each job.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import InitVar, dataclass, field
 from itertools import islice
 from operator import attrgetter
@@ -40,16 +40,9 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     Attributes:
         earlier_failures: the part of `failures` before the last kick or move to a dead letter tube.
         traceback: of the last error.
-        dead_after: of the rule that has moved the job, which applies again after a retry; 0 if unknown.
+        dead_after: of the rule that has moved the job, which applies again after a retry; 0 if none has.
         ready_ms: cluster time at which the job last became ready; 0 if unknown.
     """
-
-    newer: ClassVar[Mapping[str, int]] = {
-        "earlier_failures": 2,
-        "traceback": 2,
-        "dead_after": 2,
-        "ready_ms": 2,
-    }
 
     attempts: int = 0
     failures: int = 0

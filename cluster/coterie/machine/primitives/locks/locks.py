@@ -15,9 +15,8 @@ Source: Gray & Cheriton (leases); Chubby (sequencers); Courtois et al. (readers 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from itertools import chain, islice
-from typing import ClassVar
 
 from coterie.api import limits
 from coterie.api.locks import (
@@ -71,8 +70,6 @@ from coterie.machine.primitives.locks.records import (
 
 
 class _GrantRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"note": 2}
-
     name: str
     session: str
     token: int
@@ -82,8 +79,6 @@ class _GrantRecord(Record):
 
 
 class _EntryRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"note": 2}
-
     name: str
     session: str
     shared: bool
@@ -222,10 +217,6 @@ class Locks(Primitive):
                 continue  # Its end removed the entry.
             if isinstance(entry, MultiLockWait):
                 self._multi.serve(entry, session)
-            elif core.level < 3 and (own := table.own(session, name)) is not None:
-                # Wrong for a shared wait, but later tokens and session ids in the log depend on it.
-                table.remove(lock, entry)
-                core.grant(entry, table.upgrade(lock, session, own.token, entry.note))
             else:
                 table.serve(lock, entry, session)
         if table.candidates:

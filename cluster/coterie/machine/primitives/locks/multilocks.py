@@ -94,8 +94,7 @@ class MultiLocks:
         if not blocked:
             core.kept_positions.forget(rank[1])
             granted = self._grant(session, wants)
-            if core.level >= 3:
-                self._serve_covered(session, wants)
+            self._serve_covered(session, wants)
             return granted
         upgrades = any(
             name in blocked and not shared and table.own(session, name) is not None

@@ -9,14 +9,20 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from dataclasses import dataclass, field
-from typing import ClassVar
+from typing import ClassVar, NamedTuple
 
 from coterie.api import limits
 from coterie.api.rooms import ACTIVE, EXPIRED, WAITING, PlaceStatus, PlaceView
 from coterie.machine.kernel.sizes import text_bytes
-from coterie.machine.primitives.rooms import WindowStep
 from coterie.machine.primitives.rooms.gate import Gate
 from coterie.machine.primitives.rooms.lottery import Lottery
+
+
+class WindowStep(NamedTuple):
+    """One step of a window: it admitted the places up to `end`."""
+
+    end: int
+    at_ms: int
 
 
 @dataclass(slots=True, eq=False)

@@ -18,8 +18,7 @@ In a room with a gate, a step admits `window_size` confirmed places; see `gate.p
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable, Mapping
-from typing import ClassVar
+from collections.abc import Iterable
 
 from sortedcontainers import SortedDict
 
@@ -54,10 +53,9 @@ from coterie.machine.kernel.primitive import (
     weight_of,
 )
 from coterie.machine.kernel.restoring import Restoring
-from coterie.machine.primitives.rooms import WindowStep
 from coterie.machine.primitives.rooms.gate import Gate
 from coterie.machine.primitives.rooms.lottery import Lottery
-from coterie.machine.primitives.rooms.room import CheckedRoom, Room, WindowTimer
+from coterie.machine.primitives.rooms.room import CheckedRoom, Room, WindowStep, WindowTimer
 
 KIND = "room"
 
@@ -74,10 +72,6 @@ class _GateRecord(Record):
 
 
 class _RoomRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
-        ("principal", "paused", "opening", "lottery", "gate"), 2
-    )
-
     name: str
     token: int
     window_size: int

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from operator import attrgetter
-from typing import ClassVar
 
 from coterie.api.failures import LastError
 from coterie.api.tasks import (
@@ -33,8 +32,6 @@ from coterie.machine.primitives.tasks.store import TaskStore
 
 
 class _PoolRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
-
     name: str
     cap: int
     give_back: bool
@@ -52,8 +49,6 @@ class _WorkerRecord(Record):
 
 
 class _TaskRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"last_run": 2, "principal": 2, "job": 2}
-
     pool: str
     id: str
     data: bytes | None
@@ -67,8 +62,6 @@ class _TaskRecord(Record):
 
 
 class _TimingRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"catchup_ms": 2}
-
     pool: str
     id: str
     schedule: Schedule

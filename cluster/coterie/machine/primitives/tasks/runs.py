@@ -214,7 +214,7 @@ class Runs:
 
     def _clear_holder(self, run: Run, session: Session, what: str) -> None:
         core = self._core
-        if run.task.timing is not None and core.level >= 2:
+        if run.task.timing is not None:
             name = session.name or session.id
             run.task.last_run = LastRun(what, name, core.wall_ms, core.now_ms - run.since_ms)
             core.tallies.add_run(run.task.pool.name, run.task.id, run.task.last_run)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import ClassVar
 
 from coterie.api.tickets import HowMany, Labels
 from coterie.machine.kernel.deadlines import DISARMED, RESOURCE_SWEPT, Deadlines
@@ -27,8 +26,6 @@ from coterie.machine.primitives.tickets.resources import (
 
 
 class _ResourceRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"principal": 2}
-
     name: str
     is_lock: bool
     deadline_ms: int
@@ -37,10 +34,6 @@ class _ResourceRecord(Record):
 
 
 class _TicketRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(
-        ("principal", "labels", "last_claim", "is_drained", "is_leaving"), 2
-    )
-
     resource: str
     name: str
     order: int
@@ -59,8 +52,6 @@ class _TicketRecord(Record):
 
 
 class _ClaimRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = {"note": 2}
-
     name: str
     ticket: str
     session: str
@@ -70,8 +61,6 @@ class _ClaimRecord(Record):
 
 
 class _EntryRecord(Record):
-    newer: ClassVar[Mapping[str, int]] = dict.fromkeys(("labels", "count", "priority", "note"), 2)
-
     name: str
     session: str
     ticket: str | None

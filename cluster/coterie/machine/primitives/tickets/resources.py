@@ -66,7 +66,7 @@ class Ticket:
         previous_issues: previous issues by other sessions, the newest last. When its issuer ends, it
             returns to the last one whose session still exists.
         principal: of its issuer. The previous issues count for it, too.
-        last_claim: token of its latest claim; 0 without one, and below feature level 2.
+        last_claim: token of its latest claim; 0 without one.
         is_drained, is_leaving: it was drained by an operator, or by its issuer until the next issue.
     """
 

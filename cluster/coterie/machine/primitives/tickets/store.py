@@ -103,7 +103,7 @@ class TicketStore(Primitive):
         if claim is not None:
             claimant = core.sessions.get(claim.session)
             # Clients of ticketd lose their claims at once, and do not release them.
-            if core.level >= 2 and claimant is not None and not claimant.sweep_ms:
+            if claimant is not None and not claimant.sweep_ms:
                 self.resources.orphan(resource, ticket)
                 self.resources.change(ticket, ticket.data, ticket.is_text, (), ticket.principal)
                 core.revoke(self._grant_of(resource, ticket), "the ticket has ended")

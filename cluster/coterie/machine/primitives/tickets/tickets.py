@@ -303,7 +303,7 @@ class Tickets(TicketdStore):
         elif wanted is not None:
             named = resource.tickets.get(wanted)
             matching = 0 if named and (named.is_drained or named.is_leaving) else None
-        elif self._core.level >= 2 and resource.in_service < len(resource.tickets):
+        elif resource.in_service < len(resource.tickets):
             matching = resource.in_service
         return NoTicketFree(
             name=name,
@@ -492,7 +492,7 @@ class Tickets(TicketdStore):
             return core.check_session_limit(session, entry.needed)
         if resource.is_lock:
             return WrongKind(name, True)
-        if entry.another and (wanted is None or core.level >= 2):
+        if entry.another:
             held = None
         else:
             held = resource.own(session.id) if wanted is None else resource.tickets.get(wanted)
@@ -553,7 +553,7 @@ class Tickets(TicketdStore):
             )
             self.resources.hold(resource, ticket, claim)
             # Clients of ticketd always get the ticket that was issued first.
-            if core.level >= 2 and not session.sweep_ms:
+            if not session.sweep_ms:
                 ticket.last_claim = claim.token
             session.add_grant(owned(resource, CLAIMED, ticket), claim.token)
             self._emit("granted", resource, ticket, session.id, claim.token)
