@@ -207,7 +207,6 @@ nav:
           - coterie status: reference/cli/status.md
           - coterie tasks: reference/cli/tasks.md
           - coterie tokens: reference/cli/tokens.md
-          - coterie top: reference/cli/top.md
           - coterie transfer: reference/cli/transfer.md
           - coterie upgrade: reference/cli/upgrade.md
           - coterie watch: reference/cli/watch.md

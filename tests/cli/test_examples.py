@@ -47,11 +47,11 @@ def test_the_examples_of_explain_and_batch_work(name: str, shell: Shell) -> None
 
 
 # Options that make an example end soon.
-ENDING = {"watch": "--after 1 --count 1", "top": "--count 1", "bench": "--duration 200ms"}
+ENDING = {"watch": "--after 1 --count 1", "bench": "--duration 200ms"}
 
 
 @pytest.mark.parametrize(
-    "name", ["status", "transfer", "top", "watch", "bench", "doctor", "usage", "whoami"]
+    "name", ["status", "transfer", "watch", "bench", "doctor", "usage", "whoami"]
 )
 def test_the_examples_of_reading_commands_work(name: str, shell: Shell) -> None:
     """With some events, a limit, and the address of this cluster."""

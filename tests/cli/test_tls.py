@@ -68,7 +68,6 @@ async def places(tmp_path: Path) -> AsyncIterator[tuple[str, str, str]]:
     "words",
     [
         ("status",),
-        ("top", "--count", "1"),
         ("doctor",),
         ("sessions", "open", "--ttl", "5s"),
         ("watch", "--for", "10ms"),

@@ -79,11 +79,10 @@ class OpenSession(Command, frozen=True, tag=1):
     name: Name | None = None
     meta: Annotated[bytes, Meta(max_length=limits.META_BYTES_MAX)] | None = None
     # For clients of older systems. `sweep_ms`: above 0, the session expires only at multiples of it,
-    # and the tickets of a closed session end at the next one. `ksuid`: 12 bytes are the time and the
-    # random part of an id of that kind, which replaces the nonce. 20 bytes are the id of a session
-    # that is imported: opening it again while it lives changes nothing.
+    # and the tickets of a closed session end at the next one. `ksuid`: the time and the
+    # random part of an id of that kind, which replaces the nonce.
     sweep_ms: LengthMs = 0
-    ksuid: Annotated[bytes, Meta(min_length=12, max_length=20)] | None = None
+    ksuid: Annotated[bytes, Meta(min_length=12, max_length=12)] | None = None
 
 
 class OpenSessionBody(Body, frozen=True):

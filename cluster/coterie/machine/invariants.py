@@ -12,8 +12,6 @@ from collections.abc import Hashable, Iterable, Iterator
 from itertools import islice, pairwise
 from typing import Any, TypeAlias, cast
 
-from coterie.api import fifos, limits, tasks
-from coterie.machine.kernel import ksuids
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.kernel.sessions import token_of
 from coterie.machine.kernel.waits import Parked
@@ -72,12 +70,11 @@ def _sessions(machine: Machine) -> Rules:
         yield f"session {session.id}", {"it exists, because it holds or waits": False}
     for session in machine.sessions:
         revoked = session.revoked or {}
-        is_of_ticketd = ksuids.bytes_of(session.id) is not None
         rules = {
             "its tokens were issued": _issued(
                 machine, session.token, *session.owned.values(), *revoked
             ),
-            "its id contains its token": is_of_ticketd or token_of(session.id) == session.token,
+            "its id contains its token": token_of(session.id) == session.token,
             "it has a deadline": session.is_ending or session.deadline_ms >= 0,
             "its sweep is not negative": session.sweep_ms >= 0,
             "its revoked grants have known kinds": all(

@@ -1,6 +1,6 @@
 """`coterie import` with files of the original systems, into a real gateway and state machine.
 
-jobs.snapshot and ticketd's files were written with Go (`tests/foreign/goyaad`), with
+jobs.snapshot was written with Go (`tests/foreign/goyaad`), with
 goleveldb's journal and Go's gob; the binlogs by beanstalkd 1.12.
 """
 
@@ -13,7 +13,6 @@ import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -21,9 +20,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie.api.jobs import DeleteJob, JobView
-from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.cli import main
-from coterie.cli.importing import beanstalkd, goyaad, session_queue, ticketd, writer
+from coterie.cli.importing import beanstalkd, goyaad, writer
 from coterie.cli.importing import sync as fifo_sync
 from coterie.cli.importing.items import ImportItem, JobFound, SourceError, job_item
 from coterie.cli.importing.journal import BLOCK_BYTES, masked_crc, records
@@ -37,7 +35,6 @@ from tests.cli.running import finish
 GOLDEN = Path(__file__).parents[2] / "transcripts" / "imports"
 SNAPSHOT = GOLDEN / "goyaad" / "jobs.snapshot"
 SNAPSHOT_MS = 1_577_836_800_000
-SECRET = "hush"
 # The time at which beanstalkd wrote the binlogs: one of the jobs is due an hour later.
 GOLDEN_MS = 1_795_281_462_380
 
@@ -152,33 +149,6 @@ async def test_jobs_of_beanstalkd(place: Place) -> None:
     assert [job.body for job in place.jobs("mails", "delayed")] == [b"\x00\xff\r\n"]
 
 
-async def test_sessions_and_tickets_of_ticketd(place: Place) -> None:
-    """Sessions get new ids; tickets and claims are imported, locks are not."""
-    code, out, err = await place.run("ticketd", GOLDEN / "ticketd")
-    assert code == 1
-    rows = {line.split()[0]: line.split()[1:] for line in out.splitlines()[1:5]}
-    assert rows == {
-        "session": ["2", "0", "0"],
-        "ticket": ["3", "0", "1"],
-        "claim": ["1", "0", "1"],
-        "lock": ["0", "0", "1"],
-    }
-    assert "build/orphan  its session does not exist" in out
-    new = dict(line.split()[1::3] for line in err.splitlines()[:2])
-    machine = place.node.machine
-    issuer, worker = new["1VQdYEgVvTrYZdLCLBcCSKRgiSa"], new["1VQdYEgVvTrYZdLCLBcCSKRgiSb"]
-    assert machine.core.sessions.get(issuer) is not None
-    resource = machine.tickets.view("build", place.node.now_ms())
-    assert resource is not None
-    held = {ticket.ticket: (ticket.issuer, ticket.claimant) for ticket in resource.tickets}
-    assert held == {"free": (issuer, None), "lost": (issuer, None), "taken": (issuer, worker)}
-
-    _, again, err = await place.run("ticketd", GOLDEN / "ticketd")
-    rows = {line.split()[0]: line.split()[1:3] for line in again.splitlines()[1:4]}
-    assert rows == {"session": ["0", "2"], "ticket": ["0", "3"], "claim": ["0", "1"]}
-    assert dict(line.split()[1::3] for line in err.splitlines()[:2]) == new
-
-
 def _sync_file(file: Path) -> None:
     """Create the tables that gorm creates for sync."""
     with closing(sqlite3.connect(file)) as base:
@@ -229,119 +199,6 @@ async def test_fifos_of_sync(place: Place, tmp_path: Path) -> None:
     ]
 
 
-def _queue(position: int, window_end: int, *more: str) -> list[str]:
-    integers = ["--position", position, "--window-end", window_end, "--next-increment", 0]
-    settings = ["--window-size", 10, "--window-interval", 30, "--active-windows", 2]
-    return ["session-queue", *map(str, integers), *map(str, settings), *more]
-
-
-async def _as_time_passes(place: Place, words: list[str]) -> tuple[int, str, str]:
-    """Run a command while cluster time advances."""
-    running = asyncio.create_task(place.run(*words))
-    while not running.done():
-        place.node.advance(100)
-        await asyncio.sleep(0.005)
-    return await running
-
-
-@pytest.mark.parametrize(
-    ("position", "window_end", "expired"),
-    [(0, 10, 0), (7, 10, 0), (25, 20, 0), (2_345, 2_340, 2_320), (38, 40, 0), (31, 40, 0)],
-)
-async def test_the_room_of_session_queue(
-    place: Place, position: int, window_end: int, expired: int
-) -> None:
-    """In the state of the queue; a repeated import changes nothing."""
-    for taken, there in (("1", "0"), ("0", "1")):
-        code, out, err = await _as_time_passes(
-            place, _queue(position, window_end, "--jwt-secret", SECRET)
-        )
-        assert (code, out.split()[4:8]) == (0, ["room", taken, there, "0"]), out
-        assert f"COTERIE_FRONT_SESSION_QUEUE_SECRET={SECRET}" in err
-        room = place.node.machine.rooms.view("session-queue", place.node.now_ms())
-        assert room is not None
-        # Check the room immediately: as before, waiting visitors are admitted later.
-        assert (room.joined, room.window_size, room.window_interval_ms) == (position, 10, 30_000)
-        if position <= window_end:
-            assert (room.window_end, room.expired) == (window_end, expired)
-        else:
-            assert (room.window_end - window_end) % 10 == 0
-
-
-async def test_a_room_in_use_is_not_changed(place: Place) -> None:
-    """Its visitors would get positions that others already have."""
-    for command in (SetRoom("session-queue", 10, 30_000, 2), JoinRoom("session-queue")):
-        await NodeClient(place.node).execute(command)
-    code, out, _ = await _as_time_passes(place, _queue(0, 10))
-    assert (code, "before the first visitor joins" in out) == (1, True)
-    code, out, _ = await _as_time_passes(place, _queue(45, 40, "--dry-run"))
-    assert (code, "WOULD IMPORT" in out) == (0, True)
-    room = place.node.machine.rooms.view("session-queue", place.node.now_ms())
-    assert room is not None
-    assert room.joined == 1
-
-
-@pytest.mark.parametrize(
-    ("position", "window_end", "why"),
-    [(10**9, 10**9, "over the limit"), (5, 40, "beyond the last position")],
-)
-async def test_an_impossible_state_is_imported_in_part(
-    place: Place, position: int, window_end: int, why: str
-) -> None:
-    """With the reason for the rest."""
-    code, out, _ = await _as_time_passes(place, _queue(position, window_end))
-    assert (code, why in out) == (1, True)
-    room = place.node.machine.rooms.view("session-queue", place.node.now_ms())
-    assert room is not None
-    assert room.joined == (5 if position == 5 else 0)
-
-
-@pytest.mark.parametrize(
-    ("answer", "expected"),
-    [
-        (b"*3\r\n$2\r\n25\r\n$2\r\n20\r\n$10\r\n1700000000\r\n", (25, 20, 1_700_000_000)),
-        (b"*3\r\n:25\r\n:20\r\n:7\r\n", (25, 20, 7)),
-        (b"*3\r\n$2\r\n25\r\n$-1\r\n$-1\r\n", "does not exist in Redis"),
-        (b"-NOAUTH Authentication required.\r\n", "NOAUTH"),
-        (b"*3\r\n$1\r\nx\r\n", "is not a number"),
-        (b"*3\r\n$1", "is not a number"),
-        (b"", "unexpected response of Redis"),
-        (b"x" * 5_000, "Redis"),
-    ],
-)
-async def test_redis_is_read(answer: bytes, expected: Any) -> None:
-    """The three integers, with one command; other responses are errors."""
-    asked: list[bytes] = []
-
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        asked.append(await reader.readuntil(b"queue:next-window-increment\r\n"))
-        writer.write(answer)
-        writer.close()
-
-    server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    host, port = server.sockets[0].getsockname()
-    try:
-        if isinstance(expected, tuple):
-            found = await session_queue.from_redis(host, port)
-            assert (found.position, found.window_end, found.next_increment_s) == expected
-            assert asked[0].startswith(b"*4\r\n$4\r\nMGET\r\n$22\r\nqueue:current-position\r\n")
-        else:
-            with pytest.raises(SourceError, match=expected):
-                await session_queue.from_redis(host, port)
-    finally:
-        server.close()
-        await server.wait_closed()
-
-
-async def test_a_timeout_of_redis_has_a_reason(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A TimeoutError has no text of its own."""
-    monkeypatch.setattr(session_queue, "REDIS_S", 0.05)
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        host, port = silent.getsockname()
-        with pytest.raises(SourceError, match="no response"):
-            await session_queue.from_redis(host, port)
-
-
 async def test_an_import_into_an_unreachable_cluster_fails(monkeypatch: pytest.MonkeyPatch) -> None:
     """It can be repeated."""
     monkeypatch.setattr(writer, "TIMEOUT_MS", 50)
@@ -365,9 +222,7 @@ async def test_the_command_runs() -> None:
     [
         (["goyaad", "no-such-file"], "does not exist"),
         (["beanstalkd", "EMPTY"], "no files binlog.N"),
-        (["ticketd", "EMPTY"], "sessions.gob"),
         (["sync", "TEXT"], "not a database"),
-        (["session-queue", "--window-size", "1", "--window-interval", "1"], "use --redis"),
     ],
 )
 async def test_unreadable_data_is_reported(
@@ -442,11 +297,6 @@ def test_random_data_is_refused(garbage: bytes, binlog: Path) -> None:
     for one in (garbage, b"\x07\x00\x00\x00" + garbage, data[: len(garbage) * 9] + garbage):
         beanstalkd.read([("binlog.1", one)])
         goyaad.read(one)
-        for read in (ticketd.sessions, ticketd.tickets):
-            try:
-                read(one)
-            except SourceError:
-                continue
 
 
 def test_a_binlog_of_another_version_is_reported(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""The command line in a terminal: tables, names of holders, progress bars and keys."""
+"""The command line in a terminal: tables, names of holders and progress bars."""
 
 from __future__ import annotations
 
@@ -90,8 +90,8 @@ def test_a_schedule_shows_its_next_runs(shell: Shell) -> None:
     assert len(set(re.findall(r"(?:Sat|Sun) \S+ 02:30:00 JST", ran.err))) == 3
 
 
-def in_terminal(shell: Shell, script: str, *, key_after: bytes | None = None) -> str:
-    """Run a script in a terminal, and return its output. Press q when `key_after` has appeared."""
+def in_terminal(shell: Shell, script: str) -> str:
+    """Run a script in a terminal, and return its output."""
     ours, theirs = pty.openpty()
     path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     environ = os.environ | {"COTERIE_ENDPOINTS": shell.endpoint, "PATH": path}
@@ -109,21 +109,11 @@ def in_terminal(shell: Shell, script: str, *, key_after: bytes | None = None) ->
             with suppress(OSError):
                 while data := os.read(ours, 65_536):
                     shown += data
-                    if key_after is not None and key_after in shown:
-                        key_after = None
-                        os.write(ours, b"q")
             assert termios.tcgetattr(ours) == settings
         finally:
             os.close(ours)
     assert process.returncode == 0, shown
     return shown.decode()
-
-
-@pytest.mark.long
-@needs_linux
-def test_q_quits_top(shell: Shell) -> None:
-    """The terminal gets its settings back."""
-    in_terminal(shell, "coterie top", key_after=b"leader")
 
 
 @pytest.mark.long

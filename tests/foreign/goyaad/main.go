@@ -9,7 +9,6 @@
 //	latency ADDR ROUNDS              put and next, one after the other: milliseconds
 //	server                           a net/rpc server of the same methods; prints its address
 //	snapshot FILE JOBS               a jobs.snapshot
-//	ticketd FOLDER                   sessions.gob and resources.gob, as ticketd writes them
 //	values                           gob values of all kinds, in hex, each with its JSON
 package main
 
@@ -293,70 +292,6 @@ func snapshot(file string, jobs int) {
 	}
 }
 
-// Of ticketd: sessions and tickets know one another; those within others are shown without theirs.
-
-type ticketdSession struct {
-	Name      string
-	Id        string
-	Src       string
-	Ttl       int
-	Tickets   []*ticketdTicket
-	Issuances []*ticketdTicket
-}
-
-type ticketdTicket struct {
-	Name         string
-	ResourceName string
-	Data         []byte
-	Issuer       *ticketdSession
-	Claimant     *ticketdSession
-}
-
-type ticketdResource struct {
-	Name    string
-	IsLock  bool
-	Tickets map[string]*ticketdTicket
-}
-
-func ticketd(folder string) {
-	write := func(name string, records ...any) {
-		out, err := os.Create(folder + "/" + name)
-		if err != nil {
-			log.Fatal(err)
-		}
-		e := gob.NewEncoder(out)
-		for _, record := range records {
-			if err := e.Encode(record); err != nil {
-				log.Fatal(err)
-			}
-		}
-		if err := out.Close(); err != nil {
-			log.Fatal(err)
-		}
-	}
-	issuer := &ticketdSession{Name: "issuer", Id: "1VQdYEgVvTrYZdLCLBcCSKRgiSa", Src: "10.0.0.1:50000", Ttl: 60000}
-	worker := &ticketdSession{Id: "1VQdYEgVvTrYZdLCLBcCSKRgiSb", Src: "10.0.0.2:50000", Ttl: 5}
-	gone := &ticketdSession{Name: "gone", Id: "1VQdYEgVvTrYZdLCLBcCSKRgiSc"}
-	free := &ticketdTicket{"free", "build", []byte("FOO"), issuer, nil}
-	taken := &ticketdTicket{"taken", "build", []byte{0, 255}, issuer, worker}
-	lost := &ticketdTicket{"lost", "build", nil, issuer, gone}
-	orphan := &ticketdTicket{"orphan", "build", nil, gone, nil}
-	lock := &ticketdTicket{"deploy", "deploy", nil, worker, worker}
-	full := *issuer
-	full.Issuances = []*ticketdTicket{free, taken, lost}
-	holder := *worker
-	holder.Tickets = []*ticketdTicket{taken}
-	holder.Issuances = []*ticketdTicket{lock}
-	write("sessions.gob", full, holder)
-	write("resources.gob",
-		ticketdResource{"build", false, map[string]*ticketdTicket{
-			"free": free, "taken": taken, "lost": lost, "orphan": orphan,
-		}},
-		ticketdResource{"deploy", true, map[string]*ticketdTicket{"deploy": lock}},
-		ticketdResource{"empty", false, nil},
-	)
-}
-
 type inner struct {
 	A int
 	B []string
@@ -426,8 +361,6 @@ func main() {
 		server()
 	case len(arguments) == 3 && arguments[0] == "snapshot":
 		snapshot(arguments[1], number(arguments[2]))
-	case len(arguments) == 2 && arguments[0] == "ticketd":
-		ticketd(arguments[1])
 	case len(arguments) == 1 && arguments[0] == "values":
 		values()
 	default:

@@ -6,8 +6,6 @@ import msgspec
 import pytest
 
 from coterie.api import limits
-from coterie.api.sessions import OpenSession
-from coterie.machine.kernel import ksuids
 from tests.gateway.conftest import Api
 
 
@@ -134,17 +132,6 @@ async def test_sessions_are_listed_in_pages(any_api: Api) -> None:
     assert [one["session"] for one in second["sessions"]] == sessions[2:]
     assert "next" not in second
     assert (await any_api.get("/v1/sessions?after=nobody")).code == "bad_request"
-
-
-async def test_a_page_may_end_with_a_session_of_another_cluster(api: Api) -> None:
-    """The id of an imported session is a valid `after` while the session lives."""
-    taken = OpenSession("x", 30_000, ksuid=bytes(range(235, 255)))
-    api.node.submit(taken, lambda _reply: None)
-    behind = await api.open()
-    first = (await api.get("/v1/sessions?limit=1")).body
-    assert first["next"] == ksuids.text_of(bytes(range(235, 255)))
-    second = (await api.get(f"/v1/sessions?limit=1&after={first['next']}")).body
-    assert [one["session"] for one in second["sessions"]] == [behind]
 
 
 async def test_the_same_key_opens_one_session(any_api: Api) -> None:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 import pytest
 
-from coterie.api.schema.base import Command, Outcome, Queued, SessionExpired, SessionNotFound
+from coterie.api.schema.base import Command, Outcome, Queued, SessionExpired
 from coterie.api.sessions import (
     CloseSession,
     KeepAlive,
@@ -82,23 +82,6 @@ def test_an_ended_session_with_a_ksuid_is_recognised() -> None:
     drive.one(CloseSession(first))
     assert drive.one(KeepAlive(first)) == SessionExpired(first)
     assert [s.session for s in drive.machine.sessions.list(0, after=first)] == [second]
-
-
-def test_an_imported_session_keeps_its_id() -> None:
-    """Importing it twice opens one session."""
-    drive = Drive()
-    id = "0ujtsYcgvSTl8PAuAdqWYSMnLOv"
-    whole = ksuids.bytes_of(id)
-    assert whole is not None
-    assert whole.hex() == "0669f7efb5a1cd34b5f99d1154fb6853345c9735"
-    take = OpenSession("k", 600, sweep_ms=SWEEP_MS, ksuid=whole)
-    assert drive.one(take) == drive.one(take) == SessionOpened(id, 600, 1)
-    after = opened(drive)
-    drive.machine = reloaded(drive.machine)
-    assert [s.session for s in drive.machine.sessions.list(0, after=id)] == [after]
-    assert drive.one(KeepAlive(id)) == SessionRenewed(id, 1000)
-    drive.at(1000)
-    assert drive.one(KeepAlive(id)) == SessionNotFound(id)
 
 
 def test_a_swept_session_ends_at_the_first_sweep_at_or_after_its_deadline() -> None:

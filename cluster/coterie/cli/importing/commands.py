@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
@@ -15,16 +15,14 @@ from coterie.cli.support.options import (
     cluster_options,
     echo_err,
     exit_with,
-    setting,
     stacked,
 )
 from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.rendering import table
-from coterie.config.values import parse_address
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
-    from coterie.cli.importing.writer import ImportCounts, Importer
+    from coterie.cli.importing.writer import ImportCounts
 
 
 FAILURES_SHOWN_MAX = 20
@@ -34,7 +32,6 @@ EPILOG = """
 Examples:
   coterie import goyaad journal/jobs.snapshot
   coterie import beanstalkd --dry-run /var/lib/beanstalkd
-  coterie import session-queue --redis localhost:6379 --window-size 10 --window-interval 30
 
 \b
 Exit codes: 0 imported, 1 partly imported, 2 unreadable data or no response.
@@ -50,7 +47,7 @@ _common = stacked(
 
 @click.group("import", epilog=EPILOG)
 def command() -> None:
-    """Import the data of another system: jobs, queues, sessions.
+    """Import the data of another system: jobs and FIFO queues.
 
     Stop the other system first. You can repeat an import at any time: nothing is added twice.
     """
@@ -100,81 +97,6 @@ def sync(file: Path, endpoints: tuple[str, ...], dry_run: bool) -> None:
     _import(lambda: source.read(file), endpoints, dry_run)
 
 
-@command.command("session-queue", short_help="session-queue's integers in Redis, and its secret")
-@click.option(
-    "--redis", metavar="HOST:PORT", help="Read the three integers from this Redis server."
-)
-@click.option("--position", type=click.IntRange(0), help="queue:current-position")
-@click.option("--window-end", type=click.IntRange(0), help="queue:window-end")
-@click.option("--next-increment", type=click.IntRange(0), help="queue:next-window-increment")
-@click.option("--window-size", type=click.IntRange(1), required=True, help="WINDOW_SIZE")
-@click.option(
-    "--window-interval", type=click.IntRange(1), required=True, help="WINDOW_INTERVAL, seconds"
-)
-@setting("--active-windows", click.IntRange(1), 2, "ACTIVE_WINDOW_COUNT")
-@click.option("--jwt-secret", envvar="JWT_SECRET", help="JWT_SECRET  [JWT_SECRET]")
-@_common
-def session_queue(
-    *,
-    redis: str | None,
-    position: int | None,
-    window_end: int | None,
-    next_increment: int | None,
-    window_size: int,
-    window_interval: int,
-    active_windows: int,
-    jwt_secret: str | None,
-    endpoints: tuple[str, ...],
-    dry_run: bool,
-) -> None:
-    """Import the state of session-queue's waiting room, and show how its tokens stay valid.
-
-    Use --redis, or the options for the three integers. Run the import before the first visitor joins.
-    """
-    from coterie.cli.importing import session_queue as source
-
-    if redis is not None:
-        try:
-            address = parse_address(redis)
-            queue = asyncio.run(source.from_redis(address.host, address.port))
-        except (ValueError, SourceError) as error:
-            exit_with(2, f"coterie import: {error}")
-    elif position is None or window_end is None or next_increment is None:
-        raise click.UsageError(
-            "use --redis, or all of --position, --window-end and --next-increment"
-        )
-    else:
-        queue = source.Queue(position, window_end, next_increment)
-
-    settings = source.RoomSettings(window_size, window_interval, active_windows)
-
-    async def write(importer: Importer) -> list[str]:
-        notes = await source.write(importer, queue, settings)
-        return notes if jwt_secret is None else [*notes, source.secret_note(jwt_secret)]
-
-    _run(write, endpoints, dry_run)
-
-
-@command.command("ticketd", short_help="ticketd's sessions.gob and resources.gob")
-@click.argument("folder", type=_Folder)
-@_common
-def ticketd(folder: Path, endpoints: tuple[str, ...], dry_run: bool) -> None:
-    """Import the sessions of ticketd, with their tickets and claims.
-
-    FOLDER is the folder passed to ticketd with -snappath. The sessions get new ids, which are printed
-    next to the old ones. A client that gets its new id in time can continue to use its session.
-    """
-    from coterie.cli.importing import ticketd as source
-
-    try:
-        sessions = source.sessions(_read(folder / "sessions.gob"))
-        tickets = source.tickets(_read(folder / "resources.gob"))
-    except SourceError as error:
-        exit_with(2, f"coterie import: {folder}: {error}")
-
-    _run(lambda importer: source.write(importer, sessions, tickets), endpoints, dry_run)
-
-
 def _read(file: Path) -> bytes:
     try:
         return file.read_bytes()
@@ -186,41 +108,26 @@ def _import(
     read: Callable[[], ImportSource], endpoints: tuple[str, ...], dry_run: bool
 ) -> NoReturn:
     """Read a source, write its items to the cluster, print the counts, and exit."""
+    from coterie.cli.importing.writer import Importer
+
     try:
         source = read()
     except SourceError as error:
         exit_with(2, f"coterie import: {error}")
 
-    async def write(importer: Importer) -> list[str]:
-        importer.counts.failed.extend(source.failed)
-        await importer.write_all(source.items)
-        return source.notes
-
-    _run(write, endpoints, dry_run)
-
-
-def _run(
-    write: Callable[[Importer], Awaitable[list[str]]], endpoints: tuple[str, ...], dry_run: bool
-) -> NoReturn:
-    """Write to the cluster, print the counts and the notes that `write` returns, and exit."""
-    from coterie.cli.importing.writer import Importer
-
-    async def run() -> tuple[ImportCounts, list[str]]:
+    async def write() -> ImportCounts:
         async with async_client(endpoints) as client:
             with progress_bar("import") as progress:
                 importer = Importer(client, progress, is_dry=dry_run)
-                return importer.counts, await write(importer)
+                importer.counts.failed.extend(source.failed)
+                await importer.write_all(source.items)
+                return importer.counts
 
-    why: str | None = None
     try:
-        counts, notes = asyncio.run(run())
+        counts = asyncio.run(write())
     except CoterieError as error:
-        why = error.detail
-    except TimeoutError:
-        why = "the window of the room did not move in time"
-    if why is not None:
-        exit_with(2, f"coterie import: {why}; repeat the import, nothing is added twice")
-    _print(counts, notes, dry_run)
+        exit_with(2, f"coterie import: {error.detail}; repeat the import, nothing is added twice")
+    _print(counts, source.notes, dry_run)
     exit_with(1 if counts.failed else 0)
 
 

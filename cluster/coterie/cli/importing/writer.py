@@ -60,57 +60,52 @@ class Importer:
         self, client: Client, progress: Callable[[int, int], None], *, is_dry: bool = False
     ) -> None:
         self._client = client
-        self.is_dry = is_dry
+        self._is_dry = is_dry
         self._progress = progress
         self.counts = ImportCounts()
         self._done = 0
         self._expected = 0
 
-    def expect(self, count: int) -> None:
-        """Add this number of items to the total for the progress."""
-        self._expected += count
-
     async def write_all(self, items: list[ImportItem]) -> None:
         """Send all items in order; jobs last, and in batches."""
-        self.expect(len(items))
+        self._expected = len(items)
         for item in items:
             if item.kind != "job":
-                await self.write(item)
+                await self._write(item)
         if jobs := [item for item in items if item.kind == "job"]:
             await self._write_jobs(jobs)
 
-    async def write(self, item: ImportItem) -> dict[str, Any] | None:
-        """Send one item; return the body of the response, or None if it was refused."""
-        if self.is_dry:
-            self.add_imported(item.kind)
-            return {}
+    async def _write(self, item: ImportItem) -> None:
+        """Send one item, and count the result."""
+        if self._is_dry:
+            self._add_imported(item.kind)
+            return
         try:
-            response = await self.call(item.request)
+            response = await self._call(item.request)
         except Refused as error:
-            self.add_failed(NotImportable(item.kind, item.name, error.detail))
-            self._step()
-            return None
+            self._add_failed(NotImportable(item.kind, item.name, error.detail))
+            return
         if response.status == 200 and item.creates:
-            self.add_existing(item.kind)
+            self._add_existing(item.kind)
         else:
-            self.add_imported(item.kind)
-        return response.body
+            self._add_imported(item.kind)
 
-    def add_imported(self, kind: str, count: int = 1) -> None:
+    def _add_imported(self, kind: str, count: int = 1) -> None:
         """Count imported items."""
         self.counts.imported[kind] += count
         self._step(count)
 
-    def add_existing(self, kind: str) -> None:
+    def _add_existing(self, kind: str) -> None:
         """Count an item that was imported before."""
         self.counts.existing[kind] += 1
         self._step()
 
-    def add_failed(self, item: NotImportable) -> None:
-        """Count an item that cannot be imported; not part of the progress."""
+    def _add_failed(self, item: NotImportable) -> None:
+        """Count an item that the cluster has refused."""
         self.counts.failed.append(item)
+        self._step()
 
-    async def call(self, request: Request) -> Response:
+    async def _call(self, request: Request) -> Response:
         """Send a request that is not counted.
 
         Raises:
@@ -118,12 +113,12 @@ class Importer:
         """
         return await self._client.call(request, timeout_ms=TIMEOUT_MS)
 
-    async def pages(
+    async def _pages(
         self, operation: Operation[Any], *names: str, **query: str
     ) -> AsyncIterator[dict[str, Any]]:
-        """Yield all items of a list, e.g. `pages(operations.list_jobs, "mail", state="ready")`."""
+        """Yield all items of a list, e.g. `_pages(operations.list_jobs, "mail", state="ready")`."""
         while True:
-            page = (await self.call(operation(*names, **query))).body
+            page = (await self._call(operation(*names, **query))).body
             for item in page[operation.path.rpartition("/")[2]]:
                 yield item
             if "next" not in page:
@@ -135,16 +130,16 @@ class Importer:
         self._progress(self._done, self._expected)
 
     async def _write_jobs(self, jobs: list[ImportItem]) -> None:
-        if self.is_dry:
-            self.add_imported("job", len(jobs))
+        if self._is_dry:
+            self._add_imported("job", len(jobs))
             return
-        lists = self.pages(operations.list_jobs, LIST_TUBE, state="delayed")
+        lists = self._pages(operations.list_jobs, LIST_TUBE, state="delayed")
         imported = {digest async for job in lists for digest in str(job["body"]).split()}
         batch: list[ImportItem] = []
         size = 0
         for job in jobs:
             if job.digest in imported:
-                self.add_existing("job")
+                self._add_existing("job")
                 continue
             bytes_ = len(msgspec.json.encode(job.request.body))
             if batch and (len(batch) == JOBS_PER_BATCH or size + bytes_ > BATCH_BYTES):
@@ -164,23 +159,22 @@ class Importer:
             ]
             batch = operations.run_batch(commands=commands, atomic=True)
             try:
-                answers = (await self.call(batch)).body["answers"]
+                answers = (await self._call(batch)).body["answers"]
             except BatchRefused as error:
                 if error.refusal["code"] == "queue_full":
                     raise
                 refused = jobs.pop(max(0, error.at - 1))
                 if error.refusal["code"] == "duplicate_key":
-                    self.add_existing("job")
+                    self._add_existing("job")
                 else:
-                    self.add_failed(NotImportable("job", refused.name, error.refusal["detail"]))
-                    self._step()
+                    self._add_failed(NotImportable("job", refused.name, error.refusal["detail"]))
                 continue
             for job, answer in zip(jobs, answers[1:], strict=True):
                 if job.buries:
                     await self._bury(str(answer["body"]["job"]))
-            self.add_imported("job", len(jobs))
+            self._add_imported("job", len(jobs))
             return
 
     async def _bury(self, job: str) -> None:
-        token = (await self.call(operations.reserve_job(job))).body["token"]
-        await self.call(operations.bury_job(job, token=token))
+        token = (await self._call(operations.reserve_job(job))).body["token"]
+        await self._call(operations.bury_job(job, token=token))

@@ -80,8 +80,7 @@ def show(context: ReadContext, request: ParsedRequest) -> SessionView:
 def show_all(context: ReadContext, request: ParsedRequest) -> SessionPage:
     """Return a page of sessions."""
     sessions, after = context.machine.sessions, request.query["after"]
-    # The id of an imported session is known only while the session lives.
-    if after is not None and sessions.get(after) is None and not sessions.existed(after):
+    if after is not None and not sessions.existed(after):
         raise bad_request("after", "is not a valid session id; use `next` of the previous page")
     text, ids, principal = (request.query[name] for name in ("search", "ids", "principal"))
     found, following = scan(

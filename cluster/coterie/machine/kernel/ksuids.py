@@ -6,8 +6,7 @@ They contain the token of the session.
     8 bytes   the token
     8 bytes   random
 
-The node that receives the request chooses the time and the random bytes. Imported sessions keep their
-ids.
+The node that receives the request chooses the time and the random bytes.
 Source: segmentio/ksuid, where all 16 bytes after the time are random.
 """
 
@@ -33,17 +32,7 @@ def made(seed: bytes, token: int) -> str:
     Args:
         seed: 4 bytes of time and 8 random bytes.
     """
-    return text_of(seed[:4] + token.to_bytes(8) + seed[4:SEED_BYTES])
-
-
-def imported(ksuid: bytes) -> str | None:
-    """Return the id of an imported session; None if `ksuid` is a seed for a new one."""
-    return text_of(ksuid) if len(ksuid) == BYTES else None
-
-
-def text_of(whole: bytes) -> str:
-    """Encode 20 bytes."""
-    number = int.from_bytes(whole)
+    number = int.from_bytes(seed[:4] + token.to_bytes(8) + seed[4:SEED_BYTES])
     letters = []
     for _ in range(LENGTH):
         number, value = divmod(number, 62)
@@ -53,21 +42,15 @@ def text_of(whole: bytes) -> str:
 
 def token_of(id: str) -> int:
     """Return the token in an id; 0 if it is not a KSUID."""
-    whole = bytes_of(id)
-    return 0 if whole is None else int.from_bytes(whole[4:12])
-
-
-def bytes_of(id: str) -> bytes | None:
-    """Decode an id; return None if it is not a KSUID."""
     if len(id) != LENGTH:
-        return None
+        return 0
     number = 0
     for letter in id:
         value = _VALUES.get(letter)
         if value is None:
-            return None
+            return 0
         number = number * 62 + value
-    return number.to_bytes(BYTES) if number < 2 ** (8 * BYTES) else None
+    return int.from_bytes(number.to_bytes(BYTES)[4:12]) if number < 2 ** (8 * BYTES) else 0
 
 
 def seed_of(seconds: int, random_bytes: bytes) -> bytes:

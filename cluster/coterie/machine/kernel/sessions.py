@@ -215,18 +215,13 @@ class Sessions:
         if command.ksuid is None:
             id = f"{token:x}-{command.nonce}"
         else:
-            id = ksuids.imported(command.ksuid) or ksuids.made(command.ksuid, token)
+            id = ksuids.made(command.ksuid, token)
         session = Session(
             id, token, command.ttl_ms, 0, command.name, command.meta, command.sweep_ms, principal
         )
         session.renew(now_ms)
         self.add(session)
         return session
-
-    def taken_over(self, command: OpenSession) -> Session | None:
-        """Return the session that a command imports, if it was imported before."""
-        id = None if command.ksuid is None else ksuids.imported(command.ksuid)
-        return None if id is None else self._by_id.get(id)
 
     def add(self, session: Session) -> None:
         """Add a session whose token is larger than those of all others."""
@@ -290,8 +285,7 @@ class Sessions:
             id: start after this session, which may have ended.
             only: ids of the wanted sessions; by default all.
         """
-        known = None if id is None else self._by_id.get(id)
-        token = token_of(id or "") if known is None else known.token
+        token = token_of(id or "")
         in_order = self._in_order
         if only:
             in_order = SortedKeyList(
