@@ -103,9 +103,9 @@ def _cycle_in_thread(
 
 
 async def _connect_sdk(address: str, stack: AsyncExitStack) -> NewWorker:
-    from coterie import Client
+    from coterie import AsyncClient
 
-    client = await stack.enter_async_context(Client(f"http://{address}"))
+    client = await stack.enter_async_context(AsyncClient(f"http://{address}"))
 
     async def new_worker() -> Worker:
         session = await stack.enter_async_context(client.session(ttl="60s"))

@@ -222,20 +222,20 @@ def _counter(plan: Plan, on_last: Callable[[], object]) -> Callable[[object], No
 
 def _fill_tube(plan: Plan) -> str:
     """Put the jobs into a new tube, and return its name. Earlier versions have no `put_many`."""
-    from coterie import SyncClient
+    from coterie import Client
 
     tube = f"bench-{secrets.token_hex(4)}"
     puts = [{"call": f"POST /v1/tubes/{tube}/jobs", "body": BODY}] * (plan.warmup + plan.jobs)
-    with SyncClient(f"127.0.0.1:{plan.port}") as client:
+    with Client(f"127.0.0.1:{plan.port}") as client:
         for at in range(0, len(puts), JOBS_PER_BATCH):
             client.batch(puts[at : at + JOBS_PER_BATCH], atomic=True)
     return tube
 
 
 def _work_sync(plan: Plan) -> None:
-    from coterie import SyncClient
+    from coterie import Client
 
-    with SyncClient(f"127.0.0.1:{plan.port}") as client:
+    with Client(f"127.0.0.1:{plan.port}") as client:
         count = _counter(plan, lambda: worker.stop())  # noqa: PLW0108 - it does not exist yet
         worker = client.worker(_fill_tube(plan), handle=count, concurrency=plan.concurrency)
         worker.run()
@@ -244,13 +244,13 @@ def _work_sync(plan: Plan) -> None:
 def _work_asyncio(plan: Plan) -> None:
     import uvloop
 
-    from coterie import Client
+    from coterie import AsyncClient
 
     async def work(tube: str) -> None:
         async def handle(job: object) -> None:
             count(job)
 
-        async with Client(f"127.0.0.1:{plan.port}") as client:
+        async with AsyncClient(f"127.0.0.1:{plan.port}") as client:
             worker = client.worker(tube, handle=handle, concurrency=plan.concurrency)
             count = _counter(plan, worker.stop)
             await worker.run()

@@ -18,7 +18,7 @@ from aiohttp import web
 from multidict import CIMultiDict
 
 from coterie import fencing
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.errors import Overloaded
 from coterie.fencing import (
     Fence,
@@ -63,7 +63,7 @@ async def two_deposits(served: ServedNode, account: Account) -> None:
     The pause could be a SIGSTOP, a long garbage collection, or a suspended laptop. A check of the
     token before the pause does not help.
     """
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         first = await client.session(ttl="10s", owner="process").open()
         lock = first.lock("account")
         await lock.acquire()

@@ -146,9 +146,9 @@ def test_the_wheel_alone_runs_a_node_and_the_sdk(tmp_path: Path) -> None:
     (tmp_path / "cluster.py").write_text("raise ImportError('a module of the user')\n")
     (tmp_path / "use.py").write_text(
         "from pathlib import Path\n"
-        "from coterie import SyncClient\n"
+        "from coterie import Client\n"
         "from coterie.testing import ProcessCluster\n"
-        "with ProcessCluster(Path('nodes'), nodes=1) as cluster, cluster.sync_client() as client:\n"
+        "with ProcessCluster(Path('nodes'), nodes=1) as cluster, cluster.client() as client:\n"
         "    with client.session(ttl='10s') as session, session.lock('orders') as lock:\n"
         "        print('token', lock.token)\n",
         encoding="utf-8",

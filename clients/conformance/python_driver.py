@@ -1,4 +1,4 @@
-"""The driver for the Python clients: for `Client`, or with `--sync` for `SyncClient`."""
+"""The driver for the Python clients: for `Client`, or with `--sync` for `Client`."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Driver:
     # What the sync client does differently.
 
     def new_client(self, endpoints: list[str], **options: Any) -> Any:
-        return coterie.Client(endpoints, **options)
+        return coterie.AsyncClient(endpoints, **options)
 
     async def call(self, function: Callable[..., Any], *args: Any, **options: Any) -> Any:
         return await function(*args, **options)
@@ -279,7 +279,7 @@ class SyncDriver(Driver):
     """Runs each command in a thread of its own, with the sync client."""
 
     def new_client(self, endpoints: list[str], **options: Any) -> Any:
-        return coterie.SyncClient(endpoints, **options)
+        return coterie.Client(endpoints, **options)
 
     async def call(self, function: Callable[..., Any], *args: Any, **options: Any) -> Any:
         outcome: Future[Any] = Future()

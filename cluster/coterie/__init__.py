@@ -2,7 +2,7 @@
 
 This package exports every public class and exception. They are imported when they are first used.
 
-    from coterie import Client, SyncClient, LockHeld, LockLost, fencing
+    from coterie import AsyncClient, Client, LockHeld, LockLost, fencing
 """
 
 from __future__ import annotations

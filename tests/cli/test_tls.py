@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trustme
 
-from coterie import Client
+from coterie import AsyncClient
 from tests.cli.machine import serving
 from tests.cli.running import clean_environ, finish
 
@@ -83,7 +83,7 @@ async def test_every_command_uses_https(
 ) -> None:
     """A host:port means https with --ca."""
     plain, secure, ca = places
-    async with Client(plain) as client:
+    async with AsyncClient(plain) as client:
         await client.tube("mail").put("hello")
     environ = clean_environ(COTERIE_ENDPOINTS=secure, COTERIE_CA=ca)
     code, out, err = await finish(*words, environ=environ)
@@ -123,7 +123,7 @@ async def test_a_wrapped_command_gets_the_same_settings(places: tuple[str, str, 
 async def test_names_are_completed_with_https(places: tuple[str, str, str]) -> None:
     """With the authority in the same line."""
     plain, secure, ca = places
-    async with Client(plain) as client:
+    async with AsyncClient(plain) as client:
         await client.semaphore("printers").set_limit(3)
     typed = f"coterie semaphores show --endpoints {secure} --ca {ca} pr"
     environ = clean_environ(
@@ -187,10 +187,10 @@ async def test_the_sdk_and_the_command_line_read_the_same_variables(
         for name, value in variables.items():
             monkeypatch.setenv(name, value)
         expected = {secure.encode()} if way == "proxy" else set()
-        async with Client(timeout_ms=60_000) as client, client.lock("orders"):
+        async with AsyncClient(timeout_ms=60_000) as client, client.lock("orders"):
             assert set(tunnels) == expected
         tunnels.clear()
         code, _, err = await finish("locks", "show", "orders", environ=clean_environ(**variables))
         assert (code, set(tunnels)) == (0, expected), err
-        async with Client(f"http://{plain}") as client:
+        async with AsyncClient(f"http://{plain}") as client:
             await client.cluster()

@@ -1,6 +1,6 @@
 """Use both clients with the same test code.
 
-`either_client` returns a client with the methods of the asyncio client. Those of a SyncClient run in threads.
+`either_client` returns a client with the methods of the asyncio client. Those of a Client run in threads.
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
-from coterie.client.aio import Client
-from coterie.client.sync import SyncClient
+from coterie.client.aio import AsyncClient
+from coterie.client.sync import Client
 
 # They send no requests, and are not awaited.
 MAKERS = frozenset(
@@ -88,5 +88,5 @@ async def each(watch: Callable[..., Any], *args: Any, **kwargs: Any) -> AsyncIte
 def either_client(variant: str, endpoint: str, **settings: Any) -> Any:
     """Return a client: "asyncio" or "sync"."""
     if variant == "asyncio":
-        return Client(endpoint, **settings)
-    return AsyncAdapter(SyncClient(endpoint, **settings))
+        return AsyncClient(endpoint, **settings)
+    return AsyncAdapter(Client(endpoint, **settings))

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from types import TracebackType
 from typing import Any, Self
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.requests import Request, Response
 
 
@@ -111,7 +111,7 @@ class Proxy:
         await asyncio.Event().wait()
 
 
-class InterceptedClient(Client):
+class InterceptedClient(AsyncClient):
     """A client whose requests all pass through `call`, so that a subclass can delay or fail them."""
 
     def __init__(self, endpoint: str, **settings: Any) -> None:

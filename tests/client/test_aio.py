@@ -12,7 +12,7 @@ import trustme
 from aiohttp import web
 from msgspec.structs import replace
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc import connection, transport
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request
@@ -32,7 +32,7 @@ def unused_endpoint() -> str:
 
 async def test_a_session_holds_a_lock_from_opening_to_closing() -> None:
     """With single requests, and times of the client's clock."""
-    async with ProxiedNode() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
         before_ms = now_ms()
         session = await client.open_session(ttl_ms=9_000, name="me", meta={"host": "h"})
         grant = await client.acquire(session.session, "a/../b", priority=1)
@@ -52,7 +52,7 @@ async def test_a_session_holds_a_lock_from_opening_to_closing() -> None:
 
 async def test_every_write_except_renewals_has_its_own_key() -> None:
     """A renewal must not get the response of an earlier one."""
-    async with ProxiedNode() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
         session = (await client.open_session(ttl_ms=9_000)).session
         await client.keepalive(session)
         await client.close_session(session)
@@ -77,7 +77,7 @@ async def test_aiohttp_does_not_repeat_requests_by_itself(monkeypatch: pytest.Mo
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     host, port = server.sockets[0].getsockname()
-    async with Client(f"{host}:{port}", policy=Policy(attempts_max=1)) as client:
+    async with AsyncClient(f"{host}:{port}", policy=Policy(attempts_max=1)) as client:
         with pytest.raises(Indefinite):
             await client.cluster()
         with pytest.raises(ConnectionLost):
@@ -89,7 +89,7 @@ async def test_the_client_skips_a_node_that_is_down() -> None:
     """It stays with the next one."""
     async with ProxiedNode() as server:
         endpoints = [unused_endpoint(), server.endpoint]
-        client = Client(endpoints, policy=FAST_RETRIES)
+        client = AsyncClient(endpoints, policy=FAST_RETRIES)
         await client.open_session(ttl_ms=9_000)
         await client.open_session(ttl_ms=9_000)
         await client.close()
@@ -98,7 +98,7 @@ async def test_the_client_skips_a_node_that_is_down() -> None:
 
 async def test_a_lost_response_is_requested_again_with_the_same_key() -> None:
     """The connection is closed after the request took effect."""
-    async with ProxiedNode() as server, Client(server.endpoint, policy=FAST_RETRIES) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint, policy=FAST_RETRIES) as client:
         session = (await client.open_session(ttl_ms=9_000)).session
         server.gate = breaks_after_acquire(server)
         grant = await client.acquire(session, "a")
@@ -122,7 +122,7 @@ def breaks_after_acquire(server: ProxiedNode) -> Gate:
 
 async def test_a_waiter_repeats_its_request_after_a_broken_connection() -> None:
     """The node has removed the first request from the queue."""
-    async with ProxiedNode() as server, Client(server.endpoint, policy=FAST_RETRIES) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint, policy=FAST_RETRIES) as client:
         session = (await client.open_session(ttl_ms=9_000)).session
 
         async def gate(path: str) -> web.Response | None:
@@ -137,7 +137,7 @@ async def test_a_waiter_repeats_its_request_after_a_broken_connection() -> None:
 
 async def test_a_refused_acquire_has_the_holder() -> None:
     """All reasons are attributes."""
-    async with ProxiedNode() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
         server.hold("a")
         session = (await client.open_session(ttl_ms=9_000)).session
         with pytest.raises(Refused) as caught:
@@ -150,7 +150,7 @@ async def test_a_refused_acquire_has_the_holder() -> None:
 
 async def test_a_waiter_gets_the_lock_when_it_is_released() -> None:
     """The long poll ends with the grant."""
-    async with ProxiedNode() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
         server.hold("a")
         session = (await client.open_session(ttl_ms=9_000)).session
         waiting = asyncio.ensure_future(client.acquire(session, "a", wait_ms=60_000))
@@ -163,7 +163,9 @@ async def test_a_waiter_gets_the_lock_when_it_is_released() -> None:
 
 async def test_the_error_is_definite_if_no_node_can_be_reached() -> None:
     """Nothing was sent."""
-    async with Client(unused_endpoint(), policy=replace(FAST_RETRIES, attempts_max=3)) as client:
+    async with AsyncClient(
+        unused_endpoint(), policy=replace(FAST_RETRIES, attempts_max=3)
+    ) as client:
         with pytest.raises(Definite) as caught:
             await client.open_session(ttl_ms=9_000)
     assert caught.value.code == "unreachable"
@@ -181,7 +183,7 @@ async def test_a_request_is_repeated_until_the_deadline_without_a_leader() -> No
 
         server.gate = gate
         patient = {"policy": FAST_RETRIES, "timeout_ms": 50_000, "clock": lambda: passed_ms}
-        async with Client(server.endpoint, **patient) as client:
+        async with AsyncClient(server.endpoint, **patient) as client:
             with pytest.raises(NoLeader) as caught:
                 await client.open_session(ttl_ms=9_000)
     assert caught.value.definite
@@ -197,7 +199,7 @@ async def test_a_node_that_never_responds_causes_a_timeout() -> None:
             return None
 
         server.gate = gate
-        async with Client(server.endpoint, policy=FAST_RETRIES, timeout_ms=1_000) as client:
+        async with AsyncClient(server.endpoint, policy=FAST_RETRIES, timeout_ms=1_000) as client:
             with pytest.raises(Timeout):
                 await client.transfer("n2")
 
@@ -211,14 +213,14 @@ async def test_the_error_is_indefinite_if_the_connection_is_closed_early() -> No
 
     server = await asyncio.start_server(close_early, "127.0.0.1", 0)
     host, port = server.sockets[0].getsockname()[:2]
-    async with server, Client(f"{host}:{port}", policy=FAST_RETRIES) as client:
+    async with server, AsyncClient(f"{host}:{port}", policy=FAST_RETRIES) as client:
         with pytest.raises(ConnectionLost):
             await client.transfer()
 
 
 async def test_an_invalid_response_is_an_indefinite_error() -> None:
     """Unknown members are ignored."""
-    async with ProxiedNode() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
         real = (await client.call(Request("GET", "/v1/cluster"))).body
         server.cluster = {"cluster": "c", "node": "n1"}
         with pytest.raises(Indefinite, match="invalid ClusterView"):
@@ -229,14 +231,14 @@ async def test_an_invalid_response_is_an_indefinite_error() -> None:
 
 async def test_the_leadership_can_be_transferred() -> None:
     """The response has the new leader."""
-    async with ProxiedNode() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
         assert (await client.transfer("n3")).leader == "n3"
         assert (await client.cluster()).leader == "n3"
 
 
 async def test_a_missing_member_is_an_indefinite_error() -> None:
     """The response may come from a proxy, and the request may have taken effect."""
-    async with ProxiedNode() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
 
         async def gate(path: str) -> web.Response | None:
             return web.json_response({})
@@ -257,7 +259,9 @@ async def test_a_response_without_a_json_object_is_an_indefinite_error(body: byt
             return web.Response(body=body, headers={"Coterie-Index": "9" * 5_000})
 
         server.gate = gate
-        async with Client(server.endpoint, policy=replace(FAST_RETRIES, attempts_max=3)) as client:
+        async with AsyncClient(
+            server.endpoint, policy=replace(FAST_RETRIES, attempts_max=3)
+        ) as client:
             with pytest.raises(Indefinite):
                 await client.cluster()
 
@@ -282,7 +286,7 @@ async def test_an_endless_response_is_cancelled(monkeypatch: pytest.MonkeyPatch)
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     host, port = server.sockets[0].getsockname()
     policy = Policy(attempts_max=1)
-    async with Client(f"{host}:{port}", policy=policy, timeout_ms=30_000) as client:
+    async with AsyncClient(f"{host}:{port}", policy=policy, timeout_ms=30_000) as client:
         with pytest.raises(ConnectionLost, match="larger than"):
             await client.cluster()
     server.close()
@@ -292,7 +296,7 @@ async def test_an_endless_response_is_cancelled(monkeypatch: pytest.MonkeyPatch)
 async def test_a_redirect_is_not_followed(status: int) -> None:
     """Nodes send none, and its target is not an endpoint of the client."""
     once = Policy(attempts_max=1)
-    async with ProxiedNode() as server, Client(server.endpoint, policy=once) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint, policy=once) as client:
 
         async def gate(path: str) -> web.Response | None:
             return web.Response(status=status, headers={"Location": path})
@@ -306,7 +310,7 @@ async def test_a_redirect_is_not_followed(status: int) -> None:
 async def test_a_closed_client_sends_nothing() -> None:
     """It raises an error, and opens no connection."""
     async with ProxiedNode() as server:
-        client = Client(server.endpoint)
+        client = AsyncClient(server.endpoint)
         await client.open_session(ttl_ms=9_000)
         await client.close()
         await client.close()
@@ -324,7 +328,7 @@ async def test_closing_the_client_ends_a_call_in_progress() -> None:
             return None
 
         server.gate = gate
-        client = Client(server.endpoint, policy=FAST_RETRIES)
+        client = AsyncClient(server.endpoint, policy=FAST_RETRIES)
         calling = asyncio.ensure_future(client.cluster())
         await server.until_seen("GET", "cluster")
         await client.close()
@@ -335,7 +339,7 @@ async def test_closing_the_client_ends_a_call_in_progress() -> None:
 async def test_closing_continues_if_the_caller_is_cancelled() -> None:
     """Sessions and connections are closed."""
     async with ProxiedNode() as server:
-        client = Client(server.endpoint)
+        client = AsyncClient(server.endpoint)
         session = await client.session(owner="process").open()
         may_end = asyncio.Event()
 
@@ -368,7 +372,7 @@ async def test_closing_does_not_wait_long_for_background_tasks(
             ended.set()
 
     ended = asyncio.Event()
-    client = Client("127.0.0.1:1")
+    client = AsyncClient("127.0.0.1:1")
     task = client._connection.in_background(hours())
     closing = asyncio.ensure_future(client.close())
     await asyncio.wait_for(closing, 60)
@@ -378,7 +382,7 @@ async def test_closing_does_not_wait_long_for_background_tasks(
 
 def test_a_client_cannot_be_used_in_another_event_loop() -> None:
     """Its connections belong to the first one."""
-    client = Client("127.0.0.1:1", policy=Policy(attempts_max=1))
+    client = AsyncClient("127.0.0.1:1", policy=Policy(attempts_max=1))
 
     async def ask() -> None:
         with pytest.raises(Definite):
@@ -421,25 +425,25 @@ async def test_tls_verifies_certificates(tmp_path: Path) -> None:
     runner, endpoint = await serve_tls(authority.issue_cert("127.0.0.1"))
     try:
         for tls in (str(file), file, context):
-            async with Client(endpoint, tls=tls) as client:
+            async with AsyncClient(endpoint, tls=tls) as client:
                 assert (await client.transfer()).leader == "n2"
-        async with Client(f"https://{endpoint}", policy=Policy(attempts_max=1)) as client:
+        async with AsyncClient(f"https://{endpoint}", policy=Policy(attempts_max=1)) as client:
             with pytest.raises(Definite) as caught:
                 await client.transfer()
             assert caught.value.code == "unreachable"
     finally:
         await runner.cleanup()
     with pytest.raises(ValueError, match="not encrypted"):
-        Client(f"http://{endpoint}", tls=context)
+        AsyncClient(f"http://{endpoint}", tls=context)
     with pytest.raises(OSError, match="No such file"):
-        Client(endpoint, tls=tmp_path / "none.pem")
+        AsyncClient(endpoint, tls=tmp_path / "none.pem")
 
 
 async def test_the_message_about_an_unreachable_node_is_short() -> None:
     """The address once, and the reason of the system."""
     with socket.create_server(("127.0.0.1", 0)) as taken:
         host, port = taken.getsockname()
-    async with Client(f"{host}:{port}", policy=Policy(attempts_max=1)) as client:
+    async with AsyncClient(f"{host}:{port}", policy=Policy(attempts_max=1)) as client:
         with pytest.raises(Definite) as caught:
             await client.open_session(ttl_ms=9_000)
     assert str(caught.value).endswith(f"http://{host}:{port}: connection refused")

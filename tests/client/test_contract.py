@@ -101,7 +101,7 @@ def test_no_public_method_returns_an_untyped_dict() -> None:
         and re.search(r"\[str, (typing.Any|object)\]", str(get_type_hints(function).get("return")))
     ]
     # A payload is any JSON value.
-    assert found == ["Claim.data", "SyncClaim.data"]
+    assert found == ["AsyncClaim.data", "Claim.data"]
 
 
 def test_responses_need_no_member_that_the_last_release_lacks() -> None:

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import coterie
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.refusals import NotFound
 from coterie.client.rpc.requests import Request
 from coterie.testing.served_node import ServedNode
@@ -42,7 +42,7 @@ def test_importing_the_package_loads_no_libraries() -> None:
 
 def test_the_sdk_needs_only_aiohttp_and_msgspec() -> None:
     """And no other package of the server."""
-    loaded = loaded_by("from coterie import Client, SyncClient, LockLost, fencing")
+    loaded = loaded_by("from coterie import AsyncClient, Client, LockLost, fencing")
     assert not loaded & set(NOT_OURS)
     packages = {name.split(".")[1] for name in loaded if name.startswith("coterie.")}
     assert packages == {"api", "client", "errors", "fencing", "net", "version"}
@@ -69,7 +69,7 @@ def test_every_class_of_the_reference_is_exported() -> None:
     classes = [
         each for each in PUBLIC if re.match(r"coterie\.(client\.(?!otel)|errors)", each.__module__)
     ]
-    assert {coterie.LockHeld, coterie.Lock, coterie.SyncLock, coterie.LockView} <= set(classes)
+    assert {coterie.LockHeld, coterie.AsyncLock, coterie.Lock, coterie.LockView} <= set(classes)
     assert [each for each in classes if getattr(coterie, each.__name__, None) is not each] == []
     assert len(set(coterie.__all__)) == len(coterie.__all__)
 
@@ -93,13 +93,13 @@ def test_type_checkers_see_the_public_names(tmp_path: Path) -> None:
 
 
 def test_the_former_name_of_ensure_held_works() -> None:
-    for kind in (coterie.Session, coterie.Lock, coterie.SyncSession, coterie.SyncJob):
+    for kind in (coterie.AsyncSession, coterie.AsyncLock, coterie.Session, coterie.Job):
         assert kind.demand is kind.ensure_held
 
 
 async def test_the_error_names_a_proxy_that_decodes_slashes(served: ServedNode) -> None:
     """Nginx does that with `proxy_pass http://up/;`, and the lock of every election has a slash."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         with pytest.raises(NotFound, match="a proxy has decoded it"):
             await client.call(Request("POST", "/v1/locks/election/reports/acquire", {}))
         with pytest.raises(NotFound, match=r"list all operations$"):

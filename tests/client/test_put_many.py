@@ -12,7 +12,7 @@ import pytest
 
 from coterie import PutIncomplete
 from coterie.api.batch import Batch
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc import batches
 from coterie.testing.served_node import ServedNode
 from tests.cli.running import finish
@@ -99,7 +99,7 @@ async def test_invalid_arguments_put_no_job(served: ServedNode, tube: Any) -> No
 
 
 async def test_a_lost_response_puts_no_job_twice(served: ServedNode) -> None:
-    async with Proxy(served.endpoint) as proxy, Client(proxy.endpoint) as client:
+    async with Proxy(served.endpoint) as proxy, AsyncClient(proxy.endpoint) as client:
         proxy.on_response = lambda: batch_sizes(served) != [2]
         put = await client.tube("t").put_many(["a", "b"])
     assert batch_sizes(served) == [2, 2]
@@ -115,7 +115,7 @@ async def test_a_low_rate_only_slows_it_down(make_api: MakeApi) -> None:  # noqa
         await root.call(f"PUT /v1/roles/of-{name}", {"rights": ["use jobs"], "rate": 16})
     endpoint = f"{api.host}:{api.port}"
     put = ("jobs", "put", "t", *"x" * 101, "--endpoints", endpoint, "--timeout", "3s", "-o", "name")
-    async with Client(endpoint, token="ct_ann_secret", timeout_ms=3_000) as client:
+    async with AsyncClient(endpoint, token="ct_ann_secret", timeout_ms=3_000) as client:
         jobs, (code, out, _) = await asyncio.gather(
             client.tube("t").put_many(["x"] * 101),
             finish(*put, environ={"COTERIE_ACCESS_TOKEN": "ct_bob_secret"}),

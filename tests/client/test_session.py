@@ -14,17 +14,17 @@ from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.client import fifos, tickets
-from coterie.client.aio import Client
-from coterie.client.fifos import Turn
+from coterie.client.aio import AsyncClient
+from coterie.client.fifos import AsyncTurn
 from coterie.client.leases.held import Acquirable
 from coterie.client.leases.renewer import LeaseRenewer
-from coterie.client.locks import Locks
+from coterie.client.locks import AsyncLocks
 from coterie.client.refusals import LockHeld
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request, new_key
 from coterie.client.rpc.retry import Policy
-from coterie.client.semaphores import Units
-from coterie.client.session import Session
+from coterie.client.semaphores import AsyncUnits
+from coterie.client.session import AsyncSession
 from coterie.errors import Indefinite, LockLost
 from coterie.testing import VirtualCluster
 from coterie.testing.served_node import running_node
@@ -44,10 +44,10 @@ async def server() -> AsyncIterator[ProxiedNode]:
 
 
 @pytest.fixture
-async def client(server: ProxiedNode) -> AsyncIterator[Client]:
+async def client(server: ProxiedNode) -> AsyncIterator[AsyncClient]:
     """A client, which must leave no open sessions."""
     before = asyncio.all_tasks()
-    async with Client(server.endpoint, policy=FAST_RETRIES) as client:
+    async with AsyncClient(server.endpoint, policy=FAST_RETRIES) as client:
         yield client
     server.gate = None
     left = {task for task in asyncio.all_tasks() - before if "handle" not in repr(task)}
@@ -66,7 +66,7 @@ def hangs(*endings: str) -> Gate:
     return gate
 
 
-async def test_no_code_runs_under_a_lost_lock(server: ProxiedNode, client: Client) -> None:
+async def test_no_code_runs_under_a_lost_lock(server: ProxiedNode, client: AsyncClient) -> None:
     """The cluster is silent. The last use of the token and the last step of the body come before the
     cluster may grant the lock to another session.
     """
@@ -101,7 +101,7 @@ async def test_no_code_runs_under_a_lost_lock(server: ProxiedNode, client: Clien
 
 
 async def test_a_body_that_blocks_the_loop_notices_the_loss_at_the_next_use(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """No timer could run, but `token` reads the clock."""
     session = client.session(ttl="1s")
@@ -125,7 +125,7 @@ async def test_a_body_that_blocks_the_loop_notices_the_loss_at_the_next_use(
         await work()
 
 
-async def test_the_body_continues_after_a_release(server: ProxiedNode, client: Client) -> None:
+async def test_the_body_continues_after_a_release(server: ProxiedNode, client: AsyncClient) -> None:
     """The loss of the session does not concern a released lock."""
     session = client.session(ttl="1s", owner="process")
     await session.open()
@@ -137,7 +137,7 @@ async def test_the_body_continues_after_a_release(server: ProxiedNode, client: C
     assert lock.state == "free"
 
 
-async def test_a_late_release_raises_a_loss(server: ProxiedNode, client: Client) -> None:
+async def test_a_late_release_raises_a_loss(server: ProxiedNode, client: AsyncClient) -> None:
     """An operator has released the lock, so the body ran without it."""
     session = await client.session(owner="process").open()
 
@@ -149,7 +149,9 @@ async def test_a_late_release_raises_a_loss(server: ProxiedNode, client: Client)
         await work()
 
 
-async def test_a_release_continues_in_the_background(server: ProxiedNode, client: Client) -> None:
+async def test_a_release_continues_in_the_background(
+    server: ProxiedNode, client: AsyncClient
+) -> None:
     """Otherwise the lock would be held as long as the session lives."""
     session = await client.session(owner="process").open()
     lock = session.lock("orders")
@@ -168,7 +170,9 @@ async def test_a_release_continues_in_the_background(server: ProxiedNode, client
     await session.close()
 
 
-async def test_a_cancelled_wait_releases_its_grant(server: ProxiedNode, client: Client) -> None:
+async def test_a_cancelled_wait_releases_its_grant(
+    server: ProxiedNode, client: AsyncClient
+) -> None:
     """The grant arrives after the cancellation."""
     session = await client.session(owner="process").open()
     granted = asyncio.Event()
@@ -194,7 +198,7 @@ async def test_a_cancelled_wait_releases_its_grant(server: ProxiedNode, client: 
 
 
 async def test_an_acquire_with_an_unknown_outcome_releases_its_grant(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """A refusal by a proxy does not count as the outcome."""
     session = await client.session(owner="process").open()
@@ -228,7 +232,7 @@ async def test_a_deposed_leader_may_have_granted_the_lock(server: ProxiedNode) -
             return problem("no_leader", definite=False)
         return None
 
-    async with Client(server.endpoint, policy=replace(FAST_RETRIES, attempts_max=1)) as client:
+    async with AsyncClient(server.endpoint, policy=replace(FAST_RETRIES, attempts_max=1)) as client:
         session = await client.session(owner="process").open()
         server.gate = gate
         with pytest.raises(Indefinite):
@@ -238,7 +242,9 @@ async def test_a_deposed_leader_may_have_granted_the_lock(server: ProxiedNode) -
             await asyncio.sleep(0.01)
 
 
-async def test_the_loss_of_the_session_ends_a_wait(server: ProxiedNode, client: Client) -> None:
+async def test_the_loss_of_the_session_ends_a_wait(
+    server: ProxiedNode, client: AsyncClient
+) -> None:
     """It does not last until its timeout."""
     server.hold("orders")
     session = await client.session(ttl="1s", owner="process").open()
@@ -251,7 +257,7 @@ async def test_the_loss_of_the_session_ends_a_wait(server: ProxiedNode, client: 
         await session.lock("other").acquire()
 
 
-async def test_tasks_of_one_session_take_turns(server: ProxiedNode, client: Client) -> None:
+async def test_tasks_of_one_session_take_turns(server: ProxiedNode, client: AsyncClient) -> None:
     """The cluster would grant the lock to both, because they share a session."""
     inside = 0
 
@@ -275,11 +281,11 @@ async def test_tasks_of_one_session_take_turns(server: ProxiedNode, client: Clie
 
 
 async def test_a_session_whose_owner_ended_is_not_renewed(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """Even if other tasks still refer to it."""
 
-    async def open_and_leave() -> Session:
+    async def open_and_leave() -> AsyncSession:
         return await client.session(ttl="1s").open()
 
     session = await asyncio.create_task(open_and_leave())
@@ -289,7 +295,9 @@ async def test_a_session_whose_owner_ended_is_not_renewed(
     assert server.count("POST", "keepalive") == 0
 
 
-async def test_an_unreferenced_session_is_not_renewed(server: ProxiedNode, client: Client) -> None:
+async def test_an_unreferenced_session_is_not_renewed(
+    server: ProxiedNode, client: AsyncClient
+) -> None:
     """It expires after its TTL."""
     session = await client.session(ttl="1s", owner="process").open()
     lock = session.lock("orders", on_state=lambda state: None)
@@ -305,7 +313,7 @@ async def test_an_unreferenced_session_is_not_renewed(server: ProxiedNode, clien
 
 
 async def test_a_fork_does_not_hold_the_locks_of_its_parent(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """Using the lock raises an error in the child, and works in the parent."""
     async with client.session() as session, session.lock("orders") as lock:
@@ -327,7 +335,7 @@ async def test_a_fork_does_not_hold_the_locks_of_its_parent(
 
 async def test_closing_the_client_closes_its_sessions(server: ProxiedNode) -> None:
     """Closing it again has no effect."""
-    async with Client(server.endpoint) as client:
+    async with AsyncClient(server.endpoint) as client:
         session = await client.session(owner="process").open()
         lock = session.lock("orders")
         await lock.acquire()
@@ -338,7 +346,9 @@ async def test_closing_the_client_closes_its_sessions(server: ProxiedNode) -> No
         _ = lock.token
 
 
-async def test_a_cancelled_body_releases_everything(server: ProxiedNode, client: Client) -> None:
+async def test_a_cancelled_body_releases_everything(
+    server: ProxiedNode, client: AsyncClient
+) -> None:
     """The cancellation continues."""
     inside = asyncio.Event()
 
@@ -358,7 +368,7 @@ async def test_a_cancelled_body_releases_everything(server: ProxiedNode, client:
 async def test_a_waiting_request_leaves_a_silent_node(server: ProxiedNode) -> None:
     """The renewal notices that the node is silent."""
     async with ProxiedNode(server.served) as silent:
-        client = Client([silent.endpoint, server.endpoint], policy=FAST_RETRIES)
+        client = AsyncClient([silent.endpoint, server.endpoint], policy=FAST_RETRIES)
         session = await client.session(ttl="1s", owner="process").open()
         silent.hold("orders")
         lock = session.lock("orders", wait="1h")
@@ -374,7 +384,7 @@ async def test_a_waiting_request_leaves_a_silent_node(server: ProxiedNode) -> No
 
 
 async def test_the_inner_lock_reports_the_loss_of_its_session(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """The rest of the session's body is cancelled as well."""
     notified: list[str] = []
@@ -397,7 +407,7 @@ async def test_the_inner_lock_reports_the_loss_of_its_session(
     assert set(notified[1:]) <= {"session"}
 
 
-async def test_durations_are_checked_when_they_are_passed(client: Client) -> None:
+async def test_durations_are_checked_when_they_are_passed(client: AsyncClient) -> None:
     """Not when they are used."""
     with pytest.raises(ValueError, match="ttl"):
         client.session(ttl="soon")
@@ -407,7 +417,7 @@ async def test_durations_are_checked_when_they_are_passed(client: Client) -> Non
 
 async def test_a_session_has_to_be_opened_once() -> None:
     """The error messages explain how."""
-    async with running_node() as served, Client(served.endpoint) as client:
+    async with running_node() as served, AsyncClient(served.endpoint) as client:
         session = client.session()
         assert session.state == "free"
         with pytest.raises(RuntimeError, match="async with"):
@@ -419,7 +429,7 @@ async def test_a_session_has_to_be_opened_once() -> None:
 
 
 async def test_an_exception_in_on_state_does_not_prevent_the_cancellation(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """The exception is reported to the event loop."""
     notified: list[str] = []
@@ -430,7 +440,7 @@ async def test_an_exception_in_on_state_does_not_prevent_the_cancellation(
     def on_state(state: str) -> None:
         raise ValueError("from the callback")
 
-    async def work(session: Session) -> None:
+    async def work(session: AsyncSession) -> None:
         async with session.lock("orders", on_state=on_state) as lock:
             server.release("orders")
             checking.append(asyncio.create_task(lock.check()))
@@ -444,11 +454,11 @@ async def test_an_exception_in_on_state_does_not_prevent_the_cancellation(
     assert notified == ["from the callback"]
 
 
-async def test_tasks_share_an_object(client: Client) -> None:
+async def test_tasks_share_an_object(client: AsyncClient) -> None:
     """Like an `asyncio.Semaphore`: each task has its own grant."""
     most = inside = 0
 
-    async def work(units: Units) -> None:
+    async def work(units: AsyncUnits) -> None:
         nonlocal most, inside
         async with units as mine:
             inside += 1
@@ -460,7 +470,7 @@ async def test_tasks_share_an_object(client: Client) -> None:
             inside -= 1
 
     tokens: set[int] = set()
-    async with running_node() as served, Client(served.endpoint) as real:
+    async with running_node() as served, AsyncClient(served.endpoint) as real:
         await real.semaphore("s").set_limit(3)
         async with real.session() as session:
             units = session.semaphore("s")
@@ -478,7 +488,7 @@ async def test_tasks_that_share_an_object_wait(kind: str) -> None:
     """No task is refused because another one uses the object."""
     async with (
         running_node() as served,
-        Client(served.endpoint) as client,
+        AsyncClient(served.endpoint) as client,
         client.session() as session,
     ):
         await client.fifo("f").create()
@@ -506,7 +516,7 @@ async def test_a_lock_released_in_the_body_is_not_released_again() -> None:
     """Another task may hold it by then, with the same object."""
     async with (
         running_node() as served,
-        Client(served.endpoint) as client,
+        AsyncClient(served.endpoint) as client,
         client.session() as session,
     ):
         lock = session.lock("a")
@@ -516,7 +526,9 @@ async def test_a_lock_released_in_the_body_is_not_released_again() -> None:
         assert (lock.token, await lock.check()) == (token, True)
 
 
-async def test_the_grant_is_read_only_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_grant_is_read_only_once(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Another thread may release it between the check and the use."""
     async with client.session() as session, session.lock("orders") as lock:
         grant = lock._grant
@@ -535,7 +547,7 @@ async def test_the_grant_is_read_only_once(client: Client, monkeypatch: pytest.M
 
 
 async def test_a_session_created_before_a_fork_belongs_to_the_child_that_opens_it(
-    server: ProxiedNode, client: Client, monkeypatch: pytest.MonkeyPatch
+    server: ProxiedNode, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Servers such as gunicorn load the program once and fork."""
     with monkeypatch.context() as patched:
@@ -547,11 +559,11 @@ async def test_a_session_created_before_a_fork_belongs_to_the_child_that_opens_i
 
 
 async def test_closing_ends_the_session_of_a_dead_owner(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """Other clients do not have to wait for its TTL."""
 
-    async def open_and_leave() -> Session:
+    async def open_and_leave() -> AsyncSession:
         return await client.session(ttl="1h").open()
 
     session = await asyncio.create_task(open_and_leave())
@@ -571,7 +583,7 @@ async def test_a_session_is_lost_if_the_response_is_too_late(server: ProxiedNode
         return None
 
     server.gate = gate
-    async with Client(server.endpoint, policy=FAST_RETRIES, clock=lambda: at_ms) as late:
+    async with AsyncClient(server.endpoint, policy=FAST_RETRIES, clock=lambda: at_ms) as late:
         with pytest.raises(LockLost):
             async with late.session(ttl="1s"):
                 pytest.fail("it began")
@@ -579,7 +591,7 @@ async def test_a_session_is_lost_if_the_response_is_too_late(server: ProxiedNode
 
 
 async def test_a_timed_out_wait_does_not_admit_another_task(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """Two tasks share one object, and one of them gives up."""
     server.hold("orders")
@@ -598,7 +610,7 @@ async def test_a_timed_out_wait_does_not_admit_another_task(
 
 
 async def test_a_lock_is_not_acquired_before_its_release_has_ended(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """The cluster would grant it again with the same token, and then release it."""
     may_release = asyncio.Event()
@@ -624,7 +636,7 @@ async def test_a_lock_is_not_acquired_before_its_release_has_ended(
 
 
 async def test_a_session_whose_opening_is_cancelled_is_closed(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     proceed = asyncio.Event()
 
@@ -642,7 +654,7 @@ async def test_a_session_whose_opening_is_cancelled_is_closed(
     await until(lambda: not server.sessions)
 
 
-async def test_the_object_of_a_second_caller_can_be_acquired_again(client: Client) -> None:
+async def test_the_object_of_a_second_caller_can_be_acquired_again(client: AsyncClient) -> None:
     async with client.session() as session:
         lock = session.lock("a", wait="30s")
 
@@ -656,7 +668,7 @@ async def test_the_object_of_a_second_caller_can_be_acquired_again(client: Clien
             assert second.state == "held"
 
 
-async def test_a_session_keeps_no_local_locks(server: ProxiedNode, client: Client) -> None:
+async def test_a_session_keeps_no_local_locks(server: ProxiedNode, client: AsyncClient) -> None:
     """It may hold a lock for each order as long as the program runs."""
     async with client.session() as session:
         for number in range(5):
@@ -671,8 +683,8 @@ async def test_a_lost_object_reports_no_more_states() -> None:
     reported: list[str] = []
     with VirtualCluster() as coterie:
         async with (
-            coterie.client() as one,
-            coterie.client() as other,
+            coterie.async_client() as one,
+            coterie.async_client() as other,
             one.session() as session,
         ):
             lock = session.lock("orders", on_state=reported.append)
@@ -686,7 +698,7 @@ async def test_a_lost_object_reports_no_more_states() -> None:
     assert reported == ["lost"]
 
 
-async def test_a_session_is_opened_once(server: ProxiedNode, client: Client) -> None:
+async def test_a_session_is_opened_once(server: ProxiedNode, client: AsyncClient) -> None:
     """The first of two sessions would be renewed and never closed."""
     session = client.session()
     opened = await asyncio.gather(session.open(), session.open(), return_exceptions=True)
@@ -698,7 +710,7 @@ async def test_a_session_is_opened_once(server: ProxiedNode, client: Client) -> 
 
 @pytest.mark.parametrize("closed", ["session", "client"])
 async def test_tasks_are_cancelled_when_another_task_closes_the_session(
-    server: ProxiedNode, client: Client, closed: str
+    server: ProxiedNode, client: AsyncClient, closed: str
 ) -> None:
     """Both the holder of a lock and a waiter."""
     session = await client.session(owner="process").open()
@@ -724,7 +736,7 @@ async def test_tasks_are_cancelled_when_another_task_closes_the_session(
 
 
 async def test_a_task_that_closes_its_own_session_continues(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """This is not a loss."""
     async with client.session() as session:
@@ -734,7 +746,7 @@ async def test_a_task_that_closes_its_own_session_continues(
 
 
 async def test_the_next_renewal_reports_a_grant_whose_response_was_lost(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """The network drops the response without a reset."""
     server.hold("orders")
@@ -752,11 +764,11 @@ async def test_the_next_renewal_reports_a_grant_whose_response_was_lost(
 
 
 async def test_the_next_renewal_reports_a_released_lock(
-    server: ProxiedNode, client: Client
+    server: ProxiedNode, client: AsyncClient
 ) -> None:
     """An operator releases one of two locks. Its body is cancelled, and the other one continues."""
 
-    async def work(session: Session) -> None:
+    async def work(session: AsyncSession) -> None:
         async with session.lock("orders"), asyncio.timeout(20):
             server.release("orders")
             await asyncio.Event().wait()
@@ -773,7 +785,7 @@ async def test_objects_released_by_an_operator_are_lost(
 ) -> None:
     """The body is cancelled, and the session continues."""
     monkeypatch.setattr(fifos, "CHECK_INTERVAL_MS", 20)
-    async with running_node() as served, Client(served.endpoint) as client:
+    async with running_node() as served, AsyncClient(served.endpoint) as client:
         await client.fifo("f").create()
         await client.semaphore("s").set_limit(1)
         async with client.session() as provider, client.session(ttl="1s") as session:
@@ -790,9 +802,9 @@ async def test_objects_released_by_an_operator_are_lost(
                 if kind == "ticket":
                     await offer.revoke()
                     return
-                token = held.tokens["a"] if isinstance(held, Locks) else held.token
+                token = held.tokens["a"] if isinstance(held, AsyncLocks) else held.token
                 path = {"semaphore": "semaphores/s/release"}.get(kind, "locks/a/release")
-                if isinstance(held, Turn):
+                if isinstance(held, AsyncTurn):
                     path = f"fifos/f/tickets/{held.ticket}/done"
                 body = {"token": token} | ({} if kind == "turn" else {"session": session.id})
                 await client.call(Request("POST", f"/v1/{path}", body, key=new_key()))
@@ -815,7 +827,7 @@ async def test_an_offer_is_lost_while_another_session_issues_the_ticket(
     reported: asyncio.Queue[str] = asyncio.Queue()
     async with (
         running_node() as served,
-        Client(served.endpoint) as client,
+        AsyncClient(served.endpoint) as client,
         client.session(ttl="1s") as first,
     ):
         offer = await first.issue("gpus", "gpu-1", "old", on_state=reported.put_nowait)
@@ -835,7 +847,7 @@ async def test_units_are_lost_if_an_operator_releases_some(
     """Another client may hold them. The rest is released when the holder has stopped."""
     async with (
         running_node() as served,
-        Client(served.endpoint) as client,
+        AsyncClient(served.endpoint) as client,
         client.session(ttl="1s") as session,
     ):
         await client.semaphore("s").set_limit(3)
@@ -862,7 +874,7 @@ async def test_the_other_locks_are_released_if_an_operator_released_one() -> Non
     """When the holder has stopped. Otherwise they would be held as long as the session lives."""
     async with (
         running_node() as served,
-        Client(served.endpoint) as client,
+        AsyncClient(served.endpoint) as client,
         client.session(ttl="1s") as session,
         client.session() as other,
     ):
@@ -884,7 +896,7 @@ async def test_units_can_be_released_one_by_one() -> None:
     """The grant keeps the rest."""
     async with (
         running_node() as served,
-        Client(served.endpoint) as client,
+        AsyncClient(served.endpoint) as client,
         client.session() as session,
     ):
         await client.semaphore("s").set_limit(3)
@@ -900,7 +912,7 @@ async def test_units_can_be_released_one_by_one() -> None:
 
 async def test_a_restarted_worker_takes_its_session_over() -> None:
     """Acquiring an object again returns the same grant."""
-    async with running_node() as served, Client(served.endpoint) as client:
+    async with running_node() as served, AsyncClient(served.endpoint) as client:
 
         async def call(path: str, **body: object) -> int:
             answer = await client.call(Request("POST", f"/v1/{path}", body, key=new_key()))
@@ -925,7 +937,7 @@ async def test_a_restarted_worker_takes_its_session_over() -> None:
 
 
 async def test_a_lost_session_is_closed_after_the_outage(
-    server: ProxiedNode, client: Client, monkeypatch: pytest.MonkeyPatch
+    server: ProxiedNode, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cluster's clock stands still during the outage, so its TTL would start again."""
     monkeypatch.setattr("coterie.client.leases.session.CLOSE_PAUSE_S", 0.01)
@@ -952,7 +964,11 @@ async def test_a_lost_session_is_closed_after_the_outage(
 async def test_a_session_compares_all_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the lock that another client has released is lost."""
     monkeypatch.setattr(limits, "SHOWN_MAX", 2)
-    async with running_node() as node, Client(node.endpoint) as real, real.session() as session:
+    async with (
+        running_node() as node,
+        AsyncClient(node.endpoint) as real,
+        real.session() as session,
+    ):
         locks = [session.lock(name) for name in "abcdef"]
         for lock in locks:
             await lock.acquire()

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.refusals import LockHeld
 from coterie.client.rpc import operations, polls
 from coterie.client.rpc.blocking import BlockingClient
@@ -28,9 +28,9 @@ FAST = Policy(pause_first_ms=1, pause_most_ms=5)
 
 
 @pytest.fixture
-async def near(served: ServedNode) -> AsyncIterator[Client]:
+async def near(served: ServedNode) -> AsyncIterator[AsyncClient]:
     """A client without a network in between."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         yield client
 
 
@@ -101,7 +101,7 @@ def test_a_grant_whose_response_was_lost_at_the_deadline_arrives() -> None:
 @pytest.mark.parametrize("variant", ["asyncio", "sync"])
 @pytest.mark.parametrize("kind", KINDS)
 async def test_a_wait_outlasts_an_outage_and_many_polls(
-    served: ServedNode, near: Client, kind: str, variant: str, monkeypatch: pytest.MonkeyPatch
+    served: ServedNode, near: AsyncClient, kind: str, variant: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The connections are cut for much longer than a poll and the timeout of the client."""
     monkeypatch.setattr(polls, "POLL_MS_MAX", 20)
@@ -121,12 +121,14 @@ async def test_a_wait_outlasts_an_outage_and_many_polls(
         assert await waiting
 
 
-async def test_a_cut_connection_does_not_extend_the_wait(served: ServedNode, near: Client) -> None:
+async def test_a_cut_connection_does_not_extend_the_wait(
+    served: ServedNode, near: AsyncClient
+) -> None:
     """Cluster time stands still, so only the client can end the repeated poll."""
     served.flows = False
     async with (
         Proxy(served.endpoint) as proxy,
-        Client(proxy.endpoint, policy=FAST) as far,
+        AsyncClient(proxy.endpoint, policy=FAST) as far,
         near.session() as holder,
         holder.lock("orders"),
         far.session() as session,
@@ -155,8 +157,8 @@ async def test_responses_of_a_proxy_end_nothing(status: int) -> None:
 
     async with (
         ProxiedNode() as server,
-        Client(server.served.endpoint) as near,
-        Client(server.endpoint, policy=FAST) as far,
+        AsyncClient(server.served.endpoint) as near,
+        AsyncClient(server.endpoint, policy=FAST) as far,
     ):
         server.gate = gate
         await near.tube("mail").put("hello")
@@ -180,7 +182,7 @@ async def test_responses_of_a_proxy_end_nothing(status: int) -> None:
 
 async def test_a_waiter_that_lost_its_session_in_an_outage_releases_its_grant() -> None:
     """The cluster still has the session, because its time stood still."""
-    async with ProxiedNode() as server, Client(server.endpoint, policy=FAST) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint, policy=FAST) as client:
         server.hold("orders")
         session = await client.session(ttl="1s").open()
         waiting = asyncio.create_task(session.lock("orders").acquire())
@@ -200,7 +202,7 @@ async def test_a_waiter_that_lost_its_session_in_an_outage_releases_its_grant() 
 
 async def test_a_revocation_whose_wait_fails_is_not_definite() -> None:
     """A repeat could revoke the next holder."""
-    async with ProxiedNode() as server, Client(server.endpoint, timeout_ms=2_000) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint, timeout_ms=2_000) as client:
 
         async def gate(_path: str) -> web.Response | None:
             return web.Response(status=404) if server.count("POST", "/revoke") > 1 else None

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Coroutine
 from typing import Any
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 
 HELD: dict[str, Callable[[Any], Any]] = {
     "lock": lambda session: session.lock("lock"),
@@ -21,7 +21,7 @@ Action = Callable[[], Coroutine[Any, Any, Any]]
 
 
 @contextlib.asynccontextmanager
-async def blocked(kind: str, near: Client, far: Any) -> AsyncIterator[tuple[Action, Action]]:
+async def blocked(kind: str, near: AsyncClient, far: Any) -> AsyncIterator[tuple[Action, Action]]:
     """Yield a function that waits with `far`, and one that ends the wait with a true result."""
     async with near.session(ttl="1m") as other, far.session(ttl="1m") as session:
         if kind in HELD:

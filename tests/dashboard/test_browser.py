@@ -567,7 +567,7 @@ async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) ->
     with ProcessCluster(tmp_path, access=True) as cluster:
         url, admin = cluster.url_of("n1"), cluster.token("admin *")
         reader, team = cluster.token("read *"), cluster.token("use locks/ours")
-        with cluster.sync_client(token=admin) as client:
+        with cluster.client(token=admin) as client:
             opened = client.call(
                 Request("POST", "/v1/sessions", body={"ttl": "1h", "name": "stuck"})
             )

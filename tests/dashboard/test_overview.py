@@ -113,7 +113,7 @@ async def test_real_workers_a_tenant_and_a_restart(tmp_path: Path, page: Page) -
 
     with ProcessCluster(tmp_path, access=True) as cluster:
         admin, main = cluster.token("admin *"), page.get_by_role("main")
-        async with cluster.client(token=admin) as client, asyncio.TaskGroup() as group:
+        async with cluster.async_client(token=admin) as client, asyncio.TaskGroup() as group:
             for body in ("bad", *["good"] * 20, "slow"):
                 await client.call(Request("POST", "/v1/tubes/mail/jobs", body={"body": body}))
             tasks = [{"id": "export", "schedule": "1s"}]

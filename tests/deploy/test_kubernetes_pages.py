@@ -18,7 +18,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from coterie import Client
+from coterie import AsyncClient
 from coterie.gateway.auth.principals import root_token
 from coterie.launcher.cluster import HOST
 from jepsen.ports import claimed_ports
@@ -166,7 +166,7 @@ async def test_install_back_up_and_restore(kubernetes: Kubernetes) -> None:
 
     async def put_and_lock(payload: str) -> tuple[int, int]:
         async with (
-            Client(kubernetes.endpoints, token=root_token(SECRET.encode())) as client,
+            AsyncClient(kubernetes.endpoints, token=root_token(SECRET.encode())) as client,
             client.session(ttl="1m") as session,
             session.lock("orders") as lock,
         ):
@@ -175,7 +175,7 @@ async def test_install_back_up_and_restore(kubernetes: Kubernetes) -> None:
             return (await mail.show())["ready"], lock.token
 
     await kubernetes.follow("containers.md")
-    async with Client(kubernetes.endpoints, token=root_token(SECRET.encode())) as client:
+    async with AsyncClient(kubernetes.endpoints, token=root_token(SECRET.encode())) as client:
         roles = [node.member for node in (await client.cluster()).nodes]
     assert roles == ["voter"] * 3 + ["learner"] * 2
     await put_and_lock("in the backup")

@@ -84,7 +84,7 @@ def test_a_failed_task_can_be_retried(shop: Any, make: Any, coterie: VirtualClus
         (error,) = result.errors
         assert (result.status, error.exception_class) == ("FAILED", shop.OutOfStock)
         assert "in fail" in error.traceback
-        assert coterie.sync_client().tube("shop/default").retry() == 1
+        assert coterie.client().tube("shop/default").retry() == 1
         assert backend.get_result(result.id, wait="1m").return_value == 2
 
 
@@ -104,7 +104,7 @@ def test_priority_time_and_group(shop: Any, make: Any, coterie: VirtualCluster) 
     later = coterie.wall + timedelta(days=1)
     deferred = shop.add.using(run_after=later, priority=50).enqueue(0)
     ids = [shop.add.using(priority=one).enqueue(1, tenant=7).id for one in (-1, 1)]
-    jobs = coterie.sync_client().tube("shop/default").reserve(limit=9)
+    jobs = coterie.client().tube("shop/default").reserve(limit=9)
     assert [(str(job.id), job.group) for job in jobs] == [(ids[1], "7"), (ids[0], "7")]
     assert shop.add.get_result(ids[0]).status == "RUNNING"
     task = shop.add.get_result(deferred.id).task
@@ -133,8 +133,8 @@ def test_signals(shop: Any, make: Any) -> None:
 
 def test_other_jobs_are_not_tasks(shop: Any, make: Any, coterie: VirtualCluster) -> None:
     """A job cannot make the worker call any function."""
-    backend, tube = make(), coterie.sync_client().tube("shop/default")
-    foreign = coterie.sync_client().tube("default").put(shop.add.module_path).job
+    backend, tube = make(), coterie.client().tube("shop/default")
+    foreign = coterie.client().tube("default").put(shop.add.module_path).job
     invalid = [tube.put(body).job for body in ({"task": "os.getpid"}, "no.module", [1])]
     for id in ("", "x", "0", "9" * 30, "99", foreign, *invalid):
         with pytest.raises(exceptions.TaskResultDoesNotExist):

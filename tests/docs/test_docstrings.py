@@ -90,18 +90,18 @@ def test_everything_public_has_a_docstring() -> None:
 @pytest.mark.parametrize("name", [name for name in WITH_EXAMPLES if name not in WITH_PROCESSES])
 def test_example(name: str, coterie: VirtualCluster) -> None:
     names = {each: getattr(package, each) for each in package.__all__}
-    names |= {"Client": coterie.client, "SyncClient": coterie.sync_client}
+    names |= {"AsyncClient": coterie.async_client, "Client": coterie.client}
     names |= {"coterie": coterie, "s3": Bucket()}
 
     async def with_asyncio() -> None:
-        async with coterie.client() as client:
+        async with coterie.async_client() as client:
             session = await client.session().open()
             await run(name, names | {"client": client, "session": session})
 
     if "await " in WITH_EXAMPLES[name].__doc__ or is_asyncio(name):
         asyncio.run(with_asyncio())
     else:
-        client = coterie.sync_client()
+        client = coterie.client()
         names |= {"client": client, "session": client.session().open()}
         # Without an event loop, as in a synchronous program.
         with closing(run(name, names)) as running, pytest.raises(StopIteration):

@@ -17,7 +17,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coterie import Client
+from coterie import AsyncClient
 from coterie.config.certificates import ApiCertificates
 from coterie.config.loading import load
 from coterie.gateway.auth.principals import Principals, root_token
@@ -125,7 +125,7 @@ with_client_ca = pytest.mark.parametrize("secured", [{"needs_client": True}], in
 @pytest.mark.long
 async def test_the_api_is_served_with_tls(secured: Secured) -> None:
     assert await secured.curl() == LIVE
-    async with Client(f"{HOST}:{secured.port}", tls=secured.folder / "ca.pem") as client:
+    async with AsyncClient(f"{HOST}:{secured.port}", tls=secured.folder / "ca.pem") as client:
         tube, body = client.tube("mail"), b"x" * 60_000
         for _ in range(5):
             await tube.put(body)

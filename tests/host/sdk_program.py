@@ -15,21 +15,21 @@ import pytest
 import coterie.client
 import coterie.fencing
 import coterie.testing.plugin
-from coterie import Client, CoterieError, SyncClient
+from coterie import AsyncClient, Client, CoterieError
 
 
 async def lock(url: str) -> None:
-    async with Client(url) as client, client.lock("async") as held:
+    async with AsyncClient(url) as client, client.lock("async") as held:
         assert held.token
 
 
 for module in pkgutil.walk_packages(coterie.client.__path__, "coterie.client."):
     importlib.import_module(module.name)
 
-with SyncClient("127.0.0.1:1", timeout_ms=100) as client, pytest.raises(CoterieError):
+with Client("127.0.0.1:1", timeout_ms=100) as client, pytest.raises(CoterieError):
     client.cluster()
 
 for url in sys.argv[1:]:
     asyncio.run(lock(url))
-    with SyncClient(url) as client, client.lock("sync") as held:
+    with Client(url) as client, client.lock("sync") as held:
         assert held.token

@@ -23,7 +23,7 @@ from typing import Any
 
 import aiohttp
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.requests import path_of
 from coterie.client.rpc.responses import ClusterView
 from coterie.client.rpc.retry import Policy
@@ -276,7 +276,7 @@ class Cluster(LocalCluster):
         """Return the cluster as seen by a node; None if the node is not running."""
         url, most_ms = self.members[name].url, STATUS_POLICY.attempt_ms
         try:
-            async with Client(
+            async with AsyncClient(
                 url, policy=STATUS_POLICY, timeout_ms=most_ms, token=self.root_token
             ) as client:
                 state = await client.cluster()

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Self
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.requests import path_of
 from coterie.client.rpc.retry import Policy
 from coterie.errors import Refused
@@ -252,7 +252,7 @@ class Load(Clients):
         # Each client starts with another node.
         at = number % len(self._asked)
         urls = [self._cluster.members[name].url for name in self._asked[at:] + self._asked[:at]]
-        async with Client(urls, policy=LOAD_POLICY, timeout_ms=CALL_MS) as client:
+        async with AsyncClient(urls, policy=LOAD_POLICY, timeout_ms=CALL_MS) as client:
             session = (await client.open_session(ttl_ms=3_600_000)).session
             own = f"{self.name}/own/{number}"
             grant = await client.acquire(session, own, wait_ms=WAIT_MS)
@@ -261,7 +261,7 @@ class Load(Clients):
             while not self._is_over:
                 await self._cycle(client, session, lock)
 
-    async def _cycle(self, client: Client, session: str, lock: str) -> None:
+    async def _cycle(self, client: AsyncClient, session: str, lock: str) -> None:
         try:
             grant = await client.acquire(session, lock, wait_ms=WAIT_MS)
         except Refused as refused:

@@ -27,7 +27,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.clock import now_ms
 from tests.integration.cluster import NAMES, Cluster, started
 
@@ -270,7 +270,7 @@ async def margins(
     async with (
         Proxies(cluster) as proxies,
         witness(shell, list(proxies.endpoints.values()), f"{ttl_ms}ms", locks=locks) as held,
-        Client(direct(cluster), timeout_ms=120_000) as rival,
+        AsyncClient(direct(cluster), timeout_ms=120_000) as rival,
         rival.session(ttl="2m") as session,
     ):
 
@@ -374,7 +374,7 @@ async def handed_over(cluster: Cluster, shell: str) -> Observations:
     to = next(name for name in NAMES if name != leader)
     async with witness(shell, direct(cluster), "10s", works=True) as held:
         fault_ms = now_ms()
-        async with Client(direct(cluster), timeout_ms=60_000) as client:
+        async with AsyncClient(direct(cluster), timeout_ms=60_000) as client:
             await client.transfer(to)
         whole_ms = now_ms()
         await _calls_go_on(held)

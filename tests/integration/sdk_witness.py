@@ -17,7 +17,7 @@ import sys
 import threading
 from typing import Any
 
-from coterie import Client, CoterieError, LockLost, SyncClient
+from coterie import AsyncClient, Client, CoterieError, LockLost
 from coterie.client.rpc.clock import now_ms
 
 # Timeout of calls, as in a typical program.
@@ -95,7 +95,7 @@ def send(what: dict[str, Any]) -> None:
 async def hold(seen: Seen, endpoints: str, ttl: str, stop: asyncio.Event, *, works: bool) -> None:
     """Hold a lock with a separate client until it is lost, or the program must end."""
     error: BaseException | None = None
-    async with Client(endpoints, timeout_ms=TIMEOUT_MS) as client:
+    async with AsyncClient(endpoints, timeout_ms=TIMEOUT_MS) as client:
         working = asyncio.create_task(work(seen, client, stop)) if works else None
         session = await client.session(ttl=ttl, on_state=seen.on_state).open()
         try:
@@ -117,7 +117,7 @@ async def hold(seen: Seen, endpoints: str, ttl: str, stop: asyncio.Event, *, wor
         await stop.wait()
 
 
-async def work(seen: Seen, client: Client, stop: asyncio.Event) -> None:
+async def work(seen: Seen, client: AsyncClient, stop: asyncio.Event) -> None:
     """Read a semaphore and a lock repeatedly."""
     at = 0
     while not stop.is_set():
@@ -158,7 +158,7 @@ def hold_in_thread(
 ) -> None:
     """Like `hold`."""
     error: BaseException | None = None
-    with SyncClient(endpoints, timeout_ms=TIMEOUT_MS) as client:
+    with Client(endpoints, timeout_ms=TIMEOUT_MS) as client:
         working = threading.Thread(target=work_in_thread, args=(seen, client, stop))
         if works:
             working.start()
@@ -180,7 +180,7 @@ def hold_in_thread(
         stop.wait()
 
 
-def work_in_thread(seen: Seen, client: SyncClient, stop: threading.Event) -> None:
+def work_in_thread(seen: Seen, client: Client, stop: threading.Event) -> None:
     """Like `work`."""
     at = 0
     while not stop.wait(PAUSE_S):

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.launcher.cluster import HOST, LocalCluster, members_on_free_ports
 from jepsen.progress import until
 from tests.cli.running import COMMAND, clean_environ, coterie, finish
@@ -127,7 +127,7 @@ class TestDev:
 
         async with coterie(*given) as process:
             await lines_until(process, "Ctrl-C")
-            async with Client(f"127.0.0.1:{base}") as client:
+            async with AsyncClient(f"127.0.0.1:{base}") as client:
                 holder = (await client.lock("orders").show()).holders[0]
             process.send_signal(signal.SIGTERM)
             assert await process.wait() == 0
@@ -164,7 +164,7 @@ class TestDev:
         async with coterie(*dev_arguments(tmp_path, base)) as process:
             await lines_until(process, "Ctrl-C")
             (tmp_path / "n3.toml").write_text("invalid")
-            async with Client(f"127.0.0.1:{base}", timeout_ms=60_000) as client:
+            async with AsyncClient(f"127.0.0.1:{base}", timeout_ms=60_000) as client:
                 session = await client.open_session(ttl_ms=600_000)
                 for child in children_of(process.pid):
                     os.kill(child, signal.SIGKILL)
@@ -186,7 +186,7 @@ class TestDev:
         async with coterie(*dev_arguments(tmp_path / "data", base)) as process:
             await lines_until(process, "Ctrl-C")
             endpoints = [f"127.0.0.1:{base + number}" for number in range(3)]
-            async with Client(endpoints) as client:
+            async with AsyncClient(endpoints) as client:
                 leader = (await client.cluster()).leader
                 victim = children_of(process.pid)[int(str(leader)[1:]) - 1]
                 os.kill(victim, signal.SIGTERM)
@@ -199,7 +199,7 @@ class TestDev:
                 assert found is not None
                 async with coterie(*shlex.split(found[1])):
                     back = endpoints[int(str(leader)[1:]) - 1]
-                    async with Client(back, timeout_ms=30_000) as returned:
+                    async with AsyncClient(back, timeout_ms=30_000) as returned:
                         renewed = await returned.keepalive(session.session)
                     assert renewed.session == session.session
 
@@ -295,7 +295,7 @@ async def test_lock_survives_the_death_of_the_leader(
         assert state.leader is not None
         cluster.signal(state.leader, signal.SIGKILL)
         await cluster.ended(state.leader)
-        async with Client(cluster.endpoints, timeout_ms=30_000) as client:
+        async with AsyncClient(cluster.endpoints, timeout_ms=30_000) as client:
             assert [holder.token for holder in (await client.lock("orders").show()).holders] == [
                 token
             ]
@@ -316,7 +316,7 @@ async def test_lock_waits_for_another_command(cluster: LocalCluster) -> None:
         token = int(await first.stdout.readline())
         async with coterie(*given, "echo $COTERIE_TOKEN") as second:
             assert second.stdout is not None
-            async with Client(cluster.endpoints) as client, asyncio.timeout(DEADLINE_S):
+            async with AsyncClient(cluster.endpoints) as client, asyncio.timeout(DEADLINE_S):
                 while not (await client.lock("orders").show()).waiters:
                     await asyncio.sleep(0.02)
             first.stdin.close()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.events import Event
 from coterie.client.rpc.requests import path_of
 from jepsen.progress import until
@@ -202,7 +202,7 @@ async def test_a_node_that_loaded_a_snapshot_reports_lost_events(
     # The SDK tries the other node before it reports a loss.
     granted = []
     async with (
-        Client([url, cluster.members[stays].url]) as client,
+        AsyncClient([url, cluster.members[stays].url]) as client,
         aclosing(client.watch(prefix, after=left_at)) as events,
     ):
         async for event in events:

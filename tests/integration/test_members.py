@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie import Client
+from coterie import AsyncClient
 from coterie.client.rpc import balancer, operations
 from tests.integration.cluster import NAMES, Cluster, started
 from tests.integration.history import Load
@@ -130,7 +130,7 @@ async def test_clients_spread_to_a_learner_and_keep_their_locks(
         urls = [cluster.members[leader].url, learner.url]
         moved: asyncio.Queue[int] = asyncio.Queue()
 
-        async def work(number: int, client: Client) -> None:
+        async def work(number: int, client: AsyncClient) -> None:
             async with client.session(ttl="1m") as session, session.lock(f"l{number}") as lock:
                 while (await client.call(operations.get_liveness())).endpoint != learner.url:
                     for _ in range(20):
@@ -139,7 +139,7 @@ async def test_clients_spread_to_a_learner_and_keep_their_locks(
                 assert await cluster.holders("n4", f"l{number}") == [(session.id, lock.token)]
             moved.put_nowait(number)
 
-        clients = [await stack.enter_async_context(Client(urls)) for _ in range(8)]
+        clients = [await stack.enter_async_context(AsyncClient(urls)) for _ in range(8)]
         async with asyncio.timeout(120), asyncio.TaskGroup() as group:
             tasks = [group.create_task(work(*each)) for each in enumerate(clients)]
             for _ in range(4):

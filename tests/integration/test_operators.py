@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.errors import WrongCluster
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster, started
@@ -126,7 +126,7 @@ async def test_a_restore_on_each_machine(cluster: Cluster, tmp_path: Path) -> No
     for command in ("status", "doctor"):
         code, out, err = await cluster.run(command)
         assert (code != 0, "different clusters" in out) == (True, True), out + err
-    async with Client(cluster.endpoints) as client:
+    async with AsyncClient(cluster.endpoints) as client:
         with pytest.raises(WrongCluster):
             await client.session(ttl="1h").open()
 
@@ -305,7 +305,7 @@ async def test_a_restore_reuses_no_ids_and_ends_all_sessions(
 ) -> None:
     """A client of the SDK loses its lock, and continues."""
     file = str(tmp_path / "backup")
-    async with Client(cluster.endpoints, timeout_ms=60_000) as client:
+    async with AsyncClient(cluster.endpoints, timeout_ms=60_000) as client:
         session = await client.session(ttl="1h").open()
         lock = session.lock("orders")
         await lock.acquire()

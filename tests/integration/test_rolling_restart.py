@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from coterie import Client
+from coterie import AsyncClient
 from coterie.client.rpc import polls
 from jepsen.progress import until
 from tests.cli.running import coterie
@@ -36,15 +36,15 @@ async def test_a_rolling_restart(
         leaders.append(leadership.token)
         await asyncio.Event().wait()
 
-    async def in_queue(client: Client) -> int:
+    async def in_queue(client: AsyncClient) -> int:
         async with client.session() as session, session.lock("queue", wait="2h") as lock:
             return lock.token
 
     async with contextlib.AsyncExitStack() as stack:
         enter = stack.enter_async_context
-        near = await enter(Client(urls))
+        near = await enter(AsyncClient(urls))
         # Each node has clients.
-        far = [await enter(Client(urls[at:] + urls[:at], timeout_ms=2_000)) for at in range(3)]
+        far = [await enter(AsyncClient(urls[at:] + urls[:at], timeout_ms=2_000)) for at in range(3)]
         actions = [await enter(blocked(kind, near, far[at % 3])) for at, kind in enumerate(KINDS)]
         queue = near.lock("queue")
         await queue.acquire()

@@ -10,9 +10,9 @@ import contextlib
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.events import Event, Resync
-from coterie.client.session import Session
+from coterie.client.session import AsyncSession
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster
 from tests.integration.sdk_faults import Proxies
@@ -32,7 +32,7 @@ async def test_locks_survive_the_death_of_the_leader(cluster: Cluster) -> None:
     """
     count, tokens = 0, []
 
-    async def work(client: Client) -> None:
+    async def work(client: AsyncClient) -> None:
         nonlocal count
         async with client.session(ttl="30s") as session:
             for _ in range(4):
@@ -44,7 +44,7 @@ async def test_locks_survive_the_death_of_the_leader(cluster: Cluster) -> None:
 
     async with contextlib.AsyncExitStack() as stack:
         clients = [
-            await stack.enter_async_context(Client(endpoints(cluster), timeout_ms=120_000))
+            await stack.enter_async_context(AsyncClient(endpoints(cluster), timeout_ms=120_000))
             for _ in range(3)
         ]
         working = asyncio.gather(*(work(client) for client in clients))
@@ -69,8 +69,8 @@ async def test_an_unresponsive_node_is_replaced(cluster: Cluster) -> None:
     response: list[str] = []
     async with (
         Proxies(cluster) as proxies,
-        Client(endpoints(cluster), timeout_ms=120_000) as other,
-        Client(list(proxies.endpoints.values()), timeout_ms=120_000) as client,
+        AsyncClient(endpoints(cluster), timeout_ms=120_000) as other,
+        AsyncClient(list(proxies.endpoints.values()), timeout_ms=120_000) as client,
         other.session(ttl="30s") as holder,
         client.session(ttl="30s", on_state=response.append) as session,
     ):
@@ -86,7 +86,7 @@ async def test_an_unresponsive_node_is_replaced(cluster: Cluster) -> None:
     assert response == []
 
 
-async def _until_waiting(client: Client, name: str) -> None:
+async def _until_waiting(client: AsyncClient, name: str) -> None:
     async def waits() -> bool:
         return bool((await client.lock(name).show()).waiters)
 
@@ -95,9 +95,9 @@ async def _until_waiting(client: Client, name: str) -> None:
 
 async def test_sessions_of_cancelled_tasks_expire(cluster: Cluster) -> None:
     """They are not renewed, and release their locks."""
-    async with Client(endpoints(cluster), timeout_ms=120_000) as client:
+    async with AsyncClient(endpoints(cluster), timeout_ms=120_000) as client:
 
-        async def open_and_leave() -> Session:
+        async def open_and_leave() -> AsyncSession:
             session = await client.session(ttl="1s").open()
             await session.lock("sdk/left").acquire()
             return session
@@ -117,7 +117,7 @@ async def test_a_watch_is_complete(cluster: Cluster) -> None:
     resyncs: list[Resync] = []
     granted: list[int] = []
 
-    async def watch(client: Client, begun: asyncio.Event) -> None:
+    async def watch(client: AsyncClient, begun: asyncio.Event) -> None:
         async for change in client.watch("/locks/sdk/watched"):
             if isinstance(change, Resync):
                 resyncs.append(change)
@@ -126,7 +126,7 @@ async def test_a_watch_is_complete(cluster: Cluster) -> None:
                 begun.set()
             seen.append(change)
 
-    async def grant(session: Session) -> None:
+    async def grant(session: AsyncSession) -> None:
         async with session.lock("sdk/watched", wait="2m") as lock:
             granted.append(lock.token)
 
@@ -136,8 +136,8 @@ async def test_a_watch_is_complete(cluster: Cluster) -> None:
 
     async with (
         Proxies(cluster) as proxies,
-        Client(list(proxies.endpoints.values()), timeout_ms=120_000) as watcher,
-        Client(endpoints(cluster), timeout_ms=120_000) as client,
+        AsyncClient(list(proxies.endpoints.values()), timeout_ms=120_000) as watcher,
+        AsyncClient(endpoints(cluster), timeout_ms=120_000) as client,
         client.session(ttl="2m") as session,
     ):
         begun = asyncio.Event()
@@ -179,7 +179,7 @@ async def test_a_wait_for_a_job_and_a_rate_survive_the_death_of_the_leader(
     """The wait begins at the leader, and continues at another node."""
     leader, followers = await cluster.roles()
     urls = [cluster.members[name].url for name in (leader, *followers)]
-    async with Client(urls, timeout_ms=120_000) as client:
+    async with AsyncClient(urls, timeout_ms=120_000) as client:
         tube = client.tube("sdk/results")
         await tube.configure(rate=1, per="1h", keep="1h")
         await tube.put_many(["first", "second"], ttr="10m")

@@ -24,7 +24,7 @@ import pytest_asyncio
 import trustme
 import yarl
 
-from coterie import Client
+from coterie import AsyncClient
 from coterie.api.contract import OPERATIONS
 from coterie.gateway.openapi.example_requests import EXAMPLES
 from coterie.gateway.openapi.examples import ExampleRequest
@@ -100,7 +100,7 @@ class Arena:
         is_over = asyncio.Event()
         cycles_s: list[float] = []
         renewals_s: list[float] = []
-        async with Client(url, token=VICTIM) as client:
+        async with AsyncClient(url, token=VICTIM) as client:
             holding = asyncio.create_task(_hold(client, is_held := asyncio.Event(), is_over))
             await is_held.wait()
             cycles = (self._cycle(name, is_over, cycles_s) for name in NAMES)
@@ -145,7 +145,7 @@ class Arena:
             await _pause(is_over)
 
 
-async def _hold(client: Client, is_held: asyncio.Event, is_over: asyncio.Event) -> None:
+async def _hold(client: AsyncClient, is_held: asyncio.Event, is_over: asyncio.Event) -> None:
     """Hold a lock with a short lease. Raises LockLost."""
     try:
         async with client.session(ttl=TTL_S) as session, session.lock(f"zz-{session.id}"):
@@ -155,7 +155,7 @@ async def _hold(client: Client, is_held: asyncio.Event, is_over: asyncio.Event) 
         is_held.set()
 
 
-async def _renew(client: Client, is_over: asyncio.Event, seconds: list[float]) -> None:
+async def _renew(client: AsyncClient, is_over: asyncio.Event, seconds: list[float]) -> None:
     """Measure keepalives on an open channel."""
     async with client.session(ttl=60) as session:
         while not is_over.is_set():

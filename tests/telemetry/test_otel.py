@@ -20,7 +20,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
-from coterie import Client, CoterieError
+from coterie import AsyncClient, CoterieError
 from coterie.client import otel
 from coterie.gateway.routes.metrics import node_metrics
 from coterie.gateway.server import NATIVE_ROUTES
@@ -85,7 +85,7 @@ def test_the_library_is_not_loaded_by_default() -> None:
 
 def test_spans_and_metrics_of_the_sdk(coterie: VirtualCluster, app: Application) -> None:
     """The context reaches the background thread. Renewals and untraced requests are only measured."""
-    client = coterie.sync_client()
+    client = coterie.client()
     with client.session() as other, other.lock("orders"), app.span("checkout") as parent:
         session = client.session().open()
         client.keepalive(session.id)
@@ -144,7 +144,7 @@ async def test_a_node_continues_traces(
             pass
         for no_channel in ("", "1"):
             monkeypatch.setenv("COTERIE_NO_CHANNEL", no_channel)
-            async with Client(url) as client, client.session(ttl="1h") as session:
+            async with AsyncClient(url) as client, client.session(ttl="1h") as session:
                 with app.span("checkout"):
                     await session.lock("orders").acquire()
         spans = [each for each in app.spans.get_finished_spans() if each.name == ACQUIRE]

@@ -61,7 +61,7 @@ def test_a_coroutine_uses_it_under(project: Project, backend: str) -> None:
         "    return 'asyncio'\n"
         f"@pytest.mark.{backend}\n"
         "async def test_async(coterie):\n"
-        "    async with coterie.client() as client, client.session(ttl='1s') as session:\n"
+        "    async with coterie.async_client() as client, client.session(ttl='1s') as session:\n"
         "        async with session.lock('orders') as lock:\n"
         "            coterie.advance('1h')\n"
         "            assert lock.state == 'held'\n",
@@ -76,7 +76,7 @@ def test_workers_of_xdist_do_not_meet(project: Project) -> None:
         "import pytest\n"
         "@pytest.mark.parametrize('number', range(4))\n"
         "def test_many(coterie, number):\n"
-        "    with coterie.sync_client() as client, client.session() as session:\n"
+        "    with coterie.client() as client, client.session() as session:\n"
         "        assert session.lock('orders', wait='0s').acquire()\n",
     )
     project.run("-n", "2").assert_outcomes(passed=4)
@@ -88,7 +88,7 @@ def test_clients_that_a_test_leaves_open_are_closed(project: Project) -> None:
         "test_left.py",
         "import threading\n"
         "def test_left(coterie):\n"
-        "    session = coterie.sync_client().session().open()\n"
+        "    session = coterie.client().session().open()\n"
         "    session.lock('orders').acquire()\n"
         "def test_then():\n"
         "    assert threading.active_count() == 1\n",

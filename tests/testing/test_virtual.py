@@ -13,13 +13,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from coterie.client.aio import Client
-from coterie.client.jobs import Job
+from coterie.client.aio import AsyncClient
+from coterie.client.jobs import AsyncJob
 from coterie.client.refusals import DuplicateKey, LockHeld
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
-from coterie.client.sync.client import SyncJob
-from coterie.client.workers.runner import Task
+from coterie.client.sync.client import Job
+from coterie.client.workers.runner import AsyncTask
 from coterie.errors import Indefinite, LockLost, Overloaded, Timeout
 from coterie.testing import VirtualCluster
 from coterie.testing.processes import ProcessCluster
@@ -38,11 +38,11 @@ def coterie() -> Iterator[VirtualCluster]:
 
 
 @pytest.mark.parametrize("cluster", [VirtualCluster, ProcessCluster])
-@pytest.mark.parametrize("name", ["client", "sync_client"])
+@pytest.mark.parametrize("name", ["async_client", "client"])
 def test_a_program_may_be_given_the_fixtures_client(cluster: type, name: str) -> None:
-    """It accepts the same arguments as `Client`, except for the clock."""
+    """It accepts the same arguments as `AsyncClient`, except for the clock."""
     taken = inspect.signature(getattr(cluster, name)).parameters.keys()
-    assert inspect.signature(Client).parameters.keys() - {"clock"} <= taken
+    assert inspect.signature(AsyncClient).parameters.keys() - {"clock"} <= taken
 
 
 class TestTime:
@@ -50,7 +50,7 @@ class TestTime:
 
     def test_renewed_grants_survive_a_day(self, coterie: VirtualCluster) -> None:
         """Client and cluster agree after any duration."""
-        with coterie.sync_client() as client:
+        with coterie.client() as client:
             session = client.session(ttl="10s").open()
             lock = session.lock("orders")
             token = lock.acquire()
@@ -78,7 +78,7 @@ class TestTime:
 
     def test_a_job_in_hand_is_touched(self, coterie: VirtualCluster) -> None:
         """While its worker is running; a job that was only reserved becomes ready again."""
-        with coterie.sync_client() as client:
+        with coterie.client() as client:
             tube = client.tube("mail")
             tube.put("long", ttr="5s")
             (job,) = tube.reserve()
@@ -94,7 +94,7 @@ class TestTime:
 
     def test_a_session_without_an_owner_ends(self, coterie: VirtualCluster) -> None:
         """As in production, nothing is renewed for a thread that has ended."""
-        with coterie.sync_client() as client:
+        with coterie.client() as client:
             made = []
             thread = threading.Thread(target=lambda: made.append(client.session(ttl="1s").open()))
             thread.start()
@@ -104,7 +104,7 @@ class TestTime:
 
     async def test_a_coroutine_passes_time_by_a_plain_call(self, coterie: VirtualCluster) -> None:
         """Its event loop is blocked meanwhile, but the sessions of its clients are renewed."""
-        async with coterie.client() as client, client.session(ttl="1s") as session:
+        async with coterie.async_client() as client, client.session(ttl="1s") as session:
             lock = session.lock("orders")
             await lock.acquire()
             coterie.advance("10m")
@@ -114,7 +114,7 @@ class TestTime:
     async def test_a_thread_passes_the_time_of_a_loop(self, coterie: VirtualCluster) -> None:
         """Each client is notified in its own event loop."""
         told: list[str] = []
-        async with coterie.client() as client:
+        async with coterie.async_client() as client:
             session = client.session(ttl="10s", owner="process", on_state=told.append)
             await session.open()
             coterie.cut(client)
@@ -124,7 +124,7 @@ class TestTime:
     def test_a_stopped_loop_renews_nothing(self, coterie: VirtualCluster) -> None:
         """A client whose event loop is not running would not have renewed either."""
         with asyncio.Runner() as runner:
-            client = coterie.client()
+            client = coterie.async_client()
             session = client.session(ttl="10s", owner="process")
             runner.run(session.open())
             coterie.advance("10s")
@@ -135,11 +135,11 @@ class TestTime:
         """A worker in a thread gets jobs that become ready."""
         done = threading.Event()
 
-        def handle(job: SyncJob) -> None:
+        def handle(job: Job) -> None:
             assert job.body == "later"
             done.set()
 
-        with coterie.sync_client() as client, ThreadPoolExecutor() as threads:
+        with coterie.client() as client, ThreadPoolExecutor() as threads:
             worker = client.worker("mail", handle=handle)
             running = threads.submit(worker.run)
             coterie.until_waiting()
@@ -154,7 +154,7 @@ class TestTime:
     def test_a_session_that_another_has_ended_is_lost(self, coterie: VirtualCluster) -> None:
         """The client asks the cluster, and notifies the holder."""
         told: list[str] = []
-        with coterie.sync_client() as client, coterie.sync_client() as other:
+        with coterie.client() as client, coterie.client() as other:
             session = client.session(ttl="10s", on_state=told.append).open()
             other.call(Request("DELETE", f"/v1/sessions/{session.id}"))
             assert session.state == "held"
@@ -163,7 +163,7 @@ class TestTime:
 
     def test_a_claim_that_was_revoked_is_lost(self, coterie: VirtualCluster) -> None:
         """Grants that others can revoke are checked with every renewal."""
-        with coterie.sync_client() as issuer, coterie.sync_client() as claimer:
+        with coterie.client() as issuer, coterie.client() as claimer:
             offers, claims = issuer.session().open(), claimer.session().open()
             offer = offers.issue("db", "shard 1")
             claim = claims.claim("db", wait="0s")
@@ -188,7 +188,7 @@ class TestTime:
             told.append(state)
 
         async def lose() -> None:
-            async with coterie.client() as client:
+            async with coterie.async_client() as client:
                 session = client.session(ttl="10s", owner="process", on_state=on_state)
                 await session.open()
                 coterie.cut(client)
@@ -223,12 +223,12 @@ class TestTime:
         """Schedules use the wall clock, which advances with cluster time."""
         ran: list[datetime] = []
         has_run = threading.Semaphore(0)
-        with coterie.sync_client() as client, ThreadPoolExecutor() as threads:
+        with coterie.client() as client, ThreadPoolExecutor() as threads:
             client.pool("ticks").put([{"id": "tick", "schedule": {"every": "1m"}}])
             runner = client.runner("ticks")
 
             @runner.task
-            def tick(task: Task) -> None:
+            def tick(task: AsyncTask) -> None:
                 ran.append(coterie.wall)
                 has_run.release()
 
@@ -247,7 +247,7 @@ class TestWaits:
 
     def test_a_test_of_one_thread_can_wait(self, coterie: VirtualCluster) -> None:
         """The time advances only as far as necessary."""
-        with coterie.sync_client() as client:
+        with coterie.client() as client:
             held, wants = client.session().open(), client.session().open()
             held.lock("orders").acquire()
             began_ms = coterie.now_ms
@@ -258,7 +258,7 @@ class TestWaits:
 
     def test_a_wait_ends_as_soon_as_it_can(self, coterie: VirtualCluster) -> None:
         """If the holder's session ends first, the lock is granted."""
-        with coterie.sync_client() as client, coterie.sync_client() as dying:
+        with coterie.client() as client, coterie.client() as dying:
             dying.session(ttl="10s").open().lock("orders").acquire()
             wants = client.session().open()
             coterie.cut(dying)
@@ -279,7 +279,11 @@ class TestWaits:
 
     async def test_a_waiter_gets_a_released_lock(self, coterie: VirtualCluster) -> None:
         """Both are tasks of one event loop."""
-        async with coterie.client() as client, client.session() as one, client.session() as other:
+        async with (
+            coterie.async_client() as client,
+            client.session() as one,
+            client.session() as other,
+        ):
             async with one.lock("orders") as lock:
                 waiting = asyncio.create_task(other.lock("orders", wait="30s").acquire())
                 await coterie.async_until_waiting()
@@ -293,7 +297,7 @@ class TestCut:
 
     def test_its_calls_fail_as_at_the_end_of_their_patience(self, coterie: VirtualCluster) -> None:
         """They fail at once until the connection is restored; other clients are not affected."""
-        with coterie.sync_client() as client, coterie.sync_client() as other:
+        with coterie.client() as client, coterie.client() as other:
             coterie.cut(client)
             with pytest.raises(Timeout, match="cut the connection of this client"):
                 client.lock("orders").show()
@@ -303,9 +307,9 @@ class TestCut:
 
     def test_all_are_cut_also_those_that_come_later(self, coterie: VirtualCluster) -> None:
         """Until all connections are restored."""
-        with coterie.sync_client() as client:
+        with coterie.client() as client:
             coterie.cut()
-            with coterie.sync_client() as later:
+            with coterie.client() as later:
                 for each in (client, later):
                     with pytest.raises(Indefinite):
                         each.cluster()
@@ -314,12 +318,12 @@ class TestCut:
 
     def test_a_client_can_be_made_cut(self, coterie: VirtualCluster) -> None:
         """For a program that starts while the cluster is unreachable."""
-        with coterie.sync_client(cut=True) as client, pytest.raises(Timeout):
+        with coterie.client(cut=True) as client, pytest.raises(Timeout):
             client.session().open()
 
     def test_a_waiter_loses_its_position(self, coterie: VirtualCluster) -> None:
         """Its place in the queue is removed, because its connection is closed."""
-        with coterie.sync_client() as client, coterie.sync_client() as cut:
+        with coterie.client() as client, coterie.client() as cut:
             holder, wants = client.session().open(), cut.session().open()
             holder.lock("orders").acquire()
             with ThreadPoolExecutor() as threads:
@@ -333,7 +337,7 @@ class TestCut:
     def test_grace_comes_first_and_ends_with_the_cut(self, coterie: VirtualCluster) -> None:
         """The state and the callback follow the times of the session."""
         told: list[str] = []
-        with coterie.sync_client() as client:
+        with coterie.client() as client:
             session = client.session(ttl="10s", on_state=told.append).open()
             coterie.cut(client)
             coterie.advance("7999ms")
@@ -348,7 +352,7 @@ class TestCut:
     def test_the_holder_knows_before_the_next_one_has_it(self, coterie: VirtualCluster) -> None:
         """However far the time is advanced at once."""
         order: list[str] = []
-        with coterie.sync_client() as cut, coterie.sync_client() as client:
+        with coterie.client() as cut, coterie.client() as client:
             session = cut.session(ttl="10s", on_state=order.append).open()
             session.lock("orders").acquire()
             coterie.cut(cut)
@@ -369,7 +373,7 @@ class TestCut:
         """The task that works under a lost lock is cancelled, even if another task advances the
         time.
         """
-        async with coterie.client() as client:
+        async with coterie.async_client() as client:
             inside = asyncio.Event()
 
             async def work() -> None:
@@ -387,7 +391,7 @@ class TestCut:
 
     async def test_a_watch_is_held_back(self, coterie: VirtualCluster) -> None:
         """The events of that time follow afterwards."""
-        async with coterie.client() as watcher, coterie.client() as client:
+        async with coterie.async_client() as watcher, coterie.async_client() as client:
             async with client.session() as session, session.lock("orders"):
                 pass
             watching = watcher.watch("/locks/", after=1)
@@ -409,7 +413,7 @@ class TestPause:
         self, coterie: VirtualCluster
     ) -> None:
         """Two clients hold one lock with different tokens, until the first one resumes."""
-        with coterie.sync_client() as slow, coterie.sync_client() as quick:
+        with coterie.client() as slow, coterie.client() as quick:
             lock = slow.session(ttl="10s").open().lock("orders")
             lock.acquire()
             coterie.pause(slow)
@@ -422,7 +426,7 @@ class TestPause:
 
     def test_a_short_pause_costs_nothing(self, coterie: VirtualCluster) -> None:
         """The client keeps everything that the cluster has not released."""
-        with coterie.sync_client() as client:
+        with coterie.client() as client:
             session = client.session(ttl="10s").open()
             coterie.pause(client)
             coterie.advance("5s")
@@ -436,7 +440,7 @@ class TestOtherClusters:
 
     def test_a_client_of_another_is_refused(self, coterie: VirtualCluster) -> None:
         """The functions of this cluster would not affect it."""
-        with VirtualCluster() as other, other.sync_client() as client:
+        with VirtualCluster() as other, other.client() as client:
             for what in (coterie.cut, coterie.heal, coterie.pause, coterie.resume):
                 with pytest.raises(TypeError, match="was not made by"):
                     what(client)
@@ -447,7 +451,7 @@ class TestFailures:
 
     def test_as_many_requests_fail_as_were_asked_for(self, coterie: VirtualCluster) -> None:
         """The matching requests fail, in order of arrival."""
-        with coterie.sync_client() as client:
+        with coterie.client() as client:
             coterie.fail_next("overloaded", times=2, on="GET /v1/locks")
             assert client.cluster().leader == "n1"
             for _ in range(2):
@@ -458,7 +462,7 @@ class TestFailures:
     def test_a_patient_client_never_sees_them(self, coterie: VirtualCluster) -> None:
         """The SDK repeats requests if its policy allows this."""
         patient = Policy(pause_first_ms=1, pause_most_ms=1)
-        with coterie.sync_client(policy=patient) as client:
+        with coterie.client(policy=patient) as client:
             coterie.fail_next("no_leader", times=3)
             client.tube("mail").put("once")
             coterie.lose_next()
@@ -476,7 +480,7 @@ class TestFailures:
 
     def test_unused_failures_are_removed(self, coterie: VirtualCluster) -> None:
         """All remaining failures are removed."""
-        with coterie.sync_client() as client:
+        with coterie.client() as client:
             coterie.fail_next("internal", times=9)
             coterie.lose_next()
             coterie.clear_faults()
@@ -500,7 +504,7 @@ class TestFailures:
 
     def test_a_lost_answer_was_an_answer(self, coterie: VirtualCluster) -> None:
         """The request is executed, but its client does not know this."""
-        with coterie.sync_client() as client:
+        with coterie.client() as client:
             tube = client.tube("mail")
             coterie.lose_next(on="/jobs")
             with pytest.raises(Indefinite):
@@ -512,7 +516,7 @@ class TestFailures:
 
     def test_a_lock_whose_grant_was_lost_is_given_back(self, coterie: VirtualCluster) -> None:
         """The SDK releases it in the background, because the caller does not know of it."""
-        with coterie.sync_client() as client, client.session() as session:
+        with coterie.client() as client, client.session() as session:
             coterie.lose_next(on="acquire")
             with pytest.raises(Indefinite):
                 session.lock("orders").acquire()
@@ -535,7 +539,7 @@ class TestEnd:
         """A worker that was not stopped ends with the clients."""
         with ThreadPoolExecutor() as threads:
             with VirtualCluster() as coterie:
-                worker = coterie.sync_client().worker("mail", handle=_ignore)
+                worker = coterie.client().worker("mail", handle=_ignore)
                 running = threads.submit(worker.run)
                 coterie.until_waiting()
             running.result(WITHIN_S)
@@ -548,5 +552,5 @@ class TestEnd:
             assert json.load(response)["ready"] is True
 
 
-def _ignore(job: Job) -> None:
+def _ignore(job: AsyncJob) -> None:
     """Do nothing."""

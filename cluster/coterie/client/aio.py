@@ -1,6 +1,6 @@
 """The asyncio client.
 
-    async with Client("http://n1:7101,http://n2:7102") as client:
+    async with AsyncClient("http://n1:7101,http://n2:7102") as client:
         async with client.lock("orders", wait="30s") as lock:
             ...                                  # send lock.token with every write
 
@@ -23,14 +23,14 @@ from pathlib import Path
 from typing import Any, Literal, Self
 
 from coterie.api.schema.durations import Length
-from coterie.client.fifos import Fifo
-from coterie.client.jobs import Job, Tube
+from coterie.client.fifos import AsyncFifo
+from coterie.client.jobs import AsyncJob, AsyncTube
 from coterie.client.leases.keepalives import KeepaliveBatcher, RenewedSession, renew_session
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import OpenedSession, SessionLease, open_session
-from coterie.client.locks import Lock
-from coterie.client.rooms import Room
+from coterie.client.locks import AsyncLock
+from coterie.client.rooms import AsyncRoom
 from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.connection import Connection
@@ -47,18 +47,18 @@ from coterie.client.rpc.responses import (
     TokenChecked,
 )
 from coterie.client.rpc.retry import Policy
-from coterie.client.semaphores import Semaphore
-from coterie.client.session import Session
-from coterie.client.tasks import Pool
-from coterie.client.tickets import Claim, Resource
+from coterie.client.semaphores import AsyncSemaphore
+from coterie.client.session import AsyncSession
+from coterie.client.tasks import AsyncPool
+from coterie.client.tickets import AsyncClaim, AsyncResource
 from coterie.client.workers.attempts import MAX_FAILURES, AttemptLimits
-from coterie.client.workers.elections import Election
-from coterie.client.workers.runner import Runner, Task
+from coterie.client.workers.elections import AsyncElection
+from coterie.client.workers.runner import AsyncRunner, AsyncTask
 from coterie.client.workers.service import Handler, stop_services
-from coterie.client.workers.worker import OnError, Worker
+from coterie.client.workers.worker import AsyncWorker, OnError
 
 
-class Client:
+class AsyncClient:
     """A client of one cluster. Use it as a context manager, or call `close`.
 
     Args:
@@ -81,7 +81,7 @@ class Client:
     A client belongs to the event loop in which it is first used.
 
     Examples:
-        >>> async with Client("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
+        >>> async with AsyncClient("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
         ...     async with client.lock("orders") as lock:
         ...         print(lock.state)
         held
@@ -144,18 +144,18 @@ class Client:
         priority: int = 0,
         note: str | None = None,
         on_state: OnState | None = None,
-    ) -> Lock:
+    ) -> AsyncLock:
         """Return a lock, to be acquired by `async with` or `acquire`, or to be read by `show`.
 
         It is held by a session with a TTL of 10 s, which the client opens, renews and replaces. Tasks and
-        threads exclude each other like different clients. The arguments are those of `Session.lock`.
+        threads exclude each other like different clients. The arguments are those of `AsyncSession.lock`.
 
         Examples:
             >>> async with client.lock("orders", wait="1m") as lock:
             ...     print(lock.state)
             held
         """
-        return Lock(self._managed, name, wait, shared, priority, note, on_state)
+        return AsyncLock(self._managed, name, wait, shared, priority, note, on_state)
 
     def semaphore(
         self,
@@ -166,8 +166,8 @@ class Client:
         priority: int = 0,
         note: str | None = None,
         on_state: OnState | None = None,
-    ) -> Semaphore:
-        """Return a semaphore, to set or read its limit, or to acquire units; see `Session.semaphore`.
+    ) -> AsyncSemaphore:
+        """Return a semaphore, to set or read its limit, or to acquire units; see `AsyncSession.semaphore`.
 
         Examples:
             >>> await client.semaphore("gpus").set_limit(4)
@@ -176,7 +176,7 @@ class Client:
             ...     gpus.units
             2
         """
-        return Semaphore(
+        return AsyncSemaphore(
             self._managed, name, units, wait=wait, priority=priority, note=note, on_state=on_state
         )
 
@@ -191,8 +191,8 @@ class Client:
         priority: int = 0,
         note: str | None = None,
         on_state: OnState | None = None,
-    ) -> Claim:
-        """Return a claim on a ticket, to be acquired like a `lock`; see `Session.claim`.
+    ) -> AsyncClaim:
+        """Return a claim on a ticket, to be acquired like a `lock`; see `AsyncSession.claim`.
 
         Examples:
             >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
@@ -200,7 +200,9 @@ class Client:
             ...     print(claim.ticket, claim.data)
             floor-1 10.0.0.7
         """
-        return Claim(self._managed, resource, ticket, labels, count, wait, priority, note, on_state)
+        return AsyncClaim(
+            self._managed, resource, ticket, labels, count, wait, priority, note, on_state
+        )
 
     def session(
         self,
@@ -211,7 +213,7 @@ class Client:
         owner: asyncio.Task[Any] | threading.Thread | Literal["process"] | None = None,
         on_state: OnState | None = None,
         resume: str | None = None,
-    ) -> Session:
+    ) -> AsyncSession:
         """Return a session, to be opened by `async with` or `open`. It is renewed automatically.
 
         Args:
@@ -230,13 +232,13 @@ class Client:
             ...     print(session.state)
             held
         """
-        return Session(
+        return AsyncSession(
             self._new_lease(
                 ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state, resume=resume
             )
         )
 
-    def resource(self, name: str) -> Resource:
+    def resource(self, name: str) -> AsyncResource:
         """Return a resource, to read and manage its tickets. To claim one, use `claim`.
 
         Examples:
@@ -244,9 +246,9 @@ class Client:
             >>> await client.resource("printers").show()
             ResourceView(name='printers', tickets=[TicketView(ticket='floor-1', ...)], ...)
         """
-        return Resource(self._connection, name)
+        return AsyncResource(self._connection, name)
 
-    def fifo(self, name: str) -> Fifo:
+    def fifo(self, name: str) -> AsyncFifo:
         """Return a FIFO queue.
 
         Examples:
@@ -256,37 +258,37 @@ class Client:
             ...     print(turn.state)
             held
         """
-        return Fifo(self._connection, name)
+        return AsyncFifo(self._connection, name)
 
-    def room(self, name: str) -> Room:
+    def room(self, name: str) -> AsyncRoom:
         """Return a waiting room.
 
         Examples:
             >>> await client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
             RoomSet(room='sale', window_size=100, ...)
         """
-        return Room(self._connection, name)
+        return AsyncRoom(self._connection, name)
 
-    def tube(self, name: str) -> Tube:
+    def tube(self, name: str) -> AsyncTube:
         """Return a tube of jobs.
 
         Examples:
             >>> await client.tube("mail").put("welcome")
             JobPut(job=..., tube='mail', state='ready')
         """
-        return Tube(self._connection, name)
+        return AsyncTube(self._connection, name)
 
     def worker(
         self,
         *tubes: str,
-        handle: Handler[Job],
+        handle: Handler[AsyncJob],
         concurrency: int = 1,
         on_error: OnError = "release",
         retry: Length = "1s",
         max_failures: int | None = MAX_FAILURES,
         max_run_time: Length | None = None,
-        on_lost: Callable[[Job], object] | None = None,
-    ) -> Worker:
+        on_lost: Callable[[AsyncJob], object] | None = None,
+    ) -> AsyncWorker:
         """Return a worker, which reserves jobs and calls a function with each.
 
         Args:
@@ -311,16 +313,16 @@ class Client:
             welcome
         """
         limits = AttemptLimits(concurrency, retry, max_failures, max_run_time)
-        return Worker(self._connection, tubes, limits, handle, on_error, on_lost)
+        return AsyncWorker(self._connection, tubes, limits, handle, on_error, on_lost)
 
-    def pool(self, name: str) -> Pool:
+    def pool(self, name: str) -> AsyncPool:
         """Return a pool of tasks.
 
         Examples:
             >>> await client.pool("imports").put(["customers", "orders"])
             TasksPut(pool='imports', added=2, ...)
         """
-        return Pool(self._connection, name)
+        return AsyncPool(self._connection, name)
 
     def runner(
         self,
@@ -333,8 +335,8 @@ class Client:
         tick: Length = "1s",
         max_failures: int | None = MAX_FAILURES,
         max_run_time: Length | None = None,
-        on_error: Callable[[Task | None, Exception], object] | None = None,
-    ) -> Runner:
+        on_error: Callable[[AsyncTask | None, Exception], object] | None = None,
+    ) -> AsyncRunner:
         """Return a runner, which gets its share of a pool's tasks and calls a function with each.
 
         Args:
@@ -361,7 +363,9 @@ class Client:
             orders
         """
         limits = AttemptLimits(concurrency, retry, max_failures, max_run_time)
-        return Runner(self._connection, self._new_lease, pool, limits, ttl, name, tick, on_error)
+        return AsyncRunner(
+            self._connection, self._new_lease, pool, limits, ttl, name, tick, on_error
+        )
 
     def election(
         self,
@@ -372,7 +376,7 @@ class Client:
         ttl: Length = "10s",
         on_elected: Callable[[int], object] | None = None,
         on_deposed: Callable[[int], object] | None = None,
-    ) -> Election:
+    ) -> AsyncElection:
         """Return the election of a group, to read the leader or to become a candidate.
 
         Args:
@@ -389,7 +393,7 @@ class Client:
             >>> await client.election("scheduler", name="web-1").run(lead)
             leading scheduler
         """
-        return Election(
+        return AsyncElection(
             self._connection, self._new_lease, group, name, value, ttl, on_elected, on_deposed
         )
 
@@ -467,7 +471,7 @@ class Client:
         Raises:
             Refused: `lock_held` with the holder, or `session_expired`.
             GrantEnded: the grant ended before its response arrived, for example during a failover.
-                Release its token, and call again. `Session.lock` does this itself.
+                Release its token, and call again. `AsyncSession.lock` does this itself.
 
         Examples:
             >>> opened = await client.open_session(ttl_ms=60_000)
@@ -659,6 +663,6 @@ class Client:
         return await self._connection.call(request, timeout_ms=timeout_ms, policy=policy)
 
 
-def connection_of(client: Client) -> Connection:
+def connection_of(client: AsyncClient) -> Connection:
     """Return the connection of a client, for the sync client."""
     return client._connection

@@ -35,7 +35,7 @@ YEAR_MS = 366 * 86_400_000
 TURN_ENDED = frozenset({"ticket_not_found", "fifo_not_found"})
 
 
-class Fifo(BaseObject):
+class AsyncFifo(BaseObject):
     """A FIFO queue.
 
     Examples:
@@ -111,7 +111,7 @@ class Fifo(BaseObject):
         """
         await self._connection.call(operations.delete_fifo(self.name, force=force or None))
 
-    def turn(self, *, wait: Length | None = None, on_state: OnState | None = None) -> Turn:
+    def turn(self, *, wait: Length | None = None, on_state: OnState | None = None) -> AsyncTurn:
         """Return a turn, to be acquired by `async with` or `acquire`.
 
         Args:
@@ -125,10 +125,10 @@ class Fifo(BaseObject):
             ...     print(turn.state)
             held
         """
-        return Turn(self._connection, self.name, wait=wait, on_state=on_state)
+        return AsyncTurn(self._connection, self.name, wait=wait, on_state=on_state)
 
 
-class Turn(Acquirable):
+class AsyncTurn(Acquirable):
     """A ticket of a FIFO queue, and the turn that follows. The turn ends after `done_timeout`.
 
     Attributes:
@@ -276,7 +276,7 @@ class Turn(Acquirable):
             self._own_renewer.stop()
 
 
-def _checking(turn: Turn) -> Callable[[int], Awaitable[Renewal]]:
+def _checking(turn: AsyncTurn) -> Callable[[int], Awaitable[Renewal]]:
     """Return a function that checks a turn instead of renewing it, without a reference to it."""
     connection = turn._connection
     request = operations.get_fifo_ticket(turn.name, turn.ticket)

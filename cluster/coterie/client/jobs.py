@@ -76,7 +76,7 @@ FIRST_TOUCH_MS_MAX = 10_000
 
 
 class PutIncomplete(Indefinite):
-    """`Tube.put_many` has not put all jobs.
+    """`AsyncTube.put_many` has not put all jobs.
 
     Attributes:
         results: for each body, in order, its job or its error. If the error is `definite`, the job was
@@ -98,7 +98,7 @@ class PutIncomplete(Indefinite):
         self.results = results
 
 
-class Tube(BaseObject):
+class AsyncTube(BaseObject):
     """A tube of jobs.
 
     Examples:
@@ -268,7 +268,7 @@ class Tube(BaseObject):
 
     async def reserve(
         self, *, wait: Length = 0, limit: int = 1, on_state: OnState | None = None
-    ) -> list[Job]:
+    ) -> list[AsyncJob]:
         """Reserve up to `limit` jobs. The list is empty if there was none within `wait`.
 
         Examples:
@@ -384,7 +384,7 @@ class Tube(BaseObject):
         return (await self._connection.send(operations.kick_tube(self.name, bound=most))).kicked
 
 
-class Job(Attempt):
+class AsyncJob(Attempt):
     """A reserved job.
 
     `async with` renews the reservation. At the end, the job is done, or released if there was an error.
@@ -599,7 +599,7 @@ class Job(Attempt):
 
 
 async def _put_all(connection: Connection, parts: list[list[dict[str, object]]]) -> list[JobPut]:
-    """Send the batches of `Tube.put_many`, one after the other."""
+    """Send the batches of `AsyncTube.put_many`, one after the other."""
     results: list[JobPut | CoterieError] = []
     for number, commands in enumerate(parts, 1):
         try:
@@ -645,7 +645,7 @@ async def reserve(
     limit: int = 1,
     on_state: OnState | None = None,
     deletes: DeleteBatcher | None = None,
-) -> list[Job]:
+) -> list[AsyncJob]:
     """Reserve up to `limit` jobs of several tubes. The list is empty if there was none within `wait`.
 
     Args:
@@ -687,7 +687,7 @@ async def reserve(
         )
         raise
     return [
-        Job(connection, each, lease, on_state, deletes)
+        AsyncJob(connection, each, lease, on_state, deletes)
         for each, lease in zip(reserved, leases, strict=True)
         if lease is not None
     ]

@@ -24,7 +24,7 @@ from coterie.errors import CoterieError, Refused
 HOLDER_TIMEOUT_MS = 1_000
 
 
-class Lock(HeldBySession):
+class AsyncLock(HeldBySession):
     """A lock, held exclusively or shared with other readers.
 
     Tasks and threads of one session exclude each other like different sessions. Those that share the lock
@@ -124,7 +124,7 @@ class Lock(HeldBySession):
         )
 
 
-class Locks(HeldBySession):
+class AsyncLocks(HeldBySession):
     """Several locks, acquired in one step. `token` is the newest of their `tokens`.
 
     Its shared locks are shared only with other sessions.
@@ -207,7 +207,7 @@ class Locks(HeldBySession):
         return tuple(sorted(self._modes))
 
 
-class Candidacy(Lock):
+class AsyncCandidacy(AsyncLock):
     """A candidate for the leadership of a group; it is the leader once `acquire` returns.
 
     Attributes:

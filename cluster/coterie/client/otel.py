@@ -1,4 +1,4 @@
-"""OpenTelemetry traces and metrics for `SyncClient` and `Client`.
+"""OpenTelemetry traces and metrics for `Client` and `AsyncClient`.
 
 The clients do not import this module, and have no overhead until `instrument` is called.
 """

@@ -25,7 +25,7 @@ PAUSE_MS_MIN = 100
 PAUSE_MS_MAX = 5_000
 
 
-class Room(BaseObject):
+class AsyncRoom(BaseObject):
     """A waiting room.
 
     Examples:
@@ -105,7 +105,7 @@ class Room(BaseObject):
         """
         await self._connection.call(operations.delete_room(self.name))
 
-    async def join(self) -> Place:
+    async def join(self) -> AsyncPlace:
         """Take a place at the end of the queue.
 
         Examples:
@@ -117,9 +117,9 @@ class Room(BaseObject):
         """
         joined = await self._connection.send(operations.join_room(self.name))
         standing = convert(joined, PlaceView, from_attributes=True)
-        return Place(self._connection, self.name, joined.token, standing)
+        return AsyncPlace(self._connection, self.name, joined.token, standing)
 
-    def place(self, token: str) -> Place:
+    def place(self, token: str) -> AsyncPlace:
         """Return the place that belongs to a pass.
 
         Examples:
@@ -130,10 +130,10 @@ class Room(BaseObject):
             >>> await room.place(cookie).status()
             PlaceView(position=1, ...)
         """
-        return Place(self._connection, self.name, token, None)
+        return AsyncPlace(self._connection, self.name, token, None)
 
 
-class Place:
+class AsyncPlace:
     """A place in a waiting room.
 
     Attributes:

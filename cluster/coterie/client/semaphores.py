@@ -18,7 +18,7 @@ from coterie.client.rpc.responses import SemaphoreSet, SemaphoreView
 from coterie.errors import Refused
 
 
-class Units(HeldBySession):
+class AsyncUnits(HeldBySession):
     """Units of a semaphore. Each grant has its own fencing token.
 
     Examples:
@@ -126,7 +126,7 @@ class Units(HeldBySession):
         return (await self._connection.send(request)).valid
 
 
-class Semaphore(Units):
+class AsyncSemaphore(AsyncUnits):
     """A semaphore: its limit, holders and waiters, and units on the session that the client manages.
 
     Examples:

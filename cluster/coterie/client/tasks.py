@@ -14,7 +14,7 @@ from coterie.client.rpc.payloads import Default, payload_of
 from coterie.client.rpc.responses import PoolView, TaskRan, TasksPut, TaskView
 
 
-class Pool(BaseObject):
+class AsyncPool(BaseObject):
     """A pool of tasks.
 
     Examples:

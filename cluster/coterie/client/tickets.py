@@ -29,7 +29,7 @@ CLAIMED = "claimed:"
 OFFER_CHECK_MS = 2_000
 
 
-class Resource(BaseObject):
+class AsyncResource(BaseObject):
     """A resource: its tickets, and the sessions that hold them.
 
     Examples:
@@ -58,7 +58,7 @@ class Resource(BaseObject):
     ) -> None:
         """Issue a permanent ticket, or replace its data and labels. It needs the right `admin`.
 
-        The arguments are those of `Session.issue`.
+        The arguments are those of `AsyncSession.issue`.
 
         Examples:
             >>> await client.resource("phones").add("pixel-7", labels={"os": "android"})
@@ -119,7 +119,7 @@ class Ticket:
     labels: Mapping[str, str]
 
 
-class Claim(HeldBySession):
+class AsyncClaim(HeldBySession):
     """A claim on a ticket, or on several. `token`, `ticket`, `issuer` and `data` are those of the first.
 
     The claim is lost when an issuer revokes its ticket, or ends. Release it then, as `async with` does:
@@ -250,7 +250,7 @@ class Claim(HeldBySession):
         return () if self._requested is None else (f"{self.name}\0{self._requested}",)
 
 
-class Offer(Held):
+class AsyncOffer(Held):
     """A ticket issued by this session. It exists until the session ends or revokes it.
 
     If another session issues the same ticket, it takes the ticket over. The state is then `lost`, and
@@ -352,9 +352,9 @@ async def issue(
     data: object,
     labels: Mapping[str, str] | None,
     on_state: OnState | None,
-) -> Offer:
-    """Issue a ticket; see `Session.issue`."""
-    offer = Offer(session, resource, ticket, data, labels, on_state=on_state)
+) -> AsyncOffer:
+    """Issue a ticket; see `AsyncSession.issue`."""
+    offer = AsyncOffer(session, resource, ticket, data, labels, on_state=on_state)
     await offer._issue()
     return offer
 

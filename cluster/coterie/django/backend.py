@@ -27,7 +27,7 @@ from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import result_of
 from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.responses import JobView, LastError
-from coterie.client.sync import SyncClient, SyncJob, SyncWorker
+from coterie.client.sync import Client, Job, Worker
 from coterie.client.workers.attempts import MAX_FAILURES
 
 _PACKAGE = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
@@ -80,8 +80,8 @@ class Returned(msgspec.Struct, frozen=True):
 
 # Django makes a backend for each thread, and all of them can share one client.
 @cache
-def _shared_client(endpoints: str | tuple[str, ...] | None, tls: Any, token: Any) -> SyncClient:
-    return SyncClient(endpoints, tls=tls, token=token)
+def _shared_client(endpoints: str | tuple[str, ...] | None, tls: Any, token: Any) -> Client:
+    return Client(endpoints, tls=tls, token=token)
 
 
 class CoterieBackend(_backends.BaseTaskBackend):  # type: ignore[name-defined]  # of either package
@@ -100,7 +100,7 @@ class CoterieBackend(_backends.BaseTaskBackend):  # type: ignore[name-defined]  
             raise ImproperlyConfigured(f'TASKS["{alias}"]["OPTIONS"]: {error}') from None
 
     @property
-    def _client(self) -> SyncClient:
+    def _client(self) -> Client:
         return _shared_client(self._options.endpoints, self._options.tls, self._options.token)
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
@@ -139,7 +139,7 @@ class CoterieBackend(_backends.BaseTaskBackend):  # type: ignore[name-defined]  
                     return self._stored_result(job)
         raise _exceptions.TaskResultDoesNotExist(result_id)
 
-    def worker(self, queues: Sequence[str], concurrency: int = 1) -> SyncWorker:
+    def worker(self, queues: Sequence[str], concurrency: int = 1) -> Worker:
         """Return a worker that runs the tasks of some queues in threads.
 
         Raises:
@@ -159,7 +159,7 @@ class CoterieBackend(_backends.BaseTaskBackend):  # type: ignore[name-defined]  
             max_failures=options.retries + MAX_FAILURES,
         )
 
-    def _run(self, job: SyncJob) -> object:
+    def _run(self, job: Job) -> object:
         """Run the task of a job, and return the result of the job."""
         started_at, worker = timezone.now(), process_name()
         result = replace(
@@ -226,7 +226,7 @@ class CoterieBackend(_backends.BaseTaskBackend):  # type: ignore[name-defined]  
         )
         return _with_value(result, returned.value)
 
-    def _result_of(self, id: int, job: SyncJob | JobView) -> Any:
+    def _result_of(self, id: int, job: Job | JobView) -> Any:
         """Return the result of a job as it was enqueued. A body that is text is the path of a task.
 
         Raises:

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Protocol
 
 import coterie
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc import operations
 from coterie.client.rpc.responses import ClusterView
 from coterie.client.rpc.retry import Policy
@@ -285,7 +285,7 @@ class LocalCluster:
     async def state(self, name: str) -> ClusterView | None:
         """Return a node's view of the cluster; None if it does not respond."""
         try:
-            async with Client(
+            async with AsyncClient(
                 self.members[name].url, policy=PROBE, timeout_ms=1_000, token=self.root_token
             ) as client:
                 return await client.cluster()
@@ -302,7 +302,7 @@ class LocalCluster:
         url, policy = self.endpoints[0], Policy(attempt_ms=10_000, attempts_max=1)
         async with (
             asyncio.timeout(within_s),
-            Client(url, policy=policy, token=self.root_token) as client,
+            AsyncClient(url, policy=policy, token=self.root_token) as client,
         ):
             while True:
                 self._check_running(self._processes)

@@ -8,14 +8,14 @@ import weakref
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from typing import Any, TypeVar
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.leases.session import SessionLease
 from coterie.client.rpc.connection import Closeable, Connection
 from coterie.client.rpc.events import WatchItem
 from coterie.client.rpc.requests import Request, Response
 from coterie.client.rpc.retry import Policy
 from coterie.client.rpc.transport import Subscriber
-from coterie.client.sync.client import SyncClient
+from coterie.client.sync.client import Client
 from coterie.errors import Timeout
 
 T = TypeVar("T")
@@ -163,18 +163,18 @@ class _VirtualConnection(Connection):
             await watching.aclose()
 
 
-class VirtualClient(Client):
-    """A `Client` with the simulated time of a test. Created by `VirtualCluster.client`."""
+class VirtualAsyncClient(AsyncClient):
+    """An `AsyncClient` with the simulated time of a test. Created by `VirtualCluster.async_client`."""
 
     def __init__(self, link: ClientLink, url: str, *, policy: Policy | None, timeout_ms: int):
         self._use(_VirtualConnection(link, url, policy=policy, timeout_ms=timeout_ms))
         self.link = link
 
 
-class VirtualSyncClient(SyncClient):
-    """A `SyncClient` with the simulated time of a test. Created by `VirtualCluster.sync_client`."""
+class VirtualClient(Client):
+    """A `Client` with the simulated time of a test. Created by `VirtualCluster.client`."""
 
     def __init__(self, link: ClientLink, url: str, *, policy: Policy | None, timeout_ms: int):
-        # Replaces the asyncio client that a SyncClient creates.
-        self._wrap(VirtualClient(link, url, policy=policy, timeout_ms=timeout_ms))
+        # Replaces the asyncio client that a Client creates.
+        self._wrap(VirtualAsyncClient(link, url, policy=policy, timeout_ms=timeout_ms))
         self.link = link

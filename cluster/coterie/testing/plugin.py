@@ -79,7 +79,7 @@ def pytest_configure(config: pytest.Config) -> None:
 def coterie() -> Iterator[VirtualCluster]:
     """A fast cluster of one node in this process, with simulated time.
 
-    `coterie.client()` and `coterie.sync_client()` create clients that use the simulated time;
+    `coterie.async_client()` and `coterie.client()` create clients that use the simulated time;
     `coterie.url` is for other programs. `coterie.advance("30s")` advances the time immediately.
     `cut`, `pause`, `fail_next` and `lose_next` simulate failures. Works in functions and
     coroutines.
@@ -103,7 +103,7 @@ def coterie_cluster(
     """A cluster of three processes that all tests share; all its nodes run at the start of each
     test.
 
-    `coterie_cluster.urls`, `client()` and `sync_client()` give access to it. `kill("leader")`,
+    `coterie_cluster.urls`, `async_client()` and `client()` give access to it. `kill("leader")`,
     `restart`, `pause`, `resume`, `leader()` and `wait_ready()` control its nodes. Its data remains
     after a test: use different names in each test, or use `coterie_fresh_cluster`. The report of a
     failed test contains the log of the nodes.

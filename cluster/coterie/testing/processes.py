@@ -26,11 +26,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from coterie.api.schema.durations import Length, ms_of
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc import operations
 from coterie.client.rpc.responses import ClusterView
 from coterie.client.rpc.retry import Policy
-from coterie.client.sync.client import SyncClient
+from coterie.client.sync.client import Client
 from coterie.client.sync.portal import Closing, Portal
 from coterie.config.values import Address
 from coterie.launcher import cluster as local
@@ -88,7 +88,7 @@ class ProcessCluster(Closing):
         self._lines: deque[tuple[int, str, str]] = deque(maxlen=LINES_KEPT)
         self._line_count = 0
         self._lock = threading.Lock()
-        self._sync_clients: list[SyncClient] = []
+        self._sync_clients: list[Client] = []
         try:
             self._local = self._portal.run(self._started(nodes))
         except BaseException:
@@ -138,6 +138,31 @@ class ProcessCluster(Closing):
         """
         return self._local.members[self._named(node)].url
 
+    def async_client(
+        self,
+        endpoints: str | Iterable[str] | None = None,
+        *,
+        policy: Policy | None = None,
+        timeout_ms: int = 10_000,
+        tls: ssl.SSLContext | str | Path | None = None,
+        token: str | Path | None = None,
+    ) -> AsyncClient:
+        """Return an asyncio client for all nodes.
+
+        It can replace `AsyncClient` in the tested program.
+
+        Args:
+            endpoints: ignored; the client always connects to these nodes by plain HTTP.
+            tls: ignored.
+            token: as for `AsyncClient`; ignored if the cluster has no access control.
+
+        Examples:
+            >>> async with coterie_cluster.async_client() as client:
+            ...     put = await client.tube("mail").put("welcome")
+        """
+        token = token if self._access else None
+        return AsyncClient(self.urls, policy=policy, timeout_ms=timeout_ms, token=token)
+
     def client(
         self,
         endpoints: str | Iterable[str] | None = None,
@@ -147,39 +172,14 @@ class ProcessCluster(Closing):
         tls: ssl.SSLContext | str | Path | None = None,
         token: str | Path | None = None,
     ) -> Client:
-        """Return an asyncio client for all nodes.
-
-        It can replace `Client` in the tested program.
-
-        Args:
-            endpoints: ignored; the client always connects to these nodes by plain HTTP.
-            tls: ignored.
-            token: as for `Client`; ignored if the cluster has no access control.
+        """Like `async_client`, but without `async`. It is closed with the cluster, if it is still open.
 
         Examples:
-            >>> async with coterie_cluster.client() as client:
-            ...     put = await client.tube("mail").put("welcome")
-        """
-        token = token if self._access else None
-        return Client(self.urls, policy=policy, timeout_ms=timeout_ms, token=token)
-
-    def sync_client(
-        self,
-        endpoints: str | Iterable[str] | None = None,
-        *,
-        policy: Policy | None = None,
-        timeout_ms: int = 10_000,
-        tls: ssl.SSLContext | str | Path | None = None,
-        token: str | Path | None = None,
-    ) -> SyncClient:
-        """Like `client`, but without `async`. It is closed with the cluster, if it is still open.
-
-        Examples:
-            >>> with coterie_cluster.sync_client() as client:
+            >>> with coterie_cluster.client() as client:
             ...     put = client.tube("mail").put("welcome")
         """
         token = token if self._access else None
-        made = SyncClient(self.urls, policy=policy, timeout_ms=timeout_ms, token=token)
+        made = Client(self.urls, policy=policy, timeout_ms=timeout_ms, token=token)
         self._sync_clients.append(made)
         return made
 
@@ -196,7 +196,7 @@ class ProcessCluster(Closing):
         Examples:
             >>> from coterie.testing import ProcessCluster
             >>> with ProcessCluster(tmp_path, nodes=1, access=True) as cluster:
-            ...     mailer = cluster.sync_client(token=cluster.token("use jobs/mail"))
+            ...     mailer = cluster.client(token=cluster.token("use jobs/mail"))
             ...     print(mailer.tube("mail").put("hello").state)
             ready
         """
@@ -205,7 +205,7 @@ class ProcessCluster(Closing):
         name, secret = secrets.token_hex(4), secrets.token_hex(32)
         digest = hashlib.sha256(secret.encode()).hexdigest()
         token = {"digest": digest, "principal": name, "roles": [name]}
-        with SyncClient(self.urls, token=self._local.root_token) as root:
+        with Client(self.urls, token=self._local.root_token) as root:
             root.call(operations.set_role(name, rights=rights))
             root.call(operations.set_token(name, **token))
         return f"ct_{name}_{secret}"

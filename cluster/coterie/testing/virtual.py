@@ -36,7 +36,7 @@ from coterie.client.leases.session import SessionLease
 from coterie.client.rpc.retry import Policy
 from coterie.client.sync.portal import Closing, Portal
 from coterie.gateway.server import NATIVE_ROUTES, Gateway, GatewaySettings
-from coterie.testing.clients import ClientLink, VirtualClient, VirtualSyncClient
+from coterie.testing.clients import ClientLink, VirtualAsyncClient, VirtualClient
 from coterie.testing.faults import Faults
 from coterie.testing.local_node import LocalNode
 from coterie.testing.server import QuickGateway
@@ -65,7 +65,7 @@ class VirtualCluster(Closing):
 
     Examples:
         >>> from coterie.testing import VirtualCluster
-        >>> with VirtualCluster() as coterie, coterie.sync_client() as client:
+        >>> with VirtualCluster() as coterie, coterie.client() as client:
         ...     with client.session(ttl="10s") as session, session.lock("orders") as lock:
         ...         coterie.advance("1m")
         ...         lock.state
@@ -80,7 +80,7 @@ class VirtualCluster(Closing):
         self._now_ms = self._node.now_ms()
         self._links: weakref.WeakSet[ClientLink] = weakref.WeakSet()
         self._all_cut = False
-        self._sync_clients: list[VirtualSyncClient] = []
+        self._sync_clients: list[VirtualClient] = []
         self._lock = threading.Lock()
         self._passing = threading.Lock()
         self._skips = 0
@@ -117,7 +117,7 @@ class VirtualCluster(Closing):
         """Base URL of the node, for other HTTP clients."""
         return self._url
 
-    def client(
+    def async_client(
         self,
         endpoints: str | Iterable[str] | None = None,
         *,
@@ -127,7 +127,7 @@ class VirtualCluster(Closing):
         token: str | Path | None = None,
         cut: bool = False,
         paused: bool = False,
-    ) -> VirtualClient:
+    ) -> VirtualAsyncClient:
         """Return an asyncio client that uses the simulated time.
 
         It can replace `Client` in the tested program. It does not retry failed requests.
@@ -140,13 +140,13 @@ class VirtualCluster(Closing):
             paused: start paused; see `pause`.
 
         Examples:
-            >>> async with coterie.client() as client:
+            >>> async with coterie.async_client() as client:
             ...     put = await client.tube("mail").put("welcome")
         """
         link = self._new_link(cut=cut, paused=paused)
-        return VirtualClient(link, self._url, policy=policy, timeout_ms=timeout_ms)
+        return VirtualAsyncClient(link, self._url, policy=policy, timeout_ms=timeout_ms)
 
-    def sync_client(
+    def client(
         self,
         endpoints: str | Iterable[str] | None = None,
         *,
@@ -156,14 +156,14 @@ class VirtualCluster(Closing):
         token: str | Path | None = None,
         cut: bool = False,
         paused: bool = False,
-    ) -> VirtualSyncClient:
-        """Like `client`, but without `async`. It is closed with the cluster, if it is still open.
+    ) -> VirtualClient:
+        """Like `async_client`, but without `async`. It is closed with the cluster, if it is still open.
 
         Examples:
-            >>> put = coterie.sync_client().tube("mail").put("welcome")
+            >>> put = coterie.client().tube("mail").put("welcome")
         """
         link = self._new_link(cut=cut, paused=paused)
-        made = VirtualSyncClient(link, self._url, policy=policy, timeout_ms=timeout_ms)
+        made = VirtualClient(link, self._url, policy=policy, timeout_ms=timeout_ms)
         self._sync_clients.append(made)
         return made
 
@@ -267,7 +267,7 @@ class VirtualCluster(Closing):
 
         Examples:
             >>> import asyncio
-            >>> async with coterie.client() as client:
+            >>> async with coterie.async_client() as client:
             ...     reserving = asyncio.create_task(client.tube("mail").reserve(wait="5s"))
             ...     await coterie.async_until_waiting()
             ...     coterie.advance("5s")
@@ -283,7 +283,7 @@ class VirtualCluster(Closing):
 
     # Failures.
 
-    def cut(self, client: VirtualClient | VirtualSyncClient | None = None) -> None:
+    def cut(self, client: VirtualAsyncClient | VirtualClient | None = None) -> None:
         """Drop all responses to a client; by default to all clients, including new ones.
 
         Its requests immediately fail with `Timeout`. Its sessions are not renewed, so it loses its
@@ -299,7 +299,7 @@ class VirtualCluster(Closing):
             link.cut()
         self._all_cut = self._all_cut or client is None
 
-    def heal(self, client: VirtualClient | VirtualSyncClient | None = None) -> None:
+    def heal(self, client: VirtualAsyncClient | VirtualClient | None = None) -> None:
         """End a cut. The client immediately renews the sessions that it has not lost.
 
         Examples:
@@ -313,7 +313,7 @@ class VirtualCluster(Closing):
             self._all_cut = False
         self._change(ClientLink.heal, self._links_of(client))
 
-    def pause(self, client: VirtualClient | VirtualSyncClient) -> None:
+    def pause(self, client: VirtualAsyncClient | VirtualClient) -> None:
         """Stop the clock of a client, like a process that is suspended.
 
         It renews nothing and still considers its locks as held, while the cluster gives them to
@@ -328,7 +328,7 @@ class VirtualCluster(Closing):
         for link in self._links_of(client):
             link.pause()
 
-    def resume(self, client: VirtualClient | VirtualSyncClient) -> None:
+    def resume(self, client: VirtualAsyncClient | VirtualClient) -> None:
         """Resume a paused client; it immediately detects what it has lost.
 
         Examples:
@@ -605,14 +605,16 @@ class VirtualCluster(Closing):
         with self._lock:
             return list(self._links)
 
-    def _links_of(self, client: VirtualClient | VirtualSyncClient | None) -> list[ClientLink]:
+    def _links_of(self, client: VirtualAsyncClient | VirtualClient | None) -> list[ClientLink]:
         if client is None:
             return self._all_links()
         if (
-            not isinstance(client, VirtualClient | VirtualSyncClient)
+            not isinstance(client, VirtualAsyncClient | VirtualClient)
             or client.link not in self._links
         ):
-            raise TypeError(f"{client!r} was not made by `client` or `sync_client` of this cluster")
+            raise TypeError(
+                f"{client!r} was not made by `client` or `async_client` of this cluster"
+            )
         return [client.link]
 
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from celery.beat import Scheduler
 from celery.utils.log import get_logger
 
-from coterie import CoterieError, LockHeld, LockLost, SyncClient
+from coterie import Client, CoterieError, LockHeld, LockLost
 
 GROUP = "celery beat"
 TTL = os.environ.get("BEAT_TTL", "10s")
@@ -27,7 +27,7 @@ class LeadingScheduler(Scheduler):
     """Waits to be elected, then sends the messages that become due while it is the leader."""
 
     def __init__(self, *args, **kwargs):
-        self._client = SyncClient(os.environ["COTERIE_ENDPOINTS"])
+        self._client = Client(os.environ["COTERIE_ENDPOINTS"])
         self._session = None
         self._leadership = None
         super().__init__(*args, **kwargs)

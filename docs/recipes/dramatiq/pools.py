@@ -5,10 +5,10 @@ from contextlib import contextmanager
 
 import dramatiq
 
-from coterie import SemaphoreFull, SyncClient
+from coterie import Client, SemaphoreFull
 
 # One client for all threads of the process.
-client = SyncClient(os.environ["COTERIE_ENDPOINTS"])
+client = Client(os.environ["COTERIE_ENDPOINTS"])
 
 
 @contextmanager

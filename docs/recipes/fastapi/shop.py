@@ -14,17 +14,26 @@ from fastapi import Body, Depends, FastAPI, HTTPException, Request
 from fastapi.responses import HTMLResponse, JSONResponse
 
 import store
-from coterie import BadRequest, Client, CoterieError, DuplicateKey, Job, Lock, LockHeld, PassInvalid
+from coterie import (
+    AsyncClient,
+    AsyncJob,
+    AsyncLock,
+    BadRequest,
+    CoterieError,
+    DuplicateKey,
+    LockHeld,
+    PassInvalid,
+)
 
 SALE = "shop sale"
 MAILS = "shop mails"
 
 
 @asynccontextmanager
-async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, Client]]:
+async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, AsyncClient]]:
     """Create one client for the process, in its event loop."""
     store.make_tables()
-    async with Client(os.environ["COTERIE_ENDPOINTS"]) as client:
+    async with AsyncClient(os.environ["COTERIE_ENDPOINTS"]) as client:
         # Admit one visitor per second, for ten minutes each. All servers use the same settings, so
         # repeating this call changes nothing.
         await client.room(SALE).set(window_size=1, window_interval="1s", active_windows=600)
@@ -53,9 +62,9 @@ async def on_coterie_error(request: Request, error: CoterieError) -> JSONRespons
 # Sales. The lock covers reading the stock, asking for the price, and writing the stock.
 
 
-async def path_lock(request: Request) -> AsyncIterator[Lock]:
+async def path_lock(request: Request) -> AsyncIterator[AsyncLock]:
     """Hold a lock named after the path. If the lock is lost, the request is cancelled."""
-    client: Client = request.state.client
+    client: AsyncClient = request.state.client
     async with (
         client.session(ttl="10s") as session,
         session.lock(request.url.path, wait="5s") as lock,
@@ -65,7 +74,7 @@ async def path_lock(request: Request) -> AsyncIterator[Lock]:
 
 # scope="function" releases the lock before the response is sent, so that the response can report
 # a lost lock.
-Locked = Annotated[Lock, Depends(path_lock, scope="function")]
+Locked = Annotated[AsyncLock, Depends(path_lock, scope="function")]
 
 
 @app.put("/items/{item}")
@@ -144,6 +153,6 @@ async def welcome(request: Request, address: Annotated[str, Body(embed=True)]) -
     return {"address": address, "is_new": True, "job": put.job}
 
 
-async def send(job: Job) -> None:
+async def send(job: AsyncJob) -> None:
     """Send one mail. If this server fails, another one repeats the job, so it can run twice."""
     await asyncio.to_thread(store.put_in_outbox, job.id, job.body)

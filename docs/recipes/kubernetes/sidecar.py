@@ -8,7 +8,7 @@ import socket
 
 from aiohttp import web
 
-from coterie import Client, LockLost
+from coterie import AsyncClient, LockLost
 
 leadership = None
 
@@ -40,7 +40,7 @@ async def main():
     await server.setup()
     await web.TCPSite(server, "127.0.0.1", int(os.environ.get("PORT", "4040"))).start()
     print("listening on port", server.addresses[0][1])
-    async with Client(os.environ["COTERIE_ENDPOINTS"]) as client:
+    async with AsyncClient(os.environ["COTERIE_ENDPOINTS"]) as client:
         group, ttl = os.environ["GROUP"], os.environ["TTL"]
         await client.election(group, name=socket.gethostname(), ttl=ttl).run(lead)
     await server.cleanup()

@@ -15,7 +15,7 @@ from datetime import UTC, datetime
 from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.triggers.cron import CronTrigger
 
-from coterie import SyncClient, fencing
+from coterie import Client, fencing
 
 GROUP = "report scheduler"
 LEDGER = os.environ.get("REPORT_LEDGER", "ledger.db")
@@ -27,7 +27,7 @@ TTL = os.environ.get("SCHEDULER_TTL", "10s")
 log = logging.getLogger("fleet scheduler")
 
 # One client per process. It connects at its first use, also in a forked process.
-client = SyncClient(os.environ["COTERIE_ENDPOINTS"])
+client = Client(os.environ["COTERIE_ENDPOINTS"])
 
 
 def make_ledger() -> None:

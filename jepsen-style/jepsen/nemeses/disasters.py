@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.requests import Request, path_of
 from coterie.errors import Refused
 from jepsen.nemeses.base import Fault, FaultContext, Make, Touched
@@ -101,7 +101,9 @@ async def _backed_up(context: FaultContext, node: str, file: str) -> str:
     links = bed.network.between([node], others)
     await bed.network.cut(*links)
     try:
-        async with Client([bed.members[name].url for name in others], timeout_ms=60_000) as client:
+        async with AsyncClient(
+            [bed.members[name].url for name in others], timeout_ms=60_000
+        ) as client:
             job = await client.tube("backups").put(file)
         url = bed.members[node].url
         task = asyncio.create_task(bed.tool("backup", file, "--endpoints", url))
@@ -114,7 +116,7 @@ async def _backed_up(context: FaultContext, node: str, file: str) -> str:
 
 
 async def _exists(bed: Testbed, job: str) -> bool:
-    async with Client(bed.endpoints, timeout_ms=60_000) as client:
+    async with AsyncClient(bed.endpoints, timeout_ms=60_000) as client:
         try:
             await client.call(Request("GET", path_of("jobs", job)))
         except Refused as refused:

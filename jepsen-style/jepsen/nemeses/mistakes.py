@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
 from coterie.errors import CoterieError
@@ -146,7 +146,7 @@ async def init_in_vain(context: FaultContext, name: str) -> None:
         if not await context.rest(0.1):
             return
     try:
-        async with Client(url, policy=policy, timeout_ms=20_000) as client:
+        async with AsyncClient(url, policy=policy, timeout_ms=20_000) as client:
             await client.call(Request("POST", "/v1/cluster/init", {}))
     except CoterieError as error:
         context.fact("init.refused", name, code=error.code)

@@ -14,7 +14,7 @@ import itertools
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.errors import CoterieError
 from jepsen.nemeses.base import Fault, FaultContext, Make, Touched, meanwhile
 from jepsen.toxiproxy import Link, Stream
@@ -177,7 +177,7 @@ async def lagging_follower(context: FaultContext) -> AsyncIterator[Touched]:
     leader, others = await bed.roles()
     node = context.rng.choice(others)
     links = [bed.network.peers[name, node] for name in bed.names if name != node]
-    async with Client(
+    async with AsyncClient(
         [bed.members[name].url for name in (leader, *others)], timeout_ms=60_000
     ) as client:
         tube = client.tube("ballast")

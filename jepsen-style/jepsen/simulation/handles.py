@@ -21,13 +21,13 @@ from typing import Any
 from structlog.processors import format_exc_info
 from structlog.testing import capture_logs
 
-from coterie.client.aio import Client
-from coterie.client.jobs import Job
+from coterie.client.aio import AsyncClient
+from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import Held
-from coterie.client.locks import Candidacy
+from coterie.client.locks import AsyncCandidacy
 from coterie.client.rpc.requests import Request, new_key, path_of
 from coterie.client.rpc.retry import Policy
-from coterie.client.session import Session
+from coterie.client.session import AsyncSession
 from coterie.client.tickets import CLAIMED
 from coterie.errors import CoterieError
 from jepsen.simulation.network import MS, SECOND
@@ -123,7 +123,7 @@ class Program:
         self.holders = holders
         self.process = process = ClientProcess(world, name, servers)
         self.rng = rng = process.rng
-        self.client = Client(
+        self.client = AsyncClient(
             [f"{address}:1" for address in rng.sample([*servers.hosts], len(servers.hosts))],
             policy=Policy(attempt_ms=rng.choice((500, 5_000))),
             timeout_ms=rng.choice((2_000, 10_000)),
@@ -156,7 +156,7 @@ class Program:
         await asyncio.sleep(most_s * self.rng.random())
 
     @contextlib.asynccontextmanager
-    async def session(self) -> AsyncIterator[Session]:
+    async def session(self) -> AsyncIterator[AsyncSession]:
         """Open a session for a block."""
         async with self.client.session(ttl=self.rng.choice(TTLS_S), name=self.name) as session:
             yield session
@@ -212,27 +212,27 @@ class Program:
                     await turn(session, rng.choice((0, 1, 10)))
             await self.sleep(0.2)
 
-    async def _lock(self, session: Session | Client, wait_s: float) -> None:
+    async def _lock(self, session: AsyncSession | AsyncClient, wait_s: float) -> None:
         async with session.lock(self.rng.choice("ab"), wait=wait_s) as lock:
             await self.work(lock, {f"lock {lock.name}": lock.token})
 
-    async def _read(self, session: Session | Client, wait_s: float) -> None:
+    async def _read(self, session: AsyncSession | AsyncClient, wait_s: float) -> None:
         async with session.lock(self.rng.choice("aaab"), wait=wait_s, shared=True) as lock:
             if any(use.token == lock.token for use in self.holders.uses):
                 self.world.count("handles: shared grants joined")
             await self.work(lock, {f"lock {lock.name}": lock.token}, 0.01)
 
-    async def _locks(self, session: Session, wait_s: float) -> None:
+    async def _locks(self, session: AsyncSession, wait_s: float) -> None:
         async with session.locks("a", "b", wait=wait_s) as locks:
             await self.work(locks, {f"lock {name}": token for name, token in locks.tokens.items()})
 
-    async def _units(self, session: Session | Client, wait_s: float) -> None:
+    async def _units(self, session: AsyncSession | AsyncClient, wait_s: float) -> None:
         if self.rng.random() < 0.3:
             await self.client.semaphore("s").set_limit(LIMIT)
         async with session.semaphore("s", units=self.rng.randint(1, LIMIT), wait=wait_s) as units:
             await self.work(units, {"semaphore s": units.token}, units.units)
 
-    async def _claim(self, session: Session | Client, wait_s: float) -> None:
+    async def _claim(self, session: AsyncSession | AsyncClient, wait_s: float) -> None:
         async with session.claim("r", ticket=self.rng.choice((None, "t")), wait=wait_s) as claim:
             await self.work(claim, {f"ticket {claim.ticket}": claim.token})
 
@@ -247,7 +247,7 @@ class Program:
     async def lead(self) -> None:
         """Be a candidate, until the program resigns or stops."""
 
-        async def lead(leadership: Candidacy) -> None:
+        async def lead(leadership: AsyncCandidacy) -> None:
             await self.work(leadership, {"leadership": leadership.token})
 
         election = self.client.election("e", ttl=self.rng.choice(TTLS_S))
@@ -257,7 +257,7 @@ class Program:
     async def serve(self) -> None:
         """Run a worker until it is stopped."""
 
-        async def handle(job: Job) -> None:
+        async def handle(job: AsyncJob) -> None:
             await self.work(job, {f"job {job.id}": job.token})
             if self.rng.random() < 0.3:
                 await job.release()

@@ -25,7 +25,7 @@ from coterie.cli.importing import beanstalkd, goyaad, writer
 from coterie.cli.importing import sync as fifo_sync
 from coterie.cli.importing.items import ImportItem, JobFound, SourceError, job_item
 from coterie.cli.importing.journal import BLOCK_BYTES, masked_crc, records
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.fronts.goyaad import names
 from coterie.fronts.shared.node_client import NodeClient
 from coterie.gateway.server import Gateway, GatewaySettings
@@ -112,7 +112,7 @@ async def test_jobs_are_imported_in_batches(place: Place) -> None:
     twice = job_item(JobFound("x", "mail", "a", "same", b"", 0, 0, 1_000))
     again = job_item(JobFound("x", "mail", "b", "same", b"", 0, 0, 1_000))
     host, port = place.gateway.addresses[0]
-    async with Client(f"{host}:{port}") as client:
+    async with AsyncClient(f"{host}:{port}") as client:
         carrier = writer.Importer(client, lambda done, expected: None)
         await carrier.write_all([*wishes[:600], twice, *wishes[600:], again])  # type: ignore[list-item]
     assert carrier.counts.rows() == [("job", 1_201, 1, 0)]

@@ -15,7 +15,7 @@ import pytest
 from aiohttp import web
 from click.testing import CliRunner
 
-from coterie import Client
+from coterie import AsyncClient
 from coterie.api.sessions import OpenSession
 from coterie.cli import main
 from coterie.client.rpc.payloads import Payload
@@ -358,7 +358,7 @@ class TestSemaphoreAndClaim:
     ) -> None:
         """When the ticket is revoked, the command is stopped."""
         with serving() as endpoint:
-            async with Client(endpoint) as client, client.session() as provider:
+            async with AsyncClient(endpoint) as client, client.session() as provider:
                 offer = await provider.issue("gpus", "gpu-1", data)
                 script = 'echo "$COTERIE_RESOURCE $COTERIE_TICKET $COTERIE_DATA"; exec sleep 600'
                 words = ("claim", "gpus", "--ttl", "1s", "--endpoints", endpoint, "--")

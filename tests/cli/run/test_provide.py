@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from coterie import Client, LockLost
+from coterie import AsyncClient, LockLost
 from coterie.client.rpc import operations
 from tests.cli.machine import serving
 from tests.cli.running import clean_environ, coterie, finish, line_of, rest_of
@@ -20,7 +20,7 @@ Process = asyncio.subprocess.Process
 class Lab:
     """A cluster, and the commands for its resource "lab"."""
 
-    def __init__(self, client: Client, endpoint: str) -> None:
+    def __init__(self, client: AsyncClient, endpoint: str) -> None:
         self.client = client
         self.environ = clean_environ(COTERIE_ENDPOINTS=endpoint)
 
@@ -50,7 +50,7 @@ async def until_logged(process: Process, text: str) -> None:
 @pytest.fixture
 async def lab() -> AsyncIterator[Lab]:
     with serving() as endpoint:
-        async with Client(endpoint) as client:
+        async with AsyncClient(endpoint) as client:
             yield Lab(client, endpoint)
 
 

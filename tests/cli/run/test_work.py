@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie import SyncClient
+from coterie import Client
 from tests.cli.machine import Shell, serving
 from tests.cli.running import coterie, finish, line_of
 
@@ -56,7 +56,7 @@ def test_a_command_runs_for_each_job(shell: Shell) -> None:
 
 def test_a_json_body_is_passed_as_json(shell: Shell) -> None:
     """Other bodies are passed unchanged."""
-    with SyncClient(shell.endpoint) as client:
+    with Client(shell.endpoint) as client:
         client.tube("mail").put({"to": ["ann", "bö"]})
     code, out, _ = run(*work(shell, "--count", "1", "--", "cat"))
     assert (code, out) == (0, '{"to": ["ann", "bö"]}')
@@ -69,7 +69,7 @@ def test_payloads_can_be_given_as_json(shell: Shell) -> None:
     data = ("--json", "--data", "[1]")
     shell.run("tasks", "put", "reports", "once", *data)
     shell.run("tasks", "schedule", "reports", "daily", "--every", "1d", *data)
-    with SyncClient(shell.endpoint) as client, client.session() as session:
+    with Client(shell.endpoint) as client, client.session() as session:
         shell.run("resources", "issue", "gpus", "a", "--session", session.id, *data)
         bodies = [job.body for job in client.tube("mail").reserve(limit=9)]
         assert bodies == [{"to": "ann"}, False, "1"]
@@ -305,7 +305,7 @@ def test_it_waits_for_a_cluster_that_is_down(kind: str) -> None:
 
 MODULE = """
 import os, signal
-from coterie import Client, SyncClient
+from coterie import AsyncClient, Client
 
 def double(job):
     os.kill(os.getpid(), signal.SIGTERM)
@@ -314,8 +314,8 @@ def double(job):
 async def async_double(job):
     return double(job)
 
-worker = SyncClient().worker("mail", handle=double)
-async_worker = Client().worker("mail", handle=async_double)
+worker = Client().worker("mail", handle=double)
+async_worker = AsyncClient().worker("mail", handle=async_double)
 """
 
 

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 
 from coterie.api.sessions import KEEPALIVES_MAX
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.leases.keepalives import SESSIONS_MAX, RenewedSession, renew_sessions
 from coterie.client.refusals import SessionExpired
 from coterie.client.rpc.requests import Request, Response
@@ -107,7 +107,7 @@ async def test_a_response_must_contain_each_session() -> None:
     async def gate(path: str) -> web.Response:
         return web.json_response({"alive": {"a": 5}, "expired": ["b"], "holds_revisions": {}})
 
-    async with ProxiedNode() as server, Client(server.endpoint) as client:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
         server.gate = gate
         found = await renew_sessions(client._connection, ["a", "b"], 10_000)
         assert [type(found[name]) for name in "ab"] == [RenewedSession, SessionExpired]

@@ -10,10 +10,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
 
-from coterie.client.aio import Client
-from coterie.client.jobs import Job
+from coterie.client.aio import AsyncClient
+from coterie.client.jobs import AsyncJob
 from coterie.client.leases.renewer import LeaseRenewer
-from coterie.client.session import Session
+from coterie.client.session import AsyncSession
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy
@@ -23,8 +23,8 @@ TRAVEL_MS = 1_000
 pytestmark = pytest.mark.both_loops
 
 
-def renewer_of(held: Session | Job) -> LeaseRenewer:
-    return held._lease.renewer if isinstance(held, Session) else held._renewer
+def renewer_of(held: AsyncSession | AsyncJob) -> LeaseRenewer:
+    return held._lease.renewer if isinstance(held, AsyncSession) else held._renewer
 
 
 class LossyProxy(Proxy):
@@ -54,20 +54,20 @@ async def proxy() -> AsyncIterator[LossyProxy]:
     await gateway.stop(grace_s=0.1)
 
 
-Held = Session | Job
+Held = AsyncSession | AsyncJob
 
 
-async def open_session(client: Client) -> list[Held]:
+async def open_session(client: AsyncClient) -> list[Held]:
     """Open one session."""
     return [await client.session(ttl="10m").open()]
 
 
-async def open_sessions(client: Client) -> list[Held]:
+async def open_sessions(client: AsyncClient) -> list[Held]:
     """Open two sessions, which are renewed with one request."""
     return [*await open_session(client), *await open_session(client)]
 
 
-async def reserve_job(client: Client) -> list[Held]:
+async def reserve_job(client: AsyncClient) -> list[Held]:
     """Reserve a job."""
     return [*await client.tube("mail").reserve()]
 
@@ -75,13 +75,13 @@ async def reserve_job(client: Client) -> list[Held]:
 @pytest.mark.parametrize("losses", [0, 1, 2])
 @pytest.mark.parametrize("take", [open_session, open_sessions, reserve_job])
 async def test_no_lease_is_longer_than_in_the_cluster(
-    proxy: LossyProxy, take: Callable[[Client], Awaitable[list[Held]]], losses: int
+    proxy: LossyProxy, take: Callable[[AsyncClient], Awaitable[list[Held]]], losses: int
 ) -> None:
     """If the response to the first request is lost, the time counts from the first request.
     Each renewal counts from its own request.
     """
     node = proxy.node
-    async with Client(proxy.endpoint, clock=node.now_ms) as client:
+    async with AsyncClient(proxy.endpoint, clock=node.now_ms) as client:
         await client.tube("mail").put("hello", ttr="10m")
         proxy.losses = losses
         held = await take(client)

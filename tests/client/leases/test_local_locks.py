@@ -10,7 +10,7 @@ from contextvars import copy_context
 
 import pytest
 
-from coterie import Client, Lock, LockHeld, LockLost, Session, SyncClient
+from coterie import AsyncClient, AsyncLock, AsyncSession, Client, LockHeld, LockLost
 from coterie.client.leases import local_locks
 from coterie.testing.served_node import ServedNode
 from tests.client.proxied_node import ProxiedNode
@@ -18,26 +18,28 @@ from tests.polling import until
 
 
 @pytest.fixture
-async def client(served: ServedNode) -> AsyncIterator[Client]:
+async def client(served: ServedNode) -> AsyncIterator[AsyncClient]:
     """A client."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         yield client
 
 
 @pytest.fixture
-async def session(client: Client) -> Session:
+async def session(client: AsyncClient) -> AsyncSession:
     """A session."""
     return await client.session(owner="process").open()
 
 
-async def reader(session: Session, wait: float = 30) -> Lock:
+async def reader(session: AsyncSession, wait: float = 30) -> AsyncLock:
     """Acquire the shared lock in another task."""
     lock = session.lock("prices", shared=True, wait=wait)
     await asyncio.create_task(lock.acquire())
     return lock
 
 
-async def test_the_last_reader_releases_the_grant(client: Client, session: Session) -> None:
+async def test_the_last_reader_releases_the_grant(
+    client: AsyncClient, session: AsyncSession
+) -> None:
     """Readers that start together, and a later one; none of them may wait."""
     readers = [*await asyncio.gather(*(reader(session, 0) for _ in range(10)))]
     readers.append(await reader(session, 0))
@@ -50,7 +52,7 @@ async def test_the_last_reader_releases_the_grant(client: Client, session: Sessi
 
 @pytest.mark.parametrize("is_own", [True, False])
 async def test_new_readers_wait_behind_a_writer(
-    served: ServedNode, client: Client, session: Session, is_own: bool
+    served: ServedNode, client: AsyncClient, session: AsyncSession, is_own: bool
 ) -> None:
     """The writer belongs to the same session, or to another one."""
     first = await reader(session)
@@ -68,7 +70,7 @@ async def test_new_readers_wait_behind_a_writer(
 
 
 async def test_readers_continue_if_the_writer_gives_up(
-    served: ServedNode, client: Client, session: Session, monkeypatch: pytest.MonkeyPatch
+    served: ServedNode, client: AsyncClient, session: AsyncSession, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The first reader never leaves."""
     monkeypatch.setattr(local_locks, "READER_CHECK_S", 0.01)
@@ -84,7 +86,7 @@ async def test_readers_continue_if_the_writer_gives_up(
 
 @pytest.mark.parametrize("force", [False, True])
 async def test_a_revocation_reaches_all_readers(
-    client: Client, session: Session, force: bool
+    client: AsyncClient, session: AsyncSession, force: bool
 ) -> None:
     """A new reader does not get the revoked grant."""
     readers = [await reader(session) for _ in range(3)]
@@ -103,7 +105,7 @@ async def test_a_loss_that_one_reader_finds_reaches_all() -> None:
     """There are no pushes."""
     async with (
         ProxiedNode() as server,
-        Client(server.endpoint) as client,
+        AsyncClient(server.endpoint) as client,
         client.session() as session,
     ):
         first, second = await reader(session), await reader(session)
@@ -119,7 +121,7 @@ async def test_a_thread_cannot_acquire_its_own_lock(served: ServedNode, shared: 
     """It would wait for itself; a reader would as soon as a writer is between."""
 
     def twice() -> None:
-        with SyncClient(served.endpoint) as client, client.session() as session:
+        with Client(served.endpoint) as client, client.session() as session:
             lock = session.lock("prices", shared=shared, wait="1s")
             with lock, pytest.raises(RuntimeError, match="this thread already holds the lock"):
                 lock.acquire()
@@ -127,7 +129,7 @@ async def test_a_thread_cannot_acquire_its_own_lock(served: ServedNode, shared: 
     await asyncio.to_thread(twice)
 
 
-async def test_a_loss_cancels_all_readers_of_one_object(client: Client) -> None:
+async def test_a_loss_cancels_all_readers_of_one_object(client: AsyncClient) -> None:
     """They have the same token, which must not identify their uses."""
     lock, inside = client.lock("prices", shared=True), []
 
@@ -148,7 +150,7 @@ async def test_a_thread_releases_only_its_own_use_of_one_object(served: ServedNo
     """A reader stays inside while another one comes and goes."""
 
     def read() -> None:
-        with SyncClient(served.endpoint) as client, ThreadPoolExecutor(1) as other:
+        with Client(served.endpoint) as client, ThreadPoolExecutor(1) as other:
             lock = client.lock("prices", shared=True)
 
             def visit() -> None:
@@ -167,7 +169,7 @@ async def test_a_thread_releases_only_its_own_use_of_one_object(served: ServedNo
 
 
 async def test_a_refusal_behind_a_waiting_task_names_the_holder(
-    served: ServedNode, client: Client
+    served: ServedNode, client: AsyncClient
 ) -> None:
     """The first task of the session only waits, so it is not the holder."""
     async with client.session() as other, other.lock("prices", note="import") as held:
@@ -185,7 +187,7 @@ async def test_a_reused_thread_waits_for_the_lock_of_its_earlier_call(served: Se
     """Web frameworks enter and leave a `with` block in pool threads, with a context for each call."""
 
     def serve() -> None:
-        with SyncClient(served.endpoint) as client:
+        with Client(served.endpoint) as client:
             lock = client.lock("prices", wait=0)
             # The program has used a lock at its start.
             with lock:

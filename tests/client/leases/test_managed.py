@@ -10,16 +10,16 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from coterie import Client, ClientClosed, LockHeld, LockLost, SyncClient
+from coterie import AsyncClient, Client, ClientClosed, LockHeld, LockLost
 from coterie.testing.served_node import ServedNode
 from tests.cli.running import clean_environ
 from tests.polling import until
 
 
 @pytest.fixture
-async def client(served: ServedNode) -> AsyncIterator[Client]:
+async def client(served: ServedNode) -> AsyncIterator[AsyncClient]:
     """A client."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         yield client
 
 
@@ -29,7 +29,7 @@ def sessions(served: ServedNode) -> list[str]:
 
 
 async def test_tasks_use_one_session_and_exclude_each_other(
-    served: ServedNode, client: Client
+    served: ServedNode, client: AsyncClient
 ) -> None:
     """The session is opened by the first acquire, and closed with the client."""
 
@@ -50,14 +50,14 @@ async def test_tasks_use_one_session_and_exclude_each_other(
 async def test_threads_exclude_each_other(served: ServedNode) -> None:
     """The session outlives the thread that has opened it."""
 
-    def work(client: SyncClient) -> int:
+    def work(client: Client) -> int:
         with client.lock("orders") as lock, client.semaphore("gpus", units=2) as gpus:
             assert lock.check()
             assert gpus.show().free == 1
             return lock.token
 
     def run() -> None:
-        with SyncClient(served.endpoint) as client:
+        with Client(served.endpoint) as client:
             client.semaphore("gpus").set_limit(3)
             for _ in range(2):
                 with ThreadPoolExecutor(4) as pool:
@@ -67,7 +67,7 @@ async def test_threads_exclude_each_other(served: ServedNode) -> None:
     await asyncio.to_thread(run)
 
 
-async def test_a_lost_session_is_replaced(served: ServedNode, client: Client) -> None:
+async def test_a_lost_session_is_replaced(served: ServedNode, client: AsyncClient) -> None:
     """The holder is stopped first. A waiter continues, and the object can be used again."""
     lock = client.lock("orders")
     await lock.acquire()
@@ -85,7 +85,7 @@ async def test_a_lost_session_is_replaced(served: ServedNode, client: Client) ->
         assert await lock.check()
 
 
-async def test_a_claim(client: Client) -> None:
+async def test_a_claim(client: AsyncClient) -> None:
     """It needs no session either."""
     async with client.session() as provider:
         await provider.issue("printers", "floor-1", "10.0.0.7")
@@ -95,9 +95,9 @@ async def test_a_claim(client: Client) -> None:
 
 FORK = """
 import os, sys
-from coterie import LockHeld, SyncClient
+from coterie import LockHeld, Client
 
-with SyncClient(sys.argv[1]) as client, client.lock("orders", wait=0) as lock:
+with Client(sys.argv[1]) as client, client.lock("orders", wait=0) as lock:
     if (child := os.fork()) == 0:
         try:
             client.lock("orders", wait=0).acquire()
@@ -122,7 +122,7 @@ async def test_a_fork_has_its_own_session(served: ServedNode) -> None:
 
 
 async def test_a_waiter_outlasts_its_session_but_not_its_client(
-    served: ServedNode, client: Client
+    served: ServedNode, client: AsyncClient
 ) -> None:
     """No holder delays the close of the lost session."""
     other = (await client.open_session(ttl_ms=60_000)).session
@@ -138,7 +138,7 @@ async def test_a_waiter_outlasts_its_session_but_not_its_client(
     assert sessions(served) == [other]
 
 
-async def test_a_lock_whose_object_was_dropped_excludes_other_callers(client: Client) -> None:
+async def test_a_lock_whose_object_was_dropped_excludes_other_callers(client: AsyncClient) -> None:
     """The cluster would grant it again to the same session."""
     await asyncio.create_task(client.lock("orders").acquire())
     gc.collect()

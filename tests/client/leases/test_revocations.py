@@ -10,17 +10,17 @@ from typing import Any
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.rpc.requests import Request
-from coterie.client.session import Session
+from coterie.client.session import AsyncSession
 from coterie.client.workers import service
 from coterie.errors import LockLost
 from coterie.testing.served_node import ServedNode
 from tests.client.network import Proxy
 from tests.polling import until
 
-HANDLES: dict[str, tuple[str, Callable[[Session], HeldBySession]]] = {
+HANDLES: dict[str, tuple[str, Callable[[AsyncSession], HeldBySession]]] = {
     "lock": ("locks/x", lambda session: session.lock("x")),
     "locks": ("locks/x", lambda session: session.locks("w", "x")),
     "leadership": ("locks/election%2Fx", lambda session: session.candidate("x")),
@@ -30,10 +30,10 @@ HANDLES: dict[str, tuple[str, Callable[[Session], HeldBySession]]] = {
 
 
 @pytest.fixture
-async def operator(served: ServedNode) -> AsyncIterator[Client]:
+async def operator(served: ServedNode) -> AsyncIterator[AsyncClient]:
     """A client that has created the objects. Cluster time stands still, so nothing expires."""
     served.flows = False
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         session = await client.session(ttl="1h", owner="process").open()
         await client.semaphore("x").set_limit(1)
         await session.issue("x", "t")
@@ -42,9 +42,11 @@ async def operator(served: ServedNode) -> AsyncIterator[Client]:
 
 
 @pytest.fixture(params=["pushes", "renewals", "shared renewals"])
-async def session(request: pytest.FixtureRequest, served: ServedNode) -> AsyncIterator[Session]:
+async def session(
+    request: pytest.FixtureRequest, served: ServedNode
+) -> AsyncIterator[AsyncSession]:
     """A session that learns of a revocation in one of these ways."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         client._connection._transport()._uses_channels = request.param == "pushes"
         count = 2 if request.param == "shared renewals" else 1
         sessions = [await client.session(ttl="1h", owner="process").open() for _ in range(count)]
@@ -60,7 +62,7 @@ async def session(request: pytest.FixtureRequest, served: ServedNode) -> AsyncIt
         renewing.cancel()
 
 
-async def revoke(operator: Client, path: str, **body: object) -> dict[str, Any]:
+async def revoke(operator: AsyncClient, path: str, **body: object) -> dict[str, Any]:
     return (await operator.call(Request("POST", f"/v1/{path}/revoke", body))).body
 
 
@@ -90,7 +92,7 @@ class SlowToStop:
 @pytest.mark.parametrize("force", [False, True])
 @pytest.mark.parametrize("kind", HANDLES)
 async def test_a_revoked_grant_is_released_when_its_work_has_stopped(
-    served: ServedNode, operator: Client, session: Session, kind: str, force: bool
+    served: ServedNode, operator: AsyncClient, session: AsyncSession, kind: str, force: bool
 ) -> None:
     path, create = HANDLES[kind]
     other = session.lock("other")
@@ -111,7 +113,7 @@ async def test_a_revoked_grant_is_released_when_its_work_has_stopped(
 
 
 async def test_a_revoked_session_is_closed_when_all_its_work_has_stopped(
-    served: ServedNode, operator: Client, session: Session
+    served: ServedNode, operator: AsyncClient, session: AsyncSession
 ) -> None:
     work = SlowToStop(session.lock("x"))
     await work.works.wait()
@@ -131,12 +133,12 @@ async def test_a_revoked_session_is_closed_when_all_its_work_has_stopped(
 @pytest.mark.parametrize("force", [False, True])
 @pytest.mark.parametrize("kind", HANDLES)
 async def test_a_grant_that_is_revoked_before_its_response_arrives_is_not_used(
-    served: ServedNode, operator: Client, kind: str, force: bool
+    served: ServedNode, operator: AsyncClient, kind: str, force: bool
 ) -> None:
     """The response is lost at a node that hangs, so the request is repeated."""
     path, create = HANDLES[kind]
     machine = served.node.machine
-    async with Proxy(served.endpoint) as proxy, Client(proxy.endpoint) as client:
+    async with Proxy(served.endpoint) as proxy, AsyncClient(proxy.endpoint) as client:
         hangs = False
         proxy.on_response = lambda: not hangs or proxy.forget() is None
         session = await client.session(ttl="1h").open()
@@ -159,7 +161,7 @@ async def test_a_grant_that_is_revoked_before_its_response_arrives_is_not_used(
 
 
 async def test_tasks_of_one_session_do_not_share_a_claim(
-    operator: Client, session: Session
+    operator: AsyncClient, session: AsyncSession
 ) -> None:
     async with session.claim("x"):
         second = asyncio.create_task(session.claim("x", ticket="t").acquire())
@@ -170,7 +172,7 @@ async def test_tasks_of_one_session_do_not_share_a_claim(
 
 @pytest.mark.parametrize("path", ["pools/x", "locks/election%2Fx", "session"])
 async def test_a_function_in_a_thread_keeps_its_grant_until_it_returns(
-    served: ServedNode, operator: Client, monkeypatch: pytest.MonkeyPatch, path: str
+    served: ServedNode, operator: AsyncClient, monkeypatch: pytest.MonkeyPatch, path: str
 ) -> None:
     monkeypatch.setattr(service, "INTERRUPT_S", 0)
     may_end, started = threading.Event(), []
@@ -179,7 +181,7 @@ async def test_a_function_in_a_thread_keeps_its_grant_until_it_returns(
         started.append(held)
         may_end.wait()
 
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         if "election" in path:
             running = asyncio.create_task(client.election("x", ttl="1h").run(work, signals=False))
         else:
@@ -202,14 +204,16 @@ async def test_a_function_in_a_thread_keeps_its_grant_until_it_returns(
         await asyncio.wait({running})
 
 
-async def test_a_runner_continues_its_other_tasks(served: ServedNode, operator: Client) -> None:
+async def test_a_runner_continues_its_other_tasks(
+    served: ServedNode, operator: AsyncClient
+) -> None:
     started: list[Any] = []
 
     async def work(task: Any) -> None:
         started.append(task)
         await asyncio.Future()
 
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         runner = client.runner("x", concurrency=2, ttl="1h", tick="10ms")
         runner.task(work)
         running = asyncio.create_task(runner.run(signals=False))
@@ -223,7 +227,7 @@ async def test_a_runner_continues_its_other_tasks(served: ServedNode, operator: 
 
 
 async def test_a_revoked_lock_does_not_give_away_the_others(
-    operator: Client, session: Session
+    operator: AsyncClient, session: AsyncSession
 ) -> None:
     """Its `LockLost` ends the owner's block, which closes the session."""
     sibling = SlowToStop(session.lock("other"))
@@ -245,7 +249,7 @@ async def test_a_revoked_lock_does_not_give_away_the_others(
 
 @pytest.mark.parametrize("order", ["ab", "ba"])
 async def test_a_second_revocation_does_not_interrupt_the_clean_up(
-    operator: Client, session: Session, order: str
+    operator: AsyncClient, session: AsyncSession, order: str
 ) -> None:
     """If the program catches the loss of the inner lock, that of the outer one still stops it."""
     locks = {name: session.lock(name) for name in "ab"}
@@ -275,7 +279,7 @@ async def test_a_second_revocation_does_not_interrupt_the_clean_up(
 
 
 async def test_a_session_with_a_revoked_grant_is_replaced_instead_of_resumed(
-    operator: Client,
+    operator: AsyncClient,
 ) -> None:
     old = (await operator.open_session(ttl_ms=3_600_000)).session
     for name in "xy":
@@ -286,9 +290,9 @@ async def test_a_session_with_a_revoked_grant_is_replaced_instead_of_resumed(
 
 
 async def test_the_loss_of_a_session_names_the_grant_that_it_did_not_release(
-    served: ServedNode, operator: Client
+    served: ServedNode, operator: AsyncClient
 ) -> None:
-    async with Client(served.endpoint, clock=served.node.now_ms) as client:
+    async with AsyncClient(served.endpoint, clock=served.node.now_ms) as client:
         session = await client.session().open()
         await client.acquire(session.id, "x")
         await operator.revoke("x", reason="deploy")
@@ -299,7 +303,7 @@ async def test_the_loss_of_a_session_names_the_grant_that_it_did_not_release(
 
 
 async def test_an_offer_does_not_prevent_the_close_after_a_revocation(
-    served: ServedNode, operator: Client, session: Session
+    served: ServedNode, operator: AsyncClient, session: AsyncSession
 ) -> None:
     """No task works under it."""
     await session.issue("y", "t")

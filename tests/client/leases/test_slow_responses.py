@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.testing.served_node import ServedNode
 from tests.client.network import Proxy
@@ -26,7 +26,7 @@ def test_the_time_limit_of_a_renewal_follows_the_response_time() -> None:
 @pytest.mark.parametrize("is_slow_at_first", [True, False])
 async def test_a_session_is_renewed(served: ServedNode, is_slow_at_first: bool) -> None:
     """A response takes more than a tenth of the TTL, which is the usual limit for one node."""
-    async with Proxy(served.endpoint) as proxy, Client(proxy.endpoint) as client:
+    async with Proxy(served.endpoint) as proxy, AsyncClient(proxy.endpoint) as client:
         proxy.delay_s = 1.1 if is_slow_at_first else 0.0
         async with client.session(ttl="10s") as session, session.lock("a") as lock:
             proxy.delay_s, ends_ms = 1.1, lock.lease.ends_ms
@@ -37,7 +37,7 @@ async def test_a_session_is_renewed(served: ServedNode, is_slow_at_first: bool) 
 @pytest.mark.long
 async def test_jobs_are_reserved(served: ServedNode) -> None:
     """Their first renewal is due when the response arrives, and takes longer than the time between two."""
-    async with Proxy(served.endpoint) as proxy, Client(proxy.endpoint) as client:
+    async with Proxy(served.endpoint) as proxy, AsyncClient(proxy.endpoint) as client:
         await client.tube("t").put_many(["x"] * 8, ttr="8s")
         proxy.delay_s = 1.8
         jobs = await client.tube("t").reserve(limit=8)

@@ -13,7 +13,7 @@ import pytest
 import trustme
 from aiohttp import web
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc import retry
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.requests import Request, Response
@@ -39,7 +39,7 @@ async def both(
     endpoints: str, request: Request, *, timeout_ms: int = 120_000, tls: str | None = None
 ) -> tuple[Ending, Ending]:
     """Return the outcome of a call with both clients."""
-    async with Client(endpoints, policy=ONCE, timeout_ms=timeout_ms, tls=tls) as client:
+    async with AsyncClient(endpoints, policy=ONCE, timeout_ms=timeout_ms, tls=tls) as client:
         try:
             first: Response | CoterieError = await client.call(request)
         except CoterieError as error:

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from coterie.api.channel import OPERATIONS_MAX
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.leases import lease
 from coterie.client.rpc import channel, retry
 from coterie.client.rpc.requests import Request
@@ -59,8 +59,8 @@ def address(gateway: Gateway) -> str:
     return "{}:{}".format(*gateway.addresses[0])
 
 
-def client_of(*endpoints: str, policy: Policy = LONG_TIMEOUTS, **options: Any) -> Client:
-    return Client(endpoints, policy=policy, timeout_ms=HOUR_MS, **options)
+def client_of(*endpoints: str, policy: Policy = LONG_TIMEOUTS, **options: Any) -> AsyncClient:
+    return AsyncClient(endpoints, policy=policy, timeout_ms=HOUR_MS, **options)
 
 
 @pytest.fixture
@@ -70,18 +70,18 @@ async def proxy(gateways: list[Gateway]) -> AsyncIterator[Proxy]:
 
 
 @pytest.fixture
-async def client(proxy: Proxy) -> AsyncIterator[Client]:
+async def client(proxy: Proxy) -> AsyncIterator[AsyncClient]:
     async with client_of(proxy.endpoint) as client:
         yield client
 
 
 @pytest.fixture
-async def other(gateways: list[Gateway]) -> AsyncIterator[Client]:
+async def other(gateways: list[Gateway]) -> AsyncIterator[AsyncClient]:
     async with client_of(address(gateways[1])) as client:
         yield client
 
 
-async def test_calls_share_a_connection_until_it_is_full(proxy: Proxy, client: Client) -> None:
+async def test_calls_share_a_connection_until_it_is_full(proxy: Proxy, client: AsyncClient) -> None:
     """A large request has its own."""
     tube = client.tube("mail")
     await asyncio.gather(*(tube.put("x" * 7_000) for _ in range(OPERATIONS_MAX)))
@@ -95,7 +95,7 @@ async def test_calls_share_a_connection_until_it_is_full(proxy: Proxy, client: C
 
 
 async def test_a_full_message_is_sent_immediately(
-    client: Client, monkeypatch: pytest.MonkeyPatch
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cluster can then work on it while the client makes its next requests."""
     await client.lock("opens the channel").show()
@@ -117,7 +117,7 @@ async def test_a_full_message_is_sent_immediately(
 
 @pytest.mark.parametrize("how", ["was closed", "has expired", "taken away"])
 async def test_a_loss_is_known_without_a_renewal(
-    node: LocalNode, client: Client, other: Client, how: str
+    node: LocalNode, client: AsyncClient, other: AsyncClient, how: str
 ) -> None:
     session = await client.session(ttl="1h").open()
 
@@ -135,7 +135,9 @@ async def test_a_loss_is_known_without_a_renewal(
         await hold()
 
 
-async def test_a_session_is_renewed_when_the_node_warns(node: LocalNode, client: Client) -> None:
+async def test_a_session_is_renewed_when_the_node_warns(
+    node: LocalNode, client: AsyncClient
+) -> None:
     async with client.session(ttl="1h"):
         node.advance(HOUR_MS - 1)
         await client.tube("mail").put("a log entry with the new time")
@@ -143,7 +145,11 @@ async def test_a_session_is_renewed_when_the_node_warns(node: LocalNode, client:
 
 
 async def test_a_grant_whose_response_is_lost_arrives_after_its_push(
-    node: LocalNode, proxy: Proxy, client: Client, other: Client, monkeypatch: pytest.MonkeyPatch
+    node: LocalNode,
+    proxy: Proxy,
+    client: AsyncClient,
+    other: AsyncClient,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("coterie.client.leases.session.RESPONSE_LAG_S", 0)
     monkeypatch.setattr(channel, "OPERATIONS_MAX", 1)
@@ -158,7 +164,7 @@ async def test_a_grant_whose_response_is_lost_arrives_after_its_push(
 
 
 async def test_a_cancelled_wait_leaves_its_queue_on_the_same_connection(
-    node: LocalNode, proxy: Proxy, client: Client, monkeypatch: pytest.MonkeyPatch
+    node: LocalNode, proxy: Proxy, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(channel, "CONFIRMATION_S", 3_600)
     first, second = [(await client.open_session(ttl_ms=HOUR_MS)).session for _ in range(2)]
@@ -171,7 +177,7 @@ async def test_a_cancelled_wait_leaves_its_queue_on_the_same_connection(
 
 
 async def test_a_slow_channel_is_used_again_when_its_node_responds(
-    node: LocalNode, proxy: Proxy, client: Client, monkeypatch: pytest.MonkeyPatch
+    node: LocalNode, proxy: Proxy, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A node that is flooded with connections may not accept another one in time."""
     monkeypatch.setattr(channel, "CONFIRMATION_S", 3_600)
@@ -187,7 +193,9 @@ async def test_a_slow_channel_is_used_again_when_its_node_responds(
     assert proxy.opened == 1
 
 
-async def test_a_sent_request_without_a_key_is_not_repeated(proxy: Proxy, client: Client) -> None:
+async def test_a_sent_request_without_a_key_is_not_repeated(
+    proxy: Proxy, client: AsyncClient
+) -> None:
     proxy.on_response = lambda: False
     with pytest.raises(ConnectionLost):
         await client.call(Request("POST", "/v1/tubes/mail/jobs", {"body": "x"}))
@@ -259,7 +267,7 @@ async def test_a_replaced_token_is_used_immediately(proxy: Proxy, tmp_path: Path
                 assert (await client.call(Request("GET", "/v1/whoami"))).body["principal"] == name
 
 
-async def test_responses_have_the_headers_of_http(node: LocalNode, client: Client) -> None:
+async def test_responses_have_the_headers_of_http(node: LocalNode, client: AsyncClient) -> None:
     with pytest.raises(Refused, match="session"):
         await client.keepalive("unknown")
     response = await client.call(Request("GET", "/v1/locks?consistency=stale"))
@@ -268,7 +276,7 @@ async def test_responses_have_the_headers_of_http(node: LocalNode, client: Clien
 
 @pytest.mark.parametrize("iterations", range(10))
 async def test_a_client_can_be_closed_while_its_channel_connects(
-    client: Client, iterations: int
+    client: AsyncClient, iterations: int
 ) -> None:
     """In one of these iterations, uvloop does not report the end of the connection."""
     call = asyncio.create_task(client.lock("orders").show())

@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from coterie.api.sessions import OpenSession
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.events import Event, Resync
@@ -96,7 +96,7 @@ async def test_an_endpoint_that_hangs_is_left_out(ab: tuple[Address, Address]) -
     a, _ = ab
     with socket.create_server(("127.0.0.1", 0)) as hanging:
         urls = [f"http://127.0.0.1:{hanging.getsockname()[1]}", a.url]
-        async with Client(urls) as client:
+        async with AsyncClient(urls) as client:
             await client.call(PUT)
         await asyncio.to_thread(BlockingClient(urls).call, PUT)
     assert len(a.node.taken) == 2
@@ -105,7 +105,7 @@ async def test_an_endpoint_that_hangs_is_left_out(ab: tuple[Address, Address]) -
 async def test_an_endpoint_that_starts_later_is_noticed(ab: tuple[Address, Address]) -> None:
     a, b = ab
     await b.stop()
-    async with Client([a.url, b.url]) as client:
+    async with AsyncClient([a.url, b.url]) as client:
         await client.call(PUT)
         await b.start("two")
         a.node.refuse_with = Overloaded("use another node")
@@ -150,7 +150,7 @@ async def test_only_calls_without_an_old_session_continue_in_the_new_cluster(
 ) -> None:
     a, _ = ab
     blocking = BlockingClient([a.url])
-    async with Client(a.url) as client:
+    async with AsyncClient(a.url) as client:
         for number, call in enumerate(
             (client.call, lambda request: asyncio.to_thread(blocking.call, request))
         ):
@@ -170,7 +170,7 @@ async def test_a_call_that_may_have_taken_effect_is_not_repeated(
     ab: tuple[Address, Address],
 ) -> None:
     a, _ = ab
-    async with Client(a.url) as client:
+    async with AsyncClient(a.url) as client:
         await client.cluster()
         a.node.is_silent = True
         putting = asyncio.create_task(client.call(PUT))
@@ -183,7 +183,7 @@ async def test_a_call_that_may_have_taken_effect_is_not_repeated(
 
 async def test_a_waiting_acquire_ends_with_the_loss(ab: tuple[Address, Address]) -> None:
     a, _ = ab
-    async with Client(a.url) as client:
+    async with AsyncClient(a.url) as client:
         holder, waiter = [await client.session(ttl="1h").open() for _ in range(2)]
         await holder.lock("orders").acquire()
         waiting = asyncio.create_task(waiter.lock("orders").acquire())
@@ -197,7 +197,7 @@ async def test_a_waiting_acquire_ends_with_the_loss(ab: tuple[Address, Address])
 async def test_a_watch_reports_the_restore_and_continues(ab: tuple[Address, Address]) -> None:
     """The positions of the new cluster may be lower."""
     a, _ = ab
-    async with Client(a.url) as client:
+    async with AsyncClient(a.url) as client:
         for _ in range(3):
             await client.tube("old").put("hello")
         events = client.watch("/tubes/", after=2)
@@ -213,7 +213,7 @@ async def test_a_watch_reports_the_restore_and_continues(ab: tuple[Address, Addr
 
 async def test_a_worker_continues_in_the_new_cluster(ab: tuple[Address, Address]) -> None:
     a, _ = ab
-    async with Client(a.url) as client, Client(a.url) as producer:
+    async with AsyncClient(a.url) as client, AsyncClient(a.url) as producer:
         worker = client.worker("mail", handle=lambda job: bodies.append(job.body))
         bodies: list[str] = []
         working = asyncio.create_task(worker.run(signals=False))
@@ -231,7 +231,7 @@ async def test_endpoints_that_start_after_the_first_write_are_compared(
     a, b = ab
     await a.stop()
     await b.stop()
-    async with Client([a.url, b.url], policy=Policy(attempts_max=2)) as client:
+    async with AsyncClient([a.url, b.url], policy=Policy(attempts_max=2)) as client:
         with pytest.raises(Definite):
             await client.call(PUT)
         await a.start("one")

@@ -8,7 +8,7 @@ import contextlib
 import msgspec
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.refusals import BadRequest
 from coterie.client.rpc.events import Event, EventStream, Resync
 from coterie.client.rpc.retry import Policy
@@ -191,7 +191,7 @@ async def test_a_watch_continues_with_the_next_connection() -> None:
     host, port = server.sockets[0].getsockname()
     policy = Policy(pause_first_ms=1, pause_most_ms=2)
     happenings = []
-    async with Client(f"{host}:{port}", policy=policy) as client:
+    async with AsyncClient(f"{host}:{port}", policy=policy) as client:
         watching = client.watch("/locks/", session="s 1")
         async for happening in watching:
             happenings.append(happening)
@@ -219,7 +219,7 @@ async def test_an_invalid_watch_raises_an_error() -> None:
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     host, port = server.sockets[0].getsockname()
-    async with Client(f"{host}:{port}") as client:
+    async with AsyncClient(f"{host}:{port}") as client:
         with pytest.raises(BadRequest) as caught:
             await anext(client.watch("locks"))
     await ended.wait()
@@ -239,7 +239,7 @@ async def test_a_watch_does_not_follow_redirects(caplog: pytest.LogCaptureFixtur
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     host, port = server.sockets[0].getsockname()
-    async with Client(f"{host}:{port}") as client:
+    async with AsyncClient(f"{host}:{port}") as client:
         watching = asyncio.create_task(anext(client.watch()))
         await until(lambda: "302" in caplog.text and len(asked) > 1)
         watching.cancel()
@@ -265,7 +265,7 @@ async def test_a_watch_ends_with_its_client() -> None:
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     host, port = server.sockets[0].getsockname()
-    client = Client(f"{host}:{port}")
+    client = AsyncClient(f"{host}:{port}")
     watching = asyncio.ensure_future(anext(client.watch()))
     await begun.wait()
     await client.close()
@@ -277,7 +277,7 @@ async def test_a_watch_ends_with_its_client() -> None:
 
 async def test_a_watch_that_waits_for_an_event_ends_with_its_client(served: ServedNode) -> None:
     """When its connections are closed, aiohttp does not wake a task that reads a response."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         async with client.lock("orders"):
             pass
         events = client.watch("/locks/orders", after=0)

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc import channel, polls, retry, transport
 from coterie.client.rpc.events import Event
 from coterie.client.rpc.retry import Policy
-from coterie.client.session import Session
+from coterie.client.session import AsyncSession
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.net.http import Connection
 from coterie.net.keepalive import keep_alive
@@ -50,21 +50,21 @@ async def proxy(node: LocalNode) -> AsyncIterator[Proxy]:
 
 
 @pytest.fixture
-async def near(node: LocalNode) -> AsyncIterator[Client]:
+async def near(node: LocalNode) -> AsyncIterator[AsyncClient]:
     """A client without a network in between."""
-    async with Client(node.http, policy=FAST_RETRIES) as client:
+    async with AsyncClient(node.http, policy=FAST_RETRIES) as client:
         yield client
 
 
 @pytest.fixture
-async def far(proxy: Proxy) -> AsyncIterator[Client]:
+async def far(proxy: Proxy) -> AsyncIterator[AsyncClient]:
     """A client behind the network."""
-    async with Client(proxy.endpoint, policy=FAST_RETRIES) as client:
+    async with AsyncClient(proxy.endpoint, policy=FAST_RETRIES) as client:
         yield client
 
 
 async def test_a_waiter_keeps_its_position_if_its_connection_is_closed(
-    node: LocalNode, proxy: Proxy, near: Client, far: Client
+    node: LocalNode, proxy: Proxy, near: AsyncClient, far: AsyncClient
 ) -> None:
     """Again and again: the position belongs to its session."""
     async with near.session() as holder, near.session() as later, far.session() as first:
@@ -87,7 +87,11 @@ async def test_a_waiter_keeps_its_position_if_its_connection_is_closed(
 
 @pytest.mark.long
 async def test_a_job_sent_into_a_forgotten_connection_arrives(
-    node: LocalNode, proxy: Proxy, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
+    node: LocalNode,
+    proxy: Proxy,
+    near: AsyncClient,
+    far: AsyncClient,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The next request has the same key, and gets the same job."""
     monkeypatch.setattr(polls, "POLL_MS_MAX", 100)
@@ -102,7 +106,11 @@ async def test_a_job_sent_into_a_forgotten_connection_arrives(
 
 
 async def test_a_turn_sent_into_a_forgotten_connection_arrives(
-    node: LocalNode, proxy: Proxy, near: Client, far: Client, monkeypatch: pytest.MonkeyPatch
+    node: LocalNode,
+    proxy: Proxy,
+    near: AsyncClient,
+    far: AsyncClient,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Turns belong to no session, so no renewal reports them."""
     monkeypatch.setattr(polls, "POLL_MS_MAX", 100)
@@ -117,12 +125,12 @@ async def test_a_turn_sent_into_a_forgotten_connection_arrives(
 
 
 async def test_a_long_wait_uses_several_requests_and_one_position(
-    node: LocalNode, near: Client, monkeypatch: pytest.MonkeyPatch
+    node: LocalNode, near: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Load balancers would close a longer one."""
     monkeypatch.setattr(polls, "POLL_MS_MAX", 5_000)
 
-    def session() -> Session:
+    def session() -> AsyncSession:
         return near.session(ttl="10m")
 
     async with session() as holder, session() as first, session() as later:
@@ -162,7 +170,7 @@ async def test_both_ends_notice_within_half_a_minute_if_the_other_one_is_gone(
     monkeypatch.setattr(Connection, "connection_made", served)
     monkeypatch.setattr(transport, "keep_alive", kept)
     monkeypatch.setattr(channel, "keep_alive", kept)
-    async with Client(node.http, policy=LONG_TIMEOUTS) as client:
+    async with AsyncClient(node.http, policy=LONG_TIMEOUTS) as client:
         await client.cluster()
         await client.call(retry.Request("GET", "/readyz"))  # Not on the channel.
         assert len(ends) == 4
@@ -177,11 +185,11 @@ async def test_both_ends_notice_within_half_a_minute_if_the_other_one_is_gone(
 
 
 async def test_a_watch_leaves_a_node_that_does_not_respond_to_other_requests(
-    node: LocalNode, proxy: Proxy, near: Client
+    node: LocalNode, proxy: Proxy, near: AsyncClient
 ) -> None:
     """It continues at the next node, before its own time limit."""
     both = f"{proxy.endpoint},{node.http}"
-    async with Client(both, policy=FAST_RETRIES) as client, near.session() as session:
+    async with AsyncClient(both, policy=FAST_RETRIES) as client, near.session() as session:
         await session.lock("first").acquire()
         watching = client.watch("/locks/", after=0, silent_ms=3_600_000)
         names = [_name_of(await anext(watching))]
@@ -201,29 +209,29 @@ def _name_of(event: object) -> str | None:
     return event.name
 
 
-async def _open_a_session(client: Client) -> None:
+async def _open_a_session(client: AsyncClient) -> None:
     async with client.session(ttl="1m") as session:
         assert session.state == "held"
 
 
-async def _reserve_a_job(client: Client) -> None:
+async def _reserve_a_job(client: AsyncClient) -> None:
     [job] = await client.tube("mail").reserve(wait="1h")
     assert job.body == "hello"
 
 
-async def _watch(client: Client) -> None:
+async def _watch(client: AsyncClient) -> None:
     watching = client.watch("/locks/", after=0)
     assert _name_of(await anext(watching)) == "orders"
     await watching.aclose()
 
 
-async def _hand_over(client: Client) -> None:
+async def _hand_over(client: AsyncClient) -> None:
     await client.transfer("n1")
 
 
 @pytest.mark.parametrize("ask", [_open_a_session, _reserve_a_job, _watch, _hand_over])
 async def test_a_new_client_leaves_a_first_node_that_hangs(
-    node: LocalNode, proxy: Proxy, near: Client, ask: Callable[[Client], Awaitable[None]]
+    node: LocalNode, proxy: Proxy, near: AsyncClient, ask: Callable[[AsyncClient], Awaitable[None]]
 ) -> None:
     """Before the time limit of an attempt, which is longer than the TTL of its session.
 
@@ -233,7 +241,7 @@ async def test_a_new_client_leaves_a_first_node_that_hangs(
     async with near.session() as session:
         await session.lock("orders").acquire()
     await near.tube("mail").put("hello")
-    async with Client(f"{proxy.endpoint},{node.http}", policy=LONG_TIMEOUTS) as client:
+    async with AsyncClient(f"{proxy.endpoint},{node.http}", policy=LONG_TIMEOUTS) as client:
         async with asyncio.timeout(DEADLINE_S):
             await ask(client)
         assert proxy.opened == 1
@@ -253,5 +261,5 @@ async def test_a_name_is_resolved_again_if_its_address_does_not_respond(
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, port))]
 
     monkeypatch.setattr(loop, "getaddrinfo", getaddrinfo)
-    async with Client(f"node.example:{port}", policy=FAST_RETRIES) as client:
+    async with AsyncClient(f"node.example:{port}", policy=FAST_RETRIES) as client:
         assert (await client.cluster()).node == "n1"

@@ -21,7 +21,7 @@ from gevent import monkey
 monkey.patch_all()
 import logging, os, sys
 import gevent
-from coterie import SyncClient
+from coterie import Client
 logging.disable()
 """
 
@@ -37,14 +37,14 @@ def work(number):
                 lock.check()
                 count = seen + 1
 
-with SyncClient(sys.argv[1]) as client, SyncClient(sys.argv[1]) as other:
+with Client(sys.argv[1]) as client, Client(sys.argv[1]) as other:
     with other.session() as session, session.lock("orders"):
         gevent.joinall([gevent.spawn(work, number) for number in range(4)], raise_error=True)
         print(count, session.state)
 """
 
 A_TIMEOUT_ENDS_A_WAIT = """
-with SyncClient(sys.argv[1]) as client:
+with Client(sys.argv[1]) as client:
     with client.session() as session, client.session() as other:
         with other.lock("orders"):
             try:
@@ -57,7 +57,7 @@ with SyncClient(sys.argv[1]) as client:
 """
 
 A_SESSION_IS_LOST_WITH_ITS_GREENLET = """
-with SyncClient(sys.argv[1]) as client:
+with Client(sys.argv[1]) as client:
     session = gevent.spawn(client.session(ttl="1s").open).get()
     while session.state != "lost":
         gevent.sleep(0.01)
@@ -65,7 +65,7 @@ with SyncClient(sys.argv[1]) as client:
 """
 
 FUNCTIONS_OF_WORKERS_USE_THE_CLIENT = """
-with SyncClient(sys.argv[1].replace("127.0.0.1", "localhost")) as client:
+with Client(sys.argv[1].replace("127.0.0.1", "localhost")) as client:
     tube = client.tube("mail")
     tube.put("welcome")
 
@@ -82,7 +82,7 @@ with SyncClient(sys.argv[1].replace("127.0.0.1", "localhost")) as client:
 
 CLIENTS_LEAVE_NO_DESCRIPTORS = """
 def ask():
-    with SyncClient(sys.argv[1]) as client:
+    with Client(sys.argv[1]) as client:
         client.cluster()
     return len(os.listdir("/dev/fd"))
 
@@ -91,7 +91,7 @@ print(ask() == [ask() for _ in range(5)][-1])
 """
 
 A_PROGRAM_ENDS_WITHOUT_CLOSING = """
-client = SyncClient(sys.argv[1])
+client = Client(sys.argv[1])
 client.session().open().lock("orders").acquire()
 print("held")
 """

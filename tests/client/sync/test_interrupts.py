@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from coterie.client.rpc.requests import Request
-from coterie.client.sync import SyncClient, SyncSession, portal
+from coterie.client.sync import Client, Session, portal
 from coterie.testing import VirtualCluster
 from tests.client.sync.interrupting import SignalError, interrupt_each_step, interrupt_step
 
@@ -30,23 +30,23 @@ def coterie(monkeypatch: pytest.MonkeyPatch) -> Iterator[VirtualCluster]:
 
 
 @pytest.fixture
-def client(coterie: VirtualCluster) -> Iterator[SyncClient]:
+def client(coterie: VirtualCluster) -> Iterator[Client]:
     """A client, and one object of every kind."""
-    with coterie.sync_client() as client:
+    with coterie.client() as client:
         client.semaphore("printers").set_limit(1)
         client.fifo("checkout").create()
         yield client
 
 
 @pytest.fixture
-def session(client: SyncClient) -> Iterator[SyncSession]:
+def session(client: Client) -> Iterator[Session]:
     """A session that also offers a ticket."""
     with client.session() as session:
         session.issue("gpus", "gpu 1")
         yield session
 
 
-def read(client: SyncClient, path: str) -> dict[str, Any]:
+def read(client: Client, path: str) -> dict[str, Any]:
     """Return the cluster's view of an object."""
     return client.call(Request("GET", f"/v1/{path}")).body
 
@@ -59,7 +59,7 @@ def until(is_so: Callable[[], bool], step: int) -> None:
         time.sleep(0.0005)
 
 
-KINDS: dict[str, Callable[[SyncClient, SyncSession], AbstractContextManager[Any]]] = {
+KINDS: dict[str, Callable[[Client, Session], AbstractContextManager[Any]]] = {
     "lock": lambda _, session: session.lock("orders"),
     "locks": lambda _, session: session.locks("a", "b"),
     "semaphore": lambda _, session: session.semaphore("printers"),
@@ -69,7 +69,7 @@ KINDS: dict[str, Callable[[SyncClient, SyncSession], AbstractContextManager[Any]
 }
 
 
-def held_by(client: SyncClient, session: SyncSession) -> int:
+def held_by(client: Client, session: Session) -> int:
     """Return how much the session holds besides its offer, and the length of the queue."""
     holds: int = len(read(client, f"sessions/{session.id}")["holds"]) - 1
     tickets: int = read(client, "fifos/checkout")["length"]
@@ -78,7 +78,7 @@ def held_by(client: SyncClient, session: SyncSession) -> int:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_with_statement_releases_what_it_acquires(
-    client: SyncClient, session: SyncSession, kind: str
+    client: Client, session: Session, kind: str
 ) -> None:
     """At all steps where CPython runs signal handlers. The same object can be used again."""
     held = KINDS[kind](client, session)
@@ -115,7 +115,7 @@ def test_a_finalizer_does_not_end_the_search() -> None:
 
 @pytest.mark.long
 def test_a_lock_is_released_after_an_exception_before_any_instruction(
-    client: SyncClient, session: SyncSession
+    client: Client, session: Session
 ) -> None:
     """Other interpreters may run signal handlers there."""
     lock = session.lock("orders")
@@ -132,7 +132,7 @@ def test_a_lock_is_released_after_an_exception_before_any_instruction(
 
 
 def test_a_second_exception_while_the_first_one_is_handled(
-    client: SyncClient, session: SyncSession, monkeypatch: pytest.MonkeyPatch
+    client: Client, session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As if Ctrl-C was pressed twice. The loop notices it by itself."""
 
@@ -154,7 +154,7 @@ def test_a_second_exception_while_the_first_one_is_handled(
 
 
 def test_an_exception_at_the_moment_of_the_grant(
-    client: SyncClient, session: SyncSession, monkeypatch: pytest.MonkeyPatch
+    client: Client, session: Session, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The loop has the grant, and the calling thread does not have it yet."""
     begin = portal._Call.begin
@@ -177,7 +177,7 @@ def test_an_exception_at_the_moment_of_the_grant(
     until(lambda: lock.state == "free" and not held_by(client, session), 0)
 
 
-def test_acquire_without_a_with_statement(client: SyncClient, session: SyncSession) -> None:
+def test_acquire_without_a_with_statement(client: Client, session: Session) -> None:
     """Either `acquire` returns, or nothing is held."""
     lock = session.lock("orders")
 
@@ -186,7 +186,7 @@ def test_acquire_without_a_with_statement(client: SyncClient, session: SyncSessi
     assert lock.state == "held"
 
 
-def test_a_reservation(client: SyncClient) -> None:
+def test_a_reservation(client: Client) -> None:
     """The job is ready again immediately, not after its TTR."""
     tube = client.tube("mail")
     tube.put("welcome")
@@ -196,7 +196,7 @@ def test_a_reservation(client: SyncClient) -> None:
     assert tube.show()["reserved"] == 1
 
 
-def test_a_job_in_progress(coterie: VirtualCluster, client: SyncClient) -> None:
+def test_a_job_in_progress(coterie: VirtualCluster, client: Client) -> None:
     """The reservation is not renewed, although the thread still runs."""
     tube = client.tube("mail")
 
@@ -216,7 +216,7 @@ def test_a_job_in_progress(coterie: VirtualCluster, client: SyncClient) -> None:
         step += 1
 
 
-def test_a_session(client: SyncClient) -> None:
+def test_a_session(client: Client) -> None:
     """It is closed immediately, not after its TTL."""
 
     def use() -> None:

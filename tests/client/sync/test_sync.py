@@ -18,9 +18,9 @@ from typing import TypeVar
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.clock import now_ms
-from coterie.client.sync import SyncClient, SyncSession
+from coterie.client.sync import Client, Session
 from coterie.client.sync.portal import Portal
 from coterie.errors import LockLost
 from coterie.testing import VirtualCluster
@@ -46,7 +46,7 @@ async def test_many_threads_use_one_client(served: ServedNode) -> None:
     """The lock protects every increment."""
     count = 0
 
-    def work(client: SyncClient) -> None:
+    def work(client: Client) -> None:
         nonlocal count
         with client.session() as session:
             for _ in range(3):
@@ -55,7 +55,7 @@ async def test_many_threads_use_one_client(served: ServedNode) -> None:
                     session.explain()
                     count = seen + 1
 
-    with SyncClient(served.endpoint) as client:
+    with Client(served.endpoint) as client:
         await asyncio.gather(*(in_thread(work, client) for _ in range(4)))
     assert count == 12
     assert client_threads() == 0
@@ -65,7 +65,7 @@ async def test_threads_of_one_session_take_turns(served: ServedNode) -> None:
     """They share a session, so the cluster cannot distinguish them."""
     inside = 0
 
-    def work(session: SyncSession) -> None:
+    def work(session: Session) -> None:
         nonlocal inside
         with session.lock("orders", wait="1m") as lock:
             inside += 1
@@ -74,7 +74,7 @@ async def test_threads_of_one_session_take_turns(served: ServedNode) -> None:
             inside -= 1
 
     def run() -> None:
-        with SyncClient(served.endpoint) as client, client.session() as session:
+        with Client(served.endpoint) as client, client.session() as session:
             threads = [threading.Thread(target=work, args=(session,)) for _ in range(4)]
             for thread in threads:
                 thread.start()
@@ -88,10 +88,10 @@ async def test_a_session_is_lost_with_its_thread(served: ServedNode) -> None:
     """It is not renewed any more, although the client still exists."""
     reported = threading.Event()
 
-    def open_and_leave(client: SyncClient) -> SyncSession:
+    def open_and_leave(client: Client) -> Session:
         return client.session(ttl="1s", on_state=lambda state: reported.set()).open()
 
-    with SyncClient(served.endpoint) as client:
+    with Client(served.endpoint) as client:
         session = await in_thread(open_and_leave, client)
         assert session.state == "lost"
         assert await in_thread(reported.wait, 30)
@@ -105,7 +105,7 @@ async def test_a_client_works_in_a_forked_child(served: ServedNode) -> None:
     def run() -> None:
         reading, writing = os.pipe()
         with (
-            SyncClient(served.endpoint) as client,
+            Client(served.endpoint) as client,
             client.session() as session,
             session.lock("orders") as lock,
         ):
@@ -120,7 +120,7 @@ async def test_a_client_works_in_a_forked_child(served: ServedNode) -> None:
             os.close(reading)
             assert lock.check()
 
-    def in_child(client: SyncClient, session: SyncSession) -> str:
+    def in_child(client: Client, session: Session) -> str:
         notified = session.state
         session.close()
         with client.session() as own, own.lock("of the child") as lock:
@@ -135,7 +135,7 @@ async def test_an_unreferenced_client_ends_its_thread(served: ServedNode) -> Non
     """Its sessions are not renewed any more."""
 
     def run() -> None:
-        client = SyncClient(served.endpoint)
+        client = Client(served.endpoint)
         client.session().open()
         assert client_threads() == 1
         del client
@@ -148,7 +148,7 @@ async def test_an_unreferenced_client_ends_its_thread(served: ServedNode) -> Non
 
 async def test_a_closed_client_raises_an_error(served: ServedNode) -> None:
     """No coroutine is left that was never awaited."""
-    client = SyncClient(served.endpoint)
+    client = Client(served.endpoint)
     await in_thread(client.cluster)
     await in_thread(client.close)
     await in_thread(client.close)
@@ -170,9 +170,9 @@ async def test_a_callback_cannot_wait_for_its_own_thread(served: ServedNode) -> 
                 raised.append(str(error))
             reported.set()
 
-        with SyncClient(served.endpoint) as client:
+        with Client(served.endpoint) as client:
             session = client.session(ttl="1s", on_state=on_state).open()
-            with SyncClient(served.endpoint) as other:
+            with Client(served.endpoint) as other:
                 other.close_session(session.id)
             reported.wait(30)
 
@@ -238,7 +238,7 @@ def test_a_callback_that_exits_does_not_end_the_loop() -> None:
         reported.append(state)
         sys.exit(3)
 
-    with VirtualCluster() as coterie, coterie.sync_client() as client:
+    with VirtualCluster() as coterie, coterie.client() as client:
         session = client.session(on_state=on_state).open()
         coterie.cut(client)
         coterie.advance("8s")
@@ -251,7 +251,7 @@ def test_a_callback_that_exits_does_not_end_the_loop() -> None:
 
 def test_each_change_of_a_session_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     """However many renewals fail, and however much it holds."""
-    with VirtualCluster() as coterie, coterie.sync_client() as client:
+    with VirtualCluster() as coterie, coterie.client() as client:
         session = client.session().open()
         session.lock("orders").acquire()
         coterie.cut(client)
@@ -271,7 +271,7 @@ async def test_a_coroutine_function_is_rejected_as_a_handler(served: ServedNode)
     async def handle(job: object) -> None:
         """A coroutine function."""
 
-    with SyncClient(served.endpoint) as client:
+    with Client(served.endpoint) as client:
         with pytest.raises(TypeError, match="asyncio Client"):
             client.worker("t", handle=handle)
         with pytest.raises(TypeError, match="asyncio Client"):
@@ -283,7 +283,7 @@ async def test_a_leader_in_a_thread_resigns_when_it_returns(served: ServedNode) 
     reported: list[str] = []
 
     def run() -> None:
-        with SyncClient(served.endpoint) as client:
+        with Client(served.endpoint) as client:
             election = client.election(
                 "group",
                 on_elected=lambda token: reported.append("elected"),
@@ -304,7 +304,7 @@ async def test_a_leader_in_a_thread_resigns_when_it_returns(served: ServedNode) 
 async def test_calls_end_when_the_client_is_closed(served: ServedNode) -> None:
     """No thread waits forever, and no coroutine is left unawaited."""
 
-    def ask(client: SyncClient) -> str:
+    def ask(client: Client) -> str:
         try:
             while True:
                 client.cluster()
@@ -312,7 +312,7 @@ async def test_calls_end_when_the_client_is_closed(served: ServedNode) -> None:
             return str(error)
 
     for _ in range(20):
-        client = SyncClient(served.endpoint)
+        client = Client(served.endpoint)
         asking = [asyncio.create_task(in_thread(ask, client)) for _ in range(3)]
         await in_thread(client.cluster)
         await in_thread(client.close)
@@ -326,7 +326,7 @@ async def test_a_stop_before_the_start_takes_effect(served: ServedNode) -> None:
     """Such as one from an early signal."""
 
     def run() -> None:
-        with SyncClient(served.endpoint) as client:
+        with Client(served.endpoint) as client:
             worker = client.worker("t", handle=lambda job: None)
             worker.stop()
             worker.run()
@@ -336,7 +336,7 @@ async def test_a_stop_before_the_start_takes_effect(served: ServedNode) -> None:
 
 async def test_a_session_belongs_to_the_thread_that_opens_it(served: ServedNode) -> None:
     """Not to the thread that created it."""
-    with SyncClient(served.endpoint) as client:
+    with Client(served.endpoint) as client:
         session = client.session(ttl="1s")
         await in_thread(session.open)
         assert session.state == "lost"
@@ -349,13 +349,13 @@ async def test_a_client_closed_by_another_thread_is_a_loss(served: ServedNode) -
     inside = threading.Event()
     closed = threading.Event()
 
-    def work(client: SyncClient) -> None:
+    def work(client: Client) -> None:
         with client.session() as session, session.lock("orders") as lock:
             inside.set()
             closed.wait(30)
             _ = lock.token
 
-    client = SyncClient(served.endpoint)
+    client = Client(served.endpoint)
     working = asyncio.create_task(in_thread(work, client))
     await asyncio.to_thread(inside.wait, 30)
     await in_thread(client.close)
@@ -366,9 +366,9 @@ async def test_a_client_closed_by_another_thread_is_a_loss(served: ServedNode) -
 
 LEFT_OPEN = """
 import sys
-from coterie import SyncClient
+from coterie import Client
 
-client = SyncClient(sys.argv[1])
+client = Client(sys.argv[1])
 session = client.session(ttl="1h", owner="process").open()
 session.lock("left").acquire()
 watching = client.watch("/locks/")
@@ -395,7 +395,7 @@ async def test_a_program_that_does_not_close_its_client_ends_and_releases_its_lo
     assert await process.stdout.readline() == b"ready\n"
 
     async def something_happens() -> None:
-        async with Client(served.endpoint) as client:
+        async with AsyncClient(served.endpoint) as client:
             while True:
                 async with client.session() as session, session.lock("other"):
                     await asyncio.sleep(0.01)
@@ -406,7 +406,7 @@ async def test_a_program_that_does_not_close_its_client_ends_and_releases_its_lo
     with contextlib.suppress(asyncio.CancelledError):
         await happening
     assert (process.returncode, notified) == (0, b"")
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         while (await client.lock("left").show()).holders:
             await asyncio.sleep(0.01)
 
@@ -443,10 +443,10 @@ logging.getLogger("asyncio").setLevel(logging.ERROR)
 warnings.filterwarnings("ignore", "'asyncio.*[Pp]olicy' is deprecated", DeprecationWarning)
 import uvloop
 asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
-from coterie import Definite, SyncClient
+from coterie import Definite, Client
 from coterie.client.rpc.retry import Policy
 for _ in range(3):
-    with SyncClient("127.0.0.1:1", policy=Policy(attempts_max=1)) as client:
+    with Client("127.0.0.1:1", policy=Policy(attempts_max=1)) as client:
         try:
             client.cluster()
         except Definite as error:
@@ -469,7 +469,7 @@ async def test_on_state_is_called_if_a_use_notices_the_loss_first(served: Served
     reported: list[str] = []
     ahead_ms = 0
 
-    def use(client: SyncClient) -> None:
+    def use(client: Client) -> None:
         nonlocal ahead_ms
         with (
             client.session(on_state=lambda state: reported.append(state)) as session,
@@ -480,7 +480,7 @@ async def test_on_state_is_called_if_a_use_notices_the_loss_first(served: Served
 
     def run() -> None:
         with (
-            SyncClient(served.endpoint, clock=lambda: now_ms() + ahead_ms) as client,
+            Client(served.endpoint, clock=lambda: now_ms() + ahead_ms) as client,
             pytest.raises(LockLost),
         ):
             use(client)
@@ -491,7 +491,7 @@ async def test_on_state_is_called_if_a_use_notices_the_loss_first(served: Served
 
 def test_threads_share_an_object() -> None:
     """Each has its own grant. A block releases its own grant, even if another thread ends it."""
-    with VirtualCluster() as coterie, coterie.sync_client() as client, client.session() as session:
+    with VirtualCluster() as coterie, coterie.client() as client, client.session() as session:
         client.semaphore("printers").set_limit(2)
         units, lock = session.semaphore("printers"), session.lock("orders")
         both = threading.Barrier(2, timeout=30)
@@ -536,7 +536,7 @@ def test_libraries_that_replace_threads_by_coroutines_are_rejected(
         return 1
 
     monkeypatch.setattr(_thread, "start_new_thread", start)
-    client = SyncClient("127.0.0.1:1")
+    client = Client("127.0.0.1:1")
     with pytest.raises(RuntimeError, match="use threads, processes or gevent"):
         client.cluster()
     client.close()

@@ -11,8 +11,8 @@ import pytest
 from coterie.api.access import SetRole
 from coterie.api.batch import Batch
 from coterie.api.jobs import DeleteJob, ReleaseJob, ReserveJobs
-from coterie.client.aio import Client
-from coterie.client.jobs import Job
+from coterie.client.aio import AsyncClient
+from coterie.client.jobs import AsyncJob
 from coterie.client.rpc.requests import Request, Response
 from coterie.errors import CoterieError, Timeout
 from coterie.testing.served_node import ServedNode
@@ -24,9 +24,9 @@ from tests.polling import until
 
 
 @pytest.fixture
-async def client(served: ServedNode) -> AsyncIterator[Client]:
+async def client(served: ServedNode) -> AsyncIterator[AsyncClient]:
     """A client of this cluster."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         yield client
 
 
@@ -54,7 +54,7 @@ def deletes_of(served: ServedNode) -> list[int]:
     return [len(commands) for commands in requests if type(commands[0]) is DeleteJob]
 
 
-async def job_count(client: Client) -> int:
+async def job_count(client: AsyncClient) -> int:
     """Return the number of jobs that are ready or reserved."""
     shown = await client.tube("t").show()
     return shown.ready + shown.reserved
@@ -64,12 +64,12 @@ async def job_count(client: Client) -> int:
     ("ttr", "count", "deletes"), [("1m", 1, [1]), ("1m", 130, [100, 30]), ("9s", 2, [1, 1])]
 )
 async def test_jobs_that_finish_together_share_a_request(
-    served: ServedNode, client: Client, ttr: str, count: int, deletes: list[int]
+    served: ServedNode, client: AsyncClient, ttr: str, count: int, deletes: list[int]
 ) -> None:
     """Unless their reservations are short, because a node prefers single deletes."""
     await client.tube("t").put_many(["x"] * count, ttr=ttr)
 
-    async def handle(_: Job) -> None:
+    async def handle(_: AsyncJob) -> None:
         worker.stop()
 
     worker = client.worker("t", handle=handle, concurrency=count)
@@ -80,13 +80,13 @@ async def test_jobs_that_finish_together_share_a_request(
 
 @pytest.mark.parametrize("concurrency", [1, 3])
 async def test_a_worker_holds_at_most_twice_its_concurrency(
-    served: ServedNode, client: Client, concurrency: int
+    served: ServedNode, client: AsyncClient, concurrency: int
 ) -> None:
     """It continues while deletes are pending, and waits for them when it is stopped."""
     await client.tube("t").put_many(["x"] * 10)
-    handled: list[Job] = []
+    handled: list[AsyncJob] = []
 
-    async def handle(job: Job) -> None:
+    async def handle(job: AsyncJob) -> None:
         handled.append(job)
 
     async with SlowDeletes(served.endpoint) as slow:
@@ -106,12 +106,12 @@ async def test_a_worker_holds_at_most_twice_its_concurrency(
 
 
 async def test_a_worker_reserves_no_job_without_a_free_slot(
-    served: ServedNode, client: Client
+    served: ServedNode, client: AsyncClient
 ) -> None:
     """Another worker can start it earlier."""
     await client.tube("t").put_many(["fast", "slow", "slow", "other"])
 
-    async def handle(job: Job) -> None:
+    async def handle(job: AsyncJob) -> None:
         if job.body == "slow":
             await asyncio.Future()
 
@@ -139,12 +139,14 @@ async def test_a_slow_thread_does_not_delay_the_delete_of_a_fast_job(served: Ser
     assert deletes_of(served) == [1, 1]
 
 
-async def test_each_job_of_a_batch_has_its_own_outcome(served: ServedNode, client: Client) -> None:
+async def test_each_job_of_a_batch_has_its_own_outcome(
+    served: ServedNode, client: AsyncClient
+) -> None:
     """An operator has released one job, and the worker has not noticed it."""
     await client.tube("t").put_many(["a", "taken", "c"])
-    lost: list[Job] = []
+    lost: list[AsyncJob] = []
 
-    async def handle(job: Job) -> None:
+    async def handle(job: AsyncJob) -> None:
         worker.stop()
         if job.body == "taken":
             served.node.carry_out(ReleaseJob(job.id, job.token))
@@ -156,15 +158,15 @@ async def test_each_job_of_a_batch_has_its_own_outcome(served: ServedNode, clien
     assert [job.body for job in await client.tube("t").reserve(limit=3)] == ["taken"]
 
 
-async def test_a_batch_is_repeated_with_its_key(served: ServedNode, client: Client) -> None:
+async def test_a_batch_is_repeated_with_its_key(served: ServedNode, client: AsyncClient) -> None:
     """With another key, the jobs would not be found, and count as lost."""
     await client.tube("t").put_many(["a", "b"])
-    lost: list[Job] = []
+    lost: list[AsyncJob] = []
 
-    async def handle(_: Job) -> None:
+    async def handle(_: AsyncJob) -> None:
         worker.stop()
 
-    async with Proxy(served.endpoint) as proxy, Client(proxy.endpoint) as proxied:
+    async with Proxy(served.endpoint) as proxy, AsyncClient(proxy.endpoint) as proxied:
         proxy.on_response = lambda: deletes_of(served) != [2]
         worker = proxied.worker("t", handle=handle, concurrency=2, on_lost=lost.append)
         await worker.run()
@@ -172,12 +174,12 @@ async def test_a_batch_is_repeated_with_its_key(served: ServedNode, client: Clie
 
 
 async def test_a_batch_with_an_unknown_outcome_finishes_no_job(
-    served: ServedNode, client: Client, caplog: pytest.LogCaptureFixture
+    served: ServedNode, client: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Its jobs are not deleted again with other keys."""
     await client.tube("t").put_many(["a", "b"])
 
-    async def handle(_: Job) -> None:
+    async def handle(_: AsyncJob) -> None:
         worker.stop()
 
     async with SlowDeletes(served.endpoint) as slow:
@@ -197,11 +199,11 @@ async def test_a_missing_right_for_one_job_does_not_affect_the_others(
     for tube in ("lost", "t"):
         await root.call(f"POST /v1/tubes/{tube}/jobs", {"body": "x"})
 
-    async def handle(_: Job) -> None:
+    async def handle(_: AsyncJob) -> None:
         api.node.carry_out(SetRole("of-ann", ("use jobs/t",)))
         worker.stop()
 
-    async with Client(f"{api.host}:{api.port}", token="ct_ann_secret") as client:
+    async with AsyncClient(f"{api.host}:{api.port}", token="ct_ann_secret") as client:
         worker = client.worker("lost", "t", handle=handle, concurrency=2)
         await worker.run()
     assert [job.tube.name for job in api.node.machine.jobs.store.jobs.values()] == ["lost"]

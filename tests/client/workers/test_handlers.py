@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from coterie import SyncClient
+from coterie import Client
 from coterie.api.jobs import ReleaseJob
 from coterie.api.tasks import ReleaseTasks
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc import operations
 from coterie.client.workers import attempts, service
-from coterie.client.workers.runner import Runner
+from coterie.client.workers.runner import AsyncRunner
 from coterie.testing.served_node import ServedNode
 from tests.polling import until
 
@@ -25,9 +25,9 @@ USER: ContextVar[str] = ContextVar("USER")
 
 
 @pytest.fixture
-async def client(served: ServedNode) -> AsyncIterator[Client]:
+async def client(served: ServedNode) -> AsyncIterator[AsyncClient]:
     """A client of this cluster."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         yield client
 
 
@@ -40,7 +40,7 @@ def service_of(client: Any, kind: str, handle: Callable[[Any], object], **option
     return runner
 
 
-async def put(client: Client, kind: str, *names: str, limit: int | None = None) -> None:
+async def put(client: AsyncClient, kind: str, *names: str, limit: int | None = None) -> None:
     """Put jobs or tasks, with a limit of failures."""
     if kind == "runner":
         await client.pool("x").put([{"id": name, "max_failures": limit or 0} for name in names])
@@ -56,7 +56,7 @@ def name_of(held: Any) -> str:
     return str(getattr(held, "body", held.id))
 
 
-async def crash(served: ServedNode, client: Client, kind: str) -> None:
+async def crash(served: ServedNode, client: AsyncClient, kind: str) -> None:
     """Take all jobs or tasks like a worker that then dies."""
     if kind == "worker":
         await client.call(operations.reserve_from_tubes(tubes=["x"], limit=99))
@@ -69,7 +69,7 @@ async def crash(served: ServedNode, client: Client, kind: str) -> None:
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("limit", "concurrency"), [(2, 4), (3, 4), (3, 16)])
 async def test_after_crashes_each_runs_alone(
-    served: ServedNode, client: Client, kind: str, limit: int, concurrency: int
+    served: ServedNode, client: AsyncClient, kind: str, limit: int, concurrency: int
 ) -> None:
     """No other one is even held, because it would fail too. Afterwards, they run together again."""
     await put(client, kind, *"abcd", limit=limit)
@@ -98,7 +98,9 @@ async def test_after_crashes_each_runs_alone(
     await running
 
 
-async def test_tasks_of_a_lost_runner_start_together(served: ServedNode, client: Client) -> None:
+async def test_tasks_of_a_lost_runner_start_together(
+    served: ServedNode, client: AsyncClient
+) -> None:
     """They may run forever, so only the last attempt runs alone."""
     await put(client, "runner", "a", "b")
     for _ in range(3):
@@ -114,11 +116,11 @@ async def test_tasks_of_a_lost_runner_start_together(served: ServedNode, client:
 
 
 async def test_a_suspect_does_not_wait_for_tasks_that_run_forever(
-    served: ServedNode, client: Client, monkeypatch: pytest.MonkeyPatch
+    served: ServedNode, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It cannot be alone, so it does not keep new tasks away either."""
-    monkeypatch.setattr(Runner, "_SUSPECT_WAIT_S", 0.01)
-    monkeypatch.setattr(Runner, "_SUSPECT_ALONE_S", 3_600)
+    monkeypatch.setattr(AsyncRunner, "_SUSPECT_WAIT_S", 0.01)
+    monkeypatch.setattr(AsyncRunner, "_SUSPECT_ALONE_S", 3_600)
     await put(client, "runner", "suspect", limit=2)
     await crash(served, client, "runner")
     await put(client, "runner", "other")
@@ -136,7 +138,9 @@ async def test_a_suspect_does_not_wait_for_tasks_that_run_forever(
     await running
 
 
-async def test_a_task_that_is_given_up_keeps_its_error(served: ServedNode, client: Client) -> None:
+async def test_a_task_that_is_given_up_keeps_its_error(
+    served: ServedNode, client: AsyncClient
+) -> None:
     """The function is not called again."""
     await put(client, "runner", "a")
     await crash(served, client, "runner")
@@ -148,7 +152,7 @@ async def test_a_task_that_is_given_up_keeps_its_error(served: ServedNode, clien
 
 @pytest.mark.parametrize("kind", KINDS)
 async def test_those_that_fail_together_return_at_different_times(
-    served: ServedNode, client: Client, kind: str
+    served: ServedNode, client: AsyncClient, kind: str
 ) -> None:
     """A `retry` above the usual cap is the cap."""
     await put(client, kind, *"abcdefgh")
@@ -166,7 +170,9 @@ async def test_those_that_fail_together_return_at_different_times(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_blocked_threads(client: Client, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_blocked_threads(
+    client: AsyncClient, kind: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The retries of one job take no more slots. When all slots are blocked, `run` raises."""
     monkeypatch.setattr(service, "INTERRUPT_S", 0.01)
     monkeypatch.setattr(attempts, "BLOCKED_S", 0.01, raising=False)
@@ -197,7 +203,7 @@ async def test_blocked_threads(client: Client, kind: str, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_each_call_gets_the_context_of_run(client: Client, kind: str) -> None:
+async def test_each_call_gets_the_context_of_run(client: AsyncClient, kind: str) -> None:
     """Although the calls share a thread."""
     await put(client, kind, "a", "b", "c")
     seen = []
@@ -230,9 +236,9 @@ async def forgets_await(_: object) -> Awaitable[None]:
 
 
 @pytest.mark.parametrize("handle", [generator, async_generator])
-async def test_generator_functions_are_refused(client: Client, handle: Any) -> None:
+async def test_generator_functions_are_refused(client: AsyncClient, handle: Any) -> None:
     """By all services of both clients."""
-    with SyncClient() as sync:
+    with Client() as sync:
         for each in (client, sync):
             for kind in KINDS:
                 with pytest.raises(TypeError, match="generator function"):
@@ -243,7 +249,7 @@ async def test_generator_functions_are_refused(client: Client, handle: Any) -> N
 
 @pytest.mark.parametrize("returns", [generator, async_generator, forgets_await])
 async def test_a_function_that_returns_its_work_has_failed(
-    served: ServedNode, client: Client, returns: Any
+    served: ServedNode, client: AsyncClient, returns: Any
 ) -> None:
     """A decorator hides the kind of a function. The sync client does not run coroutines."""
 
@@ -251,7 +257,7 @@ async def test_a_function_that_returns_its_work_has_failed(
         return returns(held)
 
     def in_thread() -> None:
-        with SyncClient(served.endpoint) as sync:
+        with Client(served.endpoint) as sync:
             sync.election("x").run(decorated)
 
     for running in (client.election("x").run(decorated), asyncio.to_thread(in_thread)):
@@ -262,12 +268,12 @@ async def test_a_function_that_returns_its_work_has_failed(
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("variant", ["asyncio", "sync"])
 async def test_close_lets_functions_finish(
-    served: ServedNode, client: Client, kind: str, variant: str
+    served: ServedNode, client: AsyncClient, kind: str, variant: str
 ) -> None:
     """They can use the client until then, and their work is not done twice."""
     await put(client, kind, "a")
     begun, may_end = threading.Event(), threading.Event()
-    own: Any = (SyncClient if variant == "sync" else Client)(served.endpoint)
+    own: Any = (Client if variant == "sync" else AsyncClient)(served.endpoint)
 
     def handle(held: Any) -> object:
         begun.set()
@@ -292,7 +298,9 @@ async def test_close_lets_functions_finish(
         assert (await client.pool("x").show()).task_count == 0
 
 
-async def test_close_releases_work_after_the_grace_time(served: ServedNode, client: Client) -> None:
+async def test_close_releases_work_after_the_grace_time(
+    served: ServedNode, client: AsyncClient
+) -> None:
     """A leader resigns, and `run` returns without an error, but cannot be called again."""
     await put(client, "worker", "a")
     begun = asyncio.Barrier(3)
@@ -301,7 +309,7 @@ async def test_close_releases_work_after_the_grace_time(served: ServedNode, clie
         await begun.wait()
         await asyncio.Future()
 
-    async with Client(served.endpoint) as own:
+    async with AsyncClient(served.endpoint) as own:
         worker = own.worker("x", handle=hang)
         running = asyncio.gather(worker.run(grace="1ms"), own.election("x").run(hang))
         await begun.wait()

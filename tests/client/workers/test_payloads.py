@@ -10,21 +10,21 @@ from uuid import UUID
 
 import pytest
 
-from coterie.client.aio import Client
-from coterie.client.workers.runner import Task
+from coterie.client.aio import AsyncClient
+from coterie.client.workers.runner import AsyncTask
 from coterie.testing.served_node import ServedNode
 
 KINDS = ("job", "task", "ticket")
 
 
 @pytest.fixture
-async def client(served: ServedNode) -> AsyncIterator[Client]:
+async def client(served: ServedNode) -> AsyncIterator[AsyncClient]:
     """A client of this cluster."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         yield client
 
 
-async def delivered(client: Client, kind: str, data: Any, **options: Any) -> object:
+async def delivered(client: AsyncClient, kind: str, data: Any, **options: Any) -> object:
     """Send a payload, and return the value that its reader gets."""
     if kind == "job":
         await client.tube("t").put(data, **options)
@@ -41,7 +41,9 @@ async def delivered(client: Client, kind: str, data: Any, **options: Any) -> obj
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_other_objects_need_a_function_that_converts_them(client: Client, kind: str) -> None:
+async def test_other_objects_need_a_function_that_converts_them(
+    client: AsyncClient, kind: str
+) -> None:
     """The error names the type and the argument."""
     for value in (UUID(int=7), Decimal("1.10"), datetime(2026, 1, 1, tzinfo=UTC)):
         with pytest.raises(TypeError, match=f"{type(value).__name__}.*default=str"):
@@ -50,7 +52,7 @@ async def test_other_objects_need_a_function_that_converts_them(client: Client, 
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_json_may_have_100_levels(client: Client, kind: str) -> None:
+async def test_json_may_have_100_levels(client: AsyncClient, kind: str) -> None:
     """Kubernetes manifests with schemas have more than 20."""
     nested: object = 1
     for _ in range(99):
@@ -59,7 +61,7 @@ async def test_json_may_have_100_levels(client: Client, kind: str) -> None:
 
 
 @pytest.mark.parametrize("delay", [-0.2, timedelta(days=-1)])
-async def test_a_negative_delay_is_no_delay(client: Client, delay: float | timedelta) -> None:
+async def test_a_negative_delay_is_no_delay(client: AsyncClient, delay: float | timedelta) -> None:
     """`due - now` is negative if the time has just passed."""
     assert (await client.tube("t").put("x", delay=delay)).state == "ready"
     [job] = await client.tube("t").reserve()
@@ -69,7 +71,7 @@ async def test_a_negative_delay_is_no_delay(client: Client, delay: float | timed
     runner = client.runner("p")
 
     @runner.task
-    async def do(task: Task) -> None:
+    async def do(task: AsyncTask) -> None:
         runner.stop()
         await task.release(delay=delay)
 

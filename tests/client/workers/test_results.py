@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from coterie.api import limits
-from coterie.client.aio import Client
-from coterie.client.jobs import Job
+from coterie.client.aio import AsyncClient
+from coterie.client.jobs import AsyncJob
 from coterie.client.refusals import JobNotFound
 from coterie.client.rpc import polls
 from coterie.client.rpc.responses import JobView
@@ -18,12 +18,12 @@ from coterie.testing.served_node import ServedNode
 
 
 @pytest.fixture
-async def client(served: ServedNode) -> AsyncIterator[Client]:
-    async with Client(served.endpoint) as client:
+async def client(served: ServedNode) -> AsyncIterator[AsyncClient]:
+    async with AsyncClient(served.endpoint) as client:
         yield client
 
 
-async def processed(client: Client, handle: Any, **options: Any) -> JobView:
+async def processed(client: AsyncClient, handle: Any, **options: Any) -> JobView:
     """Put a job, and return it when a worker has ended it."""
     put = await client.tube("t").put(b"\xff", **options)
     worker = client.worker("t", handle=handle, on_error="bury")
@@ -36,7 +36,7 @@ async def processed(client: Client, handle: Any, **options: Any) -> JobView:
 
 
 @pytest.mark.parametrize("result", [{"sum": 3}, "text", b"\xff", 0, False, None])
-async def test_the_return_value_is_the_result(client: Client, result: object) -> None:
+async def test_the_return_value_is_the_result(client: AsyncClient, result: object) -> None:
     job = await processed(client, lambda _: result, keep="1h")
     assert (job.state, job.body, job.result) == ("done", b"\xff", result)
 
@@ -49,7 +49,7 @@ def nested(levels: int) -> object:
     "result", [object(), "x" * 20_000, "\ud800", float("nan"), nested(200), {(1,): 2}], ids=type
 )
 async def test_an_invalid_result_does_not_repeat_the_job(
-    client: Client, result: object, caplog: pytest.LogCaptureFixture
+    client: AsyncClient, result: object, caplog: pytest.LogCaptureFixture
 ) -> None:
     job = await processed(client, lambda _: result, keep="1h")
     assert (job.state, job.attempts, job.result) == ("done", 1, None)
@@ -57,25 +57,25 @@ async def test_an_invalid_result_does_not_repeat_the_job(
 
 
 async def test_the_return_value_of_another_job_is_ignored(
-    client: Client, caplog: pytest.LogCaptureFixture
+    client: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
     with pytest.raises(JobNotFound):
         await processed(client, lambda _: object())
     assert "result" not in caplog.text
 
 
-async def test_a_handler_can_end_the_job_itself(client: Client) -> None:
-    async def handle(job: Job) -> str:
+async def test_a_handler_can_end_the_job_itself(client: AsyncClient) -> None:
+    async def handle(job: AsyncJob) -> str:
         await job.done("first")
         return "second"
 
     assert (await processed(client, handle, keep="1h")).result == "first"
 
 
-async def test_a_traceback_starts_at_the_handler(client: Client) -> None:
+async def test_a_traceback_starts_at_the_handler(client: AsyncClient) -> None:
     """A long message does not displace it."""
 
-    def send_mail(_: Job) -> None:
+    def send_mail(_: AsyncJob) -> None:
         raise ValueError("x" * 10_000)
 
     lines = ((await processed(client, send_mail)).traceback or "").splitlines()
@@ -83,7 +83,9 @@ async def test_a_traceback_starts_at_the_handler(client: Client) -> None:
     assert lines[-1].startswith("ValueError: xxx")
 
 
-async def test_a_wait_has_several_polls(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_wait_has_several_polls(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """After the last one, the job is returned as it is."""
     monkeypatch.setattr(polls, "POLL_MS_MAX", 10)
     put = await client.tube("t").put("x", keep="1h")
@@ -93,7 +95,7 @@ async def test_a_wait_has_several_polls(client: Client, monkeypatch: pytest.Monk
     assert (await waiting).state == "cancelled"
 
 
-async def test_retry_all_dead_jobs(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_retry_all_dead_jobs(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "JOBS_RETRIED_PER_ENTRY_MAX", 2)
     tube = client.tube("t")
     await tube.configure(group_limit=5)

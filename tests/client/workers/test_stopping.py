@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.testing.served_node import ServedNode, running_node
 
 REPOSITORY = Path(__file__).parents[3]
@@ -20,7 +20,7 @@ KINDS = ("worker", "runner", "election")
 
 PROGRAM = """
 import asyncio, sys, time
-from coterie import Client, SyncClient
+from coterie import AsyncClient, Client
 
 endpoint, variant, kind, how, grace = sys.argv[1:]
 
@@ -50,14 +50,14 @@ def run(client, work):
     return client.election("g", ttl="1h").run(work, grace=grace)
 
 async def main():
-    async with Client(endpoint) as client:
+    async with AsyncClient(endpoint) as client:
         await run(client, work_in_task)
         print("returned", flush=True)
 
 if variant == "asyncio":
     asyncio.run(main())
 else:
-    with SyncClient(endpoint) as client:
+    with Client(endpoint) as client:
         run(client, work)
         print("returned", flush=True)
 """
@@ -66,7 +66,7 @@ else:
 @pytest.fixture
 async def served() -> AsyncIterator[ServedNode]:
     """A cluster with a job and a task."""
-    async with running_node() as served, Client(served.endpoint) as client:
+    async with running_node() as served, AsyncClient(served.endpoint) as client:
         await client.tube("t").put("x", ttr="1h")
         await client.pool("p").put(["x"])
         yield served
@@ -94,7 +94,7 @@ async def running(program: str, *words: str) -> AsyncIterator[asyncio.subprocess
 
 async def is_held(served: ServedNode, kind: str) -> bool:
     """Return whether the job, the task or the leadership is held."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         if kind == "worker":
             return bool((await client.tube("t").show())["reserved"])
         if kind == "runner":
@@ -105,7 +105,7 @@ async def is_held(served: ServedNode, kind: str) -> bool:
 
 async def is_interrupted(served: ServedNode, kind: str) -> bool:
     """Return whether the job or the task is not done yet."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         if kind == "worker":
             return bool((await client.tube("t").show())["ready"])
         return bool((await client.pool("p").show())["task_count"])
@@ -167,13 +167,13 @@ async def test_a_program_with_a_blocked_event_loop_can_be_ended(served: ServedNo
 
 SEVERAL = """
 import asyncio, signal, sys
-from coterie import Client
+from coterie import AsyncClient
 
 def handlers():
     return [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
 
 async def main():
-    async with Client(sys.argv[1]) as client:
+    async with AsyncClient(sys.argv[1]) as client:
         begun = asyncio.Barrier(3)
 
         async def work(held):
@@ -206,7 +206,7 @@ async def test_one_signal_stops_all_services(served: ServedNode) -> None:
 
 HOSTED = """
 import signal, sys, time
-from coterie import LockLost, SyncClient
+from coterie import LockLost, Client
 
 endpoint, kind, signals = sys.argv[1:]
 
@@ -223,7 +223,7 @@ def work(held):
 if signals == "own handler":
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
 try:
-    with SyncClient(endpoint) as client:
+    with Client(endpoint) as client:
         loop = client.worker("t", handle=work)
         if kind == "runner":
             loop = client.runner("p", ttl="1h")
@@ -252,7 +252,7 @@ async def test_a_program_may_handle_signals_itself(
 
 BESIDE = """
 import asyncio, sys
-from coterie import Client, SyncClient
+from coterie import AsyncClient, Client
 
 endpoint, how = sys.argv[1:]
 
@@ -266,7 +266,7 @@ def lead(held):
         held.ensure_held()
 
 async def main():
-    async with Client(endpoint) as client:
+    async with AsyncClient(endpoint) as client:
         if how == "task":
             working = asyncio.create_task(client.worker("t", handle=work).run())
             await asyncio.sleep(3_600)
@@ -276,7 +276,7 @@ async def main():
             await client.election("g").run(work)
 
 if how == "sync loop":
-    with SyncClient(endpoint) as client:
+    with Client(endpoint) as client:
         election = client.election("g")
         while True:
             election.run(lead)
@@ -297,7 +297,7 @@ async def test_sigterm_ends_a_program_that_would_continue(served: ServedNode, ho
 
 FORKING = """
 import multiprocessing, signal, sys, time, warnings
-from coterie import SyncClient
+from coterie import Client
 
 warnings.simplefilter("ignore", DeprecationWarning)
 
@@ -312,7 +312,7 @@ def work(job):
         print(child.exitcode)
     worker.stop()
 
-with SyncClient(sys.argv[1]) as client:
+with Client(sys.argv[1]) as client:
     worker = client.worker("t", handle=work)
     worker.run()
 """

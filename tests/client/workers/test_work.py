@@ -13,15 +13,15 @@ from typing import Any, Literal
 import pytest
 
 from coterie.api.tasks import ReleaseTasks
-from coterie.client.aio import Client
-from coterie.client.jobs import Job
-from coterie.client.locks import Candidacy
+from coterie.client.aio import AsyncClient
+from coterie.client.jobs import AsyncJob
+from coterie.client.locks import AsyncCandidacy
 from coterie.client.refusals import BadRequest
 from coterie.client.rpc import connection
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request, Response
 from coterie.client.workers import service
-from coterie.client.workers.runner import Task
+from coterie.client.workers.runner import AsyncTask
 from coterie.errors import LockLost, Timeout
 from coterie.testing.served_node import ServedNode
 from tests.client.network import InterceptedClient
@@ -29,9 +29,9 @@ from tests.polling import until
 
 
 @pytest.fixture
-async def client(served: ServedNode) -> AsyncIterator[Client]:
+async def client(served: ServedNode) -> AsyncIterator[AsyncClient]:
     """A client of this cluster."""
-    async with Client(served.endpoint) as client:
+    async with AsyncClient(served.endpoint) as client:
         yield client
 
 
@@ -69,13 +69,13 @@ async def raises_strange(_: object) -> None:
 class TestWorker:
     """Workers of jobs."""
 
-    async def test_a_cancelled_worker_releases_its_jobs(self, client: Client) -> None:
+    async def test_a_cancelled_worker_releases_its_jobs(self, client: AsyncClient) -> None:
         """Immediately, not after their TTR."""
         tube = client.tube("t")
         await tube.put("x", ttr="1h")
         begun = asyncio.Event()
 
-        async def handle(job: Job) -> None:
+        async def handle(job: AsyncJob) -> None:
             begun.set()
             await asyncio.sleep(3_600)
 
@@ -87,14 +87,14 @@ class TestWorker:
         [job] = await tube.reserve(wait="10s")
         assert job.attempt == 2
 
-    async def test_a_stopped_worker_finishes_its_jobs(self, client: Client) -> None:
+    async def test_a_stopped_worker_finishes_its_jobs(self, client: AsyncClient) -> None:
         """It takes no more."""
         tube = client.tube("t")
         for body in ("1", "2", "3"):
             await tube.put(body)
         done: list[str | bytes] = []
 
-        async def handle(job: Job) -> None:
+        async def handle(job: AsyncJob) -> None:
             worker.stop()
             await asyncio.sleep(0)
             done.append(job.body)
@@ -105,7 +105,7 @@ class TestWorker:
         assert (await tube.show())["ready"] == 2
 
     async def test_a_worker_stopped_while_it_waits_leaves_no_reservation(
-        self, client: Client
+        self, client: AsyncClient
     ) -> None:
         """A job that arrives at this moment is free for other workers."""
         worker = client.worker("t", handle=lambda job: None)
@@ -120,17 +120,17 @@ class TestWorker:
         [job] = await tubes.reserve(wait="10s")
         assert job.body == "x"
 
-    async def _is_empty(self, client: Client) -> bool:
+    async def _is_empty(self, client: AsyncClient) -> bool:
         figures = await client.tube("t").show()
         return figures["ready"] + figures["reserved"] == 0
 
-    async def test_a_cancelled_worker_waits_for_its_threads(self, client: Client) -> None:
+    async def test_a_cancelled_worker_waits_for_its_threads(self, client: AsyncClient) -> None:
         """Their jobs are not released before they have ended."""
         tube = client.tube("t")
         await tube.put("x", ttr="1h")
         begun, may_end = threading.Event(), threading.Event()
 
-        def handle(job: Job) -> None:
+        def handle(job: AsyncJob) -> None:
             begun.set()
             may_end.wait(30)
 
@@ -148,7 +148,7 @@ class TestWorker:
         assert await tube.reserve() == []
 
     async def test_a_handler_is_cancelled_if_its_reservation_is_lost(
-        self, client: Client, served: ServedNode
+        self, client: AsyncClient, served: ServedNode
     ) -> None:
         """`on_lost` is called."""
         tube = client.tube("t")
@@ -156,7 +156,7 @@ class TestWorker:
         lost: list[int] = []
         begun = asyncio.Event()
 
-        async def handle(job: Job) -> None:
+        async def handle(job: AsyncJob) -> None:
             if job.attempt > 1:
                 worker.stop()
                 return
@@ -170,19 +170,21 @@ class TestWorker:
         await working
         assert len(lost) == 1
 
-    async def test_the_loss_of_another_object_does_not_lose_the_job(self, client: Client) -> None:
+    async def test_the_loss_of_another_object_does_not_lose_the_job(
+        self, client: AsyncClient
+    ) -> None:
         """The attempt has failed like any other."""
         tube = client.tube("t")
         await tube.put("x")
         judged: list[str] = []
         lost: list[int] = []
 
-        async def handle(job: Job) -> None:
+        async def handle(job: AsyncJob) -> None:
             async with client.session() as session, session.lock("orders") as lock:
                 session._lease.renewer.lose("as the test says")
                 assert lock.token
 
-        def on_error(job: Job, error: Exception) -> Literal["bury"]:
+        def on_error(job: AsyncJob, error: Exception) -> Literal["bury"]:
             assert isinstance(error, LockLost)
             judged.append(error.kind)
             worker.stop()
@@ -195,12 +197,12 @@ class TestWorker:
         assert (judged, lost) == (["lock"], [])
         assert (await tube.show())["buried"] == 1
 
-    async def test_a_handler_may_end_its_job_itself(self, client: Client) -> None:
+    async def test_a_handler_may_end_its_job_itself(self, client: AsyncClient) -> None:
         """The worker does not end it again."""
         tube = client.tube("t")
         await tube.put("x")
 
-        async def handle(job: Job) -> None:
+        async def handle(job: AsyncJob) -> None:
             await job.bury()
             worker.stop()
 
@@ -210,14 +212,14 @@ class TestWorker:
 
     @pytest.mark.parametrize("handle", [exits, awaits_cancelled, raises_strange])
     async def test_a_handler_that_exits_or_cancels_has_failed(
-        self, client: Client, handle: Callable[[Any], object]
+        self, client: AsyncClient, handle: Callable[[Any], object]
     ) -> None:
         """The worker continues."""
         tube = client.tube("t")
         await tube.put("x")
         notified: list[Exception] = []
 
-        def on_error(job: Job, error: Exception) -> Literal["bury"]:
+        def on_error(job: AsyncJob, error: Exception) -> Literal["bury"]:
             notified.append(error)
             worker.stop()
             return "bury"
@@ -229,20 +231,20 @@ class TestWorker:
 
     @pytest.mark.parametrize("is_async", [True, False])
     async def test_a_handler_that_hangs_has_failed(
-        self, client: Client, is_async: bool, caplog: pytest.LogCaptureFixture
+        self, client: AsyncClient, is_async: bool, caplog: pytest.LogCaptureFixture
     ) -> None:
         """After `max_run_time`. In a thread, `ensure_held` raises an error."""
         tube = client.tube("t")
         await tube.put("x", ttr="1h")
 
-        async def hang(job: Job) -> None:
+        async def hang(job: AsyncJob) -> None:
             await asyncio.sleep(3_600)
 
-        def ask(job: Job) -> None:
+        def ask(job: AsyncJob) -> None:
             while True:
                 job.ensure_held()
 
-        def on_error(job: Job, error: Exception) -> Literal["bury"]:
+        def on_error(job: AsyncJob, error: Exception) -> Literal["bury"]:
             worker.stop()
             return "bury"
 
@@ -254,7 +256,7 @@ class TestWorker:
         assert (await tube.show())["buried"] == 1
 
     async def test_a_hanging_thread_counts_towards_the_concurrency(
-        self, client: Client, monkeypatch: pytest.MonkeyPatch
+        self, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """Its job is released, but no other is started before the thread has ended."""
         monkeypatch.setattr(service, "INTERRUPT_S", 0.01)
@@ -263,7 +265,7 @@ class TestWorker:
         begun, may_end = threading.Event(), threading.Event()
         done: list[object] = []
 
-        def handle(job: Job) -> None:
+        def handle(job: AsyncJob) -> None:
             begun.set()
             if job.body == "hangs" and job.attempt == 1:
                 may_end.wait(60)
@@ -285,12 +287,12 @@ class TestWorker:
         worker.stop()
         await working
 
-    async def test_a_function_may_return_a_coroutine(self, client: Client) -> None:
+    async def test_a_function_may_return_a_coroutine(self, client: AsyncClient) -> None:
         """Like a lambda that calls a coroutine function."""
         await client.tube("t").put("x")
         done: list[str | bytes] = []
 
-        async def send(job: Job, to: str) -> None:
+        async def send(job: AsyncJob, to: str) -> None:
             await asyncio.sleep(0)
             done.append(to)
             worker.stop()
@@ -300,14 +302,14 @@ class TestWorker:
         assert done == ["ann"]
 
     async def test_a_job_that_always_fails_is_buried(
-        self, client: Client, caplog: pytest.LogCaptureFixture
+        self, client: AsyncClient, caplog: pytest.LogCaptureFixture
     ) -> None:
         """With its last error, unless it has a dead letter."""
         tube = client.tube("t")
         put = await tube.put("x")
         await tube.put("y", dead_letter={"tube": "failed", "after": 4})
 
-        def handle(job: Job) -> None:
+        def handle(job: AsyncJob) -> None:
             raise ValueError(job.body)
 
         worker = client.worker("t", handle=handle, retry="1ms", max_failures=3)
@@ -325,7 +327,7 @@ class TestWorker:
         reported = {record.getMessage().rpartition("; ")[2] for record in caplog.records}
         assert {"buried after 3 failures", "moved to failed after 4 failures"} <= reported
 
-    async def test_a_job_that_killed_its_workers_is_buried(self, client: Client) -> None:
+    async def test_a_job_that_killed_its_workers_is_buried(self, client: AsyncClient) -> None:
         """It keeps its error, and the handler is not called again before a kick."""
         tube = client.tube("t")
         await tube.put("x")
@@ -335,7 +337,7 @@ class TestWorker:
         await tube.put("y")
         seen: list[str | bytes] = []
 
-        def handle(job: Job) -> None:
+        def handle(job: AsyncJob) -> None:
             seen.append(job.body)
             worker.stop()
 
@@ -350,12 +352,12 @@ class TestWorker:
         assert seen == ["y", "x"]
 
     async def test_exceptions_of_handlers_are_logged(
-        self, client: Client, caplog: pytest.LogCaptureFixture
+        self, client: AsyncClient, caplog: pytest.LogCaptureFixture
     ) -> None:
         """With the traceback and the next step."""
         await client.tube("t").put("x")
 
-        def handle(job: Job) -> None:
+        def handle(job: AsyncJob) -> None:
             worker.stop()
             next(iter(()))
 
@@ -366,7 +368,7 @@ class TestWorker:
         assert "retried in " in record.getMessage()
         assert "next(iter(()))" in str(record.exc_text)
 
-    async def test_an_invalid_request_ends_the_worker(self, client: Client) -> None:
+    async def test_an_invalid_request_ends_the_worker(self, client: AsyncClient) -> None:
         """It would be refused every time."""
         with pytest.raises(BadRequest):
             await client.worker("", handle=lambda job: None).run()
@@ -377,7 +379,7 @@ class TestWorker:
 class TestRunner:
     """Runners of tasks."""
 
-    async def test_a_stopped_runner_releases_its_tasks(self, client: Client) -> None:
+    async def test_a_stopped_runner_releases_its_tasks(self, client: AsyncClient) -> None:
         """Another runner gets them immediately."""
         pool = client.pool("p")
         await pool.put(["a", "b"])
@@ -386,7 +388,7 @@ class TestRunner:
         done: list[str] = []
 
         @runner.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             begun.set()
             await may_end.wait()
             done.append(task.id)
@@ -405,7 +407,7 @@ class TestRunner:
         assert (shown["task_count"], shown["free_count"], shown["sessions"]) == (1, 1, [])
 
     async def test_a_task_that_ended_during_a_request_is_not_started_again(
-        self, client: Client, monkeypatch: pytest.MonkeyPatch
+        self, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """The response still contains the task."""
         pool = client.pool("p")
@@ -434,7 +436,7 @@ class TestRunner:
         monkeypatch.setattr(client._connection, "call", late)
 
         @runner.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             await may_end.wait()
             done.append(task.id)
 
@@ -442,7 +444,7 @@ class TestRunner:
         assert done == ["a"]
 
     async def test_a_runner_opens_a_new_session_after_a_loss(
-        self, client: Client, served: ServedNode
+        self, client: AsyncClient, served: ServedNode
     ) -> None:
         """The tasks in progress are cancelled and not finished."""
         pool = client.pool("p")
@@ -453,7 +455,7 @@ class TestRunner:
         begun, cancelled = asyncio.Event(), asyncio.Event()
 
         @runner.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             tokens.append(task.token)
             if len(tokens) == 1:
                 begun.set()
@@ -477,7 +479,7 @@ class TestRunner:
         assert (await pool.show())["task_count"] == 0
 
     async def test_a_failing_task_is_not_retried_immediately(
-        self, served: ServedNode, client: Client
+        self, served: ServedNode, client: AsyncClient
     ) -> None:
         """The pause gets longer each time."""
         pool = client.pool("p")
@@ -485,7 +487,7 @@ class TestRunner:
         runner = client.runner("p", retry="20ms", tick="5ms")
 
         @runner.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             if task.failures == 3:
                 runner.stop()
             raise ValueError("never")
@@ -496,14 +498,14 @@ class TestRunner:
             assert limit_ms / 2 <= each.delay_ms <= limit_ms
         assert (await pool.show())["task_count"] == 1
 
-    async def test_a_failing_task_does_not_block_others(self, client: Client) -> None:
+    async def test_a_failing_task_does_not_block_others(self, client: AsyncClient) -> None:
         """No runner holds it during the pause."""
         await client.pool("p").put(["a bad one", "b", "c"])
         runner = client.runner("p", retry="1h")
         done: list[str] = []
 
         @runner.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             if task.id == "a bad one":
                 raise ValueError(task.id)
             done.append(task.id)
@@ -515,20 +517,20 @@ class TestRunner:
         shown = await client.pool("p").task("a bad one")
         assert (shown["state"], shown["last_error"]["type"]) == ("delayed", "ValueError")
 
-    async def test_a_failed_task_may_go_to_another_runner(self, client: Client) -> None:
+    async def test_a_failed_task_may_go_to_another_runner(self, client: AsyncClient) -> None:
         """For example if the disk of one server is full."""
         await client.pool("p").put(["a"])
         full, idle = client.runner("p", retry="1ms"), client.runner("p")
         failed = asyncio.Event()
 
         @full.task
-        async def fail(task: Task) -> None:
+        async def fail(task: AsyncTask) -> None:
             failed.set()
             full.stop()
             raise OSError("disk full")
 
         @idle.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             assert (task.attempt, task.failures) == (2, 1)
             idle.stop()
 
@@ -537,7 +539,9 @@ class TestRunner:
         await idle.run()
         assert (await client.pool("p").show())["task_count"] == 0
 
-    async def test_a_runner_only_gets_tasks_that_it_has_functions_for(self, client: Client) -> None:
+    async def test_a_runner_only_gets_tasks_that_it_has_functions_for(
+        self, client: AsyncClient
+    ) -> None:
         """Two runners have functions for different tasks."""
         await client.pool("p").put(["a", "b"])
         done: list[str] = []
@@ -546,7 +550,7 @@ class TestRunner:
             runner = client.runner("p", name=name)
 
             @runner.task(name)
-            async def do(task: Task) -> None:
+            async def do(task: AsyncTask) -> None:
                 done.append(f"{name} did {task.id}")
                 runner.stop()
 
@@ -556,7 +560,7 @@ class TestRunner:
         assert sorted(done) == ["a did a", "b did b"]
 
     async def test_a_task_that_always_fails_is_given_up(
-        self, client: Client, caplog: pytest.LogCaptureFixture
+        self, client: AsyncClient, caplog: pytest.LogCaptureFixture
     ) -> None:
         """It stays visible, and is not assigned again."""
         pool = client.pool("p")
@@ -564,7 +568,7 @@ class TestRunner:
         runner = client.runner("p", retry="1ms", max_failures=3)
 
         @runner.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             if task.failures == 2:
                 runner.stop()
             raise ValueError("never")
@@ -576,13 +580,13 @@ class TestRunner:
 
     @pytest.mark.parametrize("do", [exits, awaits_cancelled, raises_strange])
     async def test_a_task_that_exits_or_cancels_has_failed(
-        self, client: Client, do: Callable[[Any], object]
+        self, client: AsyncClient, do: Callable[[Any], object]
     ) -> None:
         """It is not started again immediately."""
         await client.pool("p").put(["a"])
         notified: list[Exception] = []
 
-        def on_error(task: Task | None, error: Exception) -> None:
+        def on_error(task: AsyncTask | None, error: Exception) -> None:
             notified.append(error)
             runner.stop()
 
@@ -591,13 +595,13 @@ class TestRunner:
         await runner.run()
         assert [type(error) for error in notified] == [RuntimeError]
 
-    async def test_a_runner_waits_until_its_pool_exists(self, client: Client) -> None:
+    async def test_a_runner_waits_until_its_pool_exists(self, client: AsyncClient) -> None:
         """Runners may start before the first tasks are put."""
         runner = client.runner("p", tick="10ms")
         done: list[str] = []
 
         @runner.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             done.append(task.id)
             runner.stop()
 
@@ -607,7 +611,7 @@ class TestRunner:
         await running
         assert done == ["a"]
 
-    async def test_tasks_above_the_share_are_cancelled(self, client: Client) -> None:
+    async def test_tasks_above_the_share_are_cancelled(self, client: AsyncClient) -> None:
         """A second runner joins the pool."""
         pool = client.pool("p")
         await pool.put(["a", "b"], give_back=True)
@@ -616,7 +620,7 @@ class TestRunner:
         cancelled: list[str] = []
 
         @runner.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             began.add(task.id)
             try:
                 await asyncio.sleep(3_600)
@@ -632,7 +636,7 @@ class TestRunner:
         taken: list[str] = []
 
         @second.task
-        async def take(task: Task) -> None:
+        async def take(task: AsyncTask) -> None:
             taken.append(task.id)
             second.stop()
 
@@ -645,7 +649,7 @@ class TestRunner:
     @pytest.mark.parametrize("how", ["removed", "replaced", "its pool deleted"])
     @pytest.mark.parametrize("kind", ["async", "thread"])
     async def test_a_removed_task_that_is_put_again_runs_only_once_at_a_time(
-        self, client: Client, how: str, kind: str
+        self, client: AsyncClient, how: str, kind: str
     ) -> None:
         """The next runner starts when the first one has stopped."""
         pool = client.pool("p")
@@ -653,7 +657,7 @@ class TestRunner:
         story: list[str] = []
         has_put = threading.Event()
 
-        async def cancelled(task: Task) -> None:
+        async def cancelled(task: AsyncTask) -> None:
             story.append("begins")
             if len(story) == 1:
                 try:
@@ -666,7 +670,7 @@ class TestRunner:
                     story.append("ends")
                     raise
 
-        def reported(task: Task) -> None:
+        def reported(task: AsyncTask) -> None:
             story.append("begins")
             if len(story) == 1:
                 while task.state == "held":
@@ -700,7 +704,9 @@ class TestRunner:
         await asyncio.gather(*running)
         assert story == ["begins", "ends", "begins"]
 
-    async def test_new_data_for_a_task_in_progress_starts_another_run(self, client: Client) -> None:
+    async def test_new_data_for_a_task_in_progress_starts_another_run(
+        self, client: AsyncClient
+    ) -> None:
         """The task is not finished with the old data."""
         pool = client.pool("p")
         await pool.put([{"id": "a", "data": "old"}])
@@ -708,7 +714,7 @@ class TestRunner:
         seen: list[object] = []
 
         @runner.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             seen.append(task.data)
             if len(seen) == 1:
                 put = await pool.put([{"id": "a", "data": "new"}])
@@ -720,7 +726,7 @@ class TestRunner:
         assert seen == ["old", "new"]
         assert (await pool.show())["task_count"] == 0
 
-    async def test_a_runner_without_functions_raises_an_error(self, client: Client) -> None:
+    async def test_a_runner_without_functions_raises_an_error(self, client: AsyncClient) -> None:
         """Before it joins the pool."""
         with pytest.raises(RuntimeError, match=r"@runner\.task"):
             await client.runner("p").run()
@@ -729,7 +735,7 @@ class TestRunner:
 class TestElection:
     """Elections."""
 
-    async def test_a_deposed_leader_becomes_a_candidate_again(self, client: Client) -> None:
+    async def test_a_deposed_leader_becomes_a_candidate_again(self, client: AsyncClient) -> None:
         """Both callbacks are called."""
         reported: list[str] = []
         election = client.election(
@@ -740,7 +746,7 @@ class TestElection:
         )
         elected = asyncio.Queue[int]()
 
-        async def lead(leadership: Candidacy) -> None:
+        async def lead(leadership: AsyncCandidacy) -> None:
             elected.put_nowait(leadership.token)
             await asyncio.sleep(3_600)
 
@@ -755,12 +761,12 @@ class TestElection:
         assert reported == ["elected", "deposed"] * 2
         assert await election.leader() is None
 
-    async def test_the_next_candidate_is_elected(self, client: Client) -> None:
+    async def test_the_next_candidate_is_elected(self, client: AsyncClient) -> None:
         """When the leader's function returns, it has resigned."""
         order: list[str] = []
 
         async def lead(name: str) -> None:
-            async def leading(leadership: Candidacy) -> None:
+            async def leading(leadership: AsyncCandidacy) -> None:
                 assert leadership.state == "held"
                 order.append(name)
 
@@ -769,10 +775,10 @@ class TestElection:
         await asyncio.gather(lead("one"), lead("two"))
         assert sorted(order) == ["one", "two"]
 
-    async def test_exceptions_of_a_leader_are_raised(self, client: Client) -> None:
+    async def test_exceptions_of_a_leader_are_raised(self, client: AsyncClient) -> None:
         """The function is not called again."""
 
-        async def lead(leadership: Candidacy) -> None:
+        async def lead(leadership: AsyncCandidacy) -> None:
             raise ValueError("a bug")
 
         with pytest.raises(ValueError, match="a bug"):
@@ -780,11 +786,11 @@ class TestElection:
         assert await client.election("g").leader() is None
 
     async def test_the_loss_of_another_object_does_not_depose_the_leader(
-        self, client: Client
+        self, client: AsyncClient
     ) -> None:
         """The error is raised like any other."""
 
-        async def lead(leadership: Candidacy) -> None:
+        async def lead(leadership: AsyncCandidacy) -> None:
             async with client.session() as session, session.lock("orders") as lock:
                 session._lease.renewer.lose("as the test says")
                 assert lock.token
@@ -793,7 +799,7 @@ class TestElection:
             await client.election("g").run(lead)
         assert await client.election("g").leader() is None
 
-    async def test_a_leader_that_exits_or_cancels_has_failed(self, client: Client) -> None:
+    async def test_a_leader_that_exits_or_cancels_has_failed(self, client: AsyncClient) -> None:
         """`run` raises an error, so the program knows that it does not lead."""
         with pytest.raises(RuntimeError, match="cancelled"):
             await client.election("g").run(awaits_cancelled)
@@ -801,7 +807,9 @@ class TestElection:
             await client.election("g").run(exits)
         assert await client.election("g").leader() is None
 
-    async def test_leaders_do_not_use_the_threads_of_the_event_loop(self, client: Client) -> None:
+    async def test_leaders_do_not_use_the_threads_of_the_event_loop(
+        self, client: AsyncClient
+    ) -> None:
         """Those threads resolve names, and there are only a few."""
         asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
         lead_all = threading.Barrier(3)
@@ -810,11 +818,11 @@ class TestElection:
         ]
         await asyncio.gather(*leading, asyncio.to_thread(lead_all.wait, 30))
 
-    async def test_a_cancelled_leader_resigns(self, client: Client) -> None:
+    async def test_a_cancelled_leader_resigns(self, client: AsyncClient) -> None:
         """The next candidate is elected immediately."""
         leads = asyncio.Event()
 
-        async def lead(leadership: Candidacy) -> None:
+        async def lead(leadership: AsyncCandidacy) -> None:
             leads.set()
             await asyncio.sleep(3_600)
 
@@ -874,7 +882,7 @@ async def test_a_cancelled_reserve_releases_its_jobs(served: ServedNode) -> None
     async with Delayed(served.endpoint, "/touch", is_before=True) as client:
         tube = client.tube("t")
         reserving = asyncio.create_task(tube.reserve(wait="1m"))
-        async with Client(served.endpoint) as other:
+        async with AsyncClient(served.endpoint) as other:
 
             async def waits() -> bool:
                 return bool((await other.tube("t").show())["waiting"])
@@ -906,7 +914,7 @@ async def test_an_unknown_ticket_does_not_block_the_queue(served: ServedNode) ->
         with pytest.raises(asyncio.CancelledError):
             await taking
         client.may_go_on.set()
-        async with Client(served.endpoint) as other, other.fifo("f").turn(wait="1m") as turn:
+        async with AsyncClient(served.endpoint) as other, other.fifo("f").turn(wait="1m") as turn:
             assert turn.token
 
 
@@ -931,7 +939,7 @@ async def test_tasks_in_progress_continue_without_a_leader(served: ServedNode) -
         times = 0
 
         @runner.task
-        async def do(task: Task) -> None:
+        async def do(task: AsyncTask) -> None:
             nonlocal times
             times += 1
             begun.set()
@@ -951,19 +959,19 @@ async def test_tasks_in_progress_continue_without_a_leader(served: ServedNode) -
 
 
 async def test_an_exception_in_on_error_is_logged(
-    client: Client, caplog: pytest.LogCaptureFixture
+    client: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The job is released, and the worker continues."""
     tube = client.tube("t")
     for body in ("1", "2"):
         await tube.put(body)
 
-    async def handle(job: Job) -> None:
+    async def handle(job: AsyncJob) -> None:
         if job.body == "1":
             raise ValueError("from the handler")
         worker.stop()
 
-    def on_error(job: Job, error: Exception) -> Any:
+    def on_error(job: AsyncJob, error: Exception) -> Any:
         raise LookupError("from the callback")
 
     worker = client.worker("t", handle=handle, on_error=on_error)
@@ -972,10 +980,10 @@ async def test_an_exception_in_on_error_is_logged(
     assert (await tube.show())["delayed"] == 1
 
 
-async def test_an_invalid_candidacy_raises_an_error(client: Client) -> None:
+async def test_an_invalid_candidacy_raises_an_error(client: AsyncClient) -> None:
     """Repeating it would not help."""
 
-    async def lead(candidacy: Candidacy) -> None:
+    async def lead(candidacy: AsyncCandidacy) -> None:
         pytest.fail("it led")
 
     with pytest.raises(BadRequest):

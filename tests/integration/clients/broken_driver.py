@@ -16,7 +16,7 @@ from coterie.client import jobs
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.keepalives import KeepaliveBatcher
 from coterie.client.leases.lease import Lease, Renewal
-from coterie.client.locks import Lock
+from coterie.client.locks import AsyncLock
 from coterie.client.rpc import operations, requests
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
@@ -114,8 +114,8 @@ def any_response_renews(_: Any, lease: Lease, now: int, refusal: str | None = No
     lease.renewed(Renewal(lease.ttl_ms, now), now)
 
 
-@mistake("G2", "two-callers-of-a-lock", "lock_held", Lock, "_exclusive_names")
-def callers_share_a_lock(_: Any, lock: Lock) -> tuple[str, ...]:
+@mistake("G2", "two-callers-of-a-lock", "lock_held", AsyncLock, "_exclusive_names")
+def callers_share_a_lock(_: Any, lock: AsyncLock) -> tuple[str, ...]:
     return ()
 
 

@@ -15,7 +15,7 @@ import aiohttp
 import pytest
 import pytest_asyncio
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc.requests import Request
 from tests.docs.comparing import is_shown
 from tests.docs.pages import ELSEWHERE, ROOT, Block, blocks_of, pages, text_of
@@ -31,7 +31,7 @@ async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Clu
     """Return the cluster of all pages."""
     async with started(tmp_path_factory.mktemp("docs")) as cluster:
         # Only numbers with several digits may differ from a page, and job ids depend on earlier pages.
-        async with Client(cluster.endpoints) as client:
+        async with AsyncClient(cluster.endpoints) as client:
             await client.tube("first-ids").put_many(range(10))
             await client.tube("first-ids").purge()
         yield cluster
@@ -148,13 +148,13 @@ def describe(block: Block, shown: str, printed: str) -> str:
 
 async def end_all_sessions(cluster: Cluster) -> None:
     """Close all sessions, so that pages do not affect each other."""
-    async with Client([cluster.members[name].url for name in NAMES]) as client:
+    async with AsyncClient([cluster.members[name].url for name in NAMES]) as client:
         while sessions := await listed(client):
             for session in sessions:
                 await client.close_session(session)
 
 
-async def listed(client: Client) -> list[str]:
+async def listed(client: AsyncClient) -> list[str]:
     """Return the ids of all sessions."""
     answer = await client.call(Request("GET", "/v1/sessions"))
     return [session["session"] for session in answer.body["sessions"]]

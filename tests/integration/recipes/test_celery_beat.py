@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import pytest
 
-from coterie import Client
+from coterie import AsyncClient
 from jepsen.progress import progress, until
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import Program, Programs, module, running
@@ -162,7 +162,7 @@ async def test_a_revoked_scheduler_releases_its_leadership(
             "beat", *arguments, QUEUE_FOLDER=str(broker.folder), REFRESH_S="1", BEAT_TTL="1h"
         )
         token = await broker.until_sent(1)
-        async with Client(cluster.members["n1"].url) as client:
+        async with AsyncClient(cluster.members["n1"].url) as client:
             await client.revoke("election/celery beat", token)
         await broker.until_sent(1, after=token)
 

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from jepsen.progress import progress, until
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import RECIPES, ROOT, Program, Programs, running
@@ -75,7 +75,7 @@ async def test_a_line_does_not_run_while_the_lock_is_held(cluster: Cluster, tmp_
     """It has no output, which cron would send by mail."""
     async with (
         running(cluster, "cron", tmp_path) as programs,
-        Client(programs.endpoints, timeout_ms=120_000) as client,
+        AsyncClient(programs.endpoints, timeout_ms=120_000) as client,
         client.session(ttl="5m") as session,
         session.lock("cron/refresh"),
     ):

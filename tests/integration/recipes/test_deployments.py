@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from jepsen.progress import until
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import running
@@ -23,7 +23,7 @@ ANSIBLE = {"LC_ALL": "C.UTF-8", "ANSIBLE_PYTHON_INTERPRETER": sys.executable}
 async def test_deployments_take_turns(cluster: Cluster, tmp_path: Path) -> None:
     async with (
         running(cluster, "deployments", tmp_path) as programs,
-        Client(programs.endpoints) as client,
+        AsyncClient(programs.endpoints) as client,
     ):
         ledger = tmp_path / "ledger"
         programs.install("migrate", f"echo $2 >> {ledger}")

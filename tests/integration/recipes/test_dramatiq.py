@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from jepsen.tools import debian_programs
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import module, running
@@ -25,7 +25,7 @@ async def test_workers_share_a_pool(cluster: Cluster, tmp_path: Path) -> None:
     with tempfile.TemporaryDirectory() as short:
         async with (
             running(cluster, "dramatiq", tmp_path) as programs,
-            Client(programs.endpoints) as client,
+            AsyncClient(programs.endpoints) as client,
         ):
             socket = f"{short}/redis"
             broker = await programs.start(

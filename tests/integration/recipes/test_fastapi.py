@@ -13,8 +13,8 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from coterie.client.aio import Client
-from coterie.client.rooms import Room
+from coterie.client.aio import AsyncClient
+from coterie.client.rooms import AsyncRoom
 from jepsen.progress import progress, until
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import Program, Programs, asked, module, running
@@ -49,7 +49,7 @@ async def test_two_servers_are_one_shop(cluster: Cluster, tmp_path: Path) -> Non
         assert "Welcome" in await _page(http, urls[0])
         assert (await asked(http, "POST", f"{urls[0]}/items/{'x' * 300}"))[0] == 400
         await _sell_out(http, urls)
-        async with Client(programs.endpoints, timeout_ms=120_000) as client:
+        async with AsyncClient(programs.endpoints, timeout_ms=120_000) as client:
             await _queue(client.room("shop sale"), urls)
         for number in range(MAILS):
             mail = {"address": f"{number}@example.com"}
@@ -73,7 +73,7 @@ async def _sell_out(http: aiohttp.ClientSession, urls: list[str]) -> None:
     assert bought == {201: STOCK, 410: BUYERS - STOCK}
 
 
-async def _queue(sale: Room, urls: list[str]) -> None:
+async def _queue(sale: AsyncRoom, urls: list[str]) -> None:
     """Check that the first visitor is admitted immediately, and two others wait, at any server."""
     await sale.delete()
     await sale.set(window_size=1, window_interval="1h", active_windows=100)

@@ -30,5 +30,5 @@ def test_a_generated_client_compiles_and_works(coterie: VirtualCluster, tmp_path
     run(go, "run", *generator, *options, "openapi.json")
     run(go, "build", "-trimpath", "-gcflags=-N -l", "-o", "example")
     assert re.fullmatch(r"held with token \d+\n", run("./example", coterie.url))
-    with coterie.sync_client().session() as session, session.lock("orders", wait=0):
+    with coterie.client().session() as session, session.lock("orders", wait=0):
         assert '"code":"lock_held"' in run("./example", coterie.url)

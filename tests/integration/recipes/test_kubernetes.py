@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 import coterie
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from jepsen.progress import until
 from tests.integration.cluster import Cluster
 from tests.integration.recipes.programs import RECIPES, Program, running
@@ -33,7 +33,7 @@ async def test_another_pod_takes_over(cluster: Cluster, tmp_path: Path) -> None:
     async with (
         running(cluster, "kubernetes", tmp_path) as programs,
         aiohttp.ClientSession() as http,
-        Client(programs.endpoints) as client,
+        AsyncClient(programs.endpoints) as client,
     ):
         environ = {each["name"]: each["value"] for each in SIDECAR["env"] if "value" in each}
         environ |= {"COTERIE_ENDPOINTS": programs.endpoints, "PORT": "0", "TTL": "1h"}

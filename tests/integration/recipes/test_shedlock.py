@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.rpc import operations
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster
@@ -68,7 +68,7 @@ async def test_the_times_of_a_lock_and_a_failover(cluster: Cluster, java: list[s
     async with (
         replica(java, *urls) as first,
         replica(java, *urls) as second,
-        Client(",".join(urls)) as client,
+        AsyncClient(",".join(urls)) as client,
     ):
 
         async def ttl_s() -> float:

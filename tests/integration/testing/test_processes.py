@@ -26,7 +26,7 @@ import pytest
 from coterie import LockLost
 
 def test_the_leader_dies(coterie_cluster):
-    with coterie_cluster.sync_client() as client, client.session(ttl="30s") as session:
+    with coterie_cluster.client() as client, client.session(ttl="30s") as session:
         with session.lock("orders") as lock:
             killed = coterie_cluster.kill("leader")
             assert killed not in coterie_cluster.running
@@ -36,16 +36,16 @@ def test_the_leader_dies(coterie_cluster):
 
 def test_the_cluster_is_complete_again_and_keeps_its_data(coterie_cluster):
     assert coterie_cluster.running == coterie_cluster.nodes == ("n1", "n2", "n3")
-    with coterie_cluster.sync_client() as client:
+    with coterie_cluster.client() as client:
         client.tube("mail").put("kept")
     stopped = coterie_cluster.stop("n1")
     coterie_cluster.restart(stopped)
-    with coterie_cluster.sync_client() as client:
+    with coterie_cluster.client() as client:
         assert [job.body for job in client.tube("mail").reserve()] == ["kept"]
 
 @pytest.mark.asyncio
 async def test_a_coroutine_uses_it(coterie_cluster):
-    async with coterie_cluster.client() as client, client.session() as session:
+    async with coterie_cluster.async_client() as client, client.session() as session:
         async with session.lock("orders", wait="30s") as lock:
             await asyncio.to_thread(coterie_cluster.kill)
             await asyncio.to_thread(coterie_cluster.wait_ready)
@@ -107,7 +107,7 @@ def test_settings_with_xdist(project: Project) -> None:
         "def test_many(coterie_cluster, number):\n"
         "    assert coterie_cluster.nodes == ('n1',)\n"
         "    assert coterie_cluster.log() == []\n"
-        "    with coterie_cluster.sync_client() as client, client.session() as session:\n"
+        "    with coterie_cluster.client() as client, client.session() as session:\n"
         "        assert session.lock('orders', wait='0s').acquire()\n",
     )
     project.run("-n", "2").assert_outcomes(passed=2)

@@ -34,7 +34,7 @@ from coterie.client.rpc.requests import new_key
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
-    from coterie.client.aio import Client
+    from coterie.client.aio import AsyncClient
 
 EPILOG = """
 \b
@@ -171,7 +171,7 @@ class Bench:
             self._show(rows)
         return exits.DONE if self._measured.count else exits.UNAVAILABLE
 
-    async def _measure(self, clients: list[Client], sessions: list[str], prefix: str) -> float:
+    async def _measure(self, clients: list[AsyncClient], sessions: list[str], prefix: str) -> float:
         """Run all workers for the given time, and return the exact duration in seconds."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
@@ -214,14 +214,14 @@ class Bench:
         if has_bar:
             click.echo(err=True)
 
-    async def _renew(self, client: Client, sessions: list[str]) -> None:
+    async def _renew(self, client: AsyncClient, sessions: list[str]) -> None:
         """Renew the sessions until cancelled."""
         while True:
             await asyncio.sleep(TTL_MS / 3_000)
             with contextlib.suppress(CoterieError):
                 await client.call(operations.renew_sessions(sessions=sessions))
 
-    async def _work(self, client: Client, session: str, name: str, number: int) -> None:
+    async def _work(self, client: AsyncClient, session: str, name: str, number: int) -> None:
         has_jobs = self._mix == "jobs" or (self._mix == "mixed" and number % 2 == 1)
         step = self._job if has_jobs else self._lock
 
@@ -231,11 +231,11 @@ class Bench:
             except CoterieError as error:
                 self._measured.errors[error.code] += 1
 
-    async def _lock(self, client: Client, session: str, name: str) -> None:
+    async def _lock(self, client: AsyncClient, session: str, name: str) -> None:
         grant = await self._timed("acquire", client.acquire(session, name, wait_ms=10_000))
         await self._timed("release", client.release(session, name, grant.token))
 
-    async def _job(self, client: Client, session: str, name: str) -> None:
+    async def _job(self, client: AsyncClient, session: str, name: str) -> None:
         await self._timed("put", client.call(operations.put_job(name, body="x")))
         reserved = await self._timed(
             "reserve", client.call(operations.reserve_jobs(name, session=session))
@@ -252,7 +252,7 @@ class Bench:
         self._measured.times_s.setdefault(name, []).append(loop.time() - began_s)
         return result
 
-    async def _clean_up(self, client: Client, sessions: list[str], prefix: str) -> None:
+    async def _clean_up(self, client: AsyncClient, sessions: list[str], prefix: str) -> None:
         """Close the sessions, which releases their locks and jobs, and delete the remaining jobs."""
         with contextlib.suppress(CoterieError):
             for session in sessions:

@@ -17,7 +17,7 @@ from coterie.client.rpc.responses import LockGranted
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
-    from coterie.client.aio import Client
+    from coterie.client.aio import AsyncClient
     from coterie.launcher.cluster import LocalCluster
 
 EPILOG = """
@@ -118,13 +118,13 @@ class Tour:
         self._print(f"leader: {leader}")
         return leader
 
-    async def _open(self, first: Client) -> OpenedSession:
+    async def _open(self, first: AsyncClient) -> OpenedSession:
         await self._step("Open a session. A client can hold locks while it renews its session.")
         session = await first.open_session(ttl_ms=30_000, name="demo 1")
         self._print(f"session {session.session} expires 30 s after its last renewal")
         return session
 
-    async def _lock(self, second: Client, session: OpenedSession) -> LockGranted:
+    async def _lock(self, second: AsyncClient, session: OpenedSession) -> LockGranted:
         await self._step(f'Acquire the lock "{LOCK}" at n2. Clients can use any node.')
         grant = await second.acquire(session.session, LOCK)
         self._print(f"acquired with fencing token {grant.token}; every grant has a larger one")
@@ -142,7 +142,7 @@ class Tour:
         took_s = asyncio.get_running_loop().time() - began
         self._print(f"new leader after {took_s:.1f} s: {state.leader}, term {state.term}")
 
-    async def _check_holder(self, third: Client, grant: LockGranted) -> None:
+    async def _check_holder(self, third: AsyncClient, grant: LockGranted) -> None:
         await self._step("Ask n3 who holds the lock.")
         lock = await third.lock(LOCK).show()
         held = [(holder.session, holder.token) for holder in lock.holders]
@@ -150,7 +150,7 @@ class Tour:
             raise DemoFailed(f"n3 reports other holders than {grant}: {held}")
         self._print(f"still session {grant.session} with token {grant.token}")
 
-    async def _pass_on(self, third: Client, grant: LockGranted) -> None:
+    async def _pass_on(self, third: AsyncClient, grant: LockGranted) -> None:
         await self._step("Let a second client wait for the lock.")
         other = await third.open_session(ttl_ms=30_000, name="demo 2")
         waiting = asyncio.ensure_future(third.acquire(other.session, LOCK, wait_ms=20_000))
@@ -172,7 +172,7 @@ class Tour:
         self._print(f"the old token {grant.token} is no longer valid")
         await third.close_session(other.session)
 
-    async def _until_waiting(self, client: Client) -> None:
+    async def _until_waiting(self, client: AsyncClient) -> None:
         async with asyncio.timeout(STEP_TIMEOUT_S):
             waiters = (await client.lock(LOCK).show()).waiters
             while not waiters:
@@ -186,7 +186,7 @@ class Tour:
             raise DemoFailed(f"{', '.join(killed)} did not stop in time")
         self._print("To run your own cluster: coterie dev")
 
-    def _client(self, name: str) -> Client:
+    def _client(self, name: str) -> AsyncClient:
         """Return a client that only uses this node."""
         return async_client([self._cluster.members[name].url], int(STEP_TIMEOUT_S * 1_000))
 

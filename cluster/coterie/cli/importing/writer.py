@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from coterie.cli.importing.items import DELAY_MS_MAX, ImportItem, NotImportable
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.refusals import BatchRefused
 from coterie.client.rpc import operations
 from coterie.client.rpc.batches import command_in_batch
@@ -57,7 +57,7 @@ class Importer:
     """
 
     def __init__(
-        self, client: Client, progress: Callable[[int, int], None], *, is_dry: bool = False
+        self, client: AsyncClient, progress: Callable[[int, int], None], *, is_dry: bool = False
     ) -> None:
         self._client = client
         self._is_dry = is_dry

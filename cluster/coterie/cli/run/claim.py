@@ -16,7 +16,6 @@ from coterie.client.rpc.payloads import payload_of
 
 if TYPE_CHECKING:
     from coterie.client.leases.grants import HeldBySession
-    from coterie.client.tickets import Claim
 
 EPILOG = """
 \b
@@ -39,7 +38,7 @@ To offer tickets: coterie provide --help. To claim and release by hand: coterie 
 
 def variables(holding: HeldBySession) -> dict[str, str]:
     """Return the environment variables for the tickets; data that is not text is JSON."""
-    tickets = cast("Claim", holding).tickets
+    tickets = cast("AsyncClaim", holding).tickets
     environ = {
         "COTERIE_RESOURCE": holding.name,
         "COTERIE_TICKETS": " ".join(ticket.name for ticket in tickets),

@@ -15,12 +15,12 @@ from dataclasses import dataclass
 
 from coterie.cli.support import exits
 from coterie.cli.support.waiting import showing_wait
-from coterie.client.aio import Client
+from coterie.client.aio import AsyncClient
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.lease import LeaseState
 from coterie.client.leases.renewer import OnState
 from coterie.client.refusals import Occupied
-from coterie.client.session import Session
+from coterie.client.session import AsyncSession
 from coterie.errors import CoterieError, LockLost, Refused
 from coterie.launcher.processes import Deadlines, Guarded, Stopped, exit_code_of
 
@@ -46,10 +46,10 @@ class HoldingRun:
         log: prints a message.
     """
 
-    client: Client
+    client: AsyncClient
     endpoints: Sequence[str]
     guarded: Guarded
-    create: Callable[[Session, OnState], HeldBySession]
+    create: Callable[[AsyncSession, OnState], HeldBySession]
     command: Sequence[str]
     environ: Mapping[str, str]
     variables: Callable[[HeldBySession], Mapping[str, str]]
@@ -83,7 +83,7 @@ class HoldingRun:
                 self._acquiring = None
                 await session.close()
 
-    async def _hold(self, session: Session) -> int:
+    async def _hold(self, session: AsyncSession) -> int:
         try:
             await session.open()
         except Refused as error:
@@ -121,7 +121,7 @@ class HoldingRun:
             self.log("the session was renewed again")
         self.guarded.update_deadlines()
 
-    async def _run_command(self, session: Session, holding: HeldBySession) -> int:
+    async def _run_command(self, session: AsyncSession, holding: HeldBySession) -> int:
         command = self.command
         environ = {
             **self.environ,

@@ -28,7 +28,7 @@ from coterie.client.rpc.process_name import process_name
 if TYPE_CHECKING:
     from coterie.client.leases.grants import HeldBySession
     from coterie.client.leases.renewer import OnState
-    from coterie.client.session import Session
+    from coterie.client.session import AsyncSession
 
 
 EPILOG = """
@@ -101,7 +101,7 @@ note_option = setting("--note", None, None, "What it is held for, as text; other
 
 def hold(
     name: str,
-    create: Callable[[Session, OnState], HeldBySession],
+    create: Callable[[AsyncSession, OnState], HeldBySession],
     variables: Callable[[HeldBySession], Mapping[str, str]],
     *,
     reach_ms: int,

@@ -35,11 +35,11 @@ from coterie.client.rpc import operations
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
-    from coterie.client.aio import Client
-    from coterie.client.jobs import Job
+    from coterie.client.aio import AsyncClient
+    from coterie.client.jobs import AsyncJob
     from coterie.client.leases.held import Held
-    from coterie.client.workers.runner import Runner
-    from coterie.client.workers.worker import Worker
+    from coterie.client.workers.runner import AsyncRunner
+    from coterie.client.workers.worker import AsyncWorker
 
 
 # When to report that the cluster cannot be reached at the start.
@@ -132,8 +132,8 @@ working_options = stacked(
 def command(tube: str, on_error: Literal["release", "bury"], **common: Any) -> None:
     """Run COMMAND for each job of TUBE until SIGTERM or Ctrl-C."""
 
-    def make_worker(client: Client, commands: CommandRunner, **limits: Any) -> Worker:
-        async def handle(job: Job) -> None:
+    def make_worker(client: AsyncClient, commands: CommandRunner, **limits: Any) -> AsyncWorker:
+        async def handle(job: AsyncJob) -> None:
             environ = {
                 "COTERIE_JOB": str(job.id),
                 "COTERIE_TUBE": job.tube,
@@ -149,7 +149,7 @@ def command(tube: str, on_error: Literal["release", "bury"], **common: Any) -> N
 
 def work(
     name: str,
-    make_worker: Callable[..., Worker | Runner],
+    make_worker: Callable[..., AsyncWorker | AsyncRunner],
     *,
     command: tuple[str, ...],
     concurrency: int,

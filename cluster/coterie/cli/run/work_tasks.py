@@ -14,8 +14,8 @@ from coterie.cli.support.verbs import command_alone
 from coterie.client.rpc.process_name import process_name
 
 if TYPE_CHECKING:
-    from coterie.client.aio import Client
-    from coterie.client.workers.runner import Runner, Task
+    from coterie.client.aio import AsyncClient
+    from coterie.client.workers.runner import AsyncRunner, AsyncTask
 
 _VERB = next(verb for verb in GROUP.verbs if verb.name == "work")
 
@@ -74,8 +74,8 @@ class WorkCommand(WrapperCommand):
 def command(pool: str, only: tuple[str, ...], ttl_ms: int, **common: Any) -> None:
     """Run COMMAND for this worker's share of the tasks of POOL, until SIGTERM or Ctrl-C."""
 
-    def make_runner(client: Client, commands: CommandRunner, **limits: Any) -> Runner:
-        async def handle(task: Task) -> None:
+    def make_runner(client: AsyncClient, commands: CommandRunner, **limits: Any) -> AsyncRunner:
+        async def handle(task: AsyncTask) -> None:
             environ = {
                 "COTERIE_TASK": task.id,
                 "COTERIE_POOL": task.pool,

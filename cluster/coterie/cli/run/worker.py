@@ -57,8 +57,8 @@ def command(
     """
     import asyncio
 
-    from coterie.client.aio import Client
-    from coterie.client.sync import SyncClient
+    from coterie.client.aio import AsyncClient
+    from coterie.client.sync import Client
 
     if concurrency is not None and not tubes:
         raise click.UsageError("--concurrency needs --tube")
@@ -67,7 +67,7 @@ def command(
     found = _imported(target)
     logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
     if tubes and callable(found):
-        client = Client() if inspect.iscoroutinefunction(found) else SyncClient()
+        client = AsyncClient() if inspect.iscoroutinefunction(found) else Client()
         found = client.worker(*tubes, handle=found, concurrency=concurrency or 1)
     elif tubes or not type(found).__module__.startswith("coterie.") or not hasattr(found, "run"):
         raise click.UsageError(

@@ -22,7 +22,7 @@ from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, Policy, parse_endpoints
 if TYPE_CHECKING:
     import ssl
 
-    from coterie.client.aio import Client
+    from coterie.client.aio import AsyncClient
     from coterie.client.rpc.blocking import BlockingClient
     from coterie.config.settings import Config
 
@@ -155,11 +155,11 @@ def tls_context() -> ssl.SSLContext | None:
     return context
 
 
-def async_client(endpoints: Sequence[str], timeout_ms: int = 10_000) -> Client:
+def async_client(endpoints: Sequence[str], timeout_ms: int = 10_000) -> AsyncClient:
     """Return an asyncio client with the TLS settings of the current command."""
-    from coterie.client.aio import Client
+    from coterie.client.aio import AsyncClient
 
-    return Client(endpoints, timeout_ms=timeout_ms, tls=tls_context())
+    return AsyncClient(endpoints, timeout_ms=timeout_ms, tls=tls_context())
 
 
 def blocking_client(

@@ -124,7 +124,7 @@ async def renew_session(
     timeout_ms: int | None = None,
     policy: Policy | None = None,
 ) -> RenewedSession:
-    """Renew one session; see `Client.keepalive`."""
+    """Renew one session; see `AsyncClient.keepalive`."""
     request = operations.renew_session(session)
     response = await connection.call(request, timeout_ms=timeout_ms, policy=policy)
     renewed = msgspec.structs.asdict(request.decode(response))

@@ -64,9 +64,9 @@ async def open_session(
 
 
 class SessionLease:
-    """The lease of a session, and the grants that depend on it. Programs use it through `Session`.
+    """The lease of a session, and the grants that depend on it. Programs use it through `AsyncSession`.
 
-    The lease is lost when this object is garbage-collected. `Session` and the held objects refer to it.
+    The lease is lost when this object is garbage-collected. `AsyncSession` and the held objects refer to it.
 
     Attributes:
         id, token: of the session; empty and 0 until it is open.
@@ -115,7 +115,7 @@ class SessionLease:
         self._background: set[asyncio.Task[Any]] = set()
 
     async def open(self, owner: asyncio.Task[Any] | threading.Thread | None) -> None:
-        """Open the session, and renew it until it is closed or its owner ends; see `Session.open`."""
+        """Open the session, and renew it until it is closed or its owner ends; see `AsyncSession.open`."""
         if self._own_renewer is not None or self._is_opening:
             raise RuntimeError("the session is already open; create another one")
         self._is_opening = True
@@ -152,7 +152,7 @@ class SessionLease:
         self.connection.close_at_end(self)
 
     async def close(self) -> None:
-        """Close the session; see `Session.close`."""
+        """Close the session; see `AsyncSession.close`."""
         renewer = self._own_renewer
         if renewer is None or renewer.is_stopped or self._pid != os.getpid():
             # In a fork, the session still belongs to the parent process.

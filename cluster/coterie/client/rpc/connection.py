@@ -72,7 +72,7 @@ class ClusterLease(Protocol):
 class Connection:
     """Sends requests to one cluster, and owns the background tasks of a client.
 
-    The arguments are those of `Client`.
+    The arguments are those of `AsyncClient`.
 
     Attributes:
         clock: the clock of the client, in ms.
@@ -141,7 +141,7 @@ class Connection:
     async def call(
         self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
     ) -> Response:
-        """Send a request, and repeat it after failures if that is safe; see `Client.call`."""
+        """Send a request, and repeat it after failures if that is safe; see `AsyncClient.call`."""
         policy = self._policy if policy is None else policy
         cluster = self._endpoints.cluster
         replacements = cluster.replacements
@@ -252,7 +252,7 @@ class Connection:
         after: int | None = None,
         silent_ms: int = 12_000,
     ) -> AsyncGenerator[WatchItem, None]:
-        """Yield events as they happen; see `Client.watch`."""
+        """Yield events as they happen; see `AsyncClient.watch`."""
         stream = EventStream(after, nodes=len(self._endpoints))
         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
         cluster = self._endpoints.cluster

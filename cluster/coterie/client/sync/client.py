@@ -10,18 +10,18 @@ from pathlib import Path
 from typing import Any, Literal
 
 from coterie.api.schema.durations import Length
-from coterie.client.aio import Client
-from coterie.client.fifos import Fifo, Turn
-from coterie.client.jobs import Job, Tube
+from coterie.client.aio import AsyncClient
+from coterie.client.fifos import AsyncFifo, AsyncTurn
+from coterie.client.jobs import AsyncJob, AsyncTube
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.held import Acquirable, Attempt, Held, State
 from coterie.client.leases.keepalives import RenewedSession
 from coterie.client.leases.lease import Lease
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import OpenedSession
-from coterie.client.locks import Candidacy, Lock, Locks
+from coterie.client.locks import AsyncCandidacy, AsyncLock, AsyncLocks
 from coterie.client.objects import Moment
-from coterie.client.rooms import Place, Room
+from coterie.client.rooms import AsyncPlace, AsyncRoom
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.events import WatchItem
 from coterie.client.rpc.payloads import Default, Payload
@@ -54,8 +54,8 @@ from coterie.client.rpc.responses import (
     TubeView,
 )
 from coterie.client.rpc.retry import Policy
-from coterie.client.semaphores import Semaphore, Units
-from coterie.client.session import Session
+from coterie.client.semaphores import AsyncSemaphore, AsyncUnits
+from coterie.client.session import AsyncSession
 from coterie.client.sync.mixins import (
     AcquirableMixin,
     ClientMixin,
@@ -67,13 +67,13 @@ from coterie.client.sync.mixins import (
     TubeMixin,
     in_thread,
 )
-from coterie.client.tasks import Pool
-from coterie.client.tickets import Claim, Offer, Resource, Ticket
+from coterie.client.tasks import AsyncPool
+from coterie.client.tickets import AsyncClaim, AsyncOffer, AsyncResource, Ticket
 from coterie.client.workers.attempts import MAX_FAILURES, AttemptService
-from coterie.client.workers.elections import Election, Leader
-from coterie.client.workers.runner import Runner, Task
+from coterie.client.workers.elections import AsyncElection, Leader
+from coterie.client.workers.runner import AsyncRunner, AsyncTask
 from coterie.client.workers.service import GRACE, Handler, Service
-from coterie.client.workers.worker import OnError, Worker
+from coterie.client.workers.worker import AsyncWorker, OnError
 
 
 class SyncHeld(Handle):
@@ -147,7 +147,7 @@ class SyncAttempt(SyncHeld):
         return self._inner.failures
 
 
-class SyncTask(SyncAttempt):
+class Task(SyncAttempt):
     """An attempt at a task.
 
     Examples:
@@ -161,7 +161,7 @@ class SyncTask(SyncAttempt):
         orders s3://in/7 1
     """
 
-    _inner: Task
+    _inner: AsyncTask
 
     @property
     def id(self) -> str:
@@ -174,9 +174,9 @@ class SyncTask(SyncAttempt):
         return self._inner.pool
 
     @property
-    def session(self) -> SyncSession:
+    def session(self) -> Session:
         """The session that holds the task."""
-        return SyncSession(self._portal, self._inner.session)
+        return Session(self._portal, self._inner.session)
 
     @property
     def data(self) -> Any:
@@ -233,7 +233,7 @@ class SyncTask(SyncAttempt):
         self._portal.run(self._inner.release(delay=delay, error=error, final=final))
 
 
-class SyncSession(SessionMixin):
+class Session(SessionMixin):
     """A session. Use it as a context manager, or call `open` and `close`.
 
     Examples:
@@ -242,7 +242,7 @@ class SyncSession(SessionMixin):
         held 30000
     """
 
-    _inner: Session
+    _inner: AsyncSession
 
     @property
     def id(self) -> str:
@@ -294,7 +294,7 @@ class SyncSession(SessionMixin):
         priority: int = 0,
         note: str | None = None,
         on_state: OnState | None = None,
-    ) -> SyncLock:
+    ) -> Lock:
         """Return a lock, to be acquired by `with` or `acquire`.
 
         Args:
@@ -310,7 +310,7 @@ class SyncSession(SessionMixin):
             ...     print(lock.state)
             held
         """
-        return SyncLock(
+        return Lock(
             self._portal,
             self._inner.lock(
                 name, wait=wait, shared=shared, priority=priority, note=note, on_state=on_state
@@ -324,7 +324,7 @@ class SyncSession(SessionMixin):
         wait: Length = "30s",
         priority: int = 0,
         on_state: OnState | None = None,
-    ) -> SyncLocks:
+    ) -> Locks:
         """Return several locks, which are acquired in one step.
 
         Args:
@@ -339,7 +339,7 @@ class SyncSession(SessionMixin):
             ...     sorted(locks.tokens)
             ['account/1', 'account/2', 'rates']
         """
-        return SyncLocks(
+        return Locks(
             self._portal,
             self._inner.locks(
                 *names, shared=shared, wait=wait, priority=priority, on_state=on_state
@@ -355,7 +355,7 @@ class SyncSession(SessionMixin):
         priority: int = 0,
         note: str | None = None,
         on_state: OnState | None = None,
-    ) -> SyncUnits:
+    ) -> Units:
         """Return units of a semaphore, to be acquired by `with` or `acquire`.
 
         Set the limit of the semaphore first, with `client.semaphore(name).set_limit`.
@@ -374,7 +374,7 @@ class SyncSession(SessionMixin):
             ...     gpus.units
             2
         """
-        return SyncUnits(
+        return Units(
             self._portal,
             self._inner.semaphore(
                 name, units=units, wait=wait, priority=priority, note=note, on_state=on_state
@@ -392,7 +392,7 @@ class SyncSession(SessionMixin):
         priority: int = 0,
         note: str | None = None,
         on_state: OnState | None = None,
-    ) -> SyncClaim:
+    ) -> Claim:
         """Return a claim on a ticket, to be acquired by `with` or `acquire`.
 
         Args:
@@ -411,7 +411,7 @@ class SyncSession(SessionMixin):
             ...     print(claim.ticket, claim.data)
             floor-1 10.0.0.7
         """
-        return SyncClaim(
+        return Claim(
             self._portal,
             self._inner.claim(
                 resource,
@@ -434,7 +434,7 @@ class SyncSession(SessionMixin):
         labels: Mapping[str, str] | None = None,
         on_state: OnState | None = None,
         default: Default | None = None,
-    ) -> SyncOffer:
+    ) -> Offer:
         """Issue a ticket, which exists until this session ends or revokes it.
 
         Issuing it again replaces the data and the labels, and keeps the claim.
@@ -449,7 +449,7 @@ class SyncSession(SessionMixin):
             >>> offer.state
             'held'
         """
-        return SyncOffer(
+        return Offer(
             self._portal,
             self._portal.run(
                 self._inner.issue(
@@ -458,9 +458,7 @@ class SyncSession(SessionMixin):
             ),
         )
 
-    def candidate(
-        self, group: str, *, wait: Length = "1h", value: str | None = None
-    ) -> SyncCandidacy:
+    def candidate(self, group: str, *, wait: Length = "1h", value: str | None = None) -> Candidacy:
         """Return a candidate for the leadership of a group; `with` waits until it is elected.
 
         Args:
@@ -471,7 +469,7 @@ class SyncSession(SessionMixin):
             ...     print("leading", leadership.group)
             leading scheduler
         """
-        return SyncCandidacy(self._portal, self._inner.candidate(group, wait=wait, value=value))
+        return Candidacy(self._portal, self._inner.candidate(group, wait=wait, value=value))
 
     def explain(self, want: str | None = None) -> Explained:
         """Explain why this session has to wait: who blocks it, since when, and what would help.
@@ -530,7 +528,7 @@ class SyncHeldBySession(SyncAcquirable):
         return self._portal.run(self._inner.check())
 
 
-class SyncLock(SyncHeldBySession):
+class Lock(SyncHeldBySession):
     """A lock, held exclusively or shared with other readers.
 
     Tasks and threads of one session exclude each other like different sessions. Those that share the lock
@@ -543,7 +541,7 @@ class SyncLock(SyncHeldBySession):
         prices held
     """
 
-    _inner: Lock
+    _inner: AsyncLock
 
     @property
     def is_shared(self) -> bool:
@@ -560,7 +558,7 @@ class SyncLock(SyncHeldBySession):
         return self._portal.run(self._inner.show(timeout_ms=timeout_ms))
 
 
-class SyncLocks(SyncHeldBySession):
+class Locks(SyncHeldBySession):
     """Several locks, acquired in one step. `token` is the newest of their `tokens`.
 
     Its shared locks are shared only with other sessions.
@@ -571,7 +569,7 @@ class SyncLocks(SyncHeldBySession):
         ['account/1', 'account/2', 'rates']
     """
 
-    _inner: Locks
+    _inner: AsyncLocks
 
     @property
     def tokens(self) -> Mapping[str, int]:
@@ -583,7 +581,7 @@ class SyncLocks(SyncHeldBySession):
         return self._inner.tokens
 
 
-class SyncUnits(SyncHeldBySession):
+class Units(SyncHeldBySession):
     """Units of a semaphore. Each grant has its own fencing token.
 
     Examples:
@@ -593,7 +591,7 @@ class SyncUnits(SyncHeldBySession):
         2
     """
 
-    _inner: Units
+    _inner: AsyncUnits
 
     @property
     def units(self) -> int:
@@ -616,7 +614,7 @@ class SyncUnits(SyncHeldBySession):
         self._portal.run(self._inner.release(units))
 
 
-class SyncClaim(SyncHeldBySession):
+class Claim(SyncHeldBySession):
     """A claim on a ticket, or on several. `token`, `ticket`, `issuer` and `data` are those of the first.
 
     The claim is lost when an issuer revokes its ticket, or ends. Release it then, as `with` does:
@@ -629,7 +627,7 @@ class SyncClaim(SyncHeldBySession):
         floor-1 10.0.0.7
     """
 
-    _inner: Claim
+    _inner: AsyncClaim
 
     @property
     def tickets(self) -> list[Ticket]:
@@ -668,7 +666,7 @@ class SyncClaim(SyncHeldBySession):
         return self._inner.data
 
 
-class SyncOffer(SyncHeld):
+class Offer(SyncHeld):
     """A ticket issued by this session. It exists until the session ends or revokes it.
 
     If another session issues the same ticket, it takes the ticket over. The state is then `lost`, and
@@ -680,7 +678,7 @@ class SyncOffer(SyncHeld):
         'held'
     """
 
-    _inner: Offer
+    _inner: AsyncOffer
 
     @property
     def resource(self) -> str:
@@ -702,7 +700,7 @@ class SyncOffer(SyncHeld):
         self._portal.run(self._inner.revoke())
 
 
-class SyncCandidacy(SyncLock):
+class Candidacy(Lock):
     """A candidate for the leadership of a group; it is the leader once `acquire` returns.
 
     Examples:
@@ -711,7 +709,7 @@ class SyncCandidacy(SyncLock):
         leading scheduler
     """
 
-    _inner: Candidacy
+    _inner: AsyncCandidacy
 
     @property
     def group(self) -> str:
@@ -729,7 +727,7 @@ class SyncCandidacy(SyncLock):
         self._portal.run(self._inner.resign())
 
 
-class SyncClient(ClientMixin):
+class Client(ClientMixin):
     """A client of one cluster. Use it as a context manager, or call `close`.
 
     Args:
@@ -750,13 +748,13 @@ class SyncClient(ClientMixin):
         OSError: the file of certificate authorities cannot be read (`ssl.SSLError`: it has none).
 
     Examples:
-        >>> with SyncClient("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
+        >>> with Client("http://127.0.0.1:7101,http://127.0.0.1:7102") as client:
         ...     with client.lock("orders") as lock:
         ...         print(lock.state)
         held
     """
 
-    _inner: Client
+    _inner: AsyncClient
 
     def __init__(
         self,
@@ -769,7 +767,7 @@ class SyncClient(ClientMixin):
         token: str | Path | None = None,
     ):
         self._wrap(
-            Client(
+            AsyncClient(
                 endpoints, policy=policy, timeout_ms=timeout_ms, clock=clock, tls=tls, token=token
             )
         )
@@ -788,7 +786,7 @@ class SyncClient(ClientMixin):
         priority: int = 0,
         note: str | None = None,
         on_state: OnState | None = None,
-    ) -> SyncLock:
+    ) -> Lock:
         """Return a lock, to be acquired by `with` or `acquire`, or to be read by `show`.
 
         It is held by a session with a TTL of 10 s, which the client opens, renews and replaces. Tasks and
@@ -799,7 +797,7 @@ class SyncClient(ClientMixin):
             ...     print(lock.state)
             held
         """
-        return SyncLock(
+        return Lock(
             self._portal,
             self._inner.lock(
                 name, wait=wait, shared=shared, priority=priority, note=note, on_state=on_state
@@ -815,7 +813,7 @@ class SyncClient(ClientMixin):
         priority: int = 0,
         note: str | None = None,
         on_state: OnState | None = None,
-    ) -> SyncSemaphore:
+    ) -> Semaphore:
         """Return a semaphore, to set or read its limit, or to acquire units; see `Session.semaphore`.
 
         Examples:
@@ -825,7 +823,7 @@ class SyncClient(ClientMixin):
             ...     gpus.units
             2
         """
-        return SyncSemaphore(
+        return Semaphore(
             self._portal,
             self._inner.semaphore(
                 name, units=units, wait=wait, priority=priority, note=note, on_state=on_state
@@ -843,7 +841,7 @@ class SyncClient(ClientMixin):
         priority: int = 0,
         note: str | None = None,
         on_state: OnState | None = None,
-    ) -> SyncClaim:
+    ) -> Claim:
         """Return a claim on a ticket, to be acquired like a `lock`; see `Session.claim`.
 
         Examples:
@@ -852,7 +850,7 @@ class SyncClient(ClientMixin):
             ...     print(claim.ticket, claim.data)
             floor-1 10.0.0.7
         """
-        return SyncClaim(
+        return Claim(
             self._portal,
             self._inner.claim(
                 resource,
@@ -875,7 +873,7 @@ class SyncClient(ClientMixin):
         owner: threading.Thread | Literal["process"] | None = None,
         on_state: OnState | None = None,
         resume: str | None = None,
-    ) -> SyncSession:
+    ) -> Session:
         """Return a session, to be opened by `with` or `open`. It is renewed automatically.
 
         Args:
@@ -894,14 +892,14 @@ class SyncClient(ClientMixin):
             ...     print(session.state)
             held
         """
-        return SyncSession(
+        return Session(
             self._portal,
             self._inner.session(
                 ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state, resume=resume
             ),
         )
 
-    def resource(self, name: str) -> SyncResource:
+    def resource(self, name: str) -> Resource:
         """Return a resource, to read and manage its tickets. To claim one, use `claim`.
 
         Examples:
@@ -909,9 +907,9 @@ class SyncClient(ClientMixin):
             >>> client.resource("printers").show()
             ResourceView(name='printers', tickets=[TicketView(ticket='floor-1', ...)], ...)
         """
-        return SyncResource(self._portal, self._inner.resource(name))
+        return Resource(self._portal, self._inner.resource(name))
 
-    def fifo(self, name: str) -> SyncFifo:
+    def fifo(self, name: str) -> Fifo:
         """Return a FIFO queue.
 
         Examples:
@@ -921,37 +919,37 @@ class SyncClient(ClientMixin):
             ...     print(turn.state)
             held
         """
-        return SyncFifo(self._portal, self._inner.fifo(name))
+        return Fifo(self._portal, self._inner.fifo(name))
 
-    def room(self, name: str) -> SyncRoom:
+    def room(self, name: str) -> Room:
         """Return a waiting room.
 
         Examples:
             >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
             RoomSet(room='sale', window_size=100, ...)
         """
-        return SyncRoom(self._portal, self._inner.room(name))
+        return Room(self._portal, self._inner.room(name))
 
-    def tube(self, name: str) -> SyncTube:
+    def tube(self, name: str) -> Tube:
         """Return a tube of jobs.
 
         Examples:
             >>> client.tube("mail").put("welcome")
             JobPut(job=..., tube='mail', state='ready')
         """
-        return SyncTube(self._portal, self._inner.tube(name))
+        return Tube(self._portal, self._inner.tube(name))
 
     def worker(
         self,
         *tubes: str,
-        handle: Handler[SyncJob],
+        handle: Handler[Job],
         concurrency: int = 1,
         on_error: OnError = "release",
         retry: Length = "1s",
         max_failures: int | None = MAX_FAILURES,
         max_run_time: Length | None = None,
-        on_lost: Callable[[Job], object] | None = None,
-    ) -> SyncWorker:
+        on_lost: Callable[[AsyncJob], object] | None = None,
+    ) -> Worker:
         """Return a worker, which reserves jobs and calls a function with each.
 
         Args:
@@ -975,11 +973,11 @@ class SyncClient(ClientMixin):
             >>> worker.run()
             welcome
         """
-        return SyncWorker(
+        return Worker(
             self._portal,
             self._inner.worker(
                 *tubes,
-                handle=in_thread(SyncJob, self._portal, handle),
+                handle=in_thread(Job, self._portal, handle),
                 concurrency=concurrency,
                 on_error=on_error,
                 retry=retry,
@@ -989,14 +987,14 @@ class SyncClient(ClientMixin):
             ),
         )
 
-    def pool(self, name: str) -> SyncPool:
+    def pool(self, name: str) -> Pool:
         """Return a pool of tasks.
 
         Examples:
             >>> client.pool("imports").put(["customers", "orders"])
             TasksPut(pool='imports', added=2, ...)
         """
-        return SyncPool(self._portal, self._inner.pool(name))
+        return Pool(self._portal, self._inner.pool(name))
 
     def runner(
         self,
@@ -1009,8 +1007,8 @@ class SyncClient(ClientMixin):
         tick: Length = "1s",
         max_failures: int | None = MAX_FAILURES,
         max_run_time: Length | None = None,
-        on_error: Callable[[Task | None, Exception], object] | None = None,
-    ) -> SyncRunner:
+        on_error: Callable[[AsyncTask | None, Exception], object] | None = None,
+    ) -> Runner:
         """Return a runner, which gets its share of a pool's tasks and calls a function with each.
 
         Args:
@@ -1036,7 +1034,7 @@ class SyncClient(ClientMixin):
             >>> runner.run()
             orders
         """
-        return SyncRunner(
+        return Runner(
             self._portal,
             self._inner.runner(
                 pool,
@@ -1060,7 +1058,7 @@ class SyncClient(ClientMixin):
         ttl: Length = "10s",
         on_elected: Callable[[int], object] | None = None,
         on_deposed: Callable[[int], object] | None = None,
-    ) -> SyncElection:
+    ) -> Election:
         """Return the election of a group, to read the leader or to become a candidate.
 
         Args:
@@ -1077,7 +1075,7 @@ class SyncClient(ClientMixin):
             >>> client.election("scheduler", name="web-1").run(lead)
             leading scheduler
         """
-        return SyncElection(
+        return Election(
             self._portal,
             self._inner.election(
                 group, name=name, value=value, ttl=ttl, on_elected=on_elected, on_deposed=on_deposed
@@ -1352,7 +1350,7 @@ class SyncClient(ClientMixin):
         return self._portal.run(self._inner.call(request, timeout_ms=timeout_ms, policy=policy))
 
 
-class SyncSemaphore(SyncUnits):
+class Semaphore(Units):
     """A semaphore: its limit, holders and waiters, and units on the session that the client manages.
 
     Examples:
@@ -1360,7 +1358,7 @@ class SyncSemaphore(SyncUnits):
         SemaphoreSet(name='gpus', limit=4, ...)
     """
 
-    _inner: Semaphore
+    _inner: AsyncSemaphore
 
     def set_limit(self, limit: int) -> SemaphoreSet:
         """Create the semaphore, or change its limit. Current holders keep their units.
@@ -1397,7 +1395,7 @@ class SyncSemaphore(SyncUnits):
         self._portal.run(self._inner.delete())
 
 
-class SyncResource(Handle):
+class Resource(Handle):
     """A resource: its tickets, and the sessions that hold them.
 
     Examples:
@@ -1406,7 +1404,7 @@ class SyncResource(Handle):
         ResourceView(name='printers', tickets=[TicketView(ticket='floor-1', ...)], ...)
     """
 
-    _inner: Resource
+    _inner: AsyncResource
 
     @property
     def name(self) -> str:
@@ -1468,7 +1466,7 @@ class SyncResource(Handle):
         self._portal.run(self._inner.resume(ticket))
 
 
-class SyncFifo(Handle):
+class Fifo(Handle):
     """A FIFO queue.
 
     Examples:
@@ -1479,7 +1477,7 @@ class SyncFifo(Handle):
         held
     """
 
-    _inner: Fifo
+    _inner: AsyncFifo
 
     @property
     def name(self) -> str:
@@ -1546,7 +1544,7 @@ class SyncFifo(Handle):
         """
         self._portal.run(self._inner.delete(force=force))
 
-    def turn(self, *, wait: Length | None = None, on_state: OnState | None = None) -> SyncTurn:
+    def turn(self, *, wait: Length | None = None, on_state: OnState | None = None) -> Turn:
         """Return a turn, to be acquired by `with` or `acquire`.
 
         Args:
@@ -1560,10 +1558,10 @@ class SyncFifo(Handle):
             ...     print(turn.state)
             held
         """
-        return SyncTurn(self._portal, self._inner.turn(wait=wait, on_state=on_state))
+        return Turn(self._portal, self._inner.turn(wait=wait, on_state=on_state))
 
 
-class SyncTurn(SyncAcquirable):
+class Turn(SyncAcquirable):
     """A ticket of a FIFO queue, and the turn that follows. The turn ends after `done_timeout`.
 
     Examples:
@@ -1573,7 +1571,7 @@ class SyncTurn(SyncAcquirable):
         FifoTicketView(...state='accepted', ...)
     """
 
-    _inner: Turn
+    _inner: AsyncTurn
 
     @property
     def ticket(self) -> str:
@@ -1592,7 +1590,7 @@ class SyncTurn(SyncAcquirable):
         return self._portal.run(self._inner.status())
 
 
-class SyncRoom(Handle):
+class Room(Handle):
     """A waiting room.
 
     Examples:
@@ -1600,7 +1598,7 @@ class SyncRoom(Handle):
         RoomSet(room='sale', window_size=100, ...)
     """
 
-    _inner: Room
+    _inner: AsyncRoom
 
     @property
     def name(self) -> str:
@@ -1678,7 +1676,7 @@ class SyncRoom(Handle):
         """
         self._portal.run(self._inner.delete())
 
-    def join(self) -> SyncPlace:
+    def join(self) -> Place:
         """Take a place at the end of the queue.
 
         Examples:
@@ -1688,9 +1686,9 @@ class SyncRoom(Handle):
             >>> place.standing
             PlaceView(position=1, ...)
         """
-        return SyncPlace(self._portal, self._portal.run(self._inner.join()))
+        return Place(self._portal, self._portal.run(self._inner.join()))
 
-    def place(self, token: str) -> SyncPlace:
+    def place(self, token: str) -> Place:
         """Return the place that belongs to a pass.
 
         Examples:
@@ -1701,10 +1699,10 @@ class SyncRoom(Handle):
             >>> room.place(cookie).status()
             PlaceView(position=1, ...)
         """
-        return SyncPlace(self._portal, self._inner.place(token))
+        return Place(self._portal, self._inner.place(token))
 
 
-class SyncPlace(Handle):
+class Place(Handle):
     """A place in a waiting room.
 
     Examples:
@@ -1715,7 +1713,7 @@ class SyncPlace(Handle):
         PlaceView(position=1, ...)
     """
 
-    _inner: Place
+    _inner: AsyncPlace
 
     @property
     def token(self) -> str:
@@ -1760,7 +1758,7 @@ class SyncPlace(Handle):
         return self._portal.run(self._inner.until_active(wait=wait))
 
 
-class SyncTube(TubeMixin):
+class Tube(TubeMixin):
     """A tube of jobs.
 
     Examples:
@@ -1768,7 +1766,7 @@ class SyncTube(TubeMixin):
         JobPut(job=..., tube='mail', state='ready')
     """
 
-    _inner: Tube
+    _inner: AsyncTube
 
     @property
     def name(self) -> str:
@@ -1915,7 +1913,7 @@ class SyncTube(TubeMixin):
 
     def reserve(
         self, *, wait: Length = 0, limit: int = 1, on_state: OnState | None = None
-    ) -> list[SyncJob]:
+    ) -> list[Job]:
         """Reserve up to `limit` jobs. The list is empty if there was none within `wait`.
 
         Examples:
@@ -1926,7 +1924,7 @@ class SyncTube(TubeMixin):
             welcome 1
         """
         return self._reserve(
-            SyncJob, lambda: self._inner.reserve(wait=wait, limit=limit, on_state=on_state)
+            Job, lambda: self._inner.reserve(wait=wait, limit=limit, on_state=on_state)
         )
 
     def show(self) -> TubeView:
@@ -2015,7 +2013,7 @@ class SyncTube(TubeMixin):
         return self._portal.run(self._inner.kick(most))
 
 
-class SyncJob(JobMixin, SyncAttempt):
+class Job(JobMixin, SyncAttempt):
     """A reserved job.
 
     `with` renews the reservation. At the end, the job is done, or released if there was an error.
@@ -2028,7 +2026,7 @@ class SyncJob(JobMixin, SyncAttempt):
         welcome 1
     """
 
-    _inner: Job
+    _inner: AsyncJob
 
     @property
     def id(self) -> int:
@@ -2156,7 +2154,7 @@ class SyncAttemptService(SyncService):
     _inner: AttemptService
 
 
-class SyncWorker(SyncAttemptService):
+class Worker(SyncAttemptService):
     """Reserves jobs, and calls a handler with each.
 
     Examples:
@@ -2169,7 +2167,7 @@ class SyncWorker(SyncAttemptService):
         welcome
     """
 
-    _inner: Worker
+    _inner: AsyncWorker
 
     def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Process jobs until `stop`, SIGTERM or SIGINT, then finish the jobs in progress.
@@ -2197,7 +2195,7 @@ class SyncWorker(SyncAttemptService):
         self._serve(lambda: self._inner.run(signals=False, grace=grace), signals, grace)
 
 
-class SyncPool(Handle):
+class Pool(Handle):
     """A pool of tasks.
 
     Examples:
@@ -2205,7 +2203,7 @@ class SyncPool(Handle):
         TasksPut(pool='imports', added=2, ...)
     """
 
-    _inner: Pool
+    _inner: AsyncPool
 
     @property
     def name(self) -> str:
@@ -2324,7 +2322,7 @@ class SyncPool(Handle):
         self._portal.run(self._inner.delete())
 
 
-class SyncRunner(RunnerMixin, SyncAttemptService):
+class Runner(RunnerMixin, SyncAttemptService):
     """Gets its share of a pool's tasks, and calls a function with each.
 
     Examples:
@@ -2338,7 +2336,7 @@ class SyncRunner(RunnerMixin, SyncAttemptService):
         orders
     """
 
-    _inner: Runner
+    _inner: AsyncRunner
 
     def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Process tasks until `stop`, SIGTERM or SIGINT, then finish those in progress.
@@ -2370,10 +2368,10 @@ class SyncRunner(RunnerMixin, SyncAttemptService):
 
     _SUSPECT_ALONE_S = 60.0
 
-    _task_class = SyncTask
+    _task_class = Task
 
 
-class SyncElection(SyncService):
+class Election(SyncService):
     """The election of a group: read the leader, or become a candidate.
 
     Examples:
@@ -2383,7 +2381,7 @@ class SyncElection(SyncService):
         leading scheduler
     """
 
-    _inner: Election
+    _inner: AsyncElection
 
     def leader(self) -> Leader | None:
         """Return the current leader.
@@ -2413,7 +2411,7 @@ class SyncElection(SyncService):
         return self._portal.each(self._inner.observe())
 
     def run(
-        self, lead: Handler[SyncCandidacy], *, signals: bool | None = None, grace: Length = GRACE
+        self, lead: Handler[Candidacy], *, signals: bool | None = None, grace: Length = GRACE
     ) -> None:
         """Wait to be elected, and call `lead`, until `stop`, SIGTERM or SIGINT.
 
@@ -2440,7 +2438,7 @@ class SyncElection(SyncService):
         """
         self._serve(
             lambda: self._inner.run(
-                in_thread(SyncCandidacy, self._portal, lead), signals=False, grace=grace
+                in_thread(Candidacy, self._portal, lead), signals=False, grace=grace
             ),
             signals,
             grace,

@@ -16,11 +16,11 @@ from functools import partial, wraps
 from typing import Any, ClassVar, Self, TypeVar, overload
 
 from coterie.api.schema.durations import Length
-from coterie.client.aio import Client, connection_of
-from coterie.client.jobs import Job
+from coterie.client.aio import AsyncClient, connection_of
+from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import Acquirable, Use, leave_own, loss_of
 from coterie.client.leases.local_locks import identify_context
-from coterie.client.session import Session
+from coterie.client.session import AsyncSession
 from coterie.client.sync.portal import (
     Closing,
     Portal,
@@ -29,7 +29,7 @@ from coterie.client.sync.portal import (
     set_exit_arguments,
     statement_of,
 )
-from coterie.client.workers.runner import Runner
+from coterie.client.workers.runner import AsyncRunner
 from coterie.client.workers.service import (
     Handler,
     Service,
@@ -66,9 +66,9 @@ class Handle:
 class ClientMixin(Closing):
     """A client with its background thread."""
 
-    _inner: Client
+    _inner: AsyncClient
 
-    def _wrap(self, inner: Client) -> None:
+    def _wrap(self, inner: AsyncClient) -> None:
         self._inner = inner
         # At the end of the program, there is no time to wait for services.
         self._portal = Portal(connection_of(inner).close)
@@ -95,7 +95,7 @@ class ClientMixin(Closing):
 class SessionMixin(Handle):
     """A session, renewed until the thread that opened it ends."""
 
-    _inner: Session
+    _inner: AsyncSession
 
     def __enter__(self) -> Self:
         return self._open(statement_of(self))
@@ -125,7 +125,7 @@ class SessionMixin(Handle):
     def _open(self, statement: Statement | None) -> Self:
         self._portal.run(
             self._inner.open(owner=threading.current_thread()),
-            undo=Session.close,
+            undo=AsyncSession.close,
             statement=statement,
         )
         return self
@@ -195,7 +195,7 @@ class AcquirableMixin(Handle):
 class JobMixin(Handle):
     """A reserved job. A `with` statement renews the reservation, and ends the job."""
 
-    _inner: Job
+    _inner: AsyncJob
 
     def __enter__(self) -> Self:
         self._inner.ensure_held()
@@ -248,8 +248,8 @@ class TubeMixin(Handle):
 
     def _reserve(
         self,
-        kind: Callable[[Portal, Job], H],
-        reserve: Callable[[], Coroutine[Any, Any, list[Job]]],
+        kind: Callable[[Portal, AsyncJob], H],
+        reserve: Callable[[], Coroutine[Any, Any, list[AsyncJob]]],
     ) -> list[H]:
         async def reserved() -> list[H]:
             return [kind(self._portal, job) for job in await reserve()]
@@ -300,7 +300,7 @@ class ServiceMixin(Handle):
 class RunnerMixin(Handle):
     """Registers functions for tasks."""
 
-    _inner: Runner
+    _inner: AsyncRunner
     # Set by the generated module, which imports this one.
     _task_class: ClassVar[type[Handle]]
 

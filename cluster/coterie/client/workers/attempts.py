@@ -1,4 +1,4 @@
-"""The common part of `Worker` and `Runner`: attempts, their failures, and retries.
+"""The common part of `AsyncWorker` and `AsyncRunner`: attempts, their failures, and retries.
 
 If a process dies, all its attempts fail, and the cluster cannot know which one was the cause. Their jobs
 or tasks are *suspects*. A suspect runs alone, so that only the guilty one fails again.

@@ -22,12 +22,12 @@ import msgspec
 from coterie.api.locks import ELECTION
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
-from coterie.client.locks import Candidacy
+from coterie.client.locks import AsyncCandidacy
 from coterie.client.refusals import LockHeld
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.events import Resync
-from coterie.client.session import Session
+from coterie.client.session import AsyncSession
 from coterie.client.workers.service import GRACE, Handler, Service, checked, first_of
 from coterie.errors import CoterieError, LockLost, Refused
 
@@ -51,7 +51,7 @@ class Leader(msgspec.Struct, frozen=True):
     value: str | None = None
 
 
-class Election(Service):
+class AsyncElection(Service):
     """The election of a group: read the leader, or become a candidate.
 
     Examples:
@@ -144,7 +144,7 @@ class Election(Service):
                 return found
 
     async def run(
-        self, lead: Handler[Candidacy], *, signals: bool | None = None, grace: Length = GRACE
+        self, lead: Handler[AsyncCandidacy], *, signals: bool | None = None, grace: Length = GRACE
     ) -> None:
         """Wait to be elected, and call `lead`, until `stop`, SIGTERM or SIGINT.
 
@@ -196,12 +196,12 @@ class Election(Service):
         super().stop(grace=grace)
         self._cancel_calls()
 
-    async def _run_once(self, lead: Handler[Candidacy]) -> bool:
+    async def _run_once(self, lead: Handler[AsyncCandidacy]) -> bool:
         """Be a candidate with one session; return True if the leader has resigned."""
         has_led, raised = False, None
         lease = self._new_lease(ttl=self._ttl_ms / 1_000, name=self._session_name)
         try:
-            async with Session(lease) as session:
+            async with AsyncSession(lease) as session:
                 self._log_recovery()
                 while not has_led:
                     # The wait has a limit; continue to wait.
@@ -236,7 +236,7 @@ class Election(Service):
             await asyncio.sleep(PAUSE_MS / 1_000)
         return has_led
 
-    async def _lead(self, candidacy: Candidacy, lead: Handler[Candidacy]) -> None:
+    async def _lead(self, candidacy: AsyncCandidacy, lead: Handler[AsyncCandidacy]) -> None:
         token = candidacy.token
         LOG.info("%s: elected, token %d", self._name, token)
         if self._on_elected is not None:

@@ -29,7 +29,7 @@ from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.payloads import failure_of, payload_in
 from coterie.client.rpc.requests import ApiRequest, Operation
 from coterie.client.rpc.responses import AssignedTask, TaskToken
-from coterie.client.session import Session
+from coterie.client.session import AsyncSession
 from coterie.client.workers.attempts import CRASHES, AttemptLimits, AttemptService, TooManyFailures
 from coterie.client.workers.service import GRACE, Handler, checked, first_of
 from coterie.errors import CoterieError, LockLost, Refused
@@ -43,7 +43,7 @@ RETRY_MS_MAX = 300_000
 F = TypeVar("F", bound=Handler[Any])
 
 
-class Task(Attempt):
+class AsyncTask(Attempt):
     """An attempt at a task.
 
     Attributes:
@@ -66,7 +66,9 @@ class Task(Attempt):
 
     kind: ClassVar[str] = "task"
 
-    def __init__(self, session: Session, lease: SessionLease, pool: str, assignment: AssignedTask):
+    def __init__(
+        self, session: AsyncSession, lease: SessionLease, pool: str, assignment: AssignedTask
+    ):
         super().__init__(assignment.id)
         self.session = session
         self._lease = lease
@@ -177,7 +179,7 @@ class Task(Attempt):
                 return [refused.code for refused in ended.refused]
 
 
-class Runner(AttemptService):
+class AsyncRunner(AttemptService):
     """Gets its share of a pool's tasks, and calls a function with each.
 
     Examples:
@@ -204,7 +206,7 @@ class Runner(AttemptService):
         ttl: Length,
         name: str | None,
         tick: Length,
-        on_error: Callable[[Task | None, Exception], object] | None,
+        on_error: Callable[[AsyncTask | None, Exception], object] | None,
     ):
         super().__init__(connection, f"runner of {pool}", limits)
         self._new_lease = new_lease
@@ -216,7 +218,7 @@ class Runner(AttemptService):
         self._by_id: dict[str, Handler[Any]] = {}
         self._for_all: Handler[Any] | None = None
         # Tasks assigned to the session, and their attempts, by token.
-        self._assigned: dict[int, tuple[Task, asyncio.Task[None]]] = {}
+        self._assigned: dict[int, tuple[AsyncTask, asyncio.Task[None]]] = {}
 
     @overload
     def task(self, do: F, /) -> F: ...
@@ -288,7 +290,7 @@ class Runner(AttemptService):
     async def _run_once(self) -> None:
         """Process tasks with one session."""
         lease = self._new_lease(ttl=self._ttl_ms / 1_000, name=self._session_name)
-        async with Session(lease) as session:
+        async with AsyncSession(lease) as session:
             self._assigned.clear()
             try:
                 while not self._stopping.is_set():
@@ -300,7 +302,7 @@ class Runner(AttemptService):
                 await self._end_calls()
                 await self._leave(lease)
 
-    async def _update(self, session: Session, lease: SessionLease) -> None:
+    async def _update(self, session: AsyncSession, lease: SessionLease) -> None:
         """Ask for the assigned tasks, start new ones, and wait until there may be more."""
         await self._raise_if_blocked()
         if self._suspicions and len(self._calls) > 1:
@@ -365,7 +367,9 @@ class Runner(AttemptService):
                 operations.release_tasks(self._pool, session=session.id, tasks=stopped)
             )
 
-    def _assign(self, session: Session, lease: SessionLease, tasks: list[AssignedTask]) -> None:
+    def _assign(
+        self, session: AsyncSession, lease: SessionLease, tasks: list[AssignedTask]
+    ) -> None:
         """Start new tasks, and stop those that were taken away."""
         tokens = {task.token for task in tasks}
         for token in self._assigned.keys() - tokens:
@@ -376,22 +380,22 @@ class Runner(AttemptService):
                 task._take_away()
         for assignment in tasks:
             if assignment.token not in self._assigned:
-                task = Task(session, lease, self._pool, assignment)
+                task = AsyncTask(session, lease, self._pool, assignment)
                 function = self._by_id.get(task.id, self._for_all)
                 assert function is not None, "the request names the tasks with functions"
                 attempt = self._start_attempt(task, function)
                 self._assigned[assignment.token] = task, attempt
 
-    def _may_be_suspect(self, held: Task) -> bool:
+    def _may_be_suspect(self, held: AsyncTask) -> bool:
         return held.failures > 0
 
-    async def _is_suspect(self, held: Task) -> bool:
+    async def _is_suspect(self, held: AsyncTask) -> bool:
         # Only at its last attempt, so that the tasks of a lost machine start again at the same time.
         shown = await self._connection.send(operations.get_task(self._pool, held.id))
         is_last = self._limits.is_last(held) or held.failures + 1 == shown.max_failures
         return is_last and shown.last_error is not None and shown.last_error.type in CRASHES
 
-    async def _failed(self, held: Task, error: Exception) -> None:
+    async def _failed(self, held: AsyncTask, error: Exception) -> None:
         self._report(held, error)
         if held.state == "free":
             self._log_failure(held, error, "its function had ended the task")
@@ -408,7 +412,7 @@ class Runner(AttemptService):
         self._log_failure(held, error, result)
         await held.release(delay=pause_ms / 1_000, error=error, final=is_last)
 
-    async def _give_up(self, held: Task, error: Exception) -> None:
+    async def _give_up(self, held: AsyncTask, error: Exception) -> None:
         """Give a task up. This needs an error, so repeat that of its last attempt."""
         failure: object = failure_of(error)
         with suppress(CoterieError):
@@ -417,7 +421,7 @@ class Runner(AttemptService):
                 failure = {"type": last.type, "message": last.message, "worker": last.worker}
         await held._end(operations.release_tasks, error=failure, final=True)
 
-    def _lost(self, held: Task, loss: LockLost) -> None:
+    def _lost(self, held: AsyncTask, loss: LockLost) -> None:
         # The loss of the session is reported once, not for each task.
         if held.session.state != "lost":
             self._report(held, loss)
@@ -433,7 +437,7 @@ class Runner(AttemptService):
             # The end of the session releases them as well.
             return
 
-    def _report(self, task: Task | None, error: Exception) -> None:
+    def _report(self, task: AsyncTask | None, error: Exception) -> None:
         if self._on_error is not None:
             loop = asyncio.get_running_loop()
             call_safely(loop, "on_error", self._on_error, task, error)

@@ -1,4 +1,4 @@
-"""The common part of `Worker`, `Runner` and `Election`: they call functions until they are stopped.
+"""The common part of `AsyncWorker`, `AsyncRunner` and `AsyncElection`: they call functions until they are stopped.
 
 Coroutine functions run in a task. Other functions run in a thread, which cannot be cancelled. Instead,
 `ensure_held()` and `token` of the function's argument raise `LockLost`.

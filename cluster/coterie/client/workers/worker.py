@@ -19,7 +19,7 @@ from functools import partial
 from typing import Any, Literal, TypeAlias
 
 from coterie.api.schema.durations import Length, roughly
-from coterie.client.jobs import Job, release_all, reserve
+from coterie.client.jobs import AsyncJob, release_all, reserve
 from coterie.client.leases.renewer import call_safely
 from coterie.client.refusals import BadRequest, TooLarge
 from coterie.client.rpc import operations
@@ -37,10 +37,10 @@ SHORT_JOB_S = 0.001
 RETRY_MS_MAX = 3_600_000
 
 Verdict: TypeAlias = Literal["release", "bury"]
-OnError: TypeAlias = Verdict | Callable[[Job, Exception], Verdict]
+OnError: TypeAlias = Verdict | Callable[[AsyncJob, Exception], Verdict]
 
 
-class Worker(AttemptService):
+class AsyncWorker(AttemptService):
     """Reserves jobs, and calls a handler with each.
 
     Examples:
@@ -58,9 +58,9 @@ class Worker(AttemptService):
         connection: Connection,
         tubes: tuple[str, ...],
         limits: AttemptLimits,
-        handle: Handler[Job],
+        handle: Handler[AsyncJob],
         on_error: OnError,
-        on_lost: Callable[[Job], object] | None,
+        on_lost: Callable[[AsyncJob], object] | None,
     ):
         if not tubes:
             raise ValueError("name at least one tube")
@@ -155,7 +155,7 @@ class Worker(AttemptService):
                     while self._free_slots() < free + limit:
                         await self._until_slots_change()
 
-    async def _succeeded(self, held: Job, result: Any) -> None:
+    async def _succeeded(self, held: AsyncJob, result: Any) -> None:
         task = asyncio.current_task()
         assert task is not None
         self._deleting.add(task)
@@ -167,7 +167,7 @@ class Worker(AttemptService):
                 # The work is done, and must not be repeated.
                 LOG.error("%s is done, but its result cannot be stored: %s", held, error)
 
-    def _ended_attempt(self, job: Job, task: asyncio.Task[None]) -> None:
+    def _ended_attempt(self, job: AsyncJob, task: asyncio.Task[None]) -> None:
         """Forget a task, and release its job if it was cancelled before it started."""
         self._deleting.discard(task)
         if task.cancelled() and job.state in {"held", "grace"}:
@@ -178,21 +178,21 @@ class Worker(AttemptService):
         # The cluster moves a job with a dead letter in time.
         return held.dead_letter is None and super()._has_failed_too_often(held)
 
-    def _may_be_suspect(self, held: Job) -> bool:
+    def _may_be_suspect(self, held: AsyncJob) -> bool:
         # Not after the first failure, if possible: most workers disappear for other reasons.
         limit = self._limits.max_failures if held.dead_letter is None else held.dead_letter["after"]
         return held.failures >= (1 if limit == 2 else 2)
 
-    async def _is_suspect(self, held: Job) -> bool:
+    async def _is_suspect(self, held: AsyncJob) -> bool:
         error = (await self._connection.call(operations.get_job(held.id))).body["last_error"]
         return error is not None and error["type"] in CRASHES
 
-    def _lost(self, held: Job, loss: LockLost) -> None:
+    def _lost(self, held: AsyncJob, loss: LockLost) -> None:
         if self._on_lost is not None:
             loop = asyncio.get_running_loop()
             call_safely(loop, f"on_lost of {held}", self._on_lost, held)
 
-    async def _failed(self, held: Job, error: Exception) -> None:
+    async def _failed(self, held: AsyncJob, error: Exception) -> None:
         verdict, letter = self._verdict(held, error), held.dead_letter
         failures, pause_ms = held.failures + 1, self._limits.retry_pause_ms(held, RETRY_MS_MAX)
         if held.state == "free":
@@ -212,7 +212,7 @@ class Worker(AttemptService):
             self._log_failure(held, error, result)
             await held.release(delay=pause_ms / 1_000, error=error)
 
-    def _verdict(self, job: Job, error: Exception) -> Verdict:
+    def _verdict(self, job: AsyncJob, error: Exception) -> Verdict:
         if isinstance(self._on_error, str):
             return self._on_error
         try:

@@ -7,11 +7,11 @@ from django.conf import settings
 from django.db import IntegrityError
 from django.http import JsonResponse
 
-from coterie import CoterieError, LockHeld, SyncClient
+from coterie import Client, CoterieError, LockHeld
 
 # Created on import, possibly before the server forks its workers. The client connects at its first
 # use, and again in a forked process. Any number of threads can use it.
-client = SyncClient(settings.COTERIE_ENDPOINTS)
+client = Client(settings.COTERIE_ENDPOINTS)
 
 
 @contextmanager

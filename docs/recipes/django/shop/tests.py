@@ -3,7 +3,7 @@
 from django.conf import settings
 from django.test import TransactionTestCase, override_settings
 
-from coterie import SyncClient
+from coterie import Client
 from shop.models import Charge, Order
 
 
@@ -24,7 +24,7 @@ class PayTest(TransactionTestCase):
         """The response is 409 with Retry-After."""
         order = Order.objects.create(cents=995)
         with (
-            SyncClient(settings.COTERIE_ENDPOINTS) as other,
+            Client(settings.COTERIE_ENDPOINTS) as other,
             other.session() as session,
             session.lock(f"orders/{order.pk}"),
         ):
