@@ -105,7 +105,7 @@ lint: $(TESTING) ## check rules and format with ruff
 	@$(BIN)/ruff check .
 	@$(BIN)/ruff format --check .
 
-SDK := $(addprefix cluster/coterie/,client django fencing.py)
+SDK := $(addprefix cluster/coterie/,client django fencing.py types.py)
 
 # Each platform has its own cache, because a change of the platform invalidates it.
 .PHONY: types types-linux types-darwin types-win32

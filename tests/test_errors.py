@@ -6,9 +6,7 @@ import copy
 
 import pytest
 
-from coterie.client.refusals import LockHeld
-from coterie.errors import CoterieError, LockLost, NoLeader, Refused, Timeout
-from coterie.fencing import TokenStale
+from coterie.errors import CoterieError, LockHeld, LockLost, NoLeader, Refused, Timeout, TokenStale
 
 ERRORS = [
     Timeout("no answer"),

@@ -19,14 +19,13 @@ from multidict import CIMultiDict
 
 from coterie import fencing
 from coterie.client.aio import AsyncClient
-from coterie.errors import Overloaded
+from coterie.errors import Overloaded, TokenStale
 from coterie.fencing import (
     Fence,
     FencingMiddleware,
     PutConflict,
     S3Store,
     Stored,
-    TokenStale,
     admit_sql,
     aiohttp_middleware,
     headers_of,

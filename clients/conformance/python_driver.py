@@ -253,7 +253,7 @@ class Driver:
 
     async def do_watch(self, id: int, command: Command) -> None:
         def report(item: Any) -> None:
-            if isinstance(item, coterie.Resync):
+            if isinstance(item, coterie.types.Resync):
                 emit(id, event="resync")
             else:
                 emit(

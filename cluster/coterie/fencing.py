@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias
 
 import msgspec
 
-from coterie.errors import Definite, Overloaded
+from coterie.errors import Overloaded, TokenStale
 
 if TYPE_CHECKING:
     from aiohttp import web
@@ -38,25 +38,6 @@ TOKEN_HEADER = "Coterie-Token"  # noqa: S105 - the name of a header
 # Methods without side effects do not need a token.
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})
 TOKEN_MAX = 2**63 - 1
-
-
-class TokenStale(Definite):
-    """The token is older than the newest known one, so the lock is no longer held. Nothing was
-    written.
-
-    Attributes:
-        newest: the newest known token; None if it is unknown.
-    """
-
-    code = "stale_token"
-    retryable = False
-
-    def __init__(self, resource: str, token: int, newest: int | None):
-        than = "there is a newer one" if newest is None else f"the newest one is {newest}"
-        super().__init__(f'"{resource}": token {token} is stale, {than}; acquire the lock again')
-        self.resource = resource
-        self.token = token
-        self.newest = newest
 
 
 class Fence:
@@ -95,7 +76,7 @@ class Fence:
             >>> fence.admit("orders", 34)
             >>> try:
             ...     fence.admit("orders", 33)
-            ... except fencing.TokenStale as refusal:
+            ... except errors.TokenStale as refusal:
             ...     refusal.newest
             34
         """

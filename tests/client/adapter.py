@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 from coterie.client.aio import AsyncClient
-from coterie.client.sync import Client
+from coterie.client.sync.client import Client
 
 # They send no requests, and are not awaited.
 MAKERS = frozenset(

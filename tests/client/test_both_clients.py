@@ -14,18 +14,18 @@ from coterie.api import limits
 from coterie.api.jobs import BuryJob, DeleteJob, ReleaseJob
 from coterie.api.schema.base import Command
 from coterie.client import aio
-from coterie.client.refusals import (
+from coterie.client.rpc.events import Event
+from coterie.errors import (
     BadRequest,
     BatchRefused,
     DuplicateKey,
     LockHeld,
+    LockLost,
     NoTicketFree,
     NotYourTurn,
     SemaphoreFull,
     SemaphoreInUse,
 )
-from coterie.client.rpc.events import Event
-from coterie.errors import LockLost
 from coterie.testing.served_node import ServedNode
 from tests.client.adapter import either_client
 

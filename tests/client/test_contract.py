@@ -16,9 +16,10 @@ import msgspec
 import pytest
 
 import coterie
-from coterie import Indefinite, Response, Result
 from coterie.api.contract import OPERATIONS
 from coterie.client.rpc import operations, responses
+from coterie.errors import Indefinite
+from coterie.types import Response, Result
 
 PACKAGE = Path(coterie.__file__).parent
 RELEASE = Path(__file__).parents[1] / "data/coterie-0.2.0-py3-none-any.whl"
@@ -91,7 +92,7 @@ def test_no_response_is_declared_again() -> None:
 
 
 def test_no_public_method_returns_an_untyped_dict() -> None:
-    classes = [getattr(coterie, name) for name in coterie.__all__ if name[0].isupper()]
+    classes = vars(coterie.types).values()
     found = [
         f"{kind.__name__}.{name}"
         for kind in filter(inspect.isclass, classes)
@@ -101,7 +102,7 @@ def test_no_public_method_returns_an_untyped_dict() -> None:
         and re.search(r"\[str, (typing.Any|object)\]", str(get_type_hints(function).get("return")))
     ]
     # A payload is any JSON value.
-    assert found == ["AsyncClaim.data", "Claim.data"]
+    assert sorted(found) == ["AsyncClaim.data", "Claim.data"]
 
 
 def test_responses_need_no_member_that_the_last_release_lacks() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 import subprocess
 import sys
@@ -11,8 +12,8 @@ import pytest
 
 import coterie
 from coterie.client.aio import AsyncClient
-from coterie.client.refusals import NotFound
 from coterie.client.rpc.requests import Request
+from coterie.errors import NotFound
 from coterie.testing.served_node import ServedNode
 from tests.docs.pages import PAGES, ROOT
 from tests.docs.test_docstrings import PUBLIC
@@ -45,7 +46,7 @@ def test_the_sdk_needs_only_aiohttp_and_msgspec() -> None:
     loaded = loaded_by("from coterie import AsyncClient, Client, LockLost, fencing")
     assert not loaded & set(NOT_OURS)
     packages = {name.split(".")[1] for name in loaded if name.startswith("coterie.")}
-    assert packages == {"api", "client", "errors", "fencing", "net", "version"}
+    assert packages == {"api", "client", "errors", "fencing", "net", "types", "version"}
 
 
 @pytest.mark.parametrize("name", coterie.__all__)
@@ -60,8 +61,8 @@ def test_other_names_raise_an_attribute_error() -> None:
         _ = coterie.nothing_like_that  # type: ignore[attr-defined]
 
 
-def test_exceptions_and_responses_do_not_load_aiohttp() -> None:
-    assert "aiohttp" not in loaded_by("from coterie import LockHeld, LockLost, LockView")
+def test_exceptions_do_not_load_aiohttp() -> None:
+    assert "aiohttp" not in loaded_by("from coterie import LockHeld, LockLost, errors")
 
 
 def test_every_class_of_the_reference_is_exported() -> None:
@@ -69,16 +70,30 @@ def test_every_class_of_the_reference_is_exported() -> None:
     classes = [
         each for each in PUBLIC if re.match(r"coterie\.(client\.(?!otel)|errors)", each.__module__)
     ]
-    assert {coterie.LockHeld, coterie.AsyncLock, coterie.Lock, coterie.LockView} <= set(classes)
-    assert [each for each in classes if getattr(coterie, each.__name__, None) is not each] == []
-    assert len(set(coterie.__all__)) == len(coterie.__all__)
+    assert {coterie.LockHeld, coterie.AsyncLock, coterie.Lock, coterie.types.LockView} <= set(
+        classes
+    )
+    for each in classes:
+        home = coterie.errors if issubclass(each, Exception) else coterie.types
+        assert getattr(home, each.__name__) is each
+
+
+def test_the_names_are_few_and_follow_httpx() -> None:
+    assert len(coterie.__all__) < 35
+    for name, each in vars(coterie.types).items():
+        if inspect.isclass(each):
+            is_async = bool(inspect.getmembers(each, inspect.iscoroutinefunction))
+            assert name.startswith("Async") == is_async, name
+            assert not name.startswith("Sync")
 
 
 def test_the_documentation_imports_only_public_names() -> None:
     files = [ROOT / "README.md", *PAGES.rglob("*.md"), *(ROOT / "docs/recipes").rglob("*.py")]
     text = "".join(file.read_text() for file in files)
     modules = set(re.findall(r"(?m)^\W*(?:from|import) (coterie[\w.]*)", text))
-    assert modules - {"coterie.fencing", "coterie.testing"} == {"coterie"}
+    assert modules - {"coterie"} <= {
+        f"coterie.{each}" for each in ("errors", "fencing", "testing", "types")
+    }
     names = set(re.findall(r"\w+", " ".join(re.findall(r"from coterie import ([\w, ]+)", text))))
     assert names <= {*coterie.__all__, "otel"}
 

@@ -11,10 +11,9 @@ from typing import Any
 
 import pytest
 
-from coterie.client.refusals import JobReserved, LockHeld, NoTicketFree, SemaphoreFull
 from coterie.client.rpc import operations
 from coterie.client.rpc.process_name import process_name
-from coterie.errors import Refused
+from coterie.errors import JobReserved, LockHeld, NoTicketFree, Refused, SemaphoreFull
 from coterie.gateway.operations.parsing import check_name
 from coterie.testing.served_node import ServedNode
 from tests.client.adapter import either_client

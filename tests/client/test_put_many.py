@@ -10,10 +10,10 @@ from uuid import UUID
 
 import pytest
 
-from coterie import PutIncomplete
 from coterie.api.batch import Batch
 from coterie.client.aio import AsyncClient
 from coterie.client.rpc import batches
+from coterie.errors import PutIncomplete
 from coterie.testing.served_node import ServedNode
 from tests.cli.running import finish
 from tests.client.adapter import either_client

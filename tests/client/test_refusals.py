@@ -6,8 +6,8 @@ import pytest
 
 from coterie import errors
 from coterie.api.problems import KINDS
-from coterie.client import refusals
 from coterie.client.rpc.retry import error_of
+from coterie.errors import refusals
 from coterie.gateway.replies import REASONS
 
 

@@ -19,13 +19,12 @@ from coterie.client.fifos import AsyncTurn
 from coterie.client.leases.held import Acquirable
 from coterie.client.leases.renewer import LeaseRenewer
 from coterie.client.locks import AsyncLocks
-from coterie.client.refusals import LockHeld
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request, new_key
 from coterie.client.rpc.retry import Policy
 from coterie.client.semaphores import AsyncUnits
 from coterie.client.session import AsyncSession
-from coterie.errors import Indefinite, LockLost
+from coterie.errors import Indefinite, LockHeld, LockLost
 from coterie.testing import VirtualCluster
 from coterie.testing.served_node import running_node
 from tests.client.proxied_node import Gate, ProxiedNode, problem

@@ -11,11 +11,10 @@ import pytest
 from aiohttp import web
 
 from coterie.client.aio import AsyncClient
-from coterie.client.refusals import LockHeld
 from coterie.client.rpc import operations, polls
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.retry import Call, Done, Endpoints, Failed, Policy, Send
-from coterie.errors import Indefinite, LockLost
+from coterie.errors import Indefinite, LockHeld, LockLost
 from coterie.testing.served_node import ServedNode
 from tests.client.adapter import either_client
 from tests.client.network import Proxy

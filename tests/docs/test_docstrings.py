@@ -19,7 +19,7 @@ import msgspec
 import pytest
 
 import coterie as package
-from coterie import testing
+from coterie import errors, testing, types
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.testing import ProcessCluster, VirtualCluster
 from tests.docs.pages import pages, text_of
@@ -75,6 +75,7 @@ def classes_in(hint: Any) -> Iterator[type]:
 
 def test_the_reference_has_every_class_that_a_user_can_reach() -> None:
     hints = [getattr(module, name) for module in (package, testing) for name in module.__all__]
+    hints += members(errors) + members(types)
     for found in filter(needs_example, PUBLIC):
         if found.__module__.startswith("coterie.client"):
             for method in methods(found) + getters(found):
@@ -89,7 +90,7 @@ def test_everything_public_has_a_docstring() -> None:
 
 @pytest.mark.parametrize("name", [name for name in WITH_EXAMPLES if name not in WITH_PROCESSES])
 def test_example(name: str, coterie: VirtualCluster) -> None:
-    names = {each: getattr(package, each) for each in package.__all__}
+    names = {each: getattr(package, each) for each in package.__all__} | vars(errors)
     names |= {"AsyncClient": coterie.async_client, "Client": coterie.client}
     names |= {"coterie": coterie, "s3": Bucket()}
 

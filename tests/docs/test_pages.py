@@ -14,8 +14,8 @@ from types import ModuleType
 import pytest
 import yaml
 
-from coterie.client.refusals import REFUSALS
 from coterie.config.settings import Config
+from coterie.errors.refusals import REFUSALS
 from tests.docs.pages import ELSEWHERE, ROOT, blocks_of, commands_of, pages, text_of
 
 DOCS = ROOT / "docs"

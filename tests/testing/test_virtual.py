@@ -15,12 +15,11 @@ import pytest
 
 from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
-from coterie.client.refusals import DuplicateKey, LockHeld
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
 from coterie.client.sync.client import Job
 from coterie.client.workers.runner import AsyncTask
-from coterie.errors import Indefinite, LockLost, Overloaded, Timeout
+from coterie.errors import DuplicateKey, Indefinite, LockHeld, LockLost, Overloaded, Timeout
 from coterie.testing import VirtualCluster
 from coterie.testing.processes import ProcessCluster
 from coterie.testing.virtual import BEGIN

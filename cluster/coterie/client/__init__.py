@@ -1,4 +1,4 @@
-"""The Python SDK. Programs import its names from `coterie`.
+"""The Python SDK. Programs import its names from `coterie` and `coterie.types`.
 
 It uses the HTTP API, and does not depend on the server. Each layer imports only those before it:
 

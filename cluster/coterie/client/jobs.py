@@ -29,7 +29,6 @@ from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject, Moment
-from coterie.client.refusals import BadRequest, GrantEnded, UpgradeNotFinished, Withdrawn
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.deletes import DeleteBatcher
@@ -52,8 +51,18 @@ from coterie.client.rpc.responses import (
     Reserved,
     TubeView,
 )
-from coterie.client.rpc.retry import ClientClosed
-from coterie.errors import CoterieError, Definite, Indefinite, RateLimited, Refused
+from coterie.errors import (
+    BadRequest,
+    ClientClosed,
+    CoterieError,
+    Definite,
+    GrantEnded,
+    PutIncomplete,
+    RateLimited,
+    Refused,
+    UpgradeNotFinished,
+    Withdrawn,
+)
 
 # Refusals that mean that the reservation has ended.
 RESERVATION_ENDED = frozenset({"stale_token", "not_reserved", "job_not_found"})
@@ -73,29 +82,6 @@ def _checked(letter: DeadLetter) -> DeadLetter:
 # After a cluster has refused the name of a worker, the client tries again after this time.
 UNNAMED_MS = 60_000
 FIRST_TOUCH_MS_MAX = 10_000
-
-
-class PutIncomplete(Indefinite):
-    """`AsyncTube.put_many` has not put all jobs.
-
-    Attributes:
-        results: for each body, in order, its job or its error. If the error is `definite`, the job was
-            not put; otherwise, it may have been.
-    """
-
-    code = "put_incomplete"
-    retryable = False
-
-    def __init__(self, results: list[JobPut | CoterieError]):
-        failed = [at for at, each in enumerate(results) if isinstance(each, CoterieError)]
-        first, error = failed[0], results[failed[0]]
-        # The jobs of a request that has failed as a whole share its error.
-        count = sum(each is error for each in results)
-        subject = (
-            f"the request for bodies[{first}:{first + count}]" if count > 1 else f"bodies[{first}]"
-        )
-        super().__init__(f"{len(failed)} of {len(results)} jobs failed; first, {subject}: {error}")
-        self.results = results
 
 
 class AsyncTube(BaseObject):

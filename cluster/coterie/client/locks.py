@@ -14,11 +14,10 @@ from coterie.client.leases.held import Grant
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import SessionLease
-from coterie.client.refusals import GrantEnded, LockHeld
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import LocksGranted, LockView
-from coterie.errors import CoterieError, Refused
+from coterie.errors import CoterieError, GrantEnded, LockHeld, Refused
 
 # How long a refusal may be delayed to find the holder.
 HOLDER_TIMEOUT_MS = 1_000

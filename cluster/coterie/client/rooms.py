@@ -14,11 +14,10 @@ import msgspec
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of, wait_ms_of
 from coterie.client.objects import BaseObject, Moment
-from coterie.client.refusals import NotYourTurn
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.responses import PlaceView, RoomSet, RoomView
-from coterie.errors import LockLost
+from coterie.errors import LockLost, NotYourTurn
 
 # Limits of the pause between two reads of the status.
 PAUSE_MS_MIN = 100

@@ -15,13 +15,12 @@ from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import LeaseRenewer, OnState, call_safely
 from coterie.client.leases.session import SessionLease
 from coterie.client.objects import BaseObject
-from coterie.client.refusals import GrantEnded
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import Default, Payload, payload_in, payload_of
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import ResourceView, TicketClaimed
-from coterie.errors import CoterieError, Refused
+from coterie.errors import CoterieError, GrantEnded, Refused
 
 # Prefix of a claimed ticket among the objects that a session holds; offered tickets do not have it.
 CLAIMED = "claimed:"

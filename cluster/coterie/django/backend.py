@@ -22,13 +22,13 @@ from django.utils.module_loading import import_string
 
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length
-from coterie.client.refusals import Forbidden, JobNotFound
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import result_of
 from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.responses import JobView, LastError
-from coterie.client.sync import Client, Job, Worker
+from coterie.client.sync.client import Client, Job, Worker
 from coterie.client.workers.attempts import MAX_FAILURES
+from coterie.errors import Forbidden, JobNotFound
 
 _PACKAGE = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
 tasks, _base, _backends, _exceptions, _signals = (

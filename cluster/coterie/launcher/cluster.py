@@ -23,7 +23,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol
 
-import coterie
 from coterie.client.aio import AsyncClient
 from coterie.client.rpc import operations
 from coterie.client.rpc.responses import ClusterView
@@ -182,7 +181,7 @@ class LocalCluster:
         environ = {
             key: value for key, value in os.environ.items() if not key.startswith("COTERIE_")
         }
-        paths = [str(Path(coterie.__file__).parents[1]), *filter(None, [environ.get("PYTHONPATH")])]
+        paths = [str(Path(__file__).parents[2]), *filter(None, [environ.get("PYTHONPATH")])]
         return environ | {"PYTHONPATH": os.pathsep.join(paths)}
 
     def prepare(self, *, log_level: str = "info") -> None:

@@ -5,7 +5,8 @@ from contextlib import contextmanager
 
 import dramatiq
 
-from coterie import Client, SemaphoreFull
+from coterie import Client
+from coterie.errors import SemaphoreFull
 
 # One client for all threads of the process.
 client = Client(os.environ["COTERIE_ENDPOINTS"])

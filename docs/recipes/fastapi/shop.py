@@ -14,16 +14,8 @@ from fastapi import Body, Depends, FastAPI, HTTPException, Request
 from fastapi.responses import HTMLResponse, JSONResponse
 
 import store
-from coterie import (
-    AsyncClient,
-    AsyncJob,
-    AsyncLock,
-    BadRequest,
-    CoterieError,
-    DuplicateKey,
-    LockHeld,
-    PassInvalid,
-)
+from coterie import AsyncClient, AsyncJob, AsyncLock, CoterieError, LockHeld
+from coterie.errors import BadRequest, DuplicateKey, PassInvalid
 
 SALE = "shop sale"
 MAILS = "shop mails"

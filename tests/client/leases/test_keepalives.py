@@ -12,9 +12,8 @@ from aiohttp import web
 from coterie.api.sessions import KEEPALIVES_MAX
 from coterie.client.aio import AsyncClient
 from coterie.client.leases.keepalives import SESSIONS_MAX, RenewedSession, renew_sessions
-from coterie.client.refusals import SessionExpired
 from coterie.client.rpc.requests import Request, Response
-from coterie.errors import Indefinite, Timeout
+from coterie.errors import Indefinite, SessionExpired, Timeout
 from coterie.testing.served_node import ServedNode
 from tests.client.network import InterceptedClient
 from tests.client.proxied_node import ProxiedNode

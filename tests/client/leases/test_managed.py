@@ -10,7 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from coterie import AsyncClient, Client, ClientClosed, LockHeld, LockLost
+from coterie import AsyncClient, Client, LockHeld, LockLost
+from coterie.errors import ClientClosed
 from coterie.testing.served_node import ServedNode
 from tests.cli.running import clean_environ
 from tests.polling import until

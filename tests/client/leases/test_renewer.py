@@ -11,8 +11,7 @@ import pytest
 
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import CancelScope, LeaseRenewer, Owner
-from coterie.client.refusals import LockHeld, SessionExpired
-from coterie.errors import LockLost, Timeout
+from coterie.errors import LockHeld, LockLost, SessionExpired, Timeout
 
 
 class RenewerSetup:

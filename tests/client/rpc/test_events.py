@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from coterie.client.aio import AsyncClient
-from coterie.client.refusals import BadRequest
 from coterie.client.rpc.events import Event, EventStream, Resync
 from coterie.client.rpc.retry import Policy
+from coterie.errors import BadRequest
 from coterie.gateway.events.matching import message
 from coterie.gateway.events.watchers import GOODBYE
 from coterie.testing.served_node import ServedNode

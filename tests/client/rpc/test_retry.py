@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coterie.client.refusals import SessionExpired
 from coterie.client.rpc.requests import Request, Response, path_of
 from coterie.client.rpc.retry import (
     OVERDUE_MS_MIN,
@@ -35,6 +34,7 @@ from coterie.errors import (
     NotSupported,
     Overloaded,
     Refused,
+    SessionExpired,
     ShuttingDown,
     Timeout,
 )

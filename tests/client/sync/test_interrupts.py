@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from coterie.client.rpc.requests import Request
-from coterie.client.sync import Client, Session, portal
+from coterie.client.sync import portal
+from coterie.client.sync.client import Client, Session
 from coterie.testing import VirtualCluster
 from tests.client.sync.interrupting import SignalError, interrupt_each_step, interrupt_step
 

@@ -20,7 +20,7 @@ import pytest
 
 from coterie.client.aio import AsyncClient
 from coterie.client.rpc.clock import now_ms
-from coterie.client.sync import Client, Session
+from coterie.client.sync.client import Client, Session
 from coterie.client.sync.portal import Portal
 from coterie.errors import LockLost
 from coterie.testing import VirtualCluster
@@ -443,7 +443,8 @@ logging.getLogger("asyncio").setLevel(logging.ERROR)
 warnings.filterwarnings("ignore", "'asyncio.*[Pp]olicy' is deprecated", DeprecationWarning)
 import uvloop
 asyncio.set_event_loop_policy(uvloop.EventLoopPolicy())
-from coterie import Definite, Client
+from coterie import Client
+from coterie.errors import Definite
 from coterie.client.rpc.retry import Policy
 for _ in range(3):
     with Client("127.0.0.1:1", policy=Policy(attempts_max=1)) as client:

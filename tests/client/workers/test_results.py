@@ -11,9 +11,9 @@ import pytest
 from coterie.api import limits
 from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
-from coterie.client.refusals import JobNotFound
 from coterie.client.rpc import polls
 from coterie.client.rpc.responses import JobView
+from coterie.errors import JobNotFound
 from coterie.testing.served_node import ServedNode
 
 

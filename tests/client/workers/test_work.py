@@ -16,13 +16,12 @@ from coterie.api.tasks import ReleaseTasks
 from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
 from coterie.client.locks import AsyncCandidacy
-from coterie.client.refusals import BadRequest
 from coterie.client.rpc import connection
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request, Response
 from coterie.client.workers import service
 from coterie.client.workers.runner import AsyncTask
-from coterie.errors import LockLost, Timeout
+from coterie.errors import BadRequest, LockLost, Timeout
 from coterie.testing.served_node import ServedNode
 from tests.client.network import InterceptedClient
 from tests.polling import until

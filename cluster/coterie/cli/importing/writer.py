@@ -19,11 +19,10 @@ import msgspec
 
 from coterie.cli.importing.items import DELAY_MS_MAX, ImportItem, NotImportable
 from coterie.client.aio import AsyncClient
-from coterie.client.refusals import BatchRefused
 from coterie.client.rpc import operations
 from coterie.client.rpc.batches import command_in_batch
 from coterie.client.rpc.requests import Operation, Request, Response
-from coterie.errors import Refused
+from coterie.errors import BatchRefused, Refused
 
 TIMEOUT_MS: Final = 60_000
 LIST_TUBE: Final = "coterie-imports"

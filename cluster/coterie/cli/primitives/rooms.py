@@ -17,9 +17,9 @@ from coterie.cli.support.verbs import (
     option,
     part,
 )
-from coterie.client.refusals import RoomNotFound
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import Request
+from coterie.errors import RoomNotFound
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient

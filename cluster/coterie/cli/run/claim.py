@@ -16,6 +16,7 @@ from coterie.client.rpc.payloads import payload_of
 
 if TYPE_CHECKING:
     from coterie.client.leases.grants import HeldBySession
+    from coterie.client.tickets import AsyncClaim
 
 EPILOG = """
 \b

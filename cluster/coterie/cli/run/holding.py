@@ -19,9 +19,8 @@ from coterie.client.aio import AsyncClient
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.lease import LeaseState
 from coterie.client.leases.renewer import OnState
-from coterie.client.refusals import Occupied
 from coterie.client.session import AsyncSession
-from coterie.errors import CoterieError, LockLost, Refused
+from coterie.errors import CoterieError, LockLost, Occupied, Refused
 from coterie.launcher.processes import Deadlines, Guarded, Stopped, exit_code_of
 
 FORWARDED = (

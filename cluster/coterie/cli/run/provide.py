@@ -32,10 +32,9 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.verbs import payload
 from coterie.client.leases.session import SESSION_ENDED
-from coterie.client.refusals import NotFound, NotIssuer, Revoked
 from coterie.client.rpc import operations
 from coterie.client.rpc.process_name import process_name
-from coterie.errors import CoterieError, Refused
+from coterie.errors import CoterieError, NotFound, NotIssuer, Refused, Revoked
 from coterie.launcher.processes import exit_code_of
 
 if TYPE_CHECKING:

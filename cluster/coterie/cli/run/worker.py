@@ -58,7 +58,7 @@ def command(
     import asyncio
 
     from coterie.client.aio import AsyncClient
-    from coterie.client.sync import Client
+    from coterie.client.sync.client import Client
 
     if concurrency is not None and not tubes:
         raise click.UsageError("--concurrency needs --tube")

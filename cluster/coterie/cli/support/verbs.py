@@ -40,11 +40,10 @@ from coterie.cli.support.options import (
 from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.session_names import add_session_names
 from coterie.cli.support.waiting import showing_wait
-from coterie.client.refusals import BatchRefused
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.requests import Operation, Request, new_key
 from coterie.client.rpc.retry import error_of
-from coterie.errors import CoterieError, RateLimited
+from coterie.errors import BatchRefused, CoterieError, RateLimited
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient

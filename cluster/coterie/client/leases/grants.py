@@ -16,11 +16,17 @@ from coterie.client.leases.local_locks import LocalHold
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
-from coterie.client.refusals import GrantEnded, LockHeld
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import RevokedGrant, SessionHold
-from coterie.client.rpc.retry import ClientClosed
-from coterie.errors import CoterieError, Indefinite, LockLost, Refused
+from coterie.errors import (
+    ClientClosed,
+    CoterieError,
+    GrantEnded,
+    Indefinite,
+    LockHeld,
+    LockLost,
+    Refused,
+)
 
 T = TypeVar("T")
 

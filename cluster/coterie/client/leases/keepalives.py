@@ -15,12 +15,11 @@ from typing import TypeAlias
 import msgspec
 
 from coterie.client.leases.renewer import LeaseRenewer
-from coterie.client.refusals import Revoked, SessionExpired
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.responses import SessionRenewed, SessionsRenewed
 from coterie.client.rpc.retry import Policy
-from coterie.errors import Indefinite, Refused
+from coterie.errors import Indefinite, Refused, Revoked, SessionExpired
 
 # Limit of one request.
 SESSIONS_MAX = 1_000

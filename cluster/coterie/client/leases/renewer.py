@@ -20,8 +20,7 @@ from typing import Any, Self, TypeAlias
 from coterie.api.schema.durations import roughly
 from coterie.client.leases.lease import Lease, LeaseState, Renewal
 from coterie.client.rpc.connection import LOG
-from coterie.client.rpc.retry import ClientClosed
-from coterie.errors import CoterieError, LockLost, Refused, Timeout
+from coterie.errors import ClientClosed, CoterieError, LockLost, Refused, Timeout
 
 # The longest time between two checks: the loop's timers stand still while the machine is suspended, and
 # Python does not report the end of a thread.

@@ -20,14 +20,19 @@ from coterie.client.leases.keepalives import KeepaliveBatcher, renew_session
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.local_locks import LocalLock
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, caller
-from coterie.client.refusals import Revoked, SessionExpired, SessionNotFound
 from coterie.client.rpc import operations
 from coterie.client.rpc.channel import Push
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.responses import RevokedGrant, SessionHold, SessionOpened, SessionView
-from coterie.client.rpc.retry import ClientClosed
-from coterie.errors import CoterieError, Refused
+from coterie.errors import (
+    ClientClosed,
+    CoterieError,
+    Refused,
+    Revoked,
+    SessionExpired,
+    SessionNotFound,
+)
 
 # Refusals that mean that the session has ended.
 SESSION_ENDED = frozenset({"session_expired", "session_not_found"})

@@ -20,7 +20,6 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from coterie.client.refusals import GrantEnded, IdempotencyKeyReused
 from coterie.client.rpc import balancer, operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.backoff import Backoff
@@ -29,17 +28,17 @@ from coterie.client.rpc.environment import endpoints_and_tls, proxy_for
 from coterie.client.rpc.events import EventStream, WatchItem
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import ApiRequest, R, Request, Response
-from coterie.client.rpc.retry import (
-    CLUSTER,
-    Call,
-    ClientClosed,
-    Endpoints,
-    Policy,
-    error_of,
-    problem_in,
-)
+from coterie.client.rpc.retry import CLUSTER, Call, Endpoints, Policy, error_of, problem_in
 from coterie.client.rpc.transport import Subscriber, Transport, read_body
-from coterie.errors import CoterieError, Indefinite, Refused, WrongCluster
+from coterie.errors import (
+    ClientClosed,
+    CoterieError,
+    GrantEnded,
+    IdempotencyKeyReused,
+    Indefinite,
+    Refused,
+    WrongCluster,
+)
 
 # `outcome` repeats an abandoned request with this wait, and pauses between two attempts.
 OUTCOME_WAIT_MS = 500

@@ -29,12 +29,6 @@ from typing import Any, Literal, Protocol, final
 
 import msgspec
 
-from coterie.client.refusals import (
-    FAILURES,
-    NODE_CODES,
-    REFUSALS,
-    IdempotencyKeyReused,
-)
 from coterie.client.rpc import operations
 from coterie.client.rpc.known_cluster import KnownCluster
 from coterie.client.rpc.requests import Request, Response, ResponseBody
@@ -42,12 +36,14 @@ from coterie.errors import (
     ConnectionLost,
     CoterieError,
     Definite,
+    IdempotencyKeyReused,
     Indefinite,
     Overloaded,
     Refused,
     Timeout,
     WrongCluster,
 )
+from coterie.errors.refusals import FAILURES, NODE_CODES, REFUSALS
 
 KEY = "Idempotency-Key"
 CLUSTER = "Coterie-Cluster"
@@ -91,13 +87,6 @@ class Policy(msgspec.Struct, frozen=True):
     pause_first_ms: int = 50
     pause_most_ms: int = 1_000
     attempts_max: int = 2**31
-
-
-class ClientClosed(RuntimeError):
-    """The client was closed."""
-
-    def __init__(self) -> None:
-        super().__init__("the client is closed")
 
 
 @final

@@ -32,7 +32,6 @@ from coterie.client.rpc.retry import (
     RESPONSE_BYTES_MAX,
     AttemptFailed,
     Call,
-    ClientClosed,
     Endpoints,
     Failed,
     FailureKind,
@@ -41,6 +40,7 @@ from coterie.client.rpc.retry import (
     Send,
     Step,
 )
+from coterie.errors import ClientClosed
 from coterie.net.keepalive import keep_alive
 
 # How long a node is asked over HTTP after a channel to it has not worked.

@@ -15,17 +15,13 @@ from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.held import Attempt
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.workers.service import Handler, Service, first_of
-from coterie.errors import CoterieError, LockLost
+from coterie.errors import CoterieError, LockLost, TooManyFailures
 
 MAX_FAILURES = 25
 # The errors of attempts whose worker has disappeared.
 CRASHES = frozenset({SESSION_EXPIRED, TIME_TO_RUN_EXCEEDED})
 # How long all slots may be taken by threads that have exceeded `max_run_time`.
 BLOCKED_S = 5.0
-
-
-class TooManyFailures(Exception):
-    """The handler was not called, because too many attempts have failed."""
 
 
 class AttemptLimits:

@@ -23,13 +23,12 @@ from coterie.api.locks import ELECTION
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.locks import AsyncCandidacy
-from coterie.client.refusals import LockHeld
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.events import Resync
 from coterie.client.session import AsyncSession
 from coterie.client.workers.service import GRACE, Handler, Service, checked, first_of
-from coterie.errors import CoterieError, LockLost, Refused
+from coterie.errors import CoterieError, LockHeld, LockLost, Refused
 
 # Pause after the session was lost, or could not be opened.
 PAUSE_MS = 500

@@ -23,16 +23,23 @@ from coterie.api.schema.durations import Length, delay_ms_of, ms_of, roughly
 from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.renewer import LeaseRenewer, call_safely
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
-from coterie.client.refusals import NotFound, PoolNotFound, Revoked
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.payloads import failure_of, payload_in
 from coterie.client.rpc.requests import ApiRequest, Operation
 from coterie.client.rpc.responses import AssignedTask, TaskToken
 from coterie.client.session import AsyncSession
-from coterie.client.workers.attempts import CRASHES, AttemptLimits, AttemptService, TooManyFailures
+from coterie.client.workers.attempts import CRASHES, AttemptLimits, AttemptService
 from coterie.client.workers.service import GRACE, Handler, checked, first_of
-from coterie.errors import CoterieError, LockLost, Refused
+from coterie.errors import (
+    CoterieError,
+    LockLost,
+    NotFound,
+    PoolNotFound,
+    Refused,
+    Revoked,
+    TooManyFailures,
+)
 
 # How long one request waits for tasks.
 WAIT_MS = 10_000

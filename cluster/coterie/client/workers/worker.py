@@ -21,13 +21,12 @@ from typing import Any, Literal, TypeAlias
 from coterie.api.schema.durations import Length, roughly
 from coterie.client.jobs import AsyncJob, release_all, reserve
 from coterie.client.leases.renewer import call_safely
-from coterie.client.refusals import BadRequest, TooLarge
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.deletes import DeleteBatcher
-from coterie.client.workers.attempts import CRASHES, AttemptLimits, AttemptService, TooManyFailures
+from coterie.client.workers.attempts import CRASHES, AttemptLimits, AttemptService
 from coterie.client.workers.service import GRACE, Handler, checked, first_of
-from coterie.errors import CoterieError, LockLost, Refused
+from coterie.errors import BadRequest, CoterieError, LockLost, Refused, TooLarge, TooManyFailures
 
 # How long one request of a worker waits for jobs. The next one may go to another node.
 RESERVE_WAIT_MS = 10_000

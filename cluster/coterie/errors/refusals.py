@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from coterie.errors import (
+from coterie.errors.base import (
     ConnectionLost,
     CoterieError,
     DiskFull,

@@ -212,3 +212,56 @@ class LockLost(Indefinite):
         self.kind = kind
         self.name = name
         self.token = token
+
+
+class PutIncomplete(Indefinite):
+    """`Tube.put_many` has not put all jobs.
+
+    Attributes:
+        results: for each body, in order, its `JobPut` or its error. If the error is `definite`, the job was
+            not put; otherwise, it may have been.
+    """
+
+    code = "put_incomplete"
+    retryable = False
+
+    def __init__(self, results: list[Any]):
+        failed = [at for at, each in enumerate(results) if isinstance(each, CoterieError)]
+        first, error = failed[0], results[failed[0]]
+        # The jobs of a request that has failed as a whole share its error.
+        count = sum(each is error for each in results)
+        subject = (
+            f"the request for bodies[{first}:{first + count}]" if count > 1 else f"bodies[{first}]"
+        )
+        super().__init__(f"{len(failed)} of {len(results)} jobs failed; first, {subject}: {error}")
+        self.results = results
+
+
+class TokenStale(Definite):
+    """The token is older than the newest known one, so the lock is no longer held. Nothing was
+    written.
+
+    Attributes:
+        newest: the newest known token; None if it is unknown.
+    """
+
+    code = "stale_token"
+    retryable = False
+
+    def __init__(self, resource: str, token: int, newest: int | None):
+        than = "there is a newer one" if newest is None else f"the newest one is {newest}"
+        super().__init__(f'"{resource}": token {token} is stale, {than}; acquire the lock again')
+        self.resource = resource
+        self.token = token
+        self.newest = newest
+
+
+class ClientClosed(RuntimeError):
+    """The client was closed."""
+
+    def __init__(self) -> None:
+        super().__init__("the client is closed")
+
+
+class TooManyFailures(Exception):
+    """The handler was not called, because too many attempts have failed."""
