@@ -12,6 +12,7 @@ from collections.abc import Hashable, Iterable, Iterator
 from itertools import islice, pairwise
 from typing import Any, TypeAlias, cast
 
+from coterie.api import fifos, limits, tasks
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.kernel.sessions import token_of
 from coterie.machine.kernel.waits import Parked
