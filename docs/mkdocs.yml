@@ -194,7 +194,6 @@ nav:
           - coterie lock: reference/cli/lock.md
           - coterie locks: reference/cli/locks.md
           - coterie members: reference/cli/members.md
-          - coterie quotas: reference/cli/quotas.md
           - coterie provide: reference/cli/provide.md
           - coterie recover: reference/cli/recover.md
           - coterie resources: reference/cli/resources.md

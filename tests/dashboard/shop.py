@@ -34,7 +34,6 @@ PAGES = {
     "cluster": "Cluster",
     "tokens": "Tokens",
     "roles": "Roles",
-    "quotas": "Quotas",
     "usage": "Usage",
 }
 """The address of every page, with its heading."""
@@ -207,4 +206,3 @@ class Shop:
         await self._call("POST resources/gpus/claim", "report-3")
         await self._call("PUT roles/mailer", rights=["use jobs/mail", "read cluster"])
         await self._call("PUT tokens/mail-1", principal="mail", roles=["mailer"], digest="0" * 64)
-        await self._call("PUT quotas/tubes%2F", limit=20)

@@ -149,7 +149,7 @@ async def test_a_missing_right_is_reported_and_logged(
     written = lines.take()
     assert len(written) == len(node.taken)
     assert {(line["principal"], line["call"], line["address"][:10]) for line in written} == {
-        ("fronts", name, "127.0.0.1:")
+        ("fronts:legacy", name, "127.0.0.1:")
     }
 
 
@@ -200,7 +200,7 @@ async def test_commands_count_for_the_principal_of_the_front(
     for guard in (None, access.with_role("admin"), access.with_token("ct_t_s")):
         with pytest.raises(Refused):
             await NodeClient(node, guard=guard).execute(PutJob("t", b""))
-    assert principals == ["", "fronts", "ann"]
+    assert principals == ["", "fronts:admin", "ann"]
 
 
 async def test_a_full_cluster_is_reported_at_once() -> None:

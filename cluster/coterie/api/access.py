@@ -35,18 +35,13 @@ from coterie.api.schema.operations import (
 
 ROLES_MAX = 10_000
 TOKENS_MAX = 100_000
-QUOTAS_MAX = 10_000
 
-JOB_BYTES: Final = "job-bytes"
-"""The kind of quotas for the size of all jobs in some tubes."""
-
-JOB_OVERHEAD_BYTES = 400
-"""Added to the size of each job for these quotas: about the memory of a job without a body."""
 
 BUILT_IN_ROLES: Final = {"admin": ("admin *",), "reader": ("read *",)}
 """Roles that exist unless they are set to other rights."""
 
-FRONTS_PRINCIPAL: Final = "fronts"
+FRONTS: Final = "fronts"
+"""The clients of fronts are one principal, whose name contains their role: `fronts:ROLE`."""
 
 CERTIFICATES: Final = "cert"
 """Comes before the name in a client certificate, like the name of an issuer before the subject of a JWT."""
@@ -59,13 +54,6 @@ Rights = Annotated[
     Meta(
         max_length=100,
         description='such as "use locks/orders" for all locks whose names begin with orders, or "read *"',
-    ),
-]
-Objects = Annotated[
-    Name,
-    Meta(
-        description='how their paths begin, such as "rooms/team-a/"; "*/team-a/" limits each kind of '
-        'objects in the same way, and "job-bytes/team-a/" the size of all jobs in such tubes'
     ),
 ]
 RoleNames = Annotated[tuple[Name, ...], Meta(max_length=100, description="names of existing roles")]
@@ -86,6 +74,18 @@ class SetRole(Command, frozen=True, tag=170):
                 le=1_000_000_000,
                 description="requests per second that each principal with this role may send to each "
                 "node, without keepalives and releases; default: no limit",
+            ),
+        ]
+        | None
+    ) = None
+    memory_limit: (
+        Annotated[
+            int,
+            Meta(
+                ge=1,
+                le=2**48,
+                description="bytes that the jobs and other objects of each principal with this role may "
+                "use; default: its fair share",
             ),
         ]
         | None
@@ -144,32 +144,13 @@ class DeleteToken(Command, frozen=True, tag=173):
         return WORK_UNKNOWN if self.revoke_sessions else 1
 
 
-class SetQuota(Command, frozen=True, tag=174):
-    """Set how many objects of a kind can exist with names that begin in the same way.
-
-    Existing objects remain, even if they are more.
-    """
-
-    verb: ClassVar[Verb] = "admin"
-
-    objects: Objects
-    limit: Annotated[int, Meta(ge=0, le=2**48, description="maximum number of objects or bytes")]
-
-
-class DeleteQuota(Command, frozen=True, tag=175):
-    """Delete a quota."""
-
-    verb: ClassVar[Verb] = "admin"
-
-    objects: Objects
-
-
 class RoleSet(Outcome, frozen=True, tag=170):
     """The role has these rights."""
 
     role: str
     rights: tuple[str, ...]
     rate: int | None = None
+    memory_limit: int | None = None
 
 
 class RoleDeleted(Outcome, frozen=True, tag=171):
@@ -219,38 +200,13 @@ class AccessTokenNotFound(NotFound, frozen=True, tag=175):
         return f'there is no token with the id "{self.id}"; GET /v1/tokens lists them'
 
 
-class QuotaSet(Outcome, frozen=True, tag=176):
-    """The quota is in force."""
-
-    objects: str
-    limit: int
-
-
-class QuotaDeleted(Outcome, frozen=True, tag=177):
-    """The quota was deleted."""
-
-    http_statuses: ClassVar[tuple[int, ...]] = (204,)
-
-    objects: str
-
-
-class QuotaNotFound(NotFound, frozen=True, tag=178):
-    """No such quota."""
-
-    code: ClassVar[str] = "quota_not_found"
-
-    objects: str
-
-    def detail(self) -> str:
-        return f'there is no quota for "{self.objects}"; GET /v1/quotas lists them'
-
-
 class RoleView(msgspec.Struct, frozen=True):
-    """A role and its rights. `rate`: requests per second, or null."""
+    """A role and its rights. `rate`: requests per second, or null. `memory_limit`: bytes, or null."""
 
     role: str
     rights: tuple[str, ...]
     rate: int | None = None
+    memory_limit: int | None = None
 
 
 class RolePage(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -273,21 +229,6 @@ class TokenPage(msgspec.Struct, frozen=True, omit_defaults=True):
     """Tokens by id; pass `next` as `after` to get the next page."""
 
     tokens: list[TokenView]
-    next: str | None = None
-
-
-class QuotaView(msgspec.Struct, frozen=True):
-    """A quota. `used`: number of such objects or bytes; if it is for each kind, of the kind with the most."""
-
-    objects: str
-    limit: int
-    used: int
-
-
-class QuotaPage(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Quotas by the objects that they limit; pass `next` as `after` to get the next page."""
-
-    quotas: list[QuotaView]
     next: str | None = None
 
 
@@ -356,14 +297,6 @@ OPERATIONS = (
     ),
     read(
         "GET /v1/tokens", TokenPage, query=(PREFIX, AFTER, LIMIT), summary="List the tokens by id."
-    ),
-    write("PUT /v1/quotas/{objects}", SetQuota, QuotaSet, QueueFull),
-    write("DELETE /v1/quotas/{objects}", DeleteQuota, QuotaDeleted, QuotaNotFound),
-    read(
-        "GET /v1/quotas",
-        QuotaPage,
-        query=(PREFIX, AFTER, LIMIT),
-        summary="List the quotas, and how much of them is used.",
     ),
     read("GET /v1/whoami", PrincipalView, summary="Show who you are, and your rights."),
     read(

@@ -233,6 +233,9 @@ ALLOWANCE_BYTES_MIN = 512 * 1024
 """A principal that has its share of the memory can still use this part of the pool for sessions, as much for
 reservations, and so on."""
 
+CEILING_ALLOWANCE_BYTES_MIN = 128 * 1024
+"""The same minimum for a principal that has reached the `memory_limit` of a role."""
+
 SHORT_ERROR_TYPE_LENGTH = 40
 """Characters that are stored of an error while the principal of the job or task has its share."""
 

@@ -369,7 +369,7 @@ class TaskJob(Body, frozen=True):
     """Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply.
 
     The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while
-    the previous job exists. A slot is also skipped if a limit or a quota refuses its job.
+    the previous job exists. A slot is also skipped if a limit refuses its job.
     """
 
     tube: Name

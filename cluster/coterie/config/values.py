@@ -11,7 +11,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
-from coterie.api.access import CERTIFICATES
+from coterie.api.access import CERTIFICATES, FRONTS
 from coterie.api.schema.durations import ms_of
 
 SECRET_LENGTH_MIN = 16
@@ -132,8 +132,8 @@ def parse_issuers(raw: object) -> Mapping[str, str]:
         try:
             if parse_name(name) in issuers or url in issuers.values():
                 raise ValueError("is named twice; name each issuer once")
-            if name == CERTIFICATES:
-                raise ValueError("has the name for client certificates; use another name")
+            if name in {CERTIFICATES, FRONTS}:
+                raise ValueError("has the name for client certificates or fronts; use another name")
             if not url or not isinstance(url, str):
                 raise ValueError(f"has no URL; {hint}")
         except ValueError as error:

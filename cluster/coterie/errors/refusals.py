@@ -717,14 +717,6 @@ class AccessTokenNotFound(NotFound):
     id: str
 
 
-class QuotaNotFound(NotFound):
-    """No such quota."""
-
-    code = "quota_not_found"
-    member_names = ("objects",)
-    objects: str
-
-
 # Refusals that a node makes by itself. Another node may have accepted the same request.
 NODE_CODES = frozenset(
     [
@@ -839,6 +831,5 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         TaskNotScheduled,
         RoleNotFound,
         AccessTokenNotFound,
-        QuotaNotFound,
     )
 }

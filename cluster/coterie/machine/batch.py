@@ -12,7 +12,6 @@ from collections.abc import Mapping
 
 from coterie.api import limits
 from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
-from coterie.api.primitives import COLLECTIONS
 from coterie.api.schema.base import Command, Outcome, QueueFull
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
@@ -45,15 +44,14 @@ class Batches:
     def execute(self, command: Batch, request_id: RequestId) -> Outcome:
         """Execute a batch."""
         core = self._core
-        core.is_in_atomic_batch = command.atomic
         try:
             return self._execute(command, request_id)
         finally:
-            core.is_in_atomic_batch, core.limited = False, core.principal
+            core.limited = core.principal
 
     def _execute(self, command: Batch, request_id: RequestId) -> Outcome:
         if command.atomic:
-            refusal = self._unfit(command) or self._refused(command) or self._beyond_quota(command)
+            refusal = self._unfit(command) or self._refused(command)
             if refusal is not None:
                 return refusal
             self._core.limited = ""
@@ -94,32 +92,4 @@ class Batches:
                     return BatchRefused(at, refusal)
         finally:
             core.headroom = 1
-        return None
-
-    def _beyond_quota(self, command: Batch) -> BatchRefused | None:
-        """Return the refusal if the new objects of a batch would together exceed a quota."""
-        core = self._core
-        if not core.quotas.names:
-            return None
-        new: dict[str, dict[str, int]] = {}
-        planned: dict[str, int] = {}
-        for at, single in enumerate(command.commands):
-            if (stores := self._checks[type(single)].stores) is not None:
-                refusal = core.quotas.refusal_to_store(*stores(single), planned)
-                if refusal is not None:
-                    return BatchRefused(at, refusal)
-            if single.texts:
-                collection = next(
-                    COLLECTIONS[kind]
-                    for kind, primitive in core.primitives.items()
-                    if type(single) in primitive.handlers
-                )
-                name = getattr(single, single.texts[0])
-                if name not in core.names[collection]:
-                    new.setdefault(collection, {}).setdefault(name, at)
-        for collection, names in new.items():
-            prefix, refusal = core.quotas.refusal(collection, names)
-            if prefix is not None and refusal is not None:
-                first = min(at for name, at in names.items() if name.startswith(prefix))
-                return BatchRefused(first, refusal)
         return None

@@ -267,21 +267,22 @@ async def test_totals_of_tubes_need_the_right_to_read_all_of_them(make_api: Make
     assert (await root.call("GET /v1/tubes?prefix=ann")).body["totals"]["jobs"] == 1
 
 
-async def test_a_team_has_a_namespace_with_a_quota(make_api: MakeApi) -> None:
-    """Whatever one team creates, another one can create its own objects."""
-    _, root = await guarded(make_api)
-    ann, bob = await client(root, "ann", "admin */ann/"), await client(root, "bob", "admin */bob/")
-    assert (await root.call("PUT /v1/quotas/*%2Fann%2F", {"limit": 2})).status == 200
-    room = {"window_size": 1, "window_interval": "1s", "active_windows": 1}
-    got = [(await ann.call(f"PUT /v1/rooms/ann%2F{number}", room)).status for number in range(4)]
-    assert got == [201, 201, 429, 429]
-    assert (await bob.call("PUT /v1/rooms/bob%2F1", room)).status == 201
-    assert (await ann.call("PUT /v1/quotas/*%2Fann%2F", {"limit": 9})).status == 403
-    quota = {"objects": "*/ann/", "limit": 2, "used": 2}
-    assert (await root.call("GET /v1/quotas")).body["quotas"] == [quota]
-    for objects in ("rooms", "*", "sessions%2Fann", "jobs%2Fann"):
-        refused = await root.call(f"PUT /v1/quotas/{objects}", {"limit": 2})
-        assert (refused.status, refused.body["field"]) == (400, "objects")
+async def test_a_team_at_its_memory_limit_can_still_work_off_its_jobs(make_api: MakeApi) -> None:
+    """Other teams are not affected."""
+    api, root = await guarded(make_api)
+    api.node.memory_pool = 10**9
+    ann, bob = await client(root, "ann", "use jobs"), await client(root, "bob", "use jobs")
+    await root.call("PUT /v1/roles/ann", {"rights": ["use jobs"], "memory_limit": 100_000})
+    put = "POST /v1/tubes/mail/jobs", {"body": "x" * 50_000}
+    got = [await ann.call(*put) for _ in range(3)]
+    assert [one.status for one in got] == [201, 201, 429]
+    assert 'memory_limit of the role "ann"' in got[2].body["detail"]
+    assert (await bob.call(*put)).status == 201
+    shares = (await ann.call("GET /v1/usage")).body["shares"]
+    assert [one["limit"] for one in shares if one["pool"] == "memory-bytes"] == [100_000]
+    [job] = (await ann.call("POST /v1/tubes/mail/reserve")).body["jobs"]
+    await ann.call(f"POST /v1/jobs/{job['job']}/delete", {"token": job["token"]})
+    assert (await ann.call(*put)).status == 201
 
 
 async def test_each_right_of_a_role_needs_a_known_kind(make_api: MakeApi) -> None:
@@ -295,7 +296,7 @@ async def test_a_token_cannot_have_the_principal_of_other_clients(make_api: Make
     """It would own their sessions. Its roles must exist."""
     _, root = await guarded(make_api)
     body = {"digest": "0" * 64, "principal": "ann", "roles": ["reader"]}
-    for principal in ("root", "fronts", "cert:ann", "k8s:ann"):
+    for principal in ("root", "fronts:old", "cert:ann", "k8s:ann"):
         got = await root.call("PUT /v1/tokens/t", body | {"principal": principal})
         assert (got.status, got.body["field"]) == (400, "principal")
     assert (await root.call("PUT /v1/tokens/root", body)).body["field"] == "id"

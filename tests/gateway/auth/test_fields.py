@@ -27,12 +27,10 @@ _SCHEDULE = "every_ms start_ms cron timezone overlap catchup_ms jitter_ms"
 
 FIELDS = {
     "admin access": {
-        "SetRole": "role rights rate",
+        "SetRole": "role rights rate memory_limit",
         "DeleteRole": "role",
         "SetToken": "id digest principal roles ttl_ms",
         "DeleteToken": "id revoke_sessions",
-        "SetQuota": "objects limit",
-        "DeleteQuota": "objects",
     },
     "use sessions": {
         "OpenSession": "nonce ttl_ms name meta sweep_ms ksuid",

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from coterie.api import limits
-from coterie.api.access import SetQuota
+from coterie.api.access import SetRole, SetToken
 from coterie.api.batch import Batch, Batched, BatchUnfit
 from coterie.api.jobs import (
     BuryJob,
@@ -212,12 +212,16 @@ class TestSchedules:
         assert [(job.body, job.group) for job in taken(drive, limit=9)] == [(b"a", "g")] * 2
         assert (drive.task().fired, drive.task().runs) == (2, [])
 
-    def test_the_job_counts_for_the_principal_and_the_quota(self, drive: WallDrive) -> None:
+    def test_the_job_counts_for_the_principal_and_its_ceiling(self, drive: WallDrive) -> None:
         drive.principal = "ann"
         drive.ask(
-            replace(every(), jobs=(("a", JobTemplate("mail")),)), SetQuota("job-bytes/m", 500)
+            replace(every(), jobs=(("a", JobTemplate("mail")),)),
+            SetToken("a", "0" * 64, "ann", ("reader",)),
         )
         drive.principal = "bob"
+        drive.one(
+            SetRole("reader", (), memory_limit=drive.machine.core.accounts.of("ann").total + 500)
+        )
         outcomes = drive.ask(RunTask("p", "a"), RunTask("p", "a"))
         assert outcomes == [TaskRan("p", "a", "started"), TaskRan("p", "a", "skipped")]
         assert drive.machine.core.accounts.of("ann").numbers["jobs"] == 1

@@ -355,22 +355,27 @@ class QueueFull(Refusal, frozen=True, tag=13):
 
 
 class MemoryShareUsed(Refusal, frozen=True, tag=184):
-    """The principal has used up its share of the memory."""
+    """The principal has used up its share of the memory, or the `memory_limit` of a role."""
 
     code: ClassVar[str] = "memory_share_exceeded"
     http_statuses: ClassVar[tuple[int, ...]] = (429,)
     retryable: ClassVar[bool] = True
-    internal: ClassVar[tuple[str, ...]] = ("principal", "used", "limit")
+    internal: ClassVar[tuple[str, ...]] = ("principal", "used", "limit", "role")
 
     principal: str
     used: int
     limit: int
+    role: str | None = None
 
     def detail(self) -> str:
+        hint = (
+            f'raise memory_limit of the role "{self.role}"'
+            if self.role
+            else "give all nodes more memory"
+        )
         return (
             f'no room in the memory share of "{self.principal}": it uses {self.used:,} of '
-            f"{self.limit:,} bytes; close its sessions, delete its jobs or other objects, or give all "
-            "nodes more memory"
+            f"{self.limit:,} bytes; close its sessions, delete its jobs or other objects, or {hint}"
         )
 
 

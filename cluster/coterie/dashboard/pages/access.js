@@ -1,4 +1,4 @@
-// Tokens, roles, quotas, and who uses how much.
+// Tokens, roles, and who uses how much.
 
 import { button } from "../actions.js";
 import { bytes, number } from "../format.js";
@@ -46,22 +46,10 @@ export async function roles(reader, { prefix, after }) {
       Role: (row) => row.role,
       Rights: (row) => listed(row.rights),
       "Requests per second": (row) => (row.rate ? number(row.rate) : "no limit"),
+      Memory: (row) => (row.memory_limit ? bytes(row.memory_limit) : "fair share"),
     }) ?? nothing("custom roles", 'coterie roles set mailer "use jobs/mail"'),
     pager(next),
     hint("The roles admin and reader always exist."),
-  ];
-}
-
-/** @type {Page} */
-export async function quotas(reader, { prefix, after }) {
-  const { rows, next } = await reader.list("/v1/quotas", { prefix, after }, (page) => page.quotas);
-  return [
-    top("Quotas"),
-    table(rows, (row) => row.objects, {
-      Objects: (row) => row.objects,
-      Used: ({ used, limit }) => meter(used / (limit || 1), `${number(used)} of ${number(limit)}`),
-    }) ?? nothing("quotas", 'coterie quotas set "*/team-a/" --limit 1000'),
-    pager(next),
   ];
 }
 
@@ -90,7 +78,7 @@ const top = (title) => [
     identity.principal && [`You are ${identity.principal}, with the rights `, listed(identity.rights)],
     filter("prefix", "Name starts with"),
   ),
-  pageTabs({ tokens: "Tokens", roles: "Roles", quotas: "Quotas", usage: "Usage" }),
+  pageTabs({ tokens: "Tokens", roles: "Roles", usage: "Usage" }),
   !identity.principal &&
     notice(
       "warning",

@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from coterie.api.access import BUILT_IN_ROLES, CERTIFICATES, FRONTS_PRINCIPAL
+from coterie.api.access import BUILT_IN_ROLES, CERTIFICATES, FRONTS
 from coterie.api.primitives import COLLECTIONS
 from coterie.api.schema.base import Verb
 from coterie.gateway.replies import Problem
@@ -129,7 +129,7 @@ class FrontPrincipal(Principal):
     """The clients of fronts. Their sessions have no mark, because older systems have other ids."""
 
     def __init__(self, role: str, rights: Iterable[str]) -> None:
-        super().__init__(FRONTS_PRINCIPAL, rights, (role,))
+        super().__init__(f"{FRONTS}:{role}", rights, (role,))
         self.mark = ""
 
     def owns(self, session: str) -> bool:

@@ -9,7 +9,7 @@ import math
 from functools import cache
 from typing import Final
 
-from coterie.api.access import FRONTS_PRINCIPAL
+from coterie.api.access import FRONTS
 from coterie.api.indirect import RetireWorker
 from coterie.gateway.auth.principals import Principal, rights_of
 from coterie.machine.primitives.access import AccessToken
@@ -58,7 +58,7 @@ class WorkerChecker:
             self._checked, self._until_s = set(), now_s + _CHECKED_S
 
     def _may_use(self, principal: str, pool: str) -> bool:
-        if principal in {EVERYBODY, ROOT, FRONTS_PRINCIPAL}:
+        if principal in {EVERYBODY, ROOT} or principal.startswith(f"{FRONTS}:"):
             return True  # Their rights are not in the state.
         access = self._node.machine.access
         if ":" in principal:

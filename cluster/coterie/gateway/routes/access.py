@@ -1,23 +1,18 @@
-"""The routes of roles, tokens and quotas."""
+"""The routes of roles and tokens."""
 
 from __future__ import annotations
 
 from coterie.api.access import (
-    FRONTS_PRINCIPAL,
-    JOB_BYTES,
     OPERATIONS,
     SHARES_SHOWN_MAX,
     DeleteToken,
     PrincipalView,
-    QuotaPage,
     RolePage,
-    SetQuota,
     SetRole,
     SetToken,
     TokenPage,
     UsageView,
 )
-from coterie.api.primitives import COLLECTIONS
 from coterie.api.schema.base import Command
 from coterie.gateway.auth.principals import KINDS
 from coterie.gateway.operations.derived import command_maker, routes
@@ -44,19 +39,6 @@ def usage(context: ReadContext, request: ParsedRequest) -> UsageView:
     return UsageView(usage.node, principal.rate, list(shares))
 
 
-def _set_quota(request: ParsedRequest) -> SetQuota:
-    objects = check_name(request.path["objects"], "objects")
-    collection, slash, _ = objects.partition("/")
-    known = ("*", *(one for kind, one in COLLECTIONS.items() if kind != "session"), JOB_BYTES)
-    if not slash or collection not in known:
-        raise bad_request(
-            "objects",
-            f'"{objects}" are unknown; expected KIND/PREFIX such as rooms/team-a/, where KIND is one '
-            f"of: {', '.join(known)}",
-        )
-    return SetQuota(objects, request.body.limit)
-
-
 def _set_role(request: ParsedRequest) -> SetRole:
     rights = request.body.rights
     for at, right in enumerate(rights):
@@ -66,7 +48,12 @@ def _set_role(request: ParsedRequest) -> SetRole:
             raise bad_request(
                 f"rights[{at}]", f'"{kind}" is unknown; use * or one of: {", ".join(KINDS)}'
             )
-    return SetRole(check_name(request.path["role"], "role"), rights, request.body.rate)
+    return SetRole(
+        check_name(request.path["role"], "role"),
+        rights,
+        request.body.rate,
+        request.body.memory_limit,
+    )
 
 
 def _delete_token(request: ParsedRequest) -> DeleteToken:
@@ -77,11 +64,11 @@ def _set_token(request: ParsedRequest) -> Command:
     for at, role in enumerate(request.body.roles):
         check_name(role, f"roles[{at}]")
     principal = request.body.principal
-    if principal in {ROOT, FRONTS_PRINCIPAL} or ":" in principal:
+    if principal == ROOT or ":" in principal:
         # The token would own the sessions of that principal, and have its name in the audit log.
         raise bad_request(
             "principal",
-            f'"{principal}" is reserved; use a name without a colon, and not {ROOT} or {FRONTS_PRINCIPAL}',
+            f'"{principal}" is reserved; use a name without a colon, and not {ROOT}',
         )
     if request.path["id"] == ROOT:
         raise bad_request("id", f'"{ROOT}" is reserved for the root token; use another id')
@@ -94,12 +81,10 @@ ROUTES = routes(
     {
         "GET /v1/roles": page_of("access.roles", RolePage),
         "GET /v1/tokens": page_of("access.tokens", TokenPage),
-        "GET /v1/quotas": page_of("access.quotas", QuotaPage),
         "GET /v1/whoami": whoami,
         "GET /v1/usage": usage,
     },
     makers={
-        "PUT /v1/quotas/{objects}": _set_quota,
         "PUT /v1/roles/{role}": _set_role,
         "PUT /v1/tokens/{id}": _set_token,
         "DELETE /v1/tokens/{id}": _delete_token,

@@ -31,7 +31,6 @@ from coterie.machine.kernel.events import PARTS, Event
 from coterie.machine.kernel.names import Sorted
 from coterie.machine.kernel.outcomes import Receivers, RequestMemory
 from coterie.machine.kernel.primitive import Grant, Primitive
-from coterie.machine.kernel.quotas import Quotas
 from coterie.machine.kernel.sessions import Revocation, Session, Sessions
 from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.kernel.tokens import Tokens
@@ -69,8 +68,6 @@ class Core:
             commands of an atomic batch are checked.
         end_budget: number of sessions and their objects that can still end in the current entry.
         names: sorted names of all objects, by collection, such as "rooms".
-        quotas: how many of them may exist.
-        is_in_atomic_batch: quotas are checked for the whole batch, not for each command.
     """
 
     def __init__(self) -> None:
@@ -97,8 +94,6 @@ class Core:
         self.tallies = Tallies()
         self.primitives: dict[str, Primitive] = {}
         self.names: dict[str, Sorted] = {}
-        self.quotas = Quotas(self.names)
-        self.is_in_atomic_batch = False
         # Kind and name of the objects whose waiters may be granted something; see `settle`.
         self._dirty: deque[tuple[str, str]] = deque()
 
@@ -122,7 +117,7 @@ class Core:
     def full(
         self, collection: str, limit: int, *new: str, principal: str | None = None, kind: str = ""
     ) -> Refusal | None:
-        """Return the refusal if objects cannot be created: a limit, a share or a quota is reached.
+        """Return the refusal if objects cannot be created: a limit or a share is reached.
 
         Args:
             collection: such as "rooms".
@@ -145,8 +140,6 @@ class Core:
                 and (no_room := self.no_room(collection, len(new), principal))
             ):
                 return no_room
-        if self.quotas.names and not self.is_in_atomic_batch:
-            return self.quotas.refusal(collection, new)[1]
         return None
 
     def too_many(self, kind: str, what: str, limit: int, total: int, more: int) -> QueueFull | None:

@@ -1,4 +1,4 @@
-"""Sorted names: listing and counting them by prefix."""
+"""Sorted names: listing them by prefix."""
 
 from __future__ import annotations
 
@@ -8,11 +8,7 @@ from typing import TypeAlias
 
 from sortedcontainers import SortedDict, SortedList
 
-from coterie.api import limits
-
 _UNUSED_MAX = 1_000
-_LAST = "\U0010ffff" * limits.NAME_BYTES_MAX
-"""Follows the rest of every name."""
 
 
 class Names:
@@ -37,15 +33,6 @@ class Names:
 
     def __contains__(self, name: str) -> bool:
         return name not in self._unused and name in self._sorted
-
-    def bisect_left(self, name: str) -> int:
-        """Return the number of smaller names, with those that have been removed recently."""
-        number: int = self._sorted.bisect_left(name)
-        return number
-
-    def removed(self, prefix: str) -> int:
-        """Return the number of names with a prefix that are still in the list. This is slow."""
-        return sum(name.startswith(prefix) for name in self._unused)
 
     def compact(self) -> None:
         """Take the removed names out of the list."""
@@ -92,22 +79,3 @@ def with_prefix(names: Sorted, prefix: str, after: str | None = None) -> Iterato
     else:
         found = names.irange(minimum=prefix)
     return takewhile(lambda name: name.startswith(prefix), found)
-
-
-def count(names: Sorted, prefix: str) -> int:
-    """Return the number of names that start with a prefix."""
-    return _about(names, prefix) - (names.removed(prefix) if isinstance(names, Names) else 0)
-
-
-def has_more(names: Sorted, prefix: str, than: int) -> bool:
-    """Return whether more names than this number start with a prefix."""
-    if _about(names, prefix) <= than:
-        return False
-    if isinstance(names, Names):
-        names.compact()
-    return _about(names, prefix) > than
-
-
-def _about(names: Sorted, prefix: str) -> int:
-    found: int = names.bisect_left(prefix + _LAST) - names.bisect_left(prefix)
-    return found

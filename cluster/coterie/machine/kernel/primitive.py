@@ -126,13 +126,10 @@ class Check(NamedTuple):
         refusal: returns the refusal that the command would get now, without changing anything. After
             None, the handler must not refuse it, whatever happens to other objects. Limits must have
             room for `Core.headroom` objects.
-        stores: returns the name of the object to which the command adds data, and the size of the data,
-            if quotas limit these bytes.
     """
 
     target: Callable[[Any], tuple[str, ...]]
     refusal: Callable[[Any], Refusal | None]
-    stores: Callable[[Any], tuple[str, int]] | None = None
 
 
 def target_in(kind: str, member: str) -> Callable[[Command], tuple[str, ...]]:

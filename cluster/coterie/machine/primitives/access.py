@@ -10,21 +10,15 @@ from sortedcontainers import SortedDict
 from coterie.api import limits
 from coterie.api.access import (
     BUILT_IN_ROLES,
-    QUOTAS_MAX,
     ROLES_MAX,
     TOKENS_MAX,
     AccessTokenNotFound,
-    DeleteQuota,
     DeleteRole,
     DeleteToken,
-    QuotaDeleted,
-    QuotaNotFound,
-    QuotaSet,
     RoleDeleted,
     RoleNotFound,
     RoleSet,
     RoleView,
-    SetQuota,
     SetRole,
     SetToken,
     TokenDeleted,
@@ -33,6 +27,7 @@ from coterie.api.access import (
 )
 from coterie.api.schema.base import Outcome, QueueFull
 from coterie.api.sessions import RevokeSessions
+from coterie.machine.kernel.accounts import Ceilings
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Handler, Primitive, Record, Table, WeightedRows
@@ -43,11 +38,7 @@ class _RoleRecord(Record):
     role: str
     rights: tuple[str, ...]
     rate: int | None = None
-
-
-class _QuotaRecord(Record):
-    objects: str
-    limit: int
+    memory_limit: int | None = None
 
 
 class AccessToken(Record):
@@ -61,18 +52,27 @@ class AccessToken(Record):
 
 
 class Roles:
-    """The rights of each role by name, and the rates of those that have one."""
+    """The rights of each role by name, and the rates and ceilings of those that have one."""
 
-    def __init__(self) -> None:
+    def __init__(self, ceilings: Ceilings) -> None:
         self.names: SortedDict[str, tuple[str, ...]] = SortedDict()
         self.rates: dict[str, int] = {}
+        self._ceilings = ceilings.by_role
 
-    def set(self, name: str, rights: tuple[str, ...], rate: int | None) -> None:
+    def set(self, role: SetRole | _RoleRecord) -> None:
         """Create or replace a role."""
-        self.names[name] = rights
+        self.delete(role.role)
+        self.names[role.role] = role.rights
+        if role.rate is not None:
+            self.rates[role.role] = role.rate
+        if role.memory_limit is not None:
+            self._ceilings[role.role] = role.memory_limit
+
+    def delete(self, name: str) -> bool:
+        """Delete a role. Return whether it existed."""
         self.rates.pop(name, None)
-        if rate is not None:
-            self.rates[name] = rate
+        self._ceilings.pop(name, None)
+        return self.names.pop(name, None) is not None
 
     def rate_of(self, roles: Iterable[str]) -> int | None:
         """Return the lowest rate of these roles; None if none has a rate."""
@@ -80,14 +80,28 @@ class Roles:
 
     def view(self, name: str, now_ms: int) -> RoleView:
         """Return a role that exists."""
-        return RoleView(name, self.names[name], self.rates.get(name))
+        return RoleView(name, self.names[name], self.rates.get(name), self._ceilings.get(name))
 
 
 class AccessTokens:
     """The tokens by id."""
 
-    def __init__(self) -> None:
+    def __init__(self, ceilings: Ceilings) -> None:
         self.names: SortedDict[str, AccessToken] = SortedDict()
+        self._ceilings = ceilings
+
+    def set(self, token: AccessToken) -> None:
+        """Create or replace a token."""
+        self.delete(token.id)
+        self.names[token.id] = token
+        self._ceilings.count_token(token.principal, token.roles, 1)
+
+    def delete(self, id: str) -> AccessToken | None:
+        """Delete a token, and return it if it existed."""
+        token: AccessToken | None = self.names.pop(id, None)
+        if token is not None:
+            self._ceilings.count_token(token.principal, token.roles, -1)
+        return token
 
     def view(self, name: str, now_ms: int) -> TokenView:
         """Return a token that exists."""
@@ -96,7 +110,7 @@ class AccessTokens:
 
 
 class Access(Primitive):
-    """All roles, tokens and quotas.
+    """All roles and tokens.
 
     Attributes:
         revision: changes with every change. It is not part of the state.
@@ -107,9 +121,8 @@ class Access(Primitive):
     def __init__(self, core: Core, revoke_sessions: Handler) -> None:
         self._core = core
         self._revoke_sessions = revoke_sessions
-        self.roles = Roles()
-        self.tokens = AccessTokens()
-        self.quotas = core.quotas
+        self.roles = Roles(core.accounts.ceilings)
+        self.tokens = AccessTokens(core.accounts.ceilings)
         self.names = self.roles.names
         self.revision = 0
         self.handlers = {
@@ -117,30 +130,25 @@ class Access(Primitive):
             DeleteRole: self.delete_role,
             SetToken: self.set_token,
             DeleteToken: self.delete_token,
-            SetQuota: self.set_quota,
-            DeleteQuota: self.delete_quota,
         }
         self.tables = (
             Table("roles", _RoleRecord, self._dump_roles, self._load_roles),
             Table("access tokens", AccessToken, self._dump_tokens, self._load_tokens),
-            Table("quotas", _QuotaRecord, self._dump_quotas, self._load_quotas),
         )
 
     def set_role(self, command: SetRole, _: RequestId) -> Outcome:
         """Create or change a role."""
         roles = self.roles.names
-        limit = ROLES_MAX
-        if command.role not in roles and len(roles) >= limit:
-            return QueueFull("roles", limit)
-        self.roles.set(command.role, command.rights, command.rate)
+        if command.role not in roles and len(roles) >= ROLES_MAX:
+            return QueueFull("roles", ROLES_MAX)
+        self.roles.set(command)
         self.revision += 1
-        return RoleSet(command.role, command.rights, command.rate)
+        return RoleSet(command.role, command.rights, command.rate, command.memory_limit)
 
     def delete_role(self, command: DeleteRole, _: RequestId) -> Outcome:
         """Delete a role."""
-        if self.roles.names.pop(command.role, None) is None:
+        if not self.roles.delete(command.role):
             return RoleNotFound(command.role)
-        self.roles.rates.pop(command.role, None)
         self.revision += 1
         return RoleDeleted(command.role)
 
@@ -150,18 +158,19 @@ class Access(Primitive):
             if role not in self.roles.names and role not in BUILT_IN_ROLES:
                 return RoleNotFound(role)
         tokens, id = self.tokens.names, command.id
-        limit = TOKENS_MAX
-        if id not in tokens and len(tokens) >= limit:
-            return QueueFull("tokens", limit)
+        if id not in tokens and len(tokens) >= TOKENS_MAX:
+            return QueueFull("tokens", TOKENS_MAX)
         ends_ms = min(self._core.wall_ms + command.ttl_ms, limits.WALL_MS_MAX)
         expires_ms = ends_ms if command.ttl_ms else None
-        tokens[id] = AccessToken(id, command.digest, command.principal, command.roles, expires_ms)
+        self.tokens.set(
+            AccessToken(id, command.digest, command.principal, command.roles, expires_ms)
+        )
         self.revision += 1
         return TokenSet(id, command.principal, command.roles, expires_ms)
 
     def delete_token(self, command: DeleteToken, request: RequestId) -> Outcome:
         """Delete a token."""
-        token = self.tokens.names.pop(command.id, None)
+        token = self.tokens.delete(command.id)
         if token is None:
             return AccessTokenNotFound(command.id)
         if command.revoke_sessions:
@@ -169,29 +178,15 @@ class Access(Primitive):
         self.revision += 1
         return TokenDeleted(command.id)
 
-    def set_quota(self, command: SetQuota, _: RequestId) -> Outcome:
-        """Create or change a quota. Objects that exist remain."""
-        quotas, limit = self.quotas, QUOTAS_MAX
-        if command.objects not in quotas.names and len(quotas.names) >= limit:
-            return QueueFull("quotas", limit)
-        quotas.set(command.objects, command.limit)
-        return QuotaSet(command.objects, command.limit)
-
-    def delete_quota(self, command: DeleteQuota, _: RequestId) -> Outcome:
-        """Delete a quota."""
-        if not self.quotas.delete(command.objects):
-            return QuotaNotFound(command.objects)
-        return QuotaDeleted(command.objects)
-
     # Snapshots.
 
     def _dump_roles(self) -> WeightedRows:
         for role, rights in self.roles.names.items():
-            yield 1 + len(rights), [role, list(rights), self.roles.rates.get(role)]
+            yield 1 + len(rights), [*msgspec.structs.astuple(self.roles.view(role, 0))]
 
     def _load_roles(self, records: Iterable[_RoleRecord], restoring: Restoring) -> None:
         for record in records:
-            self.roles.set(record.role, record.rights, record.rate)
+            self.roles.set(record)
 
     def _dump_tokens(self) -> WeightedRows:
         for token in self.tokens.names.values():
@@ -199,12 +194,4 @@ class Access(Primitive):
 
     def _load_tokens(self, records: Iterable[AccessToken], restoring: Restoring) -> None:
         for record in records:
-            self.tokens.names[record.id] = record
-
-    def _dump_quotas(self) -> WeightedRows:
-        for objects, limit in self.quotas.names.items():
-            yield 1, [objects, limit]
-
-    def _load_quotas(self, records: Iterable[_QuotaRecord], restoring: Restoring) -> None:
-        for record in records:
-            self.quotas.set(record.objects, record.limit)
+            self.tokens.set(record)

@@ -119,7 +119,7 @@ class Jobs(WallTimePrimitive):
         self.refreshers = {Reserved: self._refresh, OneReserved: self._refresh_one}
         self.timers = self.store.timers
         self.checks = {
-            PutJob: Check(self._put_target, self._refuse_put, _stores),
+            PutJob: Check(self._put_target, self._refuse_put),
             DeleteJob: Check(_job_target, self._refuse_delete),
             ReleaseJob: Check(_job_target, self._check_token),
             BuryJob: Check(_job_target, self._check_token),
@@ -563,14 +563,7 @@ class Jobs(WallTimePrimitive):
             return refusal
         # The other jobs of a batch may have the maximum size.
         more = len(command.body) + (headroom - 1) * limits.JOB_BODY_BYTES_MAX
-        if refusal := core.too_large(
-            "jobs", "bytes of jobs", limits.JOB_BYTES_MAX, store.bytes, more
-        ):
-            return refusal
-        quotas = self._core.quotas
-        if quotas.names and not self._core.is_in_atomic_batch:
-            return quotas.refusal_to_store(*_stores(command), {})
-        return None
+        return core.too_large("jobs", "bytes of jobs", limits.JOB_BYTES_MAX, store.bytes, more)
 
     def _check_touch(self, command: TouchJob) -> Refusal | None:
         if (refusal := self._check_token(command)) is not None:
@@ -612,10 +605,6 @@ class Jobs(WallTimePrimitive):
         if hold.token != token:
             return StaleToken(str(job.id), token, hold.token, "job")
         return None
-
-
-def _stores(command: PutJob) -> tuple[str, int]:
-    return command.tube, len(command.body)
 
 
 def _job_target(

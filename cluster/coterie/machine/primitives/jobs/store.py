@@ -262,9 +262,7 @@ class JobStore:
 
     def _weigh(self, job: Job, sign: int) -> None:
         """Add the size of a job to the totals, or subtract it."""
-        size = job.size
-        self.bytes += sign * size
-        self.core.quotas.store(job.tube.name, size, sign)
+        self.bytes += sign * job.size
         self.core.accounts.add(job, sign)
 
     def _forget_key(self, job: Job) -> None:
