@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Callable
 
 import pytest
@@ -304,26 +303,3 @@ async def until_connections(api: Api, count: int) -> None:
 async def until_in_progress(api: Api, count: int) -> None:
     """Wait until this number of requests is in progress."""
     await until(lambda: api.gateway.in_progress == count)
-
-
-@pytest.mark.parametrize(
-    ("request_line", "expected"),
-    [
-        ("POST /v1/sessions/1-x/keepalive", ["parse", "apply", "respond"]),
-        ("GET /v1/locks/orders", ["parse", "cluster", "respond"]),
-        ("POST /v1/locks/orders/acquire", ["respond"]),
-    ],
-)
-async def test_a_trace_is_sent_on_request(api: Api, request_line: str, expected: list[str]) -> None:
-    """For a write, a read and an invalid request. The steps add up to the total."""
-    found = []
-    for field in ("Coterie-Trace: 1\r\n", ""):
-        wire = await Wire.to(api)
-        wire.send(f"{request_line} HTTP/1.0\r\n{field}\r\n".encode())
-        steps = re.findall(r"(\w+);dur=([\d.]+)", (await wire.until_closed()).decode())
-        found.append({step: float(ms) for step, ms in steps})
-        wire.writer.close()
-    traced, plain = found
-    assert plain == {}
-    assert traced.pop("total") == pytest.approx(sum(traced.values()), abs=0.01)
-    assert [step for step in traced if step not in {"append", "sync", "commit"}] == expected

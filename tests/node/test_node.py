@@ -136,17 +136,6 @@ def test_a_follower_whose_client_waits_is_always_notified_immediately(make: Make
     assert waiting.is_over
 
 
-@pytest.mark.parametrize("asked", ["a", "b"])
-def test_a_trace_has_the_times_of_its_own_entry(make: Make, asked: str) -> None:
-    """Two messages of 2 ms each lie between the sync and the commit."""
-    nodes = make()
-    nodes.elect("a")
-    node, traces = nodes[asked], []
-    node.submit(KeepAlive(nodes.session("a")), lambda _: traces.append(node.trace()))
-    nodes.until(lambda: traces)
-    assert traces[0] == pytest.approx({"append": 0.004, "sync": 0.004, "commit": 0.0})
-
-
 def test_idle_nodes_need_no_rounds_between_heartbeats(make: Make) -> None:
     """Their timers would use more CPU time than the heartbeats."""
     nodes = make()

@@ -10,7 +10,6 @@ from functools import partial
 from http import HTTPStatus
 from typing import Final
 
-import msgspec
 import structlog
 from aiohttp import web
 
@@ -28,7 +27,6 @@ from coterie.gateway.operations.parsing import ParsedRequest, wants_cbor
 from coterie.gateway.operations.route import Backup, Gate, Lane, Route
 from coterie.gateway.replies import Problem, Response
 from coterie.net.http import SERVER, Connection, HttpError, RequestHead
-from coterie.node.pending import Reply, RequestAnswered
 from coterie.shares import is_stranger
 from coterie.storage.backups import BackupInvalid, BackupStream
 
@@ -88,8 +86,7 @@ class HttpHandler:
             context.scheduler.defer(visit, partial(visit.start, b"", None, None))
             return await visit.response
         body = await connection.read_body(request, route.body_bytes_max)
-        kind = TracedExchange if b"coterie-trace" in head.fields else HttpExchange
-        exchange = kind(context, connection, route, head, is_cbor, names, request)
+        exchange = HttpExchange(context, connection, route, head, is_cbor, names, request)
         start = partial(exchange.start, body, content_type, head.field(b"idempotency-key"))
         if connection.owner and (size := connection.head_bytes + len(body)) > LARGE_BYTES:
             if exchange.count_bytes(size):
@@ -283,33 +280,6 @@ class GateExchange(HttpExchange):
             super()._audit(status, index)
 
 
-class TracedExchange(HttpExchange):
-    """A request whose response has the duration of each step, in the header Server-Timing."""
-
-    __slots__ = ("_ends",)
-
-    def _parse(self, body: bytes, content_type: str | None) -> ParsedRequest:
-        self._ends: dict[str, float] = {}
-        return super()._parse(body, content_type)
-
-    def _enter(self, lane: Lane) -> None:
-        self._ends["parse"] = self._context.clock()
-        super()._enter(lane)
-
-    def _on_reply(self, reply: Reply) -> None:
-        has_outcome = isinstance(reply, RequestAnswered) and reply.outcome is not None
-        ages = self._context.node.trace() if has_outcome else {}
-        now = self._context.clock()
-        self._ends |= {step: now - age for step, age in ages.items()}
-        self._ends["apply" if has_outcome else "cluster"] = now
-        super()._on_reply(reply)
-
-    def _send(self, response: Response, index: int) -> None:
-        self._ends["respond"] = self._context.clock()
-        timing = ("Server-Timing", _server_timing(self._started, self._ends))
-        super()._send(msgspec.structs.replace(response, fields=(*response.fields, timing)), index)
-
-
 def _encode(context: Context, response: Response, index: int, is_cbor: bool) -> web.Response:
     """Return a response for aiohttp.
 
@@ -341,20 +311,6 @@ def _headers(context: Context, content_type: str | None, index: int) -> dict[str
         headers[replies.CLUSTER_HEADER] = cluster_id
     headers["Coterie-Index"] = str(index)
     return headers
-
-
-def _server_timing(start: float, ends: Mapping[str, float]) -> str:
-    """Return the durations of consecutive steps (W3C Server Timing).
-
-    Args:
-        start, ends: times in seconds. A step that ended before the previous one is left out.
-    """
-    metrics, before = [], start
-    for step, end in ends.items():
-        if end >= before:
-            metrics.append(f"{step};dur={(end - before) * 1000:.3f}")
-            before = end
-    return ", ".join((*metrics, f"total;dur={(before - start) * 1000:.3f}"))
 
 
 async def _read_backup(backup: BackupStream, loop: asyncio.AbstractEventLoop) -> bytes:

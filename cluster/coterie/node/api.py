@@ -99,12 +99,6 @@ class NodeApi(Protocol):
         The callback must be fast and must not raise.
         """
 
-    def trace(self) -> dict[str, float]:
-        """Return the steps of a command in order, with the seconds since each one ended.
-
-        Call it in the `on_reply` that gets the outcome.
-        """
-
     def now_ms(self) -> int:
         """Return the estimated current cluster time."""
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 import itertools
 import logging
 import random
-from collections import deque
 from collections.abc import Callable
 from typing import Any
 
@@ -108,8 +107,6 @@ class Node:
         self._notified_index = 0
         now = self._sweep_at = self._tick_at = self._status_at = clock()
         self._store_at = now + _STORE_EVERY_S
-        # For traces: (last index, start, end) of the latest syncs.
-        self._syncs: deque[tuple[int, float, float]] = deque(maxlen=settings.engine.window + 16)
         # Each start uses other ids, because the response to an old read contains an outdated index.
         request_ids = itertools.count((identity.boot << 32) + 1)
 
@@ -301,16 +298,6 @@ class Node:
         self._listeners[callback] = None
         return lambda: self._listeners.pop(callback, None)
 
-    def trace(self) -> dict[str, float]:
-        steps = {}
-        for index, began, ended in self._syncs:
-            if index >= self.machine.index:
-                steps = {"append": began, "sync": ended}
-                break
-        steps["commit"] = self.replica.applied_at
-        now = self._clock()
-        return {step: now - ended for step, ended in steps.items()}
-
     def now_ms(self) -> int:
         return max(self.machine.now_ms, self.replica.cluster_clock.guess_ms(self._clock()))
 
@@ -455,7 +442,6 @@ class Node:
         began = self._clock()
         self.engine.wait_for_disk()
         seconds = self._clock() - began
-        self._syncs.append((self.engine.last_index, began, began + seconds))
         self.counters.count_sync(seconds)
         return seconds
 

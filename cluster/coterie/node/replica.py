@@ -36,7 +36,6 @@ class Replica:
         is_member: the members in force name this node and its data folder.
         first_level: see `Members`.
         replays_to: the last entry that was in the log at the start.
-        applied_at: when the last entry was applied.
         backup_at_ms: wall time of the last backup that was sent completely.
         on_entry: called with the position and the outcomes of each applied entry.
         on_snapshot: called with the position of a snapshot that has replaced the state.
@@ -58,7 +57,6 @@ class Replica:
         self.cluster_clock = ClusterClock()
         self.digests = Digests()
         self.replays_to = 0
-        self.applied_at = clock()
         self.backup_at_ms: int | None = None
         self.on_entry: Callable[[int, Sequence[RequestOutcome]], None] = lambda index, outcomes: (
             None
@@ -126,7 +124,7 @@ class Replica:
         return self.machine.newest
 
     def apply(self, index: int, payload: bytes) -> None:
-        self.applied_at = self._clock()
+        now = self._clock()
         outcomes = self.machine.apply(index, batch.decode(payload, self.codec))
         if index <= self.replays_to:
             # The previous process has counted this entry; in the metrics, it would look like new work.
@@ -136,7 +134,7 @@ class Replica:
             self.digests.note(index, self.machine.digest)
         self._counters.entries_applied += 1
         self._counters.commands_applied += len(outcomes)
-        self.cluster_clock.see(self.applied_at, self.machine.now_ms)
+        self.cluster_clock.see(now, self.machine.now_ms)
         self.on_entry(index, outcomes)
 
     def skip(self, index: int) -> None:

@@ -235,9 +235,6 @@ class LocalNode:
         self._listeners[callback] = None
         return lambda: self._listeners.pop(callback, None)
 
-    def trace(self) -> dict[str, float]:
-        return {}
-
     def now_ms(self) -> int:
         return self._time_ms
 
