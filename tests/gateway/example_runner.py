@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 
 import yarl
 
-from coterie.gateway.openapi.example_requests import EXAMPLES
-from coterie.gateway.openapi.examples import ExampleRequest
 from tests.gateway.conftest import Api, ApiResponse
+from tests.gateway.example_requests import EXAMPLES
+from tests.gateway.examples import ExampleRequest
 
 
 class ExampleResult(NamedTuple):

@@ -10,19 +10,19 @@ import itertools
 import re
 import secrets
 from pathlib import Path
-from typing import Any
 from unittest.mock import patch
 
 import aiohttp
 import msgspec
 
-import coterie.gateway.openapi.examples
+from coterie.gateway.openapi import document
+from coterie.gateway.operations.router import Router
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api
 from tests.gateway.example_runner import run_examples
 
-FILE = Path(coterie.gateway.openapi.examples.__file__).with_name("answers.json")
+FILE = Path(document.__file__).with_name("answers.json")
 
 
 async def record() -> bytes:
@@ -36,22 +36,30 @@ async def record() -> bytes:
     settings = GatewaySettings(linger_ms=20, room_keys=(b"an example" * 4,), connections_max=100)
     gateway = Gateway(LocalNode(), settings)
     await gateway.start("127.0.0.1", 0)
-    answers: dict[str, Any] = {}
+    router = Router((route.method, route.path, route) for route in gateway.routes)
+    answers: dict[str, list[document.Example]] = {}
     try:
         async with aiohttp.ClientSession() as session:
             api = Api(gateway, None, session)
             with patch.object(secrets, "token_hex", token_hex):
-                async for _, original, got in run_examples(api):
+                async for request, _, got in run_examples(api):
                     # Examples show only JSON and events.
                     is_shown = re.search("json|event", got.headers.get("Content-Type", ""))
-                    is_document = original.target == "/openapi.json"
+                    is_document = request.target == "/openapi.json"
                     body = got.body if is_shown and not is_document else None
-                    assert original.key not in answers, f"duplicate example: {original.key}"
-                    answers[original.key] = body
+                    if (route := request.route(router)) is not None:
+                        known = answers.setdefault(route.operation, [])
+                        assert request.title not in [one.title for one in known], request
+                        known.append(
+                            document.Example(
+                                request.title, request.target, got.status, request.body, body
+                            )
+                        )
     finally:
         await gateway.stop(grace_s=0.1)
     return msgspec.json.format(msgspec.json.encode(answers), indent=1) + b"\n"
 
 
 if __name__ == "__main__":
+    FILE.write_bytes(b"{}")  # The old examples may not fit the routes.
     FILE.write_bytes(asyncio.run(record()))

@@ -26,11 +26,11 @@ import yarl
 
 from coterie import AsyncClient
 from coterie.api.contract import OPERATIONS
-from coterie.gateway.openapi.example_requests import EXAMPLES
-from coterie.gateway.openapi.examples import ExampleRequest
 from coterie.gateway.operations.router import Router
 from coterie.launcher.cluster import HOST, LocalMember
 from jepsen.progress import until
+from tests.gateway.example_requests import EXAMPLES
+from tests.gateway.examples import ExampleRequest
 from tests.integration.cluster import NAMES, Cluster, started
 from tests.integration.flooder import Flood, Run, flooder
 from tests.integration.test_memory_shares import MEMORY_MAX, peak_bytes

@@ -9,13 +9,13 @@ import pytest
 
 from coterie.api.channel import CBOR, UNIDENTIFIED_CBOR_BYTES_MAX
 from coterie.gateway.auth.principals import KINDS, Principal, Principals, root_token
-from coterie.gateway.openapi.example_requests import EXAMPLES
 from coterie.gateway.operations.route import Backup, Gate, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.wire import cbor
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, ApiResponse, MakeApi
+from tests.gateway.example_requests import EXAMPLES
 
 SECRET = b"the secret of this cluster"
 

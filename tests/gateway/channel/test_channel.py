@@ -11,12 +11,12 @@ import pytest
 from coterie.api.channel import CBOR, DRAINED, ITEMS_MAX, JSON, OPERATIONS_MAX, WATCHES_MAX
 from coterie.api.sessions import KeepAlive
 from coterie.gateway.channel import connection
-from coterie.gateway.openapi.example_requests import EXAMPLES
 from coterie.gateway.operations import scheduler
 from coterie.net.limits import BUFFERS
 from coterie.testing.local_node import LocalNode
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, MakeApi
+from tests.gateway.example_requests import EXAMPLES
 from tests.net.test_websocket import masked
 from tests.polling import until
 

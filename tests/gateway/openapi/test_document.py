@@ -14,8 +14,6 @@ import pytest
 from jsonschema import Draft202012Validator
 
 from coterie.gateway.openapi import document as openapi
-from coterie.gateway.openapi.example_requests import EXAMPLES
-from coterie.gateway.openapi.examples import ExampleRequest
 from coterie.gateway.operations.route import Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.replies import CBOR, JSON, PROBLEM_CBOR, PROBLEM_JSON
@@ -25,7 +23,9 @@ from coterie.launcher.cluster import LocalCluster, members_on_free_ports
 from coterie.telemetry.metrics import Metrics
 from tests.gateway import record_answers
 from tests.gateway.conftest import Api
+from tests.gateway.example_requests import EXAMPLES
 from tests.gateway.example_runner import run_examples
+from tests.gateway.examples import ExampleRequest
 
 ROUTES: tuple[Route, ...] = (
     *NATIVE_ROUTES,
@@ -210,7 +210,7 @@ def test_generated_clients_compile(document: Any) -> None:
 
 
 def test_every_route_has_an_example() -> None:
-    """Add the examples of new routes to cluster/coterie/gateway/openapi/example_requests.py."""
+    """Add the examples of new routes to cluster/tests/gateway/example_requests.py."""
     shown = {route.operation for request, route in _examples() if request.status < 400}
     without = [f"{route.method} {route.path}" for route in ROUTES if route.operation not in shown]
     # The examples run against a cluster, and these succeed only at empty nodes.

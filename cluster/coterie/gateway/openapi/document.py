@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from http import HTTPStatus
+from importlib import resources
 from typing import Any, Final
 from urllib.parse import parse_qs, unquote
 
@@ -18,16 +19,8 @@ from coterie.api.rooms import GateView
 from coterie.api.schema.fields import NAME_SCHEMA, SESSION_ID_SCHEMA
 from coterie.api.schema.operations import WAIT
 from coterie.gateway import replies
-from coterie.gateway.openapi.example_requests import EXAMPLES
-from coterie.gateway.openapi.examples import (
-    ExampleRequest,
-    RecordedExample,
-    recorded_responses,
-    with_responses,
-)
 from coterie.gateway.operations.parsing import KEY_LENGTH_MAX
 from coterie.gateway.operations.route import Backup, Gate, Local, Read, Route, Stream, Write
-from coterie.gateway.operations.router import Router
 from coterie.gateway.routes.batch import is_allowed
 
 _EVENTS: Final = "text/event-stream"
@@ -67,7 +60,7 @@ def document(routes: Iterable[Route], version: str) -> bytes:
     schemas, components = msgspec.json.schema_components(unique, ref_template=_REF)
     schema_of = dict(zip(unique, schemas, strict=True))
     _add_batch_commands(components, all_routes)
-    examples = _examples(all_routes)
+    examples = _examples()
     paths: dict[str, dict[str, Any]] = {}
     for route in all_routes:
         operation = _operation(route, schema_of)
@@ -146,37 +139,50 @@ def _add_batch_commands(components: dict[str, Any], routes: Iterable[Route]) -> 
     commands["items"] = {"$ref": _REF.format(name="BatchCommand")}
 
 
-def _examples(routes: tuple[Route, ...]) -> dict[str, list[RecordedExample]]:
-    """Return the examples by operation id, without those of other routes."""
-    found: dict[str, list[RecordedExample]] = {}
-    router = Router((route.method, route.path, route) for route in routes)
-    for example in with_responses(EXAMPLES, recorded_responses()):
-        if (route := example.request.route(router)) is not None:
-            found.setdefault(route.operation, []).append(example)
-    return found
+class Example(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A request and its real response, as `make generate` records them in `answers.json`.
+
+    Attributes:
+        target: path and query.
+        body, response: decoded JSON; None if there is none to show.
+    """
+
+    title: str
+    target: str
+    status: int
+    body: Any = None
+    response: Any = None
 
 
-def _add_examples(operation: dict[str, Any], route: Route, examples: list[RecordedExample]) -> None:
+def _examples() -> dict[str, list[Example]]:
+    """Return the examples by operation id."""
+    text = resources.files("coterie.gateway.openapi").joinpath("answers.json").read_bytes()
+    return msgspec.json.decode(text, type=dict[str, list[Example]])
+
+
+def _add_examples(operation: dict[str, Any], route: Route, examples: list[Example]) -> None:
     """Add the examples of bodies, responses and parameters."""
-    for request, response in examples:
+    for example in examples:
         # An invalid body is not an example of the schema.
-        is_valid = request.body is not None and request.status != HTTPStatus.BAD_REQUEST
+        is_valid = example.body is not None and example.status != HTTPStatus.BAD_REQUEST
         if is_valid and "requestBody" in operation:
             content = operation["requestBody"]["content"][replies.JSON]
-            content.setdefault("examples", {})[request.title] = {"value": request.body}
-        content = operation["responses"][str(request.status)].get("content", {})
+            content.setdefault("examples", {})[example.title] = {"value": example.body}
+        content = operation["responses"][str(example.status)].get("content", {})
         for kind in (replies.JSON, replies.PROBLEM_JSON, _EVENTS):
-            if response is not None and kind in content:
-                content[kind].setdefault("examples", {})[request.title] = {"value": response}
-    successful = [request for request, _ in examples if request.status < HTTPStatus.BAD_REQUEST]
+            if example.response is not None and kind in content:
+                content[kind].setdefault("examples", {})[example.title] = {
+                    "value": example.response
+                }
+    successful = [example for example in examples if example.status < HTTPStatus.BAD_REQUEST]
     for parameter in operation.get("parameters", ()) if successful else ():
         value = _parameter_of(route, successful[0], parameter)
         if value is not None:
             parameter["example"] = value
 
 
-def _parameter_of(route: Route, request: ExampleRequest, parameter: Mapping[str, Any]) -> object:
-    path, _, query = request.target.partition("?")
+def _parameter_of(route: Route, example: Example, parameter: Mapping[str, Any]) -> object:
+    path, _, query = example.target.partition("?")
     if parameter["in"] == "path":
         position = route.path.split("/").index(f"{{{parameter['name']}}}")
         return unquote(path.split("/")[position])

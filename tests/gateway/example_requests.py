@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from coterie.gateway.openapi.examples import ExampleRequest
+from tests.gateway.examples import ExampleRequest
 
 _SESSIONS: Final = (
     ExampleRequest(

@@ -1,6 +1,6 @@
-"""Example requests of the documentation, and their recorded responses.
+"""Example requests of the documentation.
 
-The requests are in `example_requests.py`, and the responses in `answers.json`.
+The requests are in `example_requests.py`, and `record_answers.py` records them for the OpenAPI document.
 
 A request can use values of earlier responses: `"<worker>"` in its path or body is replaced by the value
 that an earlier example kept as `worker`. The documentation shows the recorded values.
@@ -8,14 +8,10 @@ that an earlier example kept as `worker`. The documentation shows the recorded v
 
 from __future__ import annotations
 
-import contextlib
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
-from importlib import resources
-from typing import Any, Final, NamedTuple
-
-import msgspec
+from typing import Any, Final
 
 from coterie.gateway.operations.route import Route
 from coterie.gateway.operations.router import Router
@@ -47,11 +43,6 @@ class ExampleRequest:
     streams: bool = False
 
     @property
-    def key(self) -> str:
-        """Key of its response in `answers.json`."""
-        return f"{self.call}: {self.title}"
-
-    @property
     def method(self) -> str:
         return self.call.partition(" ")[0]
 
@@ -76,34 +67,6 @@ class ExampleRequest:
     def kept(self, response: Plain) -> dict[str, Plain]:
         """Return the values of the response that later examples use."""
         return {name: _at(response, path.split(".")) for name, path in self.keep.items()}
-
-
-class RecordedExample(NamedTuple):
-    """A request with all values, and the body of its response or None."""
-
-    request: ExampleRequest
-    response: Plain
-
-
-def with_responses(
-    examples: Iterable[ExampleRequest], responses: Mapping[str, Plain]
-) -> Iterator[RecordedExample]:
-    """Yield the examples that have a recorded response."""
-    kept: dict[str, Plain] = {}
-    for example in examples:
-        if example.key not in responses:
-            continue
-        response = responses[example.key]
-        with contextlib.suppress(KeyError):
-            yield RecordedExample(example.filled(kept), response)
-            kept |= example.kept(response)
-
-
-def recorded_responses() -> dict[str, Plain]:
-    """Return the recorded responses by the keys of their requests."""
-    text = resources.files("coterie.gateway.openapi").joinpath("answers.json").read_bytes()
-    responses: dict[str, Plain] = msgspec.json.decode(text)
-    return responses
 
 
 def _fill(value: Plain, kept: Mapping[str, Plain]) -> Plain:
