@@ -19,8 +19,8 @@ import click
 from coterie.cli import SECTIONS, SHORT_HELP_MAX, main
 from coterie.config.settings import DEFAULTS, REQUIRED, SETTINGS
 from coterie.config.values import Address
+from coterie.gateway import health
 from coterie.gateway.openapi import document as openapi
-from coterie.gateway.routes import health
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.telemetry.metrics import Metrics
 

@@ -27,10 +27,10 @@ from coterie.fronts.postgres import values, wire
 from coterie.fronts.postgres.sql import parse as parse_sql
 from coterie.fronts.sessionlock.errors import SqlError
 from coterie.gateway import replies
-from coterie.gateway.auth.jwts import JwtIssuers
-from coterie.gateway.auth.passes import Passes, PassInvalid
-from coterie.gateway.auth.principals import ANYBODY, Principals
 from coterie.gateway.channel import messages as items
+from coterie.gateway.credentials.jwts import JwtIssuers
+from coterie.gateway.credentials.passes import Passes, PassInvalid
+from coterie.gateway.credentials.principals import ANYBODY, Principals
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Read, ReadContext, Write
 from coterie.gateway.operations.router import Router

@@ -108,7 +108,7 @@ TABLE = (
     Row(".call_at", TIMERS, "loop.call_at(1, f)"),
     # gateway/replies/ encodes responses.
     Row("aiohttp.web.json_response", (), "from aiohttp import web\nweb.json_response({})"),
-    Row("jwt", ("gateway/auth/jwts.py", "gateway/auth/passes.py"), "import jwt"),
+    Row("jwt", ("gateway/credentials/jwts.py", "gateway/credentials/passes.py"), "import jwt"),
 )
 
 # Modules and functions whose results differ between nodes or runs.

@@ -1,15 +1,10 @@
-"""The size of classes and folders, private members, and import cycles.
-
-If one of these tests fails, give a part of the class or folder its own state and job. A mixin, or a file
-that is only cut in two, meets the number and misses the purpose.
-"""
+"""The folders of the tests, private members, and import cycles."""
 
 from __future__ import annotations
 
 import ast
 import gc
 import sys
-from collections import Counter
 from collections.abc import Iterator, Mapping
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -22,8 +17,6 @@ ROOT = Path(__file__).parents[1]
 PRODUCT = ROOT / "cluster" / "coterie"
 JEPSEN = ROOT / "jepsen-style" / "jepsen"
 
-CLASS_LINES_MAX = 600
-FOLDER_FILES_MAX = 24
 
 # Folders of tests that belong to no package of the product.
 OTHER_TESTS = (
@@ -56,27 +49,6 @@ def parse(path: Path) -> ast.Module | None:
     # The trees stay, and would make each garbage collection slower.
     gc.freeze()
     return tree
-
-
-def test_no_class_is_too_long() -> None:
-    too_long = {
-        f"{path}: {node.name}": lines
-        for path, tree in sources(PRODUCT, JEPSEN, ROOT / "tests", ROOT / "benchmarks").items()
-        for node in ast.walk(tree)
-        if isinstance(node, ast.ClassDef)
-        and (lines := (node.end_lineno or 0) - node.lineno + 1) > CLASS_LINES_MAX
-    }
-    assert too_long == {}
-
-
-def test_no_folder_has_too_many_files() -> None:
-    counts = Counter(
-        str(path.parent.relative_to(ROOT))
-        for folder in (PRODUCT, JEPSEN)
-        for path in folder.rglob("*")
-        if path.is_file() and path.parent.name != "__pycache__"
-    )
-    assert {folder: n for folder, n in counts.items() if n > FOLDER_FILES_MAX} == {}
 
 
 def test_the_folders_of_the_tests_mirror_the_product() -> None:

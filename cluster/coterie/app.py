@@ -29,8 +29,8 @@ from coterie.fronts import registry
 from coterie.fronts.shared.front import FrontContext
 from coterie.fronts.shared.node_client import NodeClient
 from coterie.gateway.auth.fronts import FrontAccess
-from coterie.gateway.auth.passes import derived_key
-from coterie.gateway.auth.principals import Principals
+from coterie.gateway.credentials.passes import derived_key
+from coterie.gateway.credentials.principals import Principals
 from coterie.gateway.gate.page import read_template
 from coterie.gateway.routes import metrics
 from coterie.gateway.server import Gateway, GatewaySettings
@@ -52,7 +52,7 @@ from coterie.telemetry import logs
 from coterie.version import __version__
 
 if TYPE_CHECKING:
-    from coterie.gateway.auth.jwts import JwtIssuers
+    from coterie.gateway.credentials.jwts import JwtIssuers
     from coterie.telemetry.otel import Exporter
 
 # Exit codes, the last three as in sysexits.h: invalid settings; unusable data folder; internal
@@ -449,7 +449,7 @@ def _jwt_issuers(config: Config) -> JwtIssuers | None:
     if config.jwt_keys is None:
         return None
     try:
-        from coterie.gateway.auth.jwts import JwtIssuers
+        from coterie.gateway.credentials.jwts import JwtIssuers
     except ImportError as error:
         hint = "in the checkout, run: pip install '.[jwt]'"
         raise ConfigError([f"jwt_issuers: needs PyJWT and cryptography; {hint}"]) from error

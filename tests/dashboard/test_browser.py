@@ -23,7 +23,7 @@ from playwright.async_api import Error, Locator, Page, Route, expect
 from coterie.api.jobs import PutJob
 from coterie.api.locks import AcquireLocks
 from coterie.client.rpc.requests import Request
-from coterie.gateway.auth.principals import Principals, root_token
+from coterie.gateway.credentials.principals import Principals, root_token
 from coterie.testing.local_node import LocalNode
 from coterie.testing.processes import ProcessCluster
 from tests.dashboard import tools

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from coterie.gateway.auth.principals import Principals
+from coterie.gateway.credentials.principals import Principals
 from coterie.gateway.routes.dashboard import FOLDER
 from tests.dashboard import tools
 from tests.dashboard.shop import PAGES

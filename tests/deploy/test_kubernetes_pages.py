@@ -19,7 +19,7 @@ import aiohttp
 import pytest
 
 from coterie import AsyncClient
-from coterie.gateway.auth.principals import root_token
+from coterie.gateway.credentials.principals import root_token
 from coterie.launcher.cluster import HOST
 from jepsen.ports import claimed_ports
 from jepsen.progress import until

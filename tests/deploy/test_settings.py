@@ -59,7 +59,7 @@ def known_metrics() -> set[str]:
     known |= {f"coterie_node_{field}_total" for field in Counters.__dataclass_fields__}
     for place in (
         "gateway/routes/metrics.py",
-        "gateway/routes/object_metrics.py",
+        "gateway/object_metrics.py",
         "telemetry/metrics.py",
     ):
         tree = ast.parse((ROOT / "cluster" / "coterie" / place).read_text(encoding="utf-8"))

@@ -27,7 +27,7 @@ from coterie.fronts.shared.front import Front
 from coterie.fronts.shared.node_client import NodeClient
 from coterie.gateway.auth.audit import SAMPLE_LINES
 from coterie.gateway.auth.fronts import FrontAccess
-from coterie.gateway.auth.principals import Principals
+from coterie.gateway.credentials.principals import Principals
 from coterie.testing.local_node import LocalNode
 from tests.fronts.asking import asking, started
 from tests.fronts.beanstalkd_client import BeanstalkClient

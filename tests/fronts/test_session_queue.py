@@ -36,7 +36,7 @@ from coterie.fronts.sessionqueue import (
     verify,
 )
 from coterie.fronts.shared.node_client import NodeClient
-from coterie.gateway.auth import passes
+from coterie.gateway.credentials import passes
 from coterie.host.clock import wall_ms
 from coterie.testing.local_node import LocalNode
 from jepsen.tools import go_programs

@@ -36,7 +36,7 @@ async def record() -> bytes:
     settings = GatewaySettings(linger_ms=20, room_keys=(b"an example" * 4,), connections_max=100)
     gateway = Gateway(LocalNode(), settings)
     await gateway.start("127.0.0.1", 0)
-    router = Router((route.method, route.path, route) for route in gateway.routes)
+    router = Router((route.method, route.path, route) for route in gateway._all_routes())
     answers: dict[str, list[document.Example]] = {}
     try:
         async with aiohttp.ClientSession() as session:

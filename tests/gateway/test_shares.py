@@ -13,8 +13,8 @@ import pytest
 from coterie.api.jobs import PutJob
 from coterie.api.sessions import KeepAlive
 from coterie.errors import ShareExceeded
-from coterie.gateway.auth.principals import Principals, root_token
 from coterie.gateway.channel.connection import ChannelExchange
+from coterie.gateway.credentials.principals import Principals, root_token
 from coterie.gateway.operations import scheduler
 from coterie.gateway.operations.scheduler import TimeShare
 from coterie.node.pending import ignore_reply

@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from coterie import AsyncClient
 from coterie.config.certificates import ApiCertificates
 from coterie.config.loading import load
-from coterie.gateway.auth.principals import Principals, root_token
+from coterie.gateway.credentials.principals import Principals, root_token
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.net.http import Connection
 from coterie.testing.local_node import LocalNode

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coterie.api.jobs import DeleteJob, PutJob, Reserved, ReserveJobs
-from coterie.gateway.routes.object_metrics import Reading, object_metrics
+from coterie.gateway.object_metrics import Reading, object_metrics
 from tests.node.nodes import Make, Nodes
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from coterie.api.rooms import SetRoom
-from coterie.gateway.auth.passes import Passes
+from coterie.gateway.credentials.passes import Passes
 from coterie.gateway.gate.keeper import Decision, Gatekeeper
 from coterie.machine.primitives.rooms.room import Room
 from tests.node.nodes import Nodes, nodes_by_hand

@@ -1866,6 +1866,9 @@ type SetRole struct {
 	// requests per second that each principal with this role may send to each node, without keepalives and
 	// releases; default: no limit
 	Rate *int64 `json:"rate,omitzero"`
+	// bytes that the jobs and other objects of each principal with this role may use; default: its fair
+	// share
+	MemoryLimit *int64 `json:"memory_limit,omitzero"`
 }
 
 // Request implements [Operation].
@@ -1965,52 +1968,6 @@ type ListTokens struct {
 // Request implements [Operation].
 func (o ListTokens) Request() (Request, *TokenPage) {
 	return Request{Method: "GET", Path: withQuery("/v1/tokens", param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(TokenPage)
-}
-
-// SetQuota is the operation PUT /v1/quotas/{objects}. Set how many objects of a kind can exist with
-// names that begin in the same way.
-//
-// Existing objects remain, even if they are more.
-type SetQuota struct {
-	Objects string `json:"-"`
-	// optional; see [Request]
-	IdempotencyKey string `json:"-"`
-	// maximum number of objects or bytes
-	Limit int64 `json:"limit"`
-}
-
-// Request implements [Operation].
-func (o SetQuota) Request() (Request, *QuotaSet) {
-	return Request{Method: "PUT", Path: "/v1/quotas/" + escape(o.Objects), IdempotencyKey: o.IdempotencyKey, Body: o}, new(QuotaSet)
-}
-
-// DeleteQuota is the operation DELETE /v1/quotas/{objects}. Delete a quota.
-type DeleteQuota struct {
-	Objects string `json:"-"`
-	// optional; see [Request]
-	IdempotencyKey string `json:"-"`
-}
-
-// Request implements [Operation].
-func (o DeleteQuota) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: "/v1/quotas/" + escape(o.Objects), IdempotencyKey: o.IdempotencyKey}, new(struct{})
-}
-
-// ListQuotas is the operation GET /v1/quotas. List the quotas, and how much of them is used.
-type ListQuotas struct {
-	// only names with this prefix
-	Prefix string `json:"-"`
-	// start after this entry: `next` of the previous page
-	After string `json:"-"`
-	// maximum number of results
-	Limit int64 `json:"-"`
-	// linearizable: reflects every acknowledged write; stale: the state of this node
-	Consistency string `json:"-"`
-}
-
-// Request implements [Operation].
-func (o ListQuotas) Request() (Request, *QuotaPage) {
-	return Request{Method: "GET", Path: withQuery("/v1/quotas", param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(QuotaPage)
 }
 
 // GetIdentity is the operation GET /v1/whoami. Show who you are, and your rights.
@@ -3299,32 +3256,6 @@ type QueueFull struct {
 	Limit int64  `json:"limit"`
 }
 
-// QuotaNotFound is a schema of the API. No such quota.
-type QuotaNotFound struct {
-	Objects string `json:"objects"`
-}
-
-// QuotaPage is a schema of the API. Quotas by the objects that they limit; pass `next` as `after` to
-// get the next page.
-type QuotaPage struct {
-	Quotas []QuotaView `json:"quotas"`
-	Next   string      `json:"next,omitzero"`
-}
-
-// QuotaSet is a schema of the API. The quota is in force.
-type QuotaSet struct {
-	Objects string `json:"objects"`
-	Limit   int64  `json:"limit"`
-}
-
-// QuotaView is a schema of the API. A quota. `used`: number of such objects or bytes; if it is for
-// each kind, of the kind with the most.
-type QuotaView struct {
-	Objects string `json:"objects"`
-	Limit   int64  `json:"limit"`
-	Used    int64  `json:"used"`
-}
-
 // Rate is a schema of the API. At most `limit` jobs are reserved in any period of `per_ms`.
 type Rate struct {
 	Limit int64 `json:"limit"`
@@ -3463,16 +3394,19 @@ type RolePage struct {
 
 // RoleSet is a schema of the API. The role has these rights.
 type RoleSet struct {
-	Role   string   `json:"role"`
-	Rights []string `json:"rights"`
-	Rate   *int64   `json:"rate"`
+	Role        string   `json:"role"`
+	Rights      []string `json:"rights"`
+	Rate        *int64   `json:"rate"`
+	MemoryLimit *int64   `json:"memory_limit"`
 }
 
 // RoleView is a schema of the API. A role and its rights. `rate`: requests per second, or null.
+// `memory_limit`: bytes, or null.
 type RoleView struct {
-	Role   string   `json:"role"`
-	Rights []string `json:"rights"`
-	Rate   *int64   `json:"rate,omitzero"`
+	Role        string   `json:"role"`
+	Rights      []string `json:"rights"`
+	Rate        *int64   `json:"rate,omitzero"`
+	MemoryLimit *int64   `json:"memory_limit,omitzero"`
 }
 
 // RoomInUse is a schema of the API. Visitors wait in the open room.
@@ -3861,7 +3795,7 @@ type TaskHistory struct {
 // `overlap` does not apply.
 //
 // The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while
-// the previous job exists. A slot is also skipped if a limit or a quota refuses its job.
+// the previous job exists. A slot is also skipped if a limit refuses its job.
 type TaskJob struct {
 	// 1..200 bytes of UTF-8 without control characters
 	Tube string `json:"tube"`
@@ -4699,6 +4633,3 @@ const ErrRoleNotFound Code = "role_not_found"
 
 // ErrAccessTokenNotFound is the code of a problem document. Its details are a [AccessTokenNotFound].
 const ErrAccessTokenNotFound Code = "access_token_not_found"
-
-// ErrQuotaNotFound is the code of a problem document. Its details are a [QuotaNotFound].
-const ErrQuotaNotFound Code = "quota_not_found"

@@ -273,10 +273,6 @@ export type RoleNotFound = {
 export type AccessTokenNotFound = {
   id: string;
 };
-/** No such quota. */
-export type QuotaNotFound = {
-  objects: string;
-};
 /** `field` is the invalid part of the request. */
 export type BadRequestReason = {
   field: string;
@@ -1548,7 +1544,7 @@ export type TaskSchedule = {
   jitter?: string;
   paused?: boolean | null;
 };
-/** Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply. The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while the previous job exists. A slot is also skipped if a limit or a quota refuses its job. */
+/** Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply. The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while the previous job exists. A slot is also skipped if a limit refuses its job. */
 export type TaskJob = {
   /** 1..200 bytes of UTF-8 without control characters */
   tube: string;
@@ -1823,23 +1819,27 @@ export type SetRole = {
   rights: Array<string>;
   /** requests per second that each principal with this role may send to each node, without keepalives and releases; default: no limit */
   rate?: number | null;
+  /** bytes that the jobs and other objects of each principal with this role may use; default: its fair share */
+  memory_limit?: number | null;
 };
 /** The role has these rights. */
 export type RoleSet = {
   role: string;
   rights: Array<string>;
   rate: number | null;
+  memory_limit: number | null;
 };
 /** Roles by name; pass `next` as `after` to get the next page. */
 export type RolePage = {
   roles: Array<RoleView>;
   next?: string | null;
 };
-/** A role and its rights. `rate`: requests per second, or null. */
+/** A role and its rights. `rate`: requests per second, or null. `memory_limit`: bytes, or null. */
 export type RoleView = {
   role: string;
   rights: Array<string>;
   rate?: number | null;
+  memory_limit?: number | null;
 };
 /** Create or replace a token, which is then `ct_<id>_<secret>`. The secret is a random text that only the client knows. `coterie tokens create` chooses it. */
 export type SetToken = {
@@ -1870,27 +1870,6 @@ export type TokenView = {
   principal: string;
   roles: Array<string>;
   expires_ms: number | null;
-};
-/** Set how many objects of a kind can exist with names that begin in the same way. Existing objects remain, even if they are more. */
-export type SetQuota = {
-  /** maximum number of objects or bytes */
-  limit: number;
-};
-/** The quota is in force. */
-export type QuotaSet = {
-  objects: string;
-  limit: number;
-};
-/** Quotas by the objects that they limit; pass `next` as `after` to get the next page. */
-export type QuotaPage = {
-  quotas: Array<QuotaView>;
-  next?: string | null;
-};
-/** A quota. `used`: number of such objects or bytes; if it is for each kind, of the kind with the most. */
-export type QuotaView = {
-  objects: string;
-  limit: number;
-  used: number;
 };
 /** Who sends the request. `principal` is empty if access control is off and there is no token. */
 export type PrincipalView = {
@@ -2696,6 +2675,8 @@ export type SetRoleCommand = {
   rights: Array<string>;
   /** requests per second that each principal with this role may send to each node, without keepalives and releases; default: no limit */
   rate?: number | null;
+  /** bytes that the jobs and other objects of each principal with this role may use; default: its fair share */
+  memory_limit?: number | null;
 };
 /** Delete a role. Tokens with this role lose its rights. */
 export type DeleteRoleCommand = {
@@ -2708,20 +2689,8 @@ export type DeleteTokenCommand = {
   id: string;
   revoke_sessions?: boolean;
 };
-/** Set how many objects of a kind can exist with names that begin in the same way. */
-export type SetQuotaCommand = {
-  call: "setQuota";
-  objects: string;
-  /** maximum number of objects or bytes */
-  limit: number;
-};
-/** Delete a quota. */
-export type DeleteQuotaCommand = {
-  call: "deleteQuota";
-  objects: string;
-};
 /** A command of a batch. Its `call` is an operation id, or method and path. */
-export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RevokeTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand | SetQuotaCommand | DeleteQuotaCommand;
+export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RevokeTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
 export type BadRequestProblem = ProblemDocument & BadRequestReason & {
   code?: "bad_request";
 };
@@ -2974,9 +2943,6 @@ export type RoleNotFoundProblem = ProblemDocument & RoleNotFound & {
 export type AccessTokenNotFoundProblem = ProblemDocument & AccessTokenNotFound & {
   code?: "access_token_not_found";
 };
-export type QuotaNotFoundProblem = ProblemDocument & QuotaNotFound & {
-  code?: "quota_not_found";
-};
 /** The problem documents, by their code. */
 export interface Problems {
   "bad_request": BadRequestProblem;
@@ -3063,7 +3029,6 @@ export interface Problems {
   "task_not_scheduled": TaskNotScheduledProblem;
   "role_not_found": RoleNotFoundProblem;
   "access_token_not_found": AccessTokenNotFoundProblem;
-  "quota_not_found": QuotaNotFoundProblem;
 }
 /** The operations. A request has the parameters of path and query, and the members of the body. */
 export interface Operations {
@@ -4105,39 +4070,6 @@ export interface Operations {
     };
     response: TokenPage;
   };
-  /** Set how many objects of a kind can exist with names that begin in the same way. */
-  setQuota: {
-    call: "PUT /v1/quotas/{objects}";
-    request: {
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      objects: string;
-    } & SetQuota;
-    response: QuotaSet;
-  };
-  /** Delete a quota. */
-  deleteQuota: {
-    call: "DELETE /v1/quotas/{objects}";
-    request: {
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      objects: string;
-    };
-    response: null;
-  };
-  /** List the quotas, and how much of them is used. */
-  listQuotas: {
-    call: "GET /v1/quotas";
-    request: {
-      /** only names with this prefix */
-      prefix?: string;
-      /** start after this entry: `next` of the previous page */
-      after?: string;
-      /** maximum number of results */
-      limit?: number;
-      /** linearizable: reflects every acknowledged write; stale: the state of this node */
-      consistency?: "linearizable" | "stale";
-    };
-    response: QuotaPage;
-  };
   /** Show who you are, and your rights. */
   getIdentity: {
     call: "GET /v1/whoami";
@@ -4423,9 +4355,6 @@ export const routes = {
   setToken: {"call": "PUT /v1/tokens/{id}"},
   deleteToken: {"call": "DELETE /v1/tokens/{id}", "query": ["revoke_sessions"]},
   listTokens: {"call": "GET /v1/tokens", "query": ["prefix", "after", "limit", "consistency"]},
-  setQuota: {"call": "PUT /v1/quotas/{objects}"},
-  deleteQuota: {"call": "DELETE /v1/quotas/{objects}"},
-  listQuotas: {"call": "GET /v1/quotas", "query": ["prefix", "after", "limit", "consistency"]},
   getIdentity: {"call": "GET /v1/whoami", "query": ["consistency"]},
   getUsage: {"call": "GET /v1/usage", "query": ["all", "consistency"]},
   runBatch: {"call": "POST /v1/batch"},

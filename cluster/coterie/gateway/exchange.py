@@ -25,10 +25,10 @@ from coterie.api.tasks import Work
 from coterie.errors import CoterieError, NoLeader, Refused
 from coterie.gateway import replies
 from coterie.gateway.auth.access import Need, check, check_command
-from coterie.gateway.auth.principals import ANYBODY, NotYetKnown, Principal
+from coterie.gateway.context import Context, Credentials
+from coterie.gateway.credentials.principals import ANYBODY, NotYetKnown, Principal
 from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_LEADER_MS, Watcher
-from coterie.gateway.operations.context import Context, Credentials
-from coterie.gateway.operations.lanes import refusal
+from coterie.gateway.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, check_key
 from coterie.gateway.operations.payloads import has_large_payloads
 from coterie.gateway.operations.route import (

@@ -13,24 +13,25 @@ from typing import TYPE_CHECKING
 import structlog
 
 from coterie.api.primitives import PRIMITIVES
+from coterie.gateway import health
 from coterie.gateway.auth.audit import AuditLog
-from coterie.gateway.auth.passes import Passes
-from coterie.gateway.auth.principals import Principals
 from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.auth.workers import WorkerChecker
 from coterie.gateway.channel.handler import ChannelHandler
+from coterie.gateway.context import Context
+from coterie.gateway.credentials.passes import Passes
+from coterie.gateway.credentials.principals import Principals
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.gate.keeper import Gatekeeper
 from coterie.gateway.gate.page import WaitingPage
-from coterie.gateway.operations.context import Context
-from coterie.gateway.operations.lanes import RequestLimits
+from coterie.gateway.lanes import RequestLimits
+from coterie.gateway.object_metrics import Reading, object_metrics
 from coterie.gateway.operations.route import Lane, Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.scheduler import Scheduler
 from coterie.gateway.operations.usage import ANONYMOUS, Usage
-from coterie.gateway.routes import batch, cluster, dashboard, explain, health, overview, watch
+from coterie.gateway.routes import batch, cluster, dashboard, explain, overview, watch
 from coterie.gateway.routes import metrics as metric_values
-from coterie.gateway.routes.object_metrics import Reading, object_metrics
 from coterie.gateway.trends import TrendStore
 from coterie.gateway.web import HttpHandler
 from coterie.host import descriptors

@@ -12,7 +12,7 @@ from operator import add
 from typing import Final
 
 from coterie.api.overview import Trends
-from coterie.gateway.routes.object_metrics import KINDS, Reading, busiest
+from coterie.gateway.object_metrics import KINDS, Reading, busiest
 from coterie.machine.kernel.tallies import Tallies
 from coterie.node.api import NodeApi
 

@@ -16,13 +16,13 @@ from aiohttp import web
 from coterie.api import channel
 from coterie.api.schema.operations import BODY_BYTES_MAX
 from coterie.gateway import replies
-from coterie.gateway.auth.principals import NotYetKnown
 from coterie.gateway.channel.handler import ChannelHandler
+from coterie.gateway.context import Context
+from coterie.gateway.credentials.principals import NotYetKnown
 from coterie.gateway.exchange import LARGE_BYTES, Exchange, wait_for_reply
 from coterie.gateway.gate.keeper import Decision
 from coterie.gateway.gate.page import cookies_of, response_of
-from coterie.gateway.operations.context import Context
-from coterie.gateway.operations.lanes import refusal
+from coterie.gateway.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, wants_cbor
 from coterie.gateway.operations.route import Backup, Gate, Lane, Route
 from coterie.gateway.replies import Problem, Response

@@ -165,7 +165,7 @@ class LocalCluster:
         """The token that may do everything; None without access control."""
         if not self._access:
             return None
-        from coterie.gateway.auth.principals import root_token  # noqa: PLC0415 - slow
+        from coterie.gateway.credentials.principals import root_token  # noqa: PLC0415 - slow
 
         return root_token((self.folder / "secret").read_bytes().strip())
 

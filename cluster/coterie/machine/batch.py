@@ -44,10 +44,11 @@ class Batches:
     def execute(self, command: Batch, request_id: RequestId) -> Outcome:
         """Execute a batch."""
         core = self._core
+        core.is_in_atomic_batch = command.atomic
         try:
             return self._execute(command, request_id)
         finally:
-            core.limited = core.principal
+            core.is_in_atomic_batch, core.limited = False, core.principal
 
     def _execute(self, command: Batch, request_id: RequestId) -> Outcome:
         if command.atomic:

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import ParamSpec, TypeVar
 
 from coterie.api.problems import KINDS
-from coterie.gateway.auth.passes import Passes
+from coterie.gateway.credentials.passes import Passes
 from coterie.gateway.operations.route import Read, Route, Write
 from coterie.gateway.replies.base import Problem, Response
 

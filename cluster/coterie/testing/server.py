@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from coterie.gateway import health
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Local, Route
 from coterie.gateway.replies.base import Response
-from coterie.gateway.routes import dashboard, health
+from coterie.gateway.routes import dashboard
 from coterie.gateway.server import Gateway
 from coterie.node.api import NodeApi
 from coterie.version import __version__

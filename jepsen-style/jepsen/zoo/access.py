@@ -8,7 +8,7 @@ from typing import Any
 from coterie.api.batch import Batch
 from coterie.gateway import exchange
 from coterie.gateway.auth import access
-from coterie.gateway.auth.principals import Principal
+from coterie.gateway.credentials.principals import Principal
 from jepsen.zoo.bug import Plant, replaced
 
 _TESTS = "tests/gateway/auth/test_access.py"

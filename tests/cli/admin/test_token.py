@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from coterie.gateway.auth.principals import Principals, root_token
+from coterie.gateway.credentials.principals import Principals, root_token
 from tests.cli.running import clean_environ, finish
 from tests.gateway.conftest import MakeApi, make_api
 

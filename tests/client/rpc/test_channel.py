@@ -16,8 +16,8 @@ from coterie.client.rpc import channel, retry
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
 from coterie.errors import ConnectionLost, LockLost, Refused, Timeout
-from coterie.gateway.auth.principals import Principals, root_token
 from coterie.gateway.channel.connection import Channel
+from coterie.gateway.credentials.principals import Principals, root_token
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy

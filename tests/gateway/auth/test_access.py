@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from coterie.api.channel import CBOR, UNIDENTIFIED_CBOR_BYTES_MAX
-from coterie.gateway.auth.principals import KINDS, Principal, Principals, root_token
+from coterie.gateway.credentials.principals import KINDS, Principal, Principals, root_token
 from coterie.gateway.operations.route import Backup, Gate, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.server import NATIVE_ROUTES

@@ -9,7 +9,7 @@ import pytest
 from coterie.errors import Overloaded, Timeout
 from coterie.gateway.auth import audit
 from coterie.gateway.auth.audit import SAMPLE_LINES
-from coterie.gateway.auth.principals import Principals, root_token
+from coterie.gateway.credentials.principals import Principals, root_token
 from tests.gateway.auth.audit_lines import AuditLines
 from tests.gateway.auth.test_access import SECRET, Caller, client, guarded
 from tests.gateway.channels import ChannelClient

@@ -15,7 +15,7 @@ from coterie.api.schema.base import Command
 from coterie.api.tasks import PutTasks
 from coterie.api.tickets import ClaimTicket
 from coterie.gateway.auth.access import check_command
-from coterie.gateway.auth.principals import Principal
+from coterie.gateway.credentials.principals import Principal
 from coterie.gateway.replies import Problem
 from coterie.machine.machine import Machine
 from coterie.testing.local_node import LocalNode

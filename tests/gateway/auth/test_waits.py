@@ -15,8 +15,8 @@ from coterie.api.contract import OPERATIONS
 from coterie.api.jobs import PutJob
 from coterie.api.locks import ReleaseLock
 from coterie.gateway.auth import waits
-from coterie.gateway.auth.principals import Principal, Principals, root_token
 from coterie.gateway.auth.waits import WaitChecker
+from coterie.gateway.credentials.principals import Principal, Principals, root_token
 from coterie.testing.local_node import LocalNode
 from tests.gateway.auth.test_access import SECRET, Caller, client, guarded
 from tests.gateway.channels import ChannelClient

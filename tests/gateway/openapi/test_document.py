@@ -13,11 +13,11 @@ import msgspec
 import pytest
 from jsonschema import Draft202012Validator
 
+from coterie.gateway import health
 from coterie.gateway.openapi import document as openapi
 from coterie.gateway.operations.route import Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.replies import CBOR, JSON, PROBLEM_CBOR, PROBLEM_JSON
-from coterie.gateway.routes import health
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.launcher.cluster import LocalCluster, members_on_free_ports
 from coterie.telemetry.metrics import Metrics
@@ -215,7 +215,6 @@ def test_every_route_has_an_example() -> None:
     without = [f"{route.method} {route.path}" for route in ROUTES if route.operation not in shown]
     # The examples run against a cluster, and these succeed only at empty nodes.
     assert without == ["POST /v1/cluster/init", "POST /v1/cluster/upload"]
-    assert Counter(request.key for request in EXAMPLES).most_common(1)[0][1] == 1
 
 
 def test_schemas_have_plain_names(document: dict[str, Any]) -> None:

@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 import pytest
 
 from coterie.api.locks import AcquireLock, AcquireLocks
-from coterie.gateway.auth.principals import Principals, root_token
+from coterie.gateway.credentials.principals import Principals, root_token
 from coterie.gateway.operations import paging
 from coterie.machine import explain
 from coterie.machine.primitives.locks import history, queries

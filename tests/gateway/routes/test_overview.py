@@ -19,7 +19,7 @@ from coterie.machine.kernel import tallies
 from coterie.testing.local_node import LocalNode
 from tests.gateway.auth.test_access import client, guarded
 from tests.gateway.conftest import Api, MakeApi
-from tests.gateway.routes.test_object_metrics import reserve, scrape
+from tests.gateway.test_object_metrics import reserve, scrape
 from tests.machine.snapshots import reloaded
 from tests.polling import until
 

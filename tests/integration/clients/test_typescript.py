@@ -18,7 +18,7 @@ import pytest
 import pytest_asyncio
 import trustme
 
-from coterie.gateway.auth.principals import root_token
+from coterie.gateway.credentials.principals import root_token
 from jepsen.tools import node_programs
 from jepsen.tools.node_programs import CLIENT
 from tests.browser import open_page

@@ -23,7 +23,7 @@ from aiohttp.test_utils import TestServer as Server
 from aiohttp.test_utils import unused_port
 from playwright.async_api import async_playwright, expect
 
-from coterie.gateway.auth.principals import Principals, root_token
+from coterie.gateway.credentials.principals import Principals, root_token
 from coterie.gateway.gate.keeper import DOWN_MS
 from coterie.testing.local_node import LocalNode
 from jepsen.tools.debian_programs import found

@@ -28,7 +28,7 @@ from coterie.config.certificates import EXPIRES_SOON_S, load_all, validity_text
 from coterie.config.settings import Config, ConfigError
 from coterie.config.values import Address
 from coterie.fronts.registry import RIGHTS
-from coterie.gateway.auth.principals import Principal
+from coterie.gateway.credentials.principals import Principal
 from coterie.host.clock import SKEW_MS_MAX, monotonic
 from coterie.node.peers import round_trip_problems
 from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk

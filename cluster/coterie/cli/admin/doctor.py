@@ -90,7 +90,7 @@ def command(
             _show(findings, output)
             exit_with(exits.USAGE)
         if config.access and "COTERIE_ACCESS_TOKEN_FILE" not in os.environ:
-            from coterie.gateway.auth.principals import root_token
+            from coterie.gateway.credentials.principals import root_token
 
             os.environ.setdefault("COTERIE_ACCESS_TOKEN", root_token(config.secret[0].encode()))
         findings += [Finding("settings", "warning", warning) for warning in config.warnings] or [

@@ -24,7 +24,7 @@ def command(file: Path | None) -> None:
     It is derived from the secret of the cluster. It is stored nowhere, and changes with the secret.
     """
     from coterie.config.values import parse_keys, read_secrets
-    from coterie.gateway.auth.principals import root_token
+    from coterie.gateway.credentials.principals import root_token
 
     try:
         secrets = (

@@ -1,1 +1,1 @@
-"""Credentials: access tokens, JWTs, and the passes of waiting rooms."""
+"""Authorization: the rights that requests, waits and workers need, and the audit log."""

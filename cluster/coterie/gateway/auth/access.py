@@ -21,7 +21,7 @@ from coterie.api.schema.base import Command
 from coterie.api.semaphores import ReleaseSemaphore
 from coterie.api.tasks import JobTemplate, LeavePool, PutTasks, RunTask, tubes_of
 from coterie.api.tickets import DrainTicket, ReleaseTicket, RevokeTicket
-from coterie.gateway.auth.principals import KIND_OF, KINDS, NotYetKnown, Principal
+from coterie.gateway.credentials.principals import KIND_OF, KINDS, NotYetKnown, Principal
 from coterie.gateway.operations.parsing import ParsedRequest, check_id
 from coterie.gateway.operations.route import Backup, Local, Route
 from coterie.gateway.replies import Problem

@@ -11,7 +11,7 @@ from coterie.api.batch import Batch, Batched
 from coterie.api.contract import COMMANDS
 from coterie.api.schema.base import Command, Outcome, Refusal
 from coterie.gateway.auth.access import Need
-from coterie.gateway.auth.principals import Principal
+from coterie.gateway.credentials.principals import Principal
 from coterie.telemetry import logs
 
 SAMPLE_S: Final = 10.0

@@ -13,14 +13,14 @@ from coterie.errors import CoterieError, Refused
 from coterie.gateway import replies
 from coterie.gateway.auth.access import Need, check_command, require
 from coterie.gateway.auth.audit import AuditLog
-from coterie.gateway.auth.principals import (
+from coterie.gateway.auth.waits import WaitChecker
+from coterie.gateway.credentials.principals import (
     ANYBODY,
     FrontPrincipal,
     Principal,
     Principals,
     rights_of,
 )
-from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.replies import ABANDONED_STATUS, Problem
 from coterie.machine.primitives.access import Access
 from coterie.net.senders import SENDER

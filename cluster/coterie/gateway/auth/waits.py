@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from coterie.gateway.auth.principals import Principal, Principals
+from coterie.gateway.credentials.principals import Principal, Principals
 from coterie.host.clock import monotonic, wall_ms
 from coterie.node.api import NodeApi
 

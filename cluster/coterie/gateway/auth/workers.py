@@ -11,7 +11,7 @@ from typing import Final
 
 from coterie.api.access import FRONTS
 from coterie.api.indirect import RetireWorker
-from coterie.gateway.auth.principals import Principal, rights_of
+from coterie.gateway.credentials.principals import Principal, rights_of
 from coterie.machine.primitives.access import AccessToken
 from coterie.node.api import NodeApi
 from coterie.shares import EVERYBODY, ROOT

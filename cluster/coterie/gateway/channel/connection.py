@@ -27,8 +27,8 @@ from coterie.gateway import replies
 from coterie.gateway.channel import messages
 from coterie.gateway.channel.messages import Item
 from coterie.gateway.channel.pushes import SessionPushes
+from coterie.gateway.context import Context, Credentials
 from coterie.gateway.exchange import LARGE_BYTES, Exchange
-from coterie.gateway.operations.context import Context, Credentials
 from coterie.gateway.operations.parsing import bad_request
 from coterie.gateway.operations.route import Route, Stream
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response

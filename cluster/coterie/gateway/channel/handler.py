@@ -10,7 +10,7 @@ from aiohttp import HttpVersion11, web
 from coterie.api.channel import CBOR, JSON, NodeDraining
 from coterie.gateway.channel.connection import Channel
 from coterie.gateway.channel.pushes import SessionPushes
-from coterie.gateway.operations.context import Context
+from coterie.gateway.context import Context
 from coterie.gateway.operations.parsing import bad_request
 from coterie.gateway.operations.scheduler import TimeShare
 from coterie.gateway.replies import CLUSTER_HEADER, Problem

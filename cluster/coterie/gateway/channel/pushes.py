@@ -14,8 +14,8 @@ from sortedcontainers import SortedList
 
 from coterie.api.channel import SESSIONS_MAX, SessionExpiring
 from coterie.api.primitives import HELD_KINDS
+from coterie.gateway.context import Context, Credentials
 from coterie.gateway.events.matching import event_fields
-from coterie.gateway.operations.context import Context, Credentials
 from coterie.machine.kernel.events import Event
 from coterie.net.http import Connection
 

@@ -14,7 +14,7 @@ from typing import Final, Generic, NamedTuple, TypeVar
 import msgspec
 
 from coterie.api.watch import END
-from coterie.gateway.auth.principals import Principal
+from coterie.gateway.credentials.principals import Principal
 from coterie.machine.kernel.events import Event, path_of
 
 W = TypeVar("W")

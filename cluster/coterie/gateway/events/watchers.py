@@ -23,7 +23,7 @@ from coterie.gateway.events.matching import (
     event_message,
     message,
 )
-from coterie.gateway.operations.lanes import refusal
+from coterie.gateway.lanes import refusal
 from coterie.gateway.replies import Problem
 from coterie.machine.kernel.events import Event, EventLog
 from coterie.node.api import NodeApi

@@ -25,7 +25,7 @@ from coterie.api.rooms import (
 )
 from coterie.api.schema.base import Command, Outcome
 from coterie.errors import CoterieError, NoLeader
-from coterie.gateway.auth.passes import Admission, Passes
+from coterie.gateway.credentials.passes import Admission, Passes
 from coterie.gateway.replies.derived import problem_of
 from coterie.machine.primitives.rooms.room import Room
 from coterie.node.api import NodeApi

@@ -1,1 +1,1 @@
-"""What all routes share: routing, parsing, paging and admission."""
+"""What all routes share: routing, parsing and paging."""

@@ -17,7 +17,7 @@ import msgspec
 from coterie.api.limits import NAME_BYTES_MAX, SESSION_ID_LENGTH_MAX, WAIT_MS_MAX, WALL_MS_MAX
 from coterie.api.schema import durations
 from coterie.api.schema.operations import Body, Query
-from coterie.gateway.auth.principals import ANYBODY, Principal
+from coterie.gateway.credentials.principals import ANYBODY, Principal
 from coterie.gateway.replies import JSON, Problem
 from coterie.wire import cbor
 

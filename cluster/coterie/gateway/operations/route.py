@@ -17,7 +17,7 @@ import msgspec
 from coterie.api.rooms import Pass
 from coterie.api.schema.base import Command, Verb
 from coterie.api.schema.operations import BODY_BYTES_MAX, Body, Nothing, Query
-from coterie.gateway.auth.passes import Passes
+from coterie.gateway.credentials.passes import Passes
 from coterie.gateway.events.matching import Filter
 from coterie.gateway.operations.operation_ids import operation_id
 from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, PathReader, QueryReader

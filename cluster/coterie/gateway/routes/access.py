@@ -14,7 +14,7 @@ from coterie.api.access import (
     UsageView,
 )
 from coterie.api.schema.base import Command
-from coterie.gateway.auth.principals import KINDS
+from coterie.gateway.credentials.principals import KINDS
 from coterie.gateway.operations.derived import command_maker, routes
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_name
 from coterie.gateway.operations.route import Lane, ReadContext

@@ -29,7 +29,7 @@ from coterie.api.rooms import RoomJoined
 from coterie.api.schema.base import Command
 from coterie.api.tasks import PutTasks, Work
 from coterie.api.tickets import ClaimTicket
-from coterie.gateway.auth.passes import Passes
+from coterie.gateway.credentials.passes import Passes
 from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.operation_ids import former_id
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request

@@ -21,7 +21,7 @@ from coterie.api.schema.base import Refusal
 from coterie.api.schema.durations import roughly
 from coterie.api.semaphores import SemaphoreFull
 from coterie.api.tickets import NoTicketFree
-from coterie.gateway.auth.principals import KIND_OF, Principal
+from coterie.gateway.credentials.principals import KIND_OF, Principal
 from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_session
 from coterie.gateway.operations.route import ReadContext

@@ -12,7 +12,7 @@ import msgspec
 
 from coterie.config.certificates import Certificates
 from coterie.gateway.events.watchers import Hub
-from coterie.gateway.operations.lanes import RequestLimits
+from coterie.gateway.lanes import RequestLimits
 from coterie.gateway.operations.route import Lane
 from coterie.gateway.operations.usage import Usage
 from coterie.net.limits import BUFFERS, UNSENT, Limits

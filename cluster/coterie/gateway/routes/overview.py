@@ -23,11 +23,11 @@ from coterie.api.overview import (
 )
 from coterie.api.tasks import FAILED, HELD
 from coterie.gateway.auth.access import readable_prefixes
+from coterie.gateway.object_metrics import KINDS, late_ms
 from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import ReadContext
-from coterie.gateway.routes.object_metrics import KINDS, late_ms
 from coterie.host import clock
 from coterie.machine.kernel.names import Sorted, with_prefix
 from coterie.machine.primitives.jobs.tubes import BURIED, RESERVED, Tube

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from coterie.api.rooms import OPERATIONS, AdmissionKey, PlaceView, RoomNotFound, RoomPage, SetRoom
 from coterie.api.schema.base import Command
-from coterie.gateway.auth.passes import Passes, PassInvalid
+from coterie.gateway.credentials.passes import Passes, PassInvalid
 from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.parsing import ParsedRequest, check_name, length_ms, wall_ms
 from coterie.gateway.operations.route import Gate, ReadContext

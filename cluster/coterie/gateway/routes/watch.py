@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final, cast
 
 from coterie.api.watch import EVENTS, WATCH, EventPage, WatchEvent, parse_position
-from coterie.gateway.auth.principals import ANYBODY
+from coterie.gateway.credentials.principals import ANYBODY
 from coterie.gateway.events.matching import Filter, event_fields
 from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request

@@ -68,6 +68,7 @@ class Core:
             commands of an atomic batch are checked.
         end_budget: number of sessions and their objects that can still end in the current entry.
         names: sorted names of all objects, by collection, such as "rooms".
+        is_in_atomic_batch: the current command belongs to an atomic batch.
     """
 
     def __init__(self) -> None:
@@ -94,6 +95,7 @@ class Core:
         self.tallies = Tallies()
         self.primitives: dict[str, Primitive] = {}
         self.names: dict[str, Sorted] = {}
+        self.is_in_atomic_batch = False
         # Kind and name of the objects whose waiters may be granted something; see `settle`.
         self._dirty: deque[tuple[str, str]] = deque()
 

@@ -1,6 +1,6 @@
 """Waiting rooms: numbered places, and a window that admits them in steps.
 
-A place is a number, which its owner keeps in a signed pass (`gateway/auth/passes.py`). A room stores two
+A place is a number, which its owner keeps in a signed pass (`gateway/credentials/passes.py`). A room stores two
 counters and its last steps, however many visitors wait. Places up to `window_end` are admitted. Each
 step of the window admits `window_size` more, and expires the places that were admitted
 `active_windows` steps earlier, but none that has been active for less than 15 s: visitors poll

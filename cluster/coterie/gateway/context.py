@@ -8,14 +8,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from coterie.gateway.auth.audit import AuditLog
-from coterie.gateway.auth.passes import Passes
-from coterie.gateway.auth.principals import ANYBODY, Principal, Principals
 from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.auth.workers import WorkerChecker
+from coterie.gateway.credentials.passes import Passes
+from coterie.gateway.credentials.principals import ANYBODY, Principal, Principals
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.gate.keeper import Gatekeeper
 from coterie.gateway.gate.page import WaitingPage
-from coterie.gateway.operations.lanes import RequestLimits, refusal
+from coterie.gateway.lanes import RequestLimits, refusal
 from coterie.gateway.operations.route import Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.scheduler import Scheduler

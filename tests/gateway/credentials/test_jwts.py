@@ -12,8 +12,8 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
 from coterie.config.settings import ConfigError
-from coterie.gateway.auth.jwts import JwtIssuers
-from coterie.gateway.auth.principals import Principals, root_token
+from coterie.gateway.credentials.jwts import JwtIssuers
+from coterie.gateway.credentials.principals import Principals, root_token
 from tests.gateway.conftest import Api, ApiResponse, MakeApi
 from tests.polling import until
 
@@ -162,7 +162,7 @@ async def test_an_accepted_jwt_expires(
 ) -> None:
     """Also if the node has cached its principal."""
     await node.set_role(ROLE, "read *")
-    monkeypatch.setattr("coterie.gateway.auth.jwts.SKEW_MS_MAX", 0)
+    monkeypatch.setattr("coterie.gateway.credentials.jwts.SKEW_MS_MAX", 0)
     token = provider.sign(exp=int(time.time()) + 2)
     assert (await node.call(token)).status == 200
     while (got := await node.call(token)).status == 200:

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from coterie.api.rooms import Pass, RoomJoined
-from coterie.gateway.auth.passes import KEY_LABEL, Passes, PassInvalid, derived_key
+from coterie.gateway.credentials.passes import KEY_LABEL, Passes, PassInvalid, derived_key
 
 KEY, OTHER = b"the first key of these tests" * 3, b"the second key of these tests" * 3
 HEADER = b'{"alg":"HS256","typ":"JWT"}'

@@ -18,7 +18,7 @@ from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.sessions import OpenSession
 from coterie.api.tickets import ClaimTicket, DrainTicket, IssuePermanentTicket
-from coterie.gateway.routes.object_metrics import Reading, busiest, object_metrics
+from coterie.gateway.object_metrics import Reading, busiest, object_metrics
 from coterie.machine.kernel import tallies
 from coterie.telemetry.metrics import Metrics
 from coterie.testing.local_node import LocalNode

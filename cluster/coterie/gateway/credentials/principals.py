@@ -24,7 +24,7 @@ from coterie.machine.primitives.access import Access
 from coterie.shares import ROOT
 
 if TYPE_CHECKING:
-    from coterie.gateway.auth.jwts import JwtIssuers  # It needs libraries that are optional.
+    from coterie.gateway.credentials.jwts import JwtIssuers  # It needs libraries that are optional.
 
 KIND_OF: Final = {kind: "jobs" if kind == "tube" else f"{kind}s" for kind in COLLECTIONS}
 """The kinds of objects in rights, by those of the state machine."""

@@ -1,0 +1,1 @@
+"""Credentials: access tokens, JWTs, and the passes of waiting rooms."""
