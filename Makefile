@@ -23,9 +23,15 @@ ARGS ?=
 # macOS has make 3.81, which lacks this option.
 OUTPUT_SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync)
 
-.PHONY: help
-help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' Makefile
+FIRST := run demo test long format generate docs clean
+LIST = awk -F ':.*\#\# ' '/^[a-z-]+:/ && NF == 2 { printf "make %-12s %s\n", $$1, $$2 }'
+
+.PHONY: help help-all
+help:
+	@for target in $(FIRST); do grep "^$$target:" Makefile; done | $(LIST)
+	@printf '\nFault tests, benchmarks and the other targets: make help-all\n'
+help-all:
+	@$(LIST) Makefile
 
 # --- running ----------------------------------------------------------------------------------
 
@@ -222,17 +228,17 @@ LOCK := uv pip compile --quiet --universal --generate-hashes --no-emit-index-url
 
 .PHONY: lock
 lock: ## write the lock files again from pyproject.toml (needs uv; ARGS=--upgrade moves the pins)
-	$(LOCK) $(ARGS) --group build --output-file requirements-build.lock
-	$(LOCK) $(ARGS) pyproject.toml --all-extras --constraint requirements-build.lock \
-		--output-file requirements.lock
-	$(LOCK) $(ARGS) pyproject.toml --all-extras --group dev --constraint requirements-build.lock \
-		--constraint requirements.lock --output-file requirements-dev.lock
-	$(LOCK) $(ARGS) pyproject.toml --extra fast --constraint requirements-dev.lock \
-		--output-file requirements-run.lock
+	$(LOCK) $(ARGS) --group build --output-file requirements/build.lock
+	$(LOCK) $(ARGS) pyproject.toml --all-extras --constraint requirements/build.lock \
+		--output-file requirements/deploy.lock
+	$(LOCK) $(ARGS) pyproject.toml --all-extras --group dev --constraint requirements/build.lock \
+		--constraint requirements/deploy.lock --output-file requirements/dev.lock
+	$(LOCK) $(ARGS) pyproject.toml --extra fast --constraint requirements/dev.lock \
+		--output-file requirements/run.lock
 	$(LOCK) $(ARGS) pyproject.toml --all-extras --group test --group lint \
-		--constraint requirements-dev.lock --output-file tests/requirements.lock
-	$(LOCK) $(ARGS) --group docs --constraint requirements-dev.lock --output-file docs/requirements.lock
-	$(LOCK) $(ARGS) --group mutants --constraint requirements-dev.lock --output-file tests/mutants.lock
+		--constraint requirements/dev.lock --output-file requirements/test.lock
+	$(LOCK) $(ARGS) --group docs --constraint requirements/dev.lock --output-file requirements/docs.lock
+	$(LOCK) $(ARGS) --group mutants --constraint requirements/dev.lock --output-file requirements/mutants.lock
 
 .PHONY: clean
 clean: ## remove the environment, built tools, data of `make run` and every cache
@@ -254,7 +260,7 @@ INSTALL = if command -v uv >/dev/null; then set -- uv pip install --python $(BIN
 		--use-pep517 --no-compile; fi; \
 	set -- "$$@" --quiet --no-deps
 
-$(RUNTIME): requirements-build.lock requirements-run.lock pyproject.toml
+$(RUNTIME): requirements/build.lock requirements/run.lock pyproject.toml
 	@python=$$(for name in $(PYTHON) python3.14 python3.13 python3.12 python3.11 python3 python; do \
 		if $$name -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; \
 		then echo $$name; break; fi; done); \
@@ -269,22 +275,22 @@ $(RUNTIME): requirements-build.lock requirements-run.lock pyproject.toml
 		else $$python -m venv $(VENV); fi; \
 	fi && \
 	$(INSTALL) && \
-	"$$@" --require-hashes --requirement requirements-build.lock && \
-	"$$@" --require-hashes --no-build-isolation --requirement requirements-run.lock && \
+	"$$@" --require-hashes --requirement requirements/build.lock && \
+	"$$@" --require-hashes --no-build-isolation --requirement requirements/run.lock && \
 	"$$@" --no-build-isolation --editable .
 	@touch $@
 
-$(TESTING): tests/requirements.lock $(RUNTIME)
-$(DOCS): docs/requirements.lock $(RUNTIME)
-$(VENV)/.mutants: tests/mutants.lock $(READY)
+$(TESTING): requirements/test.lock $(RUNTIME)
+$(DOCS): requirements/docs.lock $(RUNTIME)
+$(VENV)/.mutants: requirements/mutants.lock $(READY)
 $(TESTING) $(DOCS) $(VENV)/.mutants:
 	@echo "installing $<"
 	@$(INSTALL) && "$$@" --require-hashes --no-build-isolation --requirement $<
 	@touch $@
 
-$(READY): $(RUNTIME) requirements-dev.lock tests/oldest-pip.lock
-	@echo "installing requirements-dev.lock"
+$(READY): $(RUNTIME) requirements/dev.lock requirements/oldest-pip.lock
+	@echo "installing requirements/dev.lock"
 	@$(INSTALL) && \
-	"$$@" --require-hashes --no-build-isolation --requirement requirements-dev.lock && \
-	"$$@" --require-hashes --target $(VENV)/oldest-pip --requirement tests/oldest-pip.lock
+	"$$@" --require-hashes --no-build-isolation --requirement requirements/dev.lock && \
+	"$$@" --require-hashes --target $(VENV)/oldest-pip --requirement requirements/oldest-pip.lock
 	@touch $@

@@ -10,11 +10,11 @@ FROM python:3.11.14-slim-bookworm AS build
 ENV PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_NO_CACHE_DIR=1 PIP_ROOT_USER_ACTION=ignore
 
 WORKDIR /source
-COPY requirements-build.lock requirements.lock ./
+COPY requirements/build.lock requirements/deploy.lock ./requirements/
 RUN python -m venv /build \
-    && /build/bin/pip install --no-deps --require-hashes --requirement requirements-build.lock \
+    && /build/bin/pip install --no-deps --require-hashes --requirement requirements/build.lock \
     && /build/bin/pip wheel --no-deps --no-build-isolation --require-hashes \
-        --wheel-dir /wheels --requirement requirements.lock
+        --wheel-dir /wheels --requirement requirements/deploy.lock
 
 COPY pyproject.toml README.md LICENSE ./
 COPY cluster ./cluster

@@ -67,11 +67,10 @@ def test_new_releases_do_not_break_the_lock_files(tmp_path: Path) -> None:
     publish(index, "helper", "2.0")
 
     shutil.copy(ROOT / "Makefile", checkout)
-    (checkout / "tests").mkdir()
-    shutil.copy(ROOT / "tests" / "oldest-pip.lock", checkout / "tests")
-    for name in ("requirements-build.lock", "requirements-run.lock", "requirements-dev.lock"):
+    (checkout / "requirements").mkdir()
+    for name in ("requirements/build.lock", "requirements/run.lock", "requirements/dev.lock"):
         (checkout / name).write_text(lock, encoding="utf-8")
-    (checkout / "tests" / "oldest-pip.lock").write_text(lock, encoding="utf-8")
+    (checkout / "requirements" / "oldest-pip.lock").write_text(lock, encoding="utf-8")
     (checkout / "toy_backend.py").write_text(BACKEND, encoding="utf-8")
     (checkout / "pyproject.toml").write_text(
         '[build-system]\nrequires = []\nbuild-backend = "toy_backend"\nbackend-path = ["."]\n'
@@ -105,7 +104,7 @@ def test_new_releases_do_not_break_the_lock_files(tmp_path: Path) -> None:
 
 def copy_locked(packages: Path) -> None:
     """Copy the distributions of the runtime lock from this environment."""
-    lock = (ROOT / "requirements-run.lock").read_text(encoding="utf-8")
+    lock = (ROOT / "requirements/run.lock").read_text(encoding="utf-8")
     for name in re.findall(r"^([\w.-]+)==", lock, re.MULTILINE):
         # Some are for other platforms.
         with contextlib.suppress(metadata.PackageNotFoundError):

@@ -9,15 +9,15 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[1]
-# Each is a part of requirements-dev.lock.
+# Each is a part of requirements/dev.lock.
 PARTS = (
-    "requirements-build.lock",
-    "requirements-run.lock",
-    "requirements.lock",
-    "tests/requirements.lock",
-    "docs/requirements.lock",
+    "requirements/build.lock",
+    "requirements/run.lock",
+    "requirements/deploy.lock",
+    "requirements/test.lock",
+    "requirements/docs.lock",
 )
-ALL_LOCKS = (*PARTS, "requirements-dev.lock", "tests/oldest-pip.lock", "tests/mutants.lock")
+ALL_LOCKS = (*PARTS, "requirements/dev.lock", "requirements/oldest-pip.lock", "requirements/mutants.lock")
 PIN = re.compile(r"(?P<name>[a-z0-9-]+)==(?P<version>[^ ;]+)(?P<marker> ; [^\\]+)? \\")
 HASH = re.compile(r" {4}--hash=sha256:[0-9a-f]{64}( \\)?")
 
@@ -33,7 +33,7 @@ def test_locks_contain_only_pins_and_hashes(lock: str) -> None:
 @pytest.mark.parametrize("lock", PARTS)
 def test_the_locks_agree(lock: str) -> None:
     """The versions for building and running are those that are tested."""
-    assert pins(lock).items() <= pins("requirements-dev.lock").items()
+    assert pins(lock).items() <= pins("requirements/dev.lock").items()
 
 
 def test_the_runtime_lock_covers_the_project() -> None:
@@ -41,8 +41,8 @@ def test_the_runtime_lock_covers_the_project() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = project["optional-dependencies"].values()
     wanted = [*project["dependencies"], *(line for extra in extras for line in extra)]
-    assert {name_of(line) for line in wanted} <= pins("requirements.lock").keys()
-    assert set(map(name_of, project["dependencies"])) <= pins("requirements-run.lock").keys()
+    assert {name_of(line) for line in wanted} <= pins("requirements/deploy.lock").keys()
+    assert set(map(name_of, project["dependencies"])) <= pins("requirements/run.lock").keys()
     assert "pysyncobj==0.3.17" in wanted
 
 

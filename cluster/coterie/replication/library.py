@@ -77,7 +77,7 @@ def check_library() -> None:
     Raises:
         EngineFault: the version or a private name differs.
     """
-    hint = f"install exactly pysyncobj=={LIBRARY_VERSION} (pip install -r requirements.lock)"
+    hint = f"install exactly pysyncobj=={LIBRARY_VERSION} (pip install -r requirements/deploy.lock)"
     version = pysyncobj.version.VERSION
     if version != LIBRARY_VERSION:
         raise EngineFault(f"pysyncobj has version {version} instead of {LIBRARY_VERSION}: {hint}")
