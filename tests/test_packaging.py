@@ -17,7 +17,12 @@ PARTS = (
     "requirements/test.lock",
     "requirements/docs.lock",
 )
-ALL_LOCKS = (*PARTS, "requirements/dev.lock", "requirements/oldest-pip.lock", "requirements/mutants.lock")
+ALL_LOCKS = (
+    *PARTS,
+    "requirements/dev.lock",
+    "requirements/oldest-pip.lock",
+    "requirements/mutants.lock",
+)
 PIN = re.compile(r"(?P<name>[a-z0-9-]+)==(?P<version>[^ ;]+)(?P<marker> ; [^\\]+)? \\")
 HASH = re.compile(r" {4}--hash=sha256:[0-9a-f]{64}( \\)?")
 

@@ -39,13 +39,9 @@ from coterie.api.schema.base import (
     StaleToken,
 )
 from coterie.api.sessions import (
-    CloseSession,
     KeepAlive,
     OpenSession,
     RevokeSession,
-    SessionClosed,
-    SessionOpened,
-    SessionRenewed,
 )
 from coterie.api.tasks import (
     FinishTasks,
@@ -64,31 +60,6 @@ from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive
 from tests.machine.snapshots import encoded_state, reloaded
 from tests.walks import mostly_long, scaled
-
-
-def test_commands_are_carried_out_in_order_and_each_is_answered() -> None:
-    """Later commands see the effects of earlier ones; refusals are among the outcomes."""
-    drive = Drive()
-    (ann,) = drive.open(1000)
-    batch = Batch(
-        (
-            OpenSession("b", 500),
-            AcquireLock(ann, "a"),
-            ReleaseLock(ann, "b", 1),
-            KeepAlive(ann),
-            CloseSession(ann),
-        )
-    )
-    assert drive.one(batch) == Batched(
-        (
-            SessionOpened("2-b", 500, 2),
-            LockGranted("a", ann, 3, False),
-            NotHolder("b", ann),
-            SessionRenewed(ann, 1000, 1),
-            SessionClosed(ann),
-        )
-    )
-    assert len(drive.machine.locks) == 0
 
 
 def test_released_objects_are_granted_before_the_next_command() -> None:

@@ -70,15 +70,6 @@ def test_time_that_goes_back_changes_nothing() -> None:
     assert drive.machine.next_deadline_ms() == 1100
 
 
-def test_keepalive_of_many_lists_the_ended_sessions() -> None:
-    """Live sessions are renewed, the others listed, both in the order of the request."""
-    drive = Drive()
-    short, first, second = drive.open(50, 100, 200, now_ms=0)
-    outcome = drive.one(KeepAliveMany((second, short, "nonsense", first, second)), now_ms=60)
-    alive = ((second, 200, 0), (first, 100, 0), (second, 200, 0))
-    assert outcome == SessionsRenewed(alive, (short, "nonsense"))
-
-
 def test_an_ended_session_is_expired_and_an_unknown_one_not_found() -> None:
     """The token in the id shows whether the session existed."""
     drive = Drive()

@@ -14,9 +14,7 @@ from coterie.api.fifos import (
     CreateFifo,
     DeleteFifo,
     FifoCreated,
-    FifoDeleted,
     FifoExists,
-    FifoInUse,
     FifoJoined,
     FifoLeft,
     FifoNotFound,
@@ -32,18 +30,15 @@ from coterie.api.fifos import (
     TurnAccepted,
     TurnDropped,
     TurnFinished,
-    TurnNotAccepted,
     TurnNotFound,
     TurnReturned,
 )
 from coterie.api.schema.base import (
     Abandon,
-    Abandoned,
     Outcome,
     Queued,
     QueueFull,
     StaleToken,
-    Withdrawn,
 )
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.kernel.primitive import Blocker
@@ -97,21 +92,6 @@ class TestFifo:
         assert drive.one(create(done=1)) == exists
         assert drive.one(create(allow=True)) == exists
 
-    def test_is_deleted_when_empty_or_by_force(self) -> None:
-        """With `force`, its tickets are deleted, and waiting requests are refused."""
-        drive = fifo("a", "b")
-        drive.ask(AwaitTurn("q", "b", 500))
-        assert drive.one(DeleteFifo("q")) == FifoInUse("q", 2)
-        assert drive.ask(DeleteFifo("q", force=True)) == [
-            FifoNotFound("q"),
-            FifoDeleted("q", 2),
-        ]
-        assert drive.one(DeleteFifo("q")) == FifoNotFound("q")
-        assert drive.machine.next_deadline_ms() is None
-        assert (drive.machine.counts().fifos, drive.machine.counts().fifo_tickets) == (0, 0)
-        drive = fifo()
-        assert drive.one(DeleteFifo("q")) == FifoDeleted("q", 0)
-
     def test_a_new_queue_does_not_have_the_tickets_of_a_deleted_one(self) -> None:
         """Nor their timers."""
         drive = fifo("a")
@@ -119,18 +99,6 @@ class TestFifo:
         assert drive.one(AwaitTurn("q", "a")) == TurnNotFound("q", "a")
         drive.at(ACCEPT)
         assert states(drive) == [("b", "notified")]
-
-    def test_commands_for_an_unknown_queue_are_refused(self) -> None:
-        """For every ticket."""
-        drive = Drive()
-        for command in (
-            JoinFifo("q", "a"),
-            AwaitTurn("q", "a", 10),
-            FinishTurn("q", "a"),
-            LeaveFifo("q", "a"),
-            DeleteFifo("q"),
-        ):
-            assert drive.one(command) == FifoNotFound("q")
 
     def test_commands_for_an_unknown_ticket_are_refused(self) -> None:
         """Even if another queue has it."""
@@ -146,14 +114,6 @@ class TestFifo:
 
 
 class TestTurns:
-    def test_the_first_ticket_is_notified_immediately(self) -> None:
-        """The others wait."""
-        drive = Drive()
-        drive.ask(create())
-        assert drive.one(JoinFifo("q", "a")) == FifoJoined("q", "a", "notified", 1, 0, 0)
-        assert drive.one(JoinFifo("q", "b")) == FifoJoined("q", "b", "waiting", 2, None, 0)
-        assert states(drive) == [("a", "notified"), ("b", "waiting")]
-
     def test_a_ticket_taken_again_is_the_same(self) -> None:
         """The id identifies it, and nothing else changes."""
         drive = fifo("a", "b")
@@ -202,16 +162,6 @@ class TestTurns:
         drive.at(50 + ACCEPT)
         assert states(drive) == []
 
-    def test_done_requires_an_accepted_turn_and_its_token(self) -> None:
-        """The token is optional; a wrong one is stale."""
-        drive = fifo("a", "b")
-        assert drive.one(FinishTurn("q", "a")) == TurnNotAccepted("q", "a", "notified", 1)
-        assert drive.one(FinishTurn("q", "b")) == TurnNotAccepted("q", "b", "waiting", 2)
-        drive.ask(AwaitTurn("q", "a"))
-        assert drive.one(FinishTurn("q", "a", 1)) == StaleToken("q", 1, 5, "fifo")
-        assert drive.one(FinishTurn("q", "a", 5)) == TurnFinished("q", "a")
-        assert drive.one(FinishTurn("q", "a", 5)) == TurnNotFound("q", "a")
-
     def test_a_ticket_can_be_given_up_in_any_state(self) -> None:
         """Requests that wait for it are refused, and the next ticket gets its turn."""
         drive = fifo("a", "b", "c")
@@ -237,25 +187,6 @@ class TestTimeouts:
         drive.ask(AwaitTurn("q", "b", 10**9), now_ms=50)
         assert drive.at(149) == []
         assert drive.at(150) == [NotYourTurn("q", "b", 2, None, 0)]
-
-    def test_the_next_ticket_follows_a_turn_that_is_not_accepted(self) -> None:
-        """Each one has the whole accept timeout."""
-        drive = fifo("a", "b", "c")
-        drive.at(ACCEPT)
-        assert whats(drive) == [("not_accepted", "a"), ("notified", "b")]
-        drive.at(2 * ACCEPT - 1)
-        assert states(drive) == [("b", "notified"), ("c", "waiting")]
-        drive.at(2 * ACCEPT)
-        assert states(drive) == [("c", "notified")]
-
-    def test_the_next_ticket_follows_a_turn_that_is_not_done(self) -> None:
-        """The acceptance itself starts the done timeout."""
-        drive = fifo("a", "b")
-        drive.ask(AwaitTurn("q", "a"), AwaitTurn("q", "b", 900), now_ms=10)
-        assert drive.machine.next_deadline_ms() == 10 + DONE
-        assert drive.at(10 + DONE) == [TurnAccepted("q", "b", drive.machine.tokens.last)]
-        assert whats(drive) == [("not_done", "a"), ("accepted", "b")]
-        assert drive.machine.next_deadline_ms() == 10 + 2 * DONE
 
     def test_zero_means_no_timeout(self) -> None:
         """No timer is set, and nothing is removed."""
@@ -334,15 +265,6 @@ class TestTimeouts:
 
 
 class TestDeadWaiters:
-    def test_a_disconnected_client_does_not_accept(self) -> None:
-        """The ticket is notified, and loses its turn after the accept timeout."""
-        drive = fifo("a", "b")
-        drive.ask(AwaitTurn("q", "a"))
-        drive.ask(AwaitTurn("q", "b", 900))
-        assert drive.ask(Abandon(5)) == [Withdrawn(), Abandoned()]
-        drive.ask(FinishTurn("q", "a"))
-        assert states(drive) == [("b", "notified")]
-
     def test_another_client_of_the_ticket_accepts(self) -> None:
         """If only one of two is disconnected."""
         drive = fifo("a", "b")

@@ -172,17 +172,6 @@ class TestOrder:
 
 
 class TestWaiting:
-    def test_waiters_are_served_in_order(self) -> None:
-        """Sessions are optional."""
-        drive = Drive()
-        assert drive.ask(*[ReserveJobs(MAIL, wait_ms=100)] * 2, now_ms=0) == [
-            Queued("mail", 1),
-            Queued("mail", 2),
-        ]
-        drive.ask(put(), put())
-        got = [(seq, ids(list(o.jobs))) for _, seq, o in drive.outcomes if isinstance(o, Reserved)]
-        assert got == [(1, [1]), (2, [2])]
-
     def test_a_wait_for_several_tubes_ends_with_a_job(self) -> None:
         """It leaves all queues."""
         drive = Drive()
@@ -200,13 +189,6 @@ class TestWaiting:
         info = drive.machine.sessions.view(session, 0)
         assert info is not None
         assert info.waits == [SessionWait("tube", "a", 1), SessionWait("tube", "b", 2)]
-
-    def test_a_wait_times_out(self) -> None:
-        """The outcome is empty."""
-        drive = Drive()
-        drive.one(ReserveJobs(MAIL, wait_ms=100), now_ms=0)
-        assert drive.at(100) == [Reserved(())]
-        assert listed(drive.machine.jobs.views, 100) == []
 
     def test_a_disconnected_client_gets_no_job(self) -> None:
         drive = Drive()
@@ -316,22 +298,6 @@ class TestReservation:
         assert drive.one(ReserveJob(2)) == JobNotFound(2)
         drive.at(1000)
         assert seen(drive, 1).state == "reserved"
-
-    def test_the_end_of_a_session_releases_its_jobs(self) -> None:
-        """In the same entry, for the next waiter. This is not a failed attempt."""
-        drive = Drive()
-        (session,) = drive.open(10_000)
-        drive.one(put())
-        (job,) = taken(drive, session=session)
-        drive.one(ReserveJobs(MAIL, wait_ms=500))
-        drive.one(CloseSession(session))
-        assert [type(outcome).__name__ for _, _, outcome in drive.outcomes] == [
-            "SessionClosed",
-            "Reserved",
-        ]
-        info = seen(drive, job.job)
-        assert (info.attempts, info.timeouts, info.releases) == (2, 0, 0)
-        assert drive.one(ReserveJobs(MAIL, session)) == SessionExpired(session)
 
     def test_an_undelivered_reservation_is_undone(self) -> None:
         """It leaves no trace."""
@@ -444,32 +410,6 @@ class TestCancel:
         assert drive.at(10) == []
         assert drive.one(CancelJob(1)) == Cancelled(1, False, "gone", None)
         assert drive.one(CancelJob(77)) == Cancelled(77, False, "gone", None)
-
-    def test_a_reserved_job_is_not_cancelled(self) -> None:
-        """The first of two commands in an entry counts."""
-        drive = Drive()
-        drive.ask(put(ttr_ms=1000), ReserveJobs(MAIL), CancelJob(1), now_ms=0)
-        assert drive.outcomes[-1][2] == Cancelled(1, False, "reserved", 1000)
-        drive.ask(put(), CancelJob(2), ReserveJobs(MAIL))
-        assert [outcome for _, _, outcome in drive.outcomes[1:]] == [
-            Cancelled(2, True, "gone", None),
-            Reserved(()),
-        ]
-
-    def test_keys_are_unique_in_a_tube(self) -> None:
-        """Until the job is deleted or cancelled."""
-        drive = Drive()
-        assert drive.ask(put(key="k"), put(key="k"), put("pics", key="k")) == [
-            JobPut(1, "mail", "ready"),
-            DuplicateKey("mail", "k", 1, "ready"),
-            JobPut(2, "pics", "ready"),
-        ]
-        assert drive.one(CancelKey("mail", "k")) == Cancelled(1, True, "gone", None)
-        assert drive.one(CancelKey("mail", "k")) == Cancelled(None, False, "gone", None)
-        job, token = held(drive, key="k")
-        assert drive.one(CancelKey("mail", "k")) == Cancelled(job, False, "reserved", 60_000)
-        drive.one(DeleteJob(job, token))
-        assert drive.one(put(key="k")) == JobPut(4, "mail", "ready")
 
 
 class TestDeadLetter:

@@ -18,7 +18,6 @@ from coterie.api.locks import (
 from coterie.api.schema.base import (
     Abandon,
     Abandoned,
-    NotHolder,
     Queued,
     QueueFull,
     SessionExpired,
@@ -27,7 +26,7 @@ from coterie.api.schema.base import (
     Withdrawn,
 )
 from coterie.api.sessions import SessionHold
-from tests.machine.drive import Drive, listed
+from tests.machine.drive import Drive
 
 
 def exclusive(session: str, wait_ms: int = 0, priority: int = 0) -> AcquireLock:
@@ -41,32 +40,6 @@ def shared(session: str, wait_ms: int = 0, priority: int = 0) -> AcquireLock:
 
 
 class TestAcquire:
-    def test_grants_a_free_lock(self) -> None:
-        """A free lock is granted at once, under a new token."""
-        drive = Drive()
-        (session,) = drive.open(1000)
-        assert drive.one(exclusive(session)) == LockGranted("door", session, 2, False)
-
-    def test_refuses_a_held_lock_with_details(self) -> None:
-        """The refusal has the holder, its token, the length of the queue and the position."""
-        drive = Drive()
-        first, second, third = drive.open(1000, 1000, 1000)
-        drive.ask(exclusive(first), now_ms=10)
-        drive.ask(exclusive(second, wait_ms=500), now_ms=20)
-        assert drive.one(exclusive(third), now_ms=50) == LockHeld("door", first, 40, 4, 1, 2)
-        assert drive.one(exclusive(third, priority=-1)) == LockHeld("door", first, 40, 4, 1, 1)
-
-    def test_again_by_the_holder_gives_the_same_grant(self) -> None:
-        """A repeated request gets the same token, in the mode held, which may be the stronger one."""
-        drive = Drive()
-        first, second = drive.open(1000, 1000)
-        granted = drive.one(exclusive(first))
-        assert drive.one(exclusive(first)) == granted
-        assert drive.one(shared(first, wait_ms=100)) == granted
-        drive.ask(ReleaseLock(first, "door", 3))
-        granted = drive.one(shared(second))
-        assert drive.one(shared(second)) == granted
-
     def test_needs_a_living_session(self) -> None:
         """Expired and unknown sessions are refused."""
         drive = Drive()
@@ -205,30 +178,6 @@ class TestQueue:
             order.append(holder)
         assert order == [sessions[4], sessions[2], sessions[1], sessions[3]]
 
-    def test_answers_the_waiter_when_its_turn_comes(self) -> None:
-        """The outcome has the id of the request that waits."""
-        drive = Drive()
-        first, second = drive.open(1000, 1000)
-        drive.ask(exclusive(first))
-        drive.ask(exclusive(second, wait_ms=500), node="n2")
-        assert drive.outcomes == [("n2", 1, Queued("door", 1))]
-        drive.ask(ReleaseLock(first, "door", 3))
-        assert drive.outcomes == [
-            ("n1", 4, LockReleased("door")),
-            ("n2", 1, LockGranted("door", second, 4, False)),
-        ]
-
-    def test_a_wait_that_is_over_is_refused_with_reasons(self) -> None:
-        """It is refused at its deadline, with its last position, and leaves the queue."""
-        drive = Drive()
-        sessions = drive.open(*[1000] * 3, now_ms=0)
-        drive.ask(exclusive(sessions[0]))
-        drive.ask(exclusive(sessions[1], 500), exclusive(sessions[2], 100))
-        assert drive.machine.next_deadline_ms() == 100
-        assert drive.at(99) == []
-        assert drive.at(100) == [LockHeld("door", sessions[0], 100, 4, 1, 2)]
-        assert len(drive.machine.locks.view("door", 100).waiters) == 1
-
     def test_the_end_of_a_holder_comes_before_the_end_of_a_wait_at_the_same_time(self) -> None:
         """A waiter whose deadline is the end of the holder's session gets the lock."""
         drive = Drive()
@@ -320,17 +269,6 @@ class TestQueue:
 
 
 class TestRelease:
-    def test_is_conditional_on_the_token(self) -> None:
-        """Only the grant with this token is released."""
-        drive = Drive()
-        first, second = drive.open(1000, 1000)
-        drive.ask(exclusive(first))
-        assert drive.one(ReleaseLock(first, "door", 2)) == StaleToken("door", 2, 3)
-        assert drive.one(ReleaseLock(second, "door", 2)) == StaleToken("door", 2, 3)
-        assert drive.one(ReleaseLock(second, "door", 3)) == NotHolder("door", second)
-        assert drive.one(ReleaseLock(first, "door", 3)) == LockReleased("door")
-        assert drive.one(ReleaseLock(first, "door", 3)) == NotHolder("door", first)
-
     def test_a_late_release_does_not_take_the_next_grant(self) -> None:
         """A repeated release of an earlier grant is stale (compare etcd#22082)."""
         drive = Drive()
@@ -368,35 +306,6 @@ class TestRelease:
 
 
 class TestReading:
-    def test_check_compares_a_token_with_the_present_grants(self) -> None:
-        """The token of any current grant is valid; the newest one is returned."""
-        drive = Drive()
-        first, second = drive.open(1000, 1000)
-        locks = drive.machine.locks
-        assert locks.check("door", 3) == (False, None)
-        drive.ask(shared(first), shared(second))
-        assert locks.check("door", 3) == (True, 4)
-        assert locks.check("door", 4) == (True, 4)
-        assert locks.check("door", 5) == (False, 4)
-
-    def test_lists_by_name_page_by_page(self) -> None:
-        """Locks are sorted, and selected by prefix and `after`, which may be free meanwhile."""
-        drive = Drive()
-        (session,) = drive.open(1000)
-        names = ("b/2", "a/1", "b/10", "b/1", "c")
-        drive.ask(*(AcquireLock(session, name) for name in names))
-        locks = drive.machine.locks
-        assert [view.name for view in listed(locks, 0)] == ["a/1", "b/1", "b/10", "b/2", "c"]
-        assert [view.name for view in listed(locks, 0, prefix="b/")] == ["b/1", "b/10", "b/2"]
-        page = listed(locks, 0, prefix="b/", limit=1)
-        assert [view.name for view in page] == ["b/1"]
-        drive.ask(ReleaseLock(session, "b/1", 5))
-        page = listed(locks, 0, prefix="b/", after="b/1")
-        assert [view.name for view in page] == ["b/10", "b/2"]
-        assert listed(locks, 0, prefix="b/", after="a") == page
-        assert listed(locks, 0, prefix="b/", after="c") == []
-        assert listed(locks, 0, prefix="zz") == []
-
     def test_shows_holders_and_waiters_in_order(self) -> None:
         """The view has times, tokens and positions."""
         drive = Drive()

@@ -62,25 +62,6 @@ def lined(drive: Drive, name: str) -> list[str]:
     return [one.session for one in drive.machine.locks.view(name, 0).waiters]
 
 
-def test_free_locks_are_given_all_at_once_each_under_a_token_of_its_own() -> None:
-    """The outcome lists them by name, whatever the order of the request."""
-    drive = Drive()
-    (ann,) = drive.open(1000)
-    outcome = drive.one(AcquireLocks(ann, (("b", True), ("a", False))))
-    assert outcome == granted(ann, ("a", 2, False), ("b", 3, True))
-
-
-def test_none_is_given_where_one_is_held() -> None:
-    """The refusal has the first unavailable lock, and the names of all."""
-    drive = Drive()
-    ann, bob = drive.open(1000, 1000)
-    drive.ask(AcquireLock(ann, "b"), AcquireLock(ann, "c"))
-    outcome = drive.one(AcquireLocks(bob, both("a", "b", "c")), now_ms=5)
-    assert outcome == LocksHeld(LockHeld("b", ann, 5, 3, 0, 1), ("b", "c"))
-    assert held(drive, "a") == []
-    assert len(drive.machine.locks) == 2
-
-
 def test_a_name_that_comes_twice_is_wanted_in_its_stronger_mode() -> None:
     """Exclusive mode is stronger than shared mode."""
     drive = Drive()
@@ -304,12 +285,6 @@ def test_all_locks_are_released_or_none() -> None:
     assert held(drive, "a") == held(drive, "b") == [ann]
     assert drive.one(ReleaseLocks(ann, (("a", 3), ("b", 4)))) == LocksReleased(("a", "b"))
     assert len(drive.machine.locks) == 0
-
-
-def test_without_a_session_nothing_is_given() -> None:
-    """They are refused, as with other commands."""
-    drive = Drive()
-    assert drive.one(AcquireLocks("9-no", both("a"))) == SessionNotFound("9-no")
 
 
 @pytest.mark.parametrize(

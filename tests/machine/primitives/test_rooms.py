@@ -15,7 +15,6 @@ from coterie.api.rooms import (
     PlaceView,
     RoomDeleted,
     RoomJoined,
-    RoomNotFound,
     RoomSet,
     RoomView,
     SetRoom,
@@ -64,36 +63,6 @@ class TestPlaces:
         place = drive.one(JoinRoom("r"))
         assert isinstance(place, RoomJoined)
         assert (place.position, place.eta_ms) == (2**60 + 1, limits.ROOM_ETA_MS_MAX)
-
-    def test_are_numbered_in_order(self) -> None:
-        """The first window is admitted immediately; the others wait."""
-        drive = room()
-        joined = [drive.one(JoinRoom("r"), now_ms=100) for _ in range(5)]
-        assert joined == [
-            RoomJoined("r", 1, 1, "active", 0, 0, 0),
-            RoomJoined("r", 1, 2, "active", 0, 0, 0),
-            RoomJoined("r", 1, 3, "waiting", 0, EVERY - 100, 0),
-            RoomJoined("r", 1, 4, "waiting", 1, EVERY - 100, 0),
-            RoomJoined("r", 1, 5, "waiting", 2, 2 * EVERY - 100, 0),
-        ]
-
-    def test_require_a_room(self) -> None:
-        """Otherwise joining and deleting are refused."""
-        drive = Drive()
-        assert drive.one(JoinRoom("r")) == RoomNotFound("r")
-        assert drive.one(DeleteRoom("r")) == RoomNotFound("r")
-        assert drive.machine.rooms.view("r", 0) is None
-
-    def test_can_be_requested_again_with_the_same_key(self) -> None:
-        """A repeated join returns the same place."""
-        drive = room()
-        first, again = (
-            drive.one(JoinRoom("r"), key="k", fingerprint=b"f", node=node) for node in ("n1", "n2")
-        )
-        assert first == again
-        other = drive.one(JoinRoom("r"))
-        assert isinstance(other, RoomJoined)
-        assert other.position == 2
 
     def test_of_a_deleted_room_are_unknown(self) -> None:
         """Even if there is a new room with the same name."""

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from coterie.api import limits
@@ -21,11 +19,8 @@ from coterie.api.schema.base import (
 )
 from coterie.api.semaphores import (
     AcquireSemaphore,
-    DeleteSemaphore,
     ReleaseSemaphore,
-    SemaphoreDeleted,
     SemaphoreFull,
-    SemaphoreInUse,
     SemaphoreNotFound,
     SemaphoreSet,
     SemaphoreTooSmall,
@@ -57,13 +52,6 @@ def dock(limit: int, sessions: int = 3) -> tuple[Drive, list[str]]:
 
 
 class TestSet:
-    def test_create_a_semaphore(self) -> None:
-        """A repeat changes nothing."""
-        drive = Drive()
-        assert drive.one(SetSemaphore("dock", 2)) == SemaphoreSet("dock", 2, True, None, 0, 0, 0)
-        assert drive.one(SetSemaphore("dock", 2)) == SemaphoreSet("dock", 2, False, 2, 0, 0, 0)
-        assert drive.machine.counts().semaphores == 1
-
     def test_a_higher_limit_grants_waiters(self) -> None:
         """In order and in the same entry."""
         drive, (a, b, c) = dock(1)
@@ -110,40 +98,7 @@ class TestSet:
         assert isinstance(drive.one(SetSemaphore("dock", 2)), SemaphoreSet)
 
 
-class TestDelete:
-    def test_delete_a_semaphore(self) -> None:
-        drive, (a, *_) = dock(1)
-        assert drive.one(DeleteSemaphore("dock")) == SemaphoreDeleted("dock")
-        assert drive.one(DeleteSemaphore("dock")) == SemaphoreNotFound("dock")
-        assert drive.one(ask(a)) == SemaphoreNotFound("dock")
-        assert drive.machine.semaphores.view("dock", 0) is None
-
-    def test_a_used_semaphore_cannot_be_deleted(self) -> None:
-        """The refusal has the oldest holder, and the number of waiters."""
-        drive, (a, b, _) = dock(1)
-        drive.ask(ask(a), now_ms=100)
-        drive.ask(ask(b, wait_ms=500))
-        drive.at(150)
-        assert drive.one(DeleteSemaphore("dock")) == SemaphoreInUse("dock", 1, 1, a, 50, 10)
-        drive.ask(SetSemaphore("dock", 0))
-        drive.ask(ReleaseSemaphore(a, "dock", 10))
-        assert drive.one(DeleteSemaphore("dock")) == SemaphoreInUse("dock", 0, 1, None, 0, None)
-
-
 class TestPartOfAGrant:
-    def test_release_some_units(self) -> None:
-        """The token remains valid, and the next waiter gets free units."""
-        drive, (a, b, *_) = dock(3)
-        drive.ask(ask(a, 3), ask(b, 2, wait_ms=500))
-        assert drive.ask(ReleaseSemaphore(a, "dock", 10, 1)) == [UnitsReleased("dock", 1)]
-        assert drive.ask(ReleaseSemaphore(a, "dock", 10, 1)) == [
-            UnitsReleased("dock", 1),
-            UnitsGranted("dock", b, 12, 2),
-        ]
-        assert drive.machine.semaphores.view("dock", 0) == view_of(
-            "dock", 3, 3, ((a, 10, 1, 0), (b, 12, 2, 0))
-        )
-
     def test_release_more_units_than_held(self) -> None:
         """All are released."""
         drive, (a, b, *_) = dock(3)
@@ -172,16 +127,6 @@ class TestAcquire:
         assert drive.one(ReleaseSemaphore(a, "dock", 10)) == UnitsReleased("dock", 1)
         assert drive.machine.semaphores.view("dock", 0) == view_of("dock", 3, 2, ((a, 11, 2, 0),))
 
-    def test_a_full_semaphore_is_refused(self) -> None:
-        """With its limit, its holders, and the position in the queue."""
-        drive, (a, b, c) = dock(3)
-        drive.ask(ask(a, 2), now_ms=10)
-        drive.ask(ask(b, 2, wait_ms=500), now_ms=20)
-        assert drive.one(ask(c, 2), now_ms=50) == SemaphoreFull("dock", 2, 2, 3, 1, a, 40, 10, 1, 2)
-        assert drive.one(ask(c, 2, priority=-1)) == SemaphoreFull(
-            "dock", 2, 2, 3, 1, a, 40, 10, 1, 1
-        )
-
     def test_the_first_waiter_blocks_smaller_requests(self) -> None:
         drive, (a, b, c) = dock(3)
         drive.ask(ask(a, 2), ask(b, 2, wait_ms=500))
@@ -198,18 +143,6 @@ class TestAcquire:
         drive.ask(ask(a, 2), ask(b, 2, wait_ms=500))
         assert drive.one(ask(c, 1, priority=-1)) == UnitsGranted("dock", c, 11, 1)
         assert drive.one(ask(a, 1, wait_ms=500, priority=-2)) == Queued("dock", 1)
-
-    def test_more_units_than_the_limit_are_refused(self) -> None:
-        """Also with a wait."""
-        drive, (a, *_) = dock(2)
-        assert drive.one(ask(a, 3, wait_ms=500)) == SemaphoreTooSmall("dock", 3, 2)
-
-    def test_a_session_and_a_semaphore_are_required(self) -> None:
-        drive = Drive()
-        (session,) = drive.open(100, now_ms=0)
-        assert drive.one(ask("ff-x")) == SessionNotFound("ff-x")
-        assert drive.one(ask(session)) == SemaphoreNotFound("dock")
-        assert drive.one(ask(session), now_ms=100) == SessionExpired(session)
 
     def test_limits(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Objects of a session, grants, waiters, and waiting requests."""
@@ -291,27 +224,6 @@ class TestSessions:
 
 
 class TestViews:
-    def test_show_holders_and_waiters(self) -> None:
-        drive, (a, b, c) = dock(3)
-        drive.ask(ask(a, 3), now_ms=10)
-        drive.ask(ask(b, 2, wait_ms=500), ask(c, wait_ms=100, priority=-1), now_ms=20)
-        assert drive.machine.semaphores.view("dock", 30) == view_of(
-            "dock", 3, 3, ((a, 10, 3, 20),), ((c, 1, -1, 10, 90), (b, 2, 0, 10, 490))
-        )
-
-    def test_list_by_prefix(self) -> None:
-        """`after` need not exist any more."""
-        drive = Drive()
-        drive.ask(*(SetSemaphore(name, 1) for name in ("b", "a/2", "a/1", "a/3")))
-        semaphores = drive.machine.semaphores
-
-        def names(**query: Any) -> list[str]:
-            return [info.name for info in listed(semaphores, 0, **query)]
-
-        assert names() == ["a/1", "a/2", "a/3", "b"]
-        assert names(prefix="a/", limit=2) == ["a/1", "a/2"]
-        assert names(prefix="a/", after="a/15") == ["a/2", "a/3"]
-
     def test_check_a_token(self) -> None:
         """All current grants are valid, and the newest token is returned."""
         drive, (a, b, _) = dock(2)

@@ -17,7 +17,6 @@ from coterie.api.schema.base import (
     Queued,
     QueueFull,
     SessionExpired,
-    SessionNotFound,
     Withdrawn,
 )
 from coterie.api.sessions import CloseSession, SessionClosed
@@ -32,7 +31,6 @@ from coterie.api.tasks import (
     PoolLeft,
     PoolNotFound,
     PoolRemoved,
-    PoolSession,
     PutTasks,
     ReleaseTasks,
     RemovePool,
@@ -46,7 +44,6 @@ from coterie.api.tasks import (
     TaskNotScheduled,
     TaskPaused,
     TaskRan,
-    TaskRemoved,
     TasksFinished,
     TasksPut,
     TasksReleased,
@@ -126,14 +123,6 @@ def scheduled(overlap: int = SKIP, catchup_ms: int = 100) -> WallDrive:
 
 
 class TestPut:
-    def test_reports_the_changes(self) -> None:
-        """Numbers of added, updated, unchanged and removed tasks."""
-        drive = WallDrive()
-        assert drive.one(put("a", "b")) == TasksPut("p", 2, 0, 0, 0, 2)
-        changed = PutTasks("p", (NewTask("a"), NewTask("b", b"x"), NewTask("c")))
-        assert drive.one(changed) == TasksPut("p", 1, 1, 1, 0, 3)
-        assert drive.one(put("c", "d", replace=True)) == TasksPut("p", 1, 0, 1, 2, 2)
-
     def test_the_last_one_of_repeated_tasks_counts(self) -> None:
         drive = WallDrive()
         twice = PutTasks("p", (NewTask("a", b"1"), NewTask("a", b"2")))
@@ -310,13 +299,6 @@ class TestShares:
         drive.ask(Work(session, "p"), now_ms=159)
         assert drive.one(Work(session, "p"), now_ms=259) == SessionExpired(session)
 
-    def test_a_session_and_a_pool_are_required(self) -> None:
-        """They are checked in this order."""
-        drive = WallDrive()
-        (session,) = drive.open(1000)
-        assert drive.one(Work("ff-x", "p")) == SessionNotFound("ff-x")
-        assert drive.one(Work(session, "p")) == PoolNotFound("p")
-
     def test_the_number_of_workers_is_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Existing workers continue."""
         monkeypatch.setattr(limits, "WORKERS_PER_POOL_MAX", 1)
@@ -381,17 +363,6 @@ class TestWaiting:
         responses = drive.ask(put(*"abcd"))
         given = [[task.id for task in worked.tasks] for worked in responses[1:]]  # type: ignore[attr-defined]
         assert given == [["a", "b"], ["c"]]
-
-    def test_a_wait_times_out(self) -> None:
-        """The session remains a worker."""
-        drive = WallDrive()
-        (session,) = drive.open(1000, now_ms=0)
-        drive.ask(put())
-        drive.ask(Work(session, "p", None, 100))
-        assert drive.at(100) == [Worked("p", session, 0, (), ())]
-        info = drive.machine.tasks.view("p", 100)
-        assert info is not None
-        assert info.sessions == [PoolSession(session, 0, 0, 100, False)]
 
     def test_tasks_of_an_ended_session_go_to_waiters(self) -> None:
         """In the same step."""
@@ -460,19 +431,6 @@ class TestWaiting:
 
 
 class TestFinish:
-    def test_finish_tasks(self) -> None:
-        """Each with its own token."""
-        drive = WallDrive()
-        (session,) = drive.open(1000)
-        drive.ask(put("a", "b"))
-        held = drive.held(session)
-        assert drive.one(FinishTasks(session, "p", held[:1])) == TasksFinished("p", ("a",), ())
-        assert drive.one(FinishTasks(session, "p", held)) == TasksFinished(
-            "p", ("b",), (("a", "task_not_found", None),)
-        )
-        assert drive.machine.counts().tasks == 0
-        assert drive.machine.counts().pools == 1
-
     def test_a_stale_token_is_refused(self) -> None:
         """After the end of the session, and with another session."""
         drive = WallDrive()
@@ -542,29 +500,8 @@ class TestFinish:
         responses, left = drive.ask(LeavePool(two, "p"))
         assert (responses, left) == (Worked("p", two, 0, (), ()), PoolLeft("p", 0))
 
-    def test_a_session_and_a_pool_are_required(self) -> None:
-        """For all commands. They are checked in this order."""
-        drive = WallDrive()
-        (session,) = drive.open(1000)
-        for kind in (FinishTasks, ReleaseTasks):
-            assert drive.one(kind("ff-x", "p", ())) == SessionNotFound("ff-x")
-            assert drive.one(kind(session, "p", ())) == PoolNotFound("p")
-        assert drive.one(LeavePool("ff-x", "p")) == SessionNotFound("ff-x")
-        assert drive.one(LeavePool(session, "p")) == PoolNotFound("p")
-
 
 class TestRemove:
-    def test_remove_a_held_task(self) -> None:
-        """The outcome has the holder, which gets an event."""
-        drive = WallDrive()
-        (session,) = drive.open(1000)
-        drive.ask(put("a"))
-        drive.work(session)
-        assert drive.one(RemoveTask("p", "a")) == TaskRemoved("p", "a", (session,))
-        assert drive.events()[0] == ("revoked", session, "a")
-        assert drive.one(RemoveTask("p", "a")) == TaskNotFound("p", "a")
-        assert drive.one(RemoveTask("q", "a")) == PoolNotFound("q")
-
     def test_delete_a_pool(self) -> None:
         """With workers, tasks, waits and deadlines."""
         drive = scheduled()

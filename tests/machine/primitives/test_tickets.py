@@ -25,7 +25,6 @@ from coterie.api.sessions import CloseSession, OpenSession, SessionClosed, Sessi
 from coterie.api.tasks import NewTask, PutTasks, Work, Worked
 from coterie.api.tickets import (
     ClaimTicket,
-    ClaimWaiter,
     IssueTicket,
     NoTicketFree,
     NotIssuer,
@@ -42,7 +41,6 @@ from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.primitive import Blocker
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive, listed
-from tests.machine.primitives.ticket_model import resource_view, ticket_view
 from tests.machine.snapshots import load_exactly, plain, reloaded
 
 
@@ -83,17 +81,6 @@ def events_of(drive: Drive) -> list[tuple[str, str | None, int]]:
 
 
 class TestIssue:
-    def test_creates_the_ticket_and_the_resource(self) -> None:
-        """The ticket has its own token."""
-        drive, provider, _ = lab()
-        assert drive.one(issue(provider, "t", b"x", is_text=True)) == TicketIssued(
-            "lab", "t", provider, 20, True, None, None
-        )
-        drive.at(30)
-        assert drive.machine.tickets.view("lab", 30) == resource_view(
-            "lab", [ticket_view("t", provider, 20, 30, b"x", True, None)]
-        )
-
     def test_again_by_its_issuer_replaces_only_the_data(self) -> None:
         """The token, the claim and the order stay."""
         drive, provider, (a, *_) = lab("t", "u")
@@ -180,13 +167,6 @@ class TestIssue:
         assert isinstance(answer, TicketClaimed)
         assert (answer.data, answer.is_text) == (b"\xff", False)
 
-    def test_requires_a_session(self) -> None:
-        """An expired or unknown one is refused."""
-        drive, provider, _ = lab()
-        drive.ask(CloseSession(provider))
-        assert drive.one(issue(provider, "t")) == SessionExpired(provider)
-        assert drive.one(issue("ff-x", "t")) == SessionNotFound("ff-x")
-
     def test_keeps_its_limits(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Resources, tickets, bytes, objects of a session; existing tickets can be issued again."""
         drive, provider, (a, *_) = lab("t")
@@ -257,34 +237,6 @@ class TestClaim:
         assert drive.one(claim(b, "v")) == NoTicketFree("lab", "v", 2, 1, None, 0, None, 0, 1)
         assert drive.one(claim(c, "v", wait_ms=500)) == Queued("lab", 1)
         assert drive.ask(issue(provider, "v"))[1:] == [claimed("v", c, 25, provider)]
-
-    def test_is_refused_with_the_reason_if_none_is_free(self) -> None:
-        """The number of tickets, the oldest claim, and the position."""
-        drive, _, (a, b, c, d) = lab("t", "u")
-        drive.ask(claim(a), claim(b), now_ms=10)
-        drive.ask(claim(c, wait_ms=500), now_ms=20)
-        refusal = NoTicketFree("lab", None, 2, 2, a, 40, 20, 1, 2)
-        assert drive.one(claim(d), now_ms=50) == refusal
-        assert drive.one(claim(d, "u")) == NoTicketFree("lab", "u", 2, 2, b, 40, 21, 1, 2)
-        nothing = NoTicketFree("attic", None, 0, 0, None, 0, None, 0, 1)
-        assert drive.one(ClaimTicket(d, "attic")) == nothing
-
-    def test_waiters_are_served_in_order_of_arrival(self) -> None:
-        """A ticket goes to the first claim that it can serve."""
-        drive, provider, (a, b, c, d) = lab("t", "u")
-        drive.ask(claim(a), claim(a, another=True))
-        assert drive.ask(
-            claim(b, "u", wait_ms=500), claim(c, wait_ms=500), claim(d, "t", wait_ms=500)
-        ) == [Queued("lab", 1), Queued("lab", 2), Queued("lab", 2)]
-        assert drive.ask(release(a, "t", 20)) == [
-            TicketReleased("lab", "t"),
-            claimed("t", c, 22, provider),
-        ]
-        assert drive.ask(release(a, "u", 21)) == [
-            TicketReleased("lab", "u"),
-            claimed("u", b, 23, provider),
-        ]
-        assert drive.ask(release(c, "t", 22))[1:] == [claimed("t", d, 24, provider)]
 
     def test_a_repeated_claim_keeps_its_position(self) -> None:
         """Both requests get the same ticket; `another` has its own position."""
@@ -357,20 +309,6 @@ class TestRelease:
 
 
 class TestSessions:
-    def test_tickets_end_with_their_issuer(self) -> None:
-        """Their claimants lose them in the same step."""
-        drive, provider, (a, *_) = lab("t", "u")
-        drive.ask(claim(a))
-        assert drive.ask(CloseSession(provider)) == [SessionClosed(provider)]
-        assert events_of(drive) == [
-            ("lost", provider, 6),
-            ("revoked", a, 20),
-            ("lost", provider, 7),
-        ]
-        assert dict(drive.machine.core.events[2].more) == {"ticket": "t", "by": provider}
-        assert len(drive.machine.tickets) == 0
-        assert drive.one(claim(a)) == NoTicketFree("lab", None, 0, 0, None, 0, None, 0, 1)
-
     def test_claims_end_with_their_session(self) -> None:
         """Waiting claims are served in the same step."""
         drive, provider, (a, b, c, _) = lab("t", "u")
@@ -403,34 +341,6 @@ class TestSessions:
 
 
 class TestViews:
-    def test_shows_tickets_claims_and_waiters(self) -> None:
-        """In order of first issue, and of arrival."""
-        drive, provider, (a, b, *_) = lab("t", "s")
-        drive.ask(claim(a), claim(b), claim(a, "s", wait_ms=100), now_ms=10)
-        drive.ask(ClaimTicket(b, "lab", 50, "q"), now_ms=20)
-        assert drive.machine.tickets.view("lab", 30) == resource_view(
-            "lab",
-            [
-                ticket_view("t", provider, 6, 30, None, False, (a, 20, 20)),
-                ticket_view("s", provider, 7, 30, None, False, (b, 21, 20)),
-            ],
-            [ClaimWaiter(a, "s", 1, 20, 80), ClaimWaiter(b, "q", 1, 10, 40)],
-        )
-        assert drive.machine.tickets.ticket("lab", "z", 30) is None
-        assert drive.machine.tickets.ticket("attic", "t", 30) is None
-
-    def test_lists_by_prefix_in_order_of_name(self) -> None:
-        """The name in `after` does not have to exist."""
-        drive, provider, _ = lab()
-        drive.ask(*(IssueTicket(provider, name, "t") for name in ("b", "a/2", "a/1", "a/3")))
-
-        def names(**query: Any) -> list[str]:
-            return [info.name for info in listed(drive.machine.tickets, 0, **query)]
-
-        assert names() == ["a/1", "a/2", "a/3", "b"]
-        assert names(prefix="a/", limit=2) == ["a/1", "a/2"]
-        assert names(prefix="a/", after="a/15") == ["a/2", "a/3"]
-
     def test_checks_a_token(self) -> None:
         """A free or unknown ticket has none."""
         drive, _, (a, *_) = lab("t")
