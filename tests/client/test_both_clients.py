@@ -595,7 +595,7 @@ async def test_locks_are_lost_with_their_session(client: Any, served: ServedNode
             await hold_until_lost(lock, end)
 
     async def end() -> None:
-        async with aio.Client(served.endpoint) as other:
+        async with aio.AsyncClient(served.endpoint) as other:
             await other.close_session(session.id)
 
     with pytest.raises(LockLost) as caught:
