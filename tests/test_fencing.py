@@ -23,13 +23,9 @@ from coterie.errors import Overloaded, TokenStale
 from coterie.fencing import (
     Fence,
     FencingMiddleware,
-    PutConflict,
-    S3Store,
-    Stored,
     admit_sql,
     aiohttp_middleware,
     headers_of,
-    put_fenced,
 )
 from coterie.testing.served_node import ServedNode, running_node
 
@@ -349,105 +345,6 @@ class TestPostgres:
             assert found == ("by 12", 12)
             with pytest.raises(psycopg.errors.SerializationFailure, match="stale"):
                 connection.execute("UPDATE fenced_orders SET state = 'late', fence = 3")
-
-
-class S3Error(Exception):
-    """An error with the attributes of botocore's ClientError."""
-
-    def __init__(self, code: str):
-        super().__init__(code)
-        self.response = {"Error": {"Code": code}}
-
-
-class Bucket:
-    """The two methods of a boto3 client that the store uses, with their conditions."""
-
-    def __init__(self) -> None:
-        self.objects: dict[str, tuple[bytes, str, dict[str, str]]] = {}
-        self.puts = 0
-
-    def get_object(self, *, Bucket: str, Key: str) -> dict[str, Any]:
-        if Key not in self.objects:
-            raise S3Error("NoSuchKey")
-        data, etag, metadata = self.objects[Key]
-        body = type("Body", (), {"read": staticmethod(lambda: data)})
-        return {"Body": body, "ETag": etag, "Metadata": metadata}
-
-    def put_object(
-        self,
-        *,
-        Bucket: str,
-        Key: str,
-        Body: bytes,
-        Metadata: dict[str, str],
-        IfMatch: str | None = None,
-        IfNoneMatch: str | None = None,
-    ) -> None:
-        there = self.objects.get(Key)
-        if (IfNoneMatch == "*" and there) or (IfMatch and (there is None or there[1] != IfMatch)):
-            raise S3Error("PreconditionFailed")
-        self.puts += 1
-        self.objects[Key] = (Body, f'"{self.puts}"', Metadata)
-
-
-class TestObjects:
-    """An object store with conditional puts."""
-
-    def test_a_stale_writer_changes_nothing(self) -> None:
-        """The token is stored with the object."""
-        store = S3Store(Bucket(), "b")
-        put_fenced(store, "k", b"one", 3)
-        put_fenced(store, "k", lambda old: (old or b"") + b"+two", 5)
-        with pytest.raises(TokenStale) as caught:
-            put_fenced(store, "k", b"late", 4)
-        assert caught.value.newest == 5
-        found = store.get("k")
-        assert found is not None
-        assert (found.data, found.token) == (b"one+two", 5)
-
-    def test_an_overtaken_writer_reads_again(self) -> None:
-        """If the object changed after it was read with an older token, the new content is computed
-        again.
-        """
-        store = S3Store(Bucket(), "b")
-        overtaken = 0
-
-        def made(old: bytes | None) -> bytes:
-            nonlocal overtaken
-            if overtaken < 2:
-                overtaken += 1
-                put_fenced(store, "k", b"%d" % overtaken, overtaken)
-            return (old or b"") + b"+mine"
-
-        put_fenced(store, "k", made, 9)
-        assert store.get("k") == Stored(b"2+mine", '"3"', 9)
-
-    def test_a_writer_that_is_always_overtaken_gives_up(self) -> None:
-        """Nothing was written."""
-        store = S3Store(Bucket(), "b")
-
-        def made(old: bytes | None) -> bytes:
-            put_fenced(store, "k", b"x", 1)
-            return b"y"
-
-        with pytest.raises(PutConflict):
-            put_fenced(store, "k", made, 9, attempts_max=3)
-
-    def test_other_errors_are_not_swallowed(self) -> None:
-        """They do not mean that another client has written."""
-
-        class AttemptFailed(Bucket):
-            def get_object(self, **_: Any) -> dict[str, Any]:
-                raise S3Error("AccessDenied")
-
-            def put_object(self, **_: Any) -> None:
-                raise S3Error("AccessDenied")
-
-        store = S3Store(AttemptFailed(), "b")
-        with pytest.raises(S3Error):
-            store.get("k")
-        with pytest.raises(S3Error):
-            store.put("k", b"", token=1, etag=None)
 
 
 async def test_the_fence_is_of_one_loop_turn() -> None:

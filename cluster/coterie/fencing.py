@@ -14,7 +14,6 @@ has seen a newer token, a writer with an older one no longer holds the lock.
     web.Application(middlewares=[aiohttp_middleware(fence)])
 
     admit_sql(cursor, "orders", token)              # in the transaction of the write
-    put_fenced(store, "orders.json", data, token)   # an object store with conditional puts
 
 A token may be used for any number of writes.
 """
@@ -22,7 +21,7 @@ A token may be used for any number of writes.
 from __future__ import annotations
 
 import threading
-from collections.abc import Awaitable, Callable, Iterable, Mapping, MutableMapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, MutableMapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, Protocol, TypeAlias
 
 import msgspec
@@ -363,138 +362,6 @@ def admit_sql(
     cursor.execute(statement, (resource, token))
     if cursor.rowcount != 1:
         raise TokenStale(resource, token, None)
-
-
-# Object stores.
-
-
-class Stored(msgspec.Struct, frozen=True):
-    """A stored object. `token` is the one it was written with, or 0."""
-
-    data: bytes
-    etag: str
-    token: int
-
-
-class PutConflict(Exception):
-    """The object has changed since it was read."""
-
-
-class ObjectStore(Protocol):
-    """A store with conditional puts, such as S3."""
-
-    def get(self, key: str) -> Stored | None:
-        """Return an object; None if it does not exist."""
-
-    def put(self, key: str, data: bytes, *, token: int, etag: str | None) -> None:
-        """Write an object if it still has this etag; None: if it still does not exist.
-
-        Raises:
-            PutConflict: it has changed; nothing was written.
-        """
-
-
-def put_fenced(
-    store: ObjectStore,
-    key: str,
-    data: bytes | Callable[[bytes | None], bytes],
-    token: int,
-    *,
-    attempts_max: int = 10,
-) -> None:
-    """Write an object, unless the existing one has a newer token.
-
-    Args:
-        data: the new content, or a function that returns it for the existing content (None if the
-            object does not exist).
-
-    Raises:
-        TokenStale: the existing object has a newer token; nothing was written.
-        PutConflict: other clients changed the object at each attempt.
-
-    Examples:
-        >>> store = fencing.S3Store(s3, "bucket")
-        >>> fencing.put_fenced(store, "orders.json", b"[]", token=34)
-    """
-    _checked(token)
-    for attempt in range(1, attempts_max + 1):
-        found = store.get(key)
-        if found is not None and found.token > token:
-            raise TokenStale(key, token, found.token)
-        made = data if isinstance(data, bytes) else data(None if found is None else found.data)
-        try:
-            store.put(key, made, token=token, etag=None if found is None else found.etag)
-        except PutConflict:
-            if attempt == attempts_max:
-                raise
-            continue
-        return
-
-
-class S3Store:
-    """A bucket of S3 or a compatible store, accessed by a boto3 client.
-
-    The token is stored in the object's metadata. `If-Match` and `If-None-Match` make puts
-    conditional (supported by S3 and MinIO since 2024).
-
-    Examples:
-        >>> store = fencing.S3Store(s3, "bucket")
-        >>> fencing.put_fenced(store, "orders.json", b"[]", token=34)
-    """
-
-    METADATA = "coterie-token"
-
-    def __init__(self, client: Any, bucket: str):
-        self._client = client
-        self._bucket = bucket
-
-    def get(self, key: str) -> Stored | None:
-        """Return an object; None if it does not exist.
-
-        Examples:
-            >>> store = fencing.S3Store(s3, "bucket")
-            >>> store.put("orders.json", b"[]", token=34, etag=None)
-            >>> store.get("orders.json")
-            Stored(data=b'[]', etag=..., token=34)
-        """
-        try:
-            found = self._client.get_object(Bucket=self._bucket, Key=key)
-        except Exception as error:
-            if _s3_code(error) in {"NoSuchKey", "404"}:
-                return None
-            raise
-        metadata: Mapping[str, str] = found.get("Metadata", {})
-        token = int(metadata.get(self.METADATA, "0"))
-        return Stored(found["Body"].read(), found["ETag"], token)
-
-    def put(self, key: str, data: bytes, *, token: int, etag: str | None) -> None:
-        """Write an object if it still has this etag, or still does not exist.
-
-        Examples:
-            >>> store = fencing.S3Store(s3, "bucket")
-            >>> store.put("orders.json", b"[]", token=34, etag=None)
-            >>> store.get("orders.json")
-            Stored(data=b'[]', etag=..., token=34)
-        """
-        condition = {"IfNoneMatch": "*"} if etag is None else {"IfMatch": etag}
-        try:
-            self._client.put_object(
-                Bucket=self._bucket,
-                Key=key,
-                Body=data,
-                Metadata={self.METADATA: str(token)},
-                **condition,
-            )
-        except Exception as error:
-            # 409: another put is in progress; 404: the object was deleted in the meantime.
-            if _s3_code(error) in {"PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey"}:
-                raise PutConflict(key) from error
-            raise
-
-
-def _s3_code(error: Exception) -> str | None:
-    response = getattr(error, "response", None)
-    return response.get("Error", {}).get("Code") if isinstance(response, dict) else None
 
 
 def _checked(token: int) -> int:

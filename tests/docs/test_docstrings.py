@@ -23,7 +23,6 @@ from coterie import errors, testing, types
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.testing import ProcessCluster, VirtualCluster
 from tests.docs.pages import pages, text_of
-from tests.test_fencing import Bucket
 
 
 def in_reference() -> Iterator[Any]:
@@ -92,7 +91,7 @@ def test_everything_public_has_a_docstring() -> None:
 def test_example(name: str, coterie: VirtualCluster) -> None:
     names = {each: getattr(package, each) for each in package.__all__} | vars(errors)
     names |= {"AsyncClient": coterie.async_client, "Client": coterie.client}
-    names |= {"coterie": coterie, "s3": Bucket()}
+    names |= {"coterie": coterie}
 
     async def with_asyncio() -> None:
         async with coterie.async_client() as client:
