@@ -14,6 +14,7 @@ from coterie.api import limits
 from coterie.api.jobs import BuryJob, DeleteJob, ReleaseJob
 from coterie.api.schema.base import Command
 from coterie.client import aio
+from coterie.client.rpc import operations
 from coterie.client.rpc.events import Event
 from coterie.errors import (
     BadRequest,
@@ -60,6 +61,47 @@ async def test_a_lock_is_held_and_released(client: Any) -> None:
         await lock.acquire()
         await lock.release()
     assert session.state == "free"
+
+
+HELD_BY_CLIENT: dict[str, Callable[..., Any]] = {
+    "lock": lambda client, **more: client.lock("a", **more),
+    "locks": lambda client, **more: client.locks("a", "b", **more),
+    "semaphore": lambda client, **more: client.semaphore("a", limit=1, **more),
+    "claim": lambda client, **more: client.claim("a", **more),
+    "named claim": lambda client, **more: client.claim("a", ticket="t", **more),
+}
+
+
+@pytest.mark.parametrize("kind", HELD_BY_CLIENT)
+async def test_the_client_holds_with_a_ttl_and_without_blocking(client: Any, kind: str) -> None:
+    await client.resource("a").add("t")
+    first, same, other = (HELD_BY_CLIENT[kind](client, ttl=ttl) for ttl in ("5m", 300, "6m"))
+    assert await first.acquire(blocking=False) == first.token
+    assert await same.acquire(blocking=False) is False
+    assert await other.acquire(blocking=False) is False
+    sessions = (await client.call(operations.list_sessions())).body["sessions"]
+    assert sorted(each["ttl_ms"] for each in sessions) == [300_000, 360_000]
+    await first.release()
+    assert await other.acquire(blocking=False)
+    with pytest.raises(ValueError, match="only one of them"):
+        await first.acquire("1s", blocking=False)
+    with pytest.raises(TypeError, match="use blocking=False"):
+        await first.acquire(False)
+
+
+async def test_a_turn_is_acquired_without_blocking(client: Any) -> None:
+    await client.fifo("a").create()
+    first, second = client.fifo("a").turn(), client.fifo("a").turn()
+    assert await first.acquire(blocking=False)
+    assert await second.acquire(blocking=False) is False
+    await first.release()
+
+
+async def test_an_acquire_does_not_change_the_limit_of_a_semaphore(client: Any) -> None:
+    async with client.session() as session, session.semaphore("a", limit=3):
+        with pytest.raises(ValueError, match=r"has the limit 3.*set_limit\(4\)"):
+            await client.semaphore("a", limit=4).acquire()
+    assert (await client.semaphore("a").show()).limit == 3
 
 
 async def test_a_refusal_has_the_holder(client: Any) -> None:

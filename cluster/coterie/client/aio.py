@@ -22,14 +22,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Literal, Self
 
-from coterie.api.schema.durations import Length
+from coterie.api.schema.durations import Length, ms_of
 from coterie.client.fifos import AsyncFifo
 from coterie.client.jobs import AsyncJob, AsyncTube
 from coterie.client.leases.keepalives import KeepaliveBatcher, RenewedSession, renew_session
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import OpenedSession, SessionLease, open_session
-from coterie.client.locks import AsyncLock
+from coterie.client.locks import AsyncLock, AsyncLocks
 from coterie.client.rooms import AsyncRoom
 from coterie.client.rpc import operations
 from coterie.client.rpc.clock import now_ms
@@ -106,7 +106,14 @@ class AsyncClient:
     def _use(self, connection: Connection) -> None:
         self._connection = connection
         self._new_lease = partial(SessionLease, connection, KeepaliveBatcher(connection))
-        self._managed = ManagedSession(self._new_lease)
+        self._sessions: dict[int, ManagedSession] = {}
+
+    def _managed(self, ttl: Length) -> ManagedSession:
+        """Return the client's own session with this TTL. Any thread may call this."""
+        ttl_ms = ms_of(ttl, "ttl")
+        return self._sessions.get(ttl_ms) or self._sessions.setdefault(
+            ttl_ms, ManagedSession(partial(self._new_lease, ttl=ttl))
+        )
 
     async def __aenter__(self) -> Self:
         return self
@@ -139,6 +146,7 @@ class AsyncClient:
         self,
         name: str,
         *,
+        ttl: Length = "10s",
         wait: Length = "30s",
         shared: bool = False,
         priority: int = 0,
@@ -147,21 +155,47 @@ class AsyncClient:
     ) -> AsyncLock:
         """Return a lock, to be acquired by `async with` or `acquire`, or to be read by `show`.
 
-        It is held by a session with a TTL of 10 s, which the client opens, renews and replaces. Tasks and
-        threads exclude each other like different clients. The arguments are those of `AsyncSession.lock`.
+        It is held by a session that the client opens, renews and replaces. Tasks and threads exclude each
+        other like different clients. The other arguments are those of `AsyncSession.lock`.
+
+        Args:
+            ttl: if the process dies, the lock is free after this time. It does not limit how long the lock
+                is held. The client keeps one session for each different value.
 
         Examples:
             >>> async with client.lock("orders", wait="1m") as lock:
             ...     print(lock.state)
             held
         """
-        return AsyncLock(self._managed, name, wait, shared, priority, note, on_state)
+        return AsyncLock(self._managed(ttl), name, wait, shared, priority, note, on_state)
+
+    def locks(
+        self,
+        *names: str,
+        shared: tuple[str, ...] = (),
+        ttl: Length = "10s",
+        wait: Length = "30s",
+        priority: int = 0,
+        on_state: OnState | None = None,
+    ) -> AsyncLocks:
+        """Return several locks, to be acquired in one step like a `lock`; see `AsyncSession.locks`.
+
+        Examples:
+            >>> async with client.locks("account/1", "account/2") as locks:
+            ...     sorted(locks.tokens)
+            ['account/1', 'account/2']
+        """
+        return AsyncLocks(
+            self._managed(ttl), names, shared, wait=wait, priority=priority, on_state=on_state
+        )
 
     def semaphore(
         self,
         name: str,
         *,
+        limit: int | None = None,
         units: int = 1,
+        ttl: Length = "10s",
         wait: Length = "30s",
         priority: int = 0,
         note: str | None = None,
@@ -170,14 +204,19 @@ class AsyncClient:
         """Return a semaphore, to set or read its limit, or to acquire units; see `AsyncSession.semaphore`.
 
         Examples:
-            >>> await client.semaphore("gpus").set_limit(4)
-            SemaphoreSet(name='gpus', limit=4, ...)
-            >>> async with client.semaphore("gpus", units=2) as gpus:
+            >>> async with client.semaphore("gpus", limit=4, units=2) as gpus:
             ...     gpus.units
             2
         """
         return AsyncSemaphore(
-            self._managed, name, units, wait=wait, priority=priority, note=note, on_state=on_state
+            self._managed(ttl),
+            name,
+            units,
+            limit=limit,
+            wait=wait,
+            priority=priority,
+            note=note,
+            on_state=on_state,
         )
 
     def claim(
@@ -187,6 +226,7 @@ class AsyncClient:
         ticket: str | None = None,
         labels: Mapping[str, str] | None = None,
         count: int = 1,
+        ttl: Length = "10s",
         wait: Length = "30s",
         priority: int = 0,
         note: str | None = None,
@@ -201,7 +241,7 @@ class AsyncClient:
             floor-1 10.0.0.7
         """
         return AsyncClaim(
-            self._managed, resource, ticket, labels, count, wait, priority, note, on_state
+            self._managed(ttl), resource, ticket, labels, count, wait, priority, note, on_state
         )
 
     def session(

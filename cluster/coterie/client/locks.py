@@ -138,7 +138,7 @@ class AsyncLocks(HeldBySession):
 
     def __init__(
         self,
-        session: SessionLease,
+        session: SessionLease | ManagedSession,
         names: tuple[str, ...],
         shared: tuple[str, ...] = (),
         *,

@@ -15,7 +15,7 @@ from coterie.client.leases.session import SessionLease
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import SemaphoreSet, SemaphoreView
-from coterie.errors import Refused
+from coterie.errors import Refused, SemaphoreNotFound
 
 
 class AsyncUnits(HeldBySession):
@@ -36,6 +36,7 @@ class AsyncUnits(HeldBySession):
         name: str,
         units: int = 1,
         *,
+        limit: int | None = None,
         wait: Length = "30s",
         priority: int = 0,
         note: str | None = None,
@@ -43,6 +44,7 @@ class AsyncUnits(HeldBySession):
     ):
         super().__init__(session, name, wait=wait, on_state=on_state)
         self._requested = self._left = units
+        self._limit = limit
         self._priority = priority
         self._note = note
 
@@ -69,6 +71,24 @@ class AsyncUnits(HeldBySession):
             2
         """
         await self._own()._release_units(units)
+
+    async def _acquire(self, wait: Length | None) -> int:
+        if self._limit is not None:
+            await self._ensure_limit()
+        return await super()._acquire(wait)
+
+    async def _ensure_limit(self) -> None:
+        """Create the semaphore. Never change its limit: programs that disagree would undo each other."""
+        try:
+            limit = (await self._connection.send(operations.get_semaphore(self.name))).limit
+        except SemaphoreNotFound:
+            await self._connection.send(operations.set_semaphore(self.name, limit=self._limit))
+            return
+        if limit != self._limit:
+            raise ValueError(
+                f'limit: {self._limit}, but semaphore "{self.name}" has the limit {limit}; omit the '
+                f'argument, or call client.semaphore("{self.name}").set_limit({self._limit})'
+            )
 
     async def _release_units(self, units: int | None) -> None:
         if units is None or units >= self._left:

@@ -272,9 +272,9 @@ async def test_a_coroutine_function_is_rejected_as_a_handler(served: ServedNode)
         """A coroutine function."""
 
     with Client(served.endpoint) as client:
-        with pytest.raises(TypeError, match="asyncio Client"):
+        with pytest.raises(TypeError, match="AsyncClient"):
             client.worker("t", handle=handle)
-        with pytest.raises(TypeError, match="asyncio Client"):
+        with pytest.raises(TypeError, match="AsyncClient"):
             client.runner("p").task(handle)
 
 

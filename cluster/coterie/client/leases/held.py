@@ -31,12 +31,29 @@ from coterie.client.leases.lease import Lease, LeaseState
 from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState, call_safely, caller
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.responses import RevokedGrant
-from coterie.errors import CoterieError, LockLost
+from coterie.errors import CoterieError, LockLost, Occupied
 
 State: TypeAlias = Literal["free"] | LeaseState
 """The state of a lease, or `free`: not acquired, or released."""
 
 A = TypeVar("A", bound="Acquirable")
+
+
+class NotReentrant(RuntimeError):
+    """A task or thread would wait for a lock that it holds."""
+
+
+# The errors for which `acquire(blocking=False)` returns False.
+NOT_FREE = (Occupied, NotReentrant)
+
+
+def wait_of(wait: Length | None, blocking: bool) -> Length | None:
+    """Return the wait for these arguments of `acquire`."""
+    if isinstance(wait, bool):
+        raise TypeError(f"wait: {wait} is not a duration; use blocking={wait}")
+    if not blocking and wait is not None:
+        raise ValueError("wait has no effect with blocking=False; pass only one of them")
+    return wait if blocking else 0
 
 
 class Grant(msgspec.Struct, frozen=True):
@@ -278,8 +295,10 @@ class Acquirable(Held):
         self._is_acquiring = False
         self._copies: list[Self] = []
 
-    async def acquire(self, wait: Length | None = None) -> int:
+    async def acquire(self, wait: Length | None = None, *, blocking: bool = True) -> int:
         """Acquire it, waiting at most `wait`, and return the fencing token.
+
+        With `blocking=False`, do not wait, and return False if it is not free, as `threading.Lock` does.
 
         Raises:
             Refused: it was not free in time; the error has the holder.
@@ -291,7 +310,9 @@ class Acquirable(Held):
             >>> lock.state
             'held'
         """
-        return (await Use.acquire(self, wait)).token
+        with contextlib.suppress(*(() if blocking else NOT_FREE)):
+            return (await Use.acquire(self, wait_of(wait, blocking))).token
+        return False
 
     async def release(self) -> None:
         """Release it. If the cluster cannot be reached in time, this continues in the background.

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Any
 
-from coterie.client.leases.held import Grant
+from coterie.client.leases.held import Grant, NotReentrant
 from coterie.client.leases.renewer import caller
 from coterie.client.rpc.exchange import wake
 
@@ -105,7 +105,7 @@ class LocalHold:
         lock, user = locks.setdefault(name, LocalLock()), caller()
         if any(each.belongs_to(user) for each in lock.holders):
             kind = "task" if asyncio.isfuture(user) else "thread"
-            raise RuntimeError(
+            raise NotReentrant(
                 f"this {kind} already holds the {description}; it is not reentrant, so release it "
                 "first, also if it was lost"
             )

@@ -350,6 +350,7 @@ class Session(SessionMixin):
         self,
         name: str,
         *,
+        limit: int | None = None,
         units: int = 1,
         wait: Length = "30s",
         priority: int = 0,
@@ -358,10 +359,10 @@ class Session(SessionMixin):
     ) -> Units:
         """Return units of a semaphore, to be acquired by `with` or `acquire`.
 
-        Set the limit of the semaphore first, with `client.semaphore(name).set_limit`.
-
         Args:
             name: name of the semaphore.
+            limit: the acquire creates the semaphore with this limit, which needs the right `admin`. It raises
+                `ValueError` if the semaphore has another limit. Without `limit`, the semaphore must exist.
             units: number of units.
             wait: maximum time to wait.
             priority: waiters with smaller numbers come first.
@@ -377,7 +378,13 @@ class Session(SessionMixin):
         return Units(
             self._portal,
             self._inner.semaphore(
-                name, units=units, wait=wait, priority=priority, note=note, on_state=on_state
+                name,
+                limit=limit,
+                units=units,
+                wait=wait,
+                priority=priority,
+                note=note,
+                on_state=on_state,
             ),
         )
 
@@ -781,6 +788,7 @@ class Client(ClientMixin):
         self,
         name: str,
         *,
+        ttl: Length = "10s",
         wait: Length = "30s",
         shared: bool = False,
         priority: int = 0,
@@ -789,8 +797,12 @@ class Client(ClientMixin):
     ) -> Lock:
         """Return a lock, to be acquired by `with` or `acquire`, or to be read by `show`.
 
-        It is held by a session with a TTL of 10 s, which the client opens, renews and replaces. Tasks and
-        threads exclude each other like different clients. The arguments are those of `Session.lock`.
+        It is held by a session that the client opens, renews and replaces. Tasks and threads exclude each
+        other like different clients. The other arguments are those of `Session.lock`.
+
+        Args:
+            ttl: if the process dies, the lock is free after this time. It does not limit how long the lock
+                is held. The client keeps one session for each different value.
 
         Examples:
             >>> with client.lock("orders", wait="1m") as lock:
@@ -800,7 +812,36 @@ class Client(ClientMixin):
         return Lock(
             self._portal,
             self._inner.lock(
-                name, wait=wait, shared=shared, priority=priority, note=note, on_state=on_state
+                name,
+                ttl=ttl,
+                wait=wait,
+                shared=shared,
+                priority=priority,
+                note=note,
+                on_state=on_state,
+            ),
+        )
+
+    def locks(
+        self,
+        *names: str,
+        shared: tuple[str, ...] = (),
+        ttl: Length = "10s",
+        wait: Length = "30s",
+        priority: int = 0,
+        on_state: OnState | None = None,
+    ) -> Locks:
+        """Return several locks, to be acquired in one step like a `lock`; see `Session.locks`.
+
+        Examples:
+            >>> with client.locks("account/1", "account/2") as locks:
+            ...     sorted(locks.tokens)
+            ['account/1', 'account/2']
+        """
+        return Locks(
+            self._portal,
+            self._inner.locks(
+                *names, shared=shared, ttl=ttl, wait=wait, priority=priority, on_state=on_state
             ),
         )
 
@@ -808,7 +849,9 @@ class Client(ClientMixin):
         self,
         name: str,
         *,
+        limit: int | None = None,
         units: int = 1,
+        ttl: Length = "10s",
         wait: Length = "30s",
         priority: int = 0,
         note: str | None = None,
@@ -817,16 +860,21 @@ class Client(ClientMixin):
         """Return a semaphore, to set or read its limit, or to acquire units; see `Session.semaphore`.
 
         Examples:
-            >>> client.semaphore("gpus").set_limit(4)
-            SemaphoreSet(name='gpus', limit=4, ...)
-            >>> with client.semaphore("gpus", units=2) as gpus:
+            >>> with client.semaphore("gpus", limit=4, units=2) as gpus:
             ...     gpus.units
             2
         """
         return Semaphore(
             self._portal,
             self._inner.semaphore(
-                name, units=units, wait=wait, priority=priority, note=note, on_state=on_state
+                name,
+                limit=limit,
+                units=units,
+                ttl=ttl,
+                wait=wait,
+                priority=priority,
+                note=note,
+                on_state=on_state,
             ),
         )
 
@@ -837,6 +885,7 @@ class Client(ClientMixin):
         ticket: str | None = None,
         labels: Mapping[str, str] | None = None,
         count: int = 1,
+        ttl: Length = "10s",
         wait: Length = "30s",
         priority: int = 0,
         note: str | None = None,
@@ -857,6 +906,7 @@ class Client(ClientMixin):
                 ticket=ticket,
                 labels=labels,
                 count=count,
+                ttl=ttl,
                 wait=wait,
                 priority=priority,
                 note=note,

@@ -18,7 +18,7 @@ from typing import Any, ClassVar, Self, TypeVar, overload
 from coterie.api.schema.durations import Length
 from coterie.client.aio import AsyncClient, connection_of
 from coterie.client.jobs import AsyncJob
-from coterie.client.leases.held import Acquirable, Use, leave_own, loss_of
+from coterie.client.leases.held import NOT_FREE, Acquirable, Use, leave_own, loss_of, wait_of
 from coterie.client.leases.local_locks import identify_context
 from coterie.client.session import AsyncSession
 from coterie.client.sync.portal import (
@@ -175,8 +175,10 @@ class AcquirableMixin(Handle):
             # Another thread has closed the client, and with it the session.
             _raise_loss(loss_of(self._inner), error)
 
-    def acquire(self, wait: Length | None = None) -> int:
+    def acquire(self, wait: Length | None = None, *, blocking: bool = True) -> int:
         """Acquire it, waiting at most `wait`, and return the fencing token.
+
+        With `blocking=False`, do not wait, and return False if it is not free, as `threading.Lock` does.
 
         Raises:
             Refused: it was not free in time; the error has the holder.
@@ -189,7 +191,10 @@ class AcquirableMixin(Handle):
             'held'
         """
         identify_context()
-        return self._portal.run(Use.acquire(self._inner, wait), undo=Use.undo).token
+        wait = wait_of(wait, blocking)
+        with suppress(*(() if blocking else NOT_FREE)):
+            return self._portal.run(Use.acquire(self._inner, wait), undo=Use.undo).token
+        return False
 
 
 class JobMixin(Handle):
@@ -338,7 +343,7 @@ def in_thread(
         TypeError: the function is a coroutine function or a generator function.
     """
     if inspect.iscoroutinefunction(checked(function)):
-        raise TypeError(f"{function!r} is a coroutine function; use the asyncio Client for it")
+        raise TypeError(f"{function!r} is a coroutine function; use AsyncClient for it")
 
     @wraps(function)
     def call(inner: Any) -> object:
