@@ -89,6 +89,13 @@ async def test_the_client_holds_with_a_ttl_and_without_blocking(client: Any, kin
         await first.acquire(False)
 
 
+async def test_computed_ttls_do_not_leave_a_session_each(client: Any) -> None:
+    for ttl in range(1_000, 1_040):
+        async with client.lock("a", ttl=ttl):
+            pass
+    assert len((await client.call(operations.list_sessions())).body["sessions"]) == 16
+
+
 async def test_a_turn_is_acquired_without_blocking(client: Any) -> None:
     await client.fifo("a").create()
     first, second = client.fifo("a").turn(), client.fifo("a").turn()

@@ -57,6 +57,8 @@ from coterie.client.workers.runner import AsyncRunner, AsyncTask
 from coterie.client.workers.service import Handler, stop_services
 from coterie.client.workers.worker import AsyncWorker, OnError
 
+_EXACT_TTLS_MAX = 16
+
 
 class AsyncClient:
     """A client of one cluster. Use it as a context manager, or call `close`.
@@ -111,6 +113,11 @@ class AsyncClient:
     def _managed(self, ttl: Length) -> ManagedSession:
         """Return the client's own session with this TTL. Any thread may call this."""
         ttl_ms = ms_of(ttl, "ttl")
+        if ttl_ms not in self._sessions and len(self._sessions) >= _EXACT_TTLS_MAX:
+            # A program that computes its TTLs would otherwise leave a session for each lock.
+            nearest_ms = min(tuple(self._sessions), key=lambda known_ms: abs(known_ms - ttl_ms))
+            if abs(nearest_ms - ttl_ms) <= ttl_ms // 10:
+                return self._sessions[nearest_ms]
         return self._sessions.get(ttl_ms) or self._sessions.setdefault(
             ttl_ms, ManagedSession(partial(self._new_lease, ttl=ttl))
         )
@@ -160,7 +167,8 @@ class AsyncClient:
 
         Args:
             ttl: if the process dies, the lock is free after this time. It does not limit how long the lock
-                is held. The client keeps one session for each different value.
+                is held. The client keeps one session for each value; beyond 16 of them, values
+                within 10 % share one.
 
         Examples:
             >>> async with client.lock("orders", wait="1m") as lock:

@@ -802,7 +802,8 @@ class Client(ClientMixin):
 
         Args:
             ttl: if the process dies, the lock is free after this time. It does not limit how long the lock
-                is held. The client keeps one session for each different value.
+                is held. The client keeps one session for each value; beyond 16 of them, values
+                within 10 % share one.
 
         Examples:
             >>> with client.lock("orders", wait="1m") as lock:
