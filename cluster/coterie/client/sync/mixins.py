@@ -192,9 +192,13 @@ class AcquirableMixin(Handle):
         """
         identify_context()
         wait = wait_of(wait, blocking)
-        with suppress(*(() if blocking else NOT_FREE)):
+        # Not `suppress`: a signal handler could raise in its `__exit__`, and the grant would stay.
+        try:
             return self._portal.run(Use.acquire(self._inner, wait), undo=Use.undo).token
-        return False
+        except NOT_FREE:
+            if blocking:
+                raise
+            return False
 
 
 class JobMixin(Handle):
