@@ -66,8 +66,7 @@ type watch struct {
 func (w *watch) run(ctx context.Context) error {
 	t := w.client.transport
 	// This finds a node that responds, and the id of the cluster.
-	if _, err := w.client.send(ctx, api.Request{Method: http.MethodGet, Path: "/v1/whoami"}, attemptTimeout); err != nil &&
-		!errors.Is(err, api.ErrNotFound) {
+	if _, err := w.client.send(ctx, api.Request{Method: http.MethodGet, Path: "/v1/whoami"}, attemptTimeout); err != nil {
 		return err
 	}
 	nodes := t.config.Endpoints

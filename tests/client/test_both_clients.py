@@ -123,7 +123,7 @@ async def test_a_refusal_has_the_holder(client: Any) -> None:
                 "deploy 812"
             ]
             explained = await other.explain("/locks/orders")
-            assert explained["wants"][0]["holders"][0]["session"] == holder.id
+            assert explained.wants[0].holders[0].session == holder.id
         async with other.lock("orders", wait=0) as lock:
             assert lock.state == "held"
 
@@ -142,7 +142,7 @@ async def test_a_waiter_gets_the_lock_with_a_newer_token(client: Any) -> None:
 
 async def until_waiting(client: Any, session: str) -> None:
     """Return when a session waits for something."""
-    while not (await client.explain(session))["wants"]:
+    while not (await client.explain(session)).wants:
         await asyncio.sleep(0.01)
 
 
@@ -188,7 +188,7 @@ async def test_units_of_a_semaphore(client: Any) -> None:
             assert (caught.value.missing, caught.value.holder_note) == (1, "report 7")
             with pytest.raises(SemaphoreInUse):
                 await semaphore.delete()
-        assert (await semaphore.show())["held"] == 0
+        assert (await semaphore.show()).held == 0
     await semaphore.delete()
 
 
@@ -254,7 +254,7 @@ async def test_turns_of_a_fifo(client: Any) -> None:
         assert caught.value.position == 2
     async with fifo.turn() as later:
         assert later.token > 0
-    while (await fifo.show())["length"]:
+    while (await fifo.show()).length:
         await asyncio.sleep(0.01)
     await fifo.delete()
 
@@ -290,7 +290,7 @@ async def test_places_of_a_room(client: Any) -> None:
     await room.set(window_size=1, window_interval="200ms", active_windows=5)
     again = room.place(second.token)
     assert (await again.until_active(wait="20s")).status == "active"
-    assert (await room.show())["joined"] == 2
+    assert (await room.show()).joined == 2
     await room.delete()
 
 
@@ -483,7 +483,7 @@ async def test_a_worker_processes_all_jobs(client: Any) -> None:
         ("hopeless", 1),
     ]
     figures = await tube.show()
-    assert (figures["buried"], figures["ready"], figures["reserved"]) == (1, 0, 0)
+    assert (figures.buried, figures.ready, figures.reserved) == (1, 0, 0)
 
 
 VALUES: list[Any] = [
@@ -531,7 +531,7 @@ async def test_a_batch_accepts_the_same_payloads_as_put(client: Any) -> None:
     """Including bytes."""
     call = "POST /v1/tubes/t/jobs"
     answers = await client.batch([{"call": call, "body": value} for value in VALUES])
-    assert {answer["status"] for answer in answers} == {201}
+    assert {answer.status for answer in answers} == {201}
     assert [job.body for job in await client.tube("t").reserve(limit=100)] == VALUES
 
 
@@ -580,13 +580,13 @@ async def test_a_runner_processes_its_tasks(client: Any) -> None:
         done.append(task.data)
 
     running = asyncio.create_task(runner.run())
-    while (await pool.show())["task_count"]:
+    while (await pool.show()).task_count:
         await asyncio.sleep(0.01)
     runner.stop()
     await asyncio.wait_for(running, 60)
     assert sorted(done) == ["a", "a", "b", "seven"]
     assert notified == ["a: not yet"]
-    assert (await pool.show())["sessions"] == []
+    assert (await pool.show()).sessions == []
 
 
 async def test_a_leader_leads_until_it_resigns(client: Any) -> None:
@@ -630,7 +630,7 @@ async def test_a_batch_is_one_step(client: Any) -> None:
             await client.batch([take, wrong], atomic=True)
         assert caught.value.at == 1
         answers = await client.batch([take])
-        assert answers[0]["status"] == 200
+        assert answers[0].status == 200
 
 
 async def test_locks_are_lost_with_their_session(client: Any, served: ServedNode) -> None:

@@ -4,15 +4,11 @@ from __future__ import annotations
 
 import ast
 import inspect
-import json
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_type_hints
 
-import msgspec
 import pytest
 
 import coterie
@@ -22,7 +18,6 @@ from coterie.errors import Indefinite
 from coterie.types import Response, Result
 
 PACKAGE = Path(coterie.__file__).parent
-RELEASE = Path(__file__).parents[1] / "data/coterie-0.2.0-py3-none-any.whl"
 RESPONSES = {
     name: kind
     for name, kind in vars(responses).items()
@@ -105,43 +100,14 @@ def test_no_public_method_returns_an_untyped_dict() -> None:
     assert sorted(found) == ["AsyncClaim.data", "Claim.data"]
 
 
-def test_responses_need_no_member_that_the_last_release_lacks() -> None:
-    """If this fails, declare the member in `newer` of its class in `api/`."""
-    code = (
-        f"import sys; sys.path.insert(0, {str(RELEASE)!r})\n"
-        "from coterie.gateway import openapi, server\n"
-        # With PYTHONUNBUFFERED, a write to `sys.stdout` is cut short if the process is stopped.
-        "with open(1, 'wb') as out: out.write(openapi.document(server.NATIVE_ROUTES, ''))"
-    )
-    printed = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stdout
-    schemas = json.loads(printed)["components"]["schemas"]
-    assert "voters" not in schemas["ClusterView"]["properties"]
-    missing = {
-        f"{name}.{field.name}"
-        for name in RESPONSES.keys() & schemas.keys()
-        for field in msgspec.structs.fields(RESPONSES[name])
-        if field.required and field.name not in schemas[name].get("required", ())
-    }
-    assert missing == set()
-
-
 def decoded(body: dict[str, Any]) -> responses.JobPut:
     return operations.put_job("mail").decode(Response(201, body, None, "http://n1", 0, 0))
 
 
 def test_members_and_values_of_a_newer_node_are_accepted() -> None:
     put = decoded({"job": 1, "tube": "mail", "state": "new", "new": 1})
-    assert (put.job, put["state"]) == (1, "new")
-    with pytest.raises(KeyError):
-        put["new"]
-
-
-def test_a_result_can_be_read_like_the_dicts_of_release_0_2_0() -> None:
-    body = {"job": 1, "tube": "mail", "state": "ready"}
-    put = decoded(body)
-    assert ("job" in put, "new" in put) == (True, False)
-    assert (put.get("job"), put.get("new"), put.get("new", 2)) == (1, None, 2)
-    assert dict(put) == body
+    assert (put.job, put.state) == (1, "new")
+    assert not hasattr(put, "new")
 
 
 def test_a_missing_member_is_an_indefinite_error() -> None:

@@ -107,11 +107,6 @@ def test_type_checkers_see_the_public_names(tmp_path: Path) -> None:
     assert re.findall(r'error: .*?attribute "(\w+)"', done.stdout) == ["Misspelt"]
 
 
-def test_the_former_name_of_ensure_held_works() -> None:
-    for kind in (coterie.AsyncSession, coterie.AsyncLock, coterie.Session, coterie.Job):
-        assert kind.demand is kind.ensure_held
-
-
 async def test_the_error_names_a_proxy_that_decodes_slashes(served: ServedNode) -> None:
     """Nginx does that with `proxy_pass http://up/;`, and the lock of every election has a slash."""
     async with AsyncClient(served.endpoint) as client:

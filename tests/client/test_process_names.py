@@ -13,7 +13,7 @@ import pytest
 
 from coterie.client.rpc import operations
 from coterie.client.rpc.process_name import process_name
-from coterie.errors import JobReserved, LockHeld, NoTicketFree, Refused, SemaphoreFull
+from coterie.errors import JobReserved, LockHeld, NoTicketFree, SemaphoreFull
 from coterie.gateway.operations.parsing import check_name
 from coterie.testing.served_node import ServedNode
 from tests.client.adapter import either_client
@@ -69,24 +69,11 @@ async def test_refusals_name_the_holder(client: Any) -> None:
             assert f"session {holder.id} ({process_name()})" in str(caught.value)
 
 
-@pytest.mark.parametrize("is_named", [False, True])
-async def test_a_reserved_job_names_its_worker(
-    client: Any, served: ServedNode, is_named: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A cluster that cannot store the name gives the job nevertheless."""
-    submit = served.node.submit
-
-    def at_level_1(command: Any, *args: Any, **options: Any) -> int:
-        if getattr(command, "worker", None):
-            raise Refused("worker", code="upgrade_not_finished", status=409, reason={})
-        return submit(command, *args, **options)
-
-    if not is_named:
-        monkeypatch.setattr(served.node, "submit", at_level_1)
+async def test_a_reserved_job_names_its_worker(client: Any) -> None:
     await client.tube("mail").put("x")
     [job] = await client.tube("mail").reserve()
     shown = (await client.call(operations.get_job(job.id))).body
-    assert shown["worker"] == (process_name() if is_named else None)
+    assert shown["worker"] == process_name()
 
 
 async def test_observe_follows_the_leader(client: Any) -> None:

@@ -479,7 +479,7 @@ async def test_tasks_share_an_object(client: AsyncClient) -> None:
             await asyncio.gather(units.acquire(), units.acquire(), units.acquire())
             for _ in range(3):
                 await units.release()
-            assert (await real.semaphore("s").show())["holders"] == []
+            assert (await real.semaphore("s").show()).holders == []
 
 
 @pytest.mark.parametrize("kind", ["lock", "locks", "ticket", "turn"])
@@ -903,10 +903,10 @@ async def test_units_can_be_released_one_by_one() -> None:
             await units.release(2)
             assert units.units == 1
             async with session.semaphore("s", units=2, wait=0):
-                assert (await client.semaphore("s").show())["free"] == 0
+                assert (await client.semaphore("s").show()).free == 0
             with pytest.raises(ValueError, match="units: 0"):
                 await units.release(0)
-        assert ((await client.semaphore("s").show())["free"], units.units) == (3, 3)
+        assert ((await client.semaphore("s").show()).free, units.units) == (3, 3)
 
 
 async def test_a_restarted_worker_takes_its_session_over() -> None:

@@ -172,7 +172,7 @@ async def test_install_back_up_and_restore(kubernetes: Kubernetes) -> None:
         ):
             mail = client.tube("mail")
             await mail.put(payload)
-            return (await mail.show())["ready"], lock.token
+            return (await mail.show()).ready, lock.token
 
     await kubernetes.follow("containers.md")
     async with AsyncClient(kubernetes.endpoints, token=root_token(SECRET.encode())) as client:

@@ -52,7 +52,6 @@ from coterie.client.rpc.responses import (
     TubeView,
 )
 from coterie.errors import (
-    BadRequest,
     ClientClosed,
     CoterieError,
     Definite,
@@ -60,7 +59,6 @@ from coterie.errors import (
     PutIncomplete,
     RateLimited,
     Refused,
-    UpgradeNotFinished,
     Withdrawn,
 )
 
@@ -79,8 +77,6 @@ def _checked(letter: DeadLetter) -> DeadLetter:
     return letter
 
 
-# After a cluster has refused the name of a worker, the client tries again after this time.
-UNNAMED_MS = 60_000
 FIRST_TOUCH_MS_MAX = 10_000
 
 
@@ -352,11 +348,11 @@ class AsyncTube(BaseObject):
     async def _for_all(self, request: Callable[[], ApiRequest[Any]], member: str) -> int:
         """Repeat a request for a few thousand jobs until it has covered those that exist now."""
         found = await self._connection.send(request())
-        count: int = found[member]
+        count: int = getattr(found, member)
         total = count + found.left
         while found.left and count < total:
             found = await self._connection.send(request())
-            count += found[member]
+            count += getattr(found, member)
         return count
 
     async def kick(self, most: int = 1) -> int:
@@ -539,13 +535,9 @@ class AsyncJob(Attempt):
     async def _fail(
         self, operation: Operation[Any], error: BaseException | None, **fields: object
     ) -> None:
-        end = partial(self._end_with, operation, error=failure_of(error), **fields)
-        try:
-            await end(traceback=traceback_of(error))
-        except BadRequest as refusal:
-            if refusal.reason.get("field") != "traceback":
-                raise
-            await end()  # Nodes of release 0.2.0 do not know it.
+        await self._end_with(
+            operation, error=failure_of(error), traceback=traceback_of(error), **fields
+        )
 
     async def _end_with(self, operation: Operation[Any], **fields: object) -> None:
         def send(token: int, timeout_ms: int) -> Awaitable[object]:
@@ -637,10 +629,8 @@ async def reserve(
     Args:
         deletes: deletes the jobs when they are done; by default, each job sends its own request.
     """
-    began_ms, wait_ms = connection.clock(), wait_ms_of(wait)
-    worker = process_name() if began_ms >= connection.unnamed_until_ms else None
     request = operations.reserve_from_tubes(
-        tubes=list(tubes), limit=limit, wait_ms=wait_ms, worker=worker
+        tubes=list(tubes), limit=limit, wait_ms=wait_ms_of(wait), worker=process_name()
     )
     try:
         response = await connection.long_poll(
@@ -649,15 +639,6 @@ async def reserve(
         )
     except (Withdrawn, GrantEnded):
         return []
-    except (BadRequest, UpgradeNotFinished) as error:
-        if worker is None or error.reason.get("field", "worker") != "worker":
-            raise
-        # The name needs feature level 2.
-        connection.unnamed_until_ms = connection.clock() + UNNAMED_MS
-        left_ms = max(0, began_ms + wait_ms - connection.clock())
-        return await reserve(
-            connection, tubes, wait=f"{left_ms}ms", limit=limit, on_state=on_state, deletes=deletes
-        )
     reserved = request.decode(response).jobs
     leases: list[Lease | None] = [_lease(each.ttr_ms, response.first_sent_ms) for each in reserved]
     now_ms = connection.clock()

@@ -110,18 +110,14 @@ class AsyncUnits(HeldBySession):
 
     def _compare(self, grant: Grant, units: Mapping[int, int]) -> None:
         super()._compare(grant, units)
-        # Nodes of an earlier version do not send the number.
         if grant is self._grant and 0 < units.get(grant.token, 0) < self._left:
             self._lose("some of its units were released")
 
     async def _resumed_grant(self) -> Grant | None:
         self._left = self._requested
         while (held := self._session.take_resumed("semaphore", self.name)) is not None:
-            grant, units = Grant(held.token), [held.units]
-            if not held.units:  # Nodes of an earlier version do not send the number.
-                view = await self._connection.send(operations.get_semaphore(self.name))
-                units = [holder.units for holder in view.holders if holder.token == grant.token]
-            if units == [self._requested]:
+            grant = Grant(held.token)
+            if held.units == self._requested:
                 return grant
             await self._send_release(grant)
         return None

@@ -196,13 +196,14 @@ class AsyncClaim(HeldBySession):
             priority=self._priority or None,
             note=self._note,
         )
-        if self._labels or self._count != 1:
-            count = None if self._count == 1 else self._count
-            return partial(claim, ticket=self._requested, labels=self._labels, count=count)
-        if (held := self._session.take_resumed("ticket", self.name, self._is_wanted)) is not None:
+        is_plain = not self._labels and self._count == 1
+        if is_plain and (held := self._session.take_resumed("ticket", self.name, self._is_wanted)):
             return partial(claim, ticket=held.part.removeprefix(CLAIMED))
+        count = None if self._count == 1 else self._count
         # A session can hold several tickets: each claim gets another one.
-        return partial(claim, ticket=self._requested, another=True)
+        return partial(
+            claim, ticket=self._requested, labels=self._labels, count=count, another=True
+        )
 
     def _is_wanted(self, part: str) -> bool:
         return part.startswith(CLAIMED) and self._requested in {None, part.removeprefix(CLAIMED)}
@@ -243,10 +244,6 @@ class AsyncClaim(HeldBySession):
             if not (await self._connection.send(request)).valid:
                 return False
         return True
-
-    def _exclusive_names(self) -> tuple[str, ...]:
-        # At feature level 1, a ticket requested by name is granted again to the session that holds it.
-        return () if self._requested is None else (f"{self.name}\0{self._requested}",)
 
 
 class AsyncOffer(Held):
@@ -359,5 +356,5 @@ async def issue(
 
 
 def _sent(labels: Mapping[str, str] | None) -> dict[str, str] | None:
-    """Return labels for a request; none if they are empty, so that older nodes accept it."""
+    """Return labels for a request, or None if there are none."""
     return dict(labels) if labels else None

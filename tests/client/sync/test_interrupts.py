@@ -193,8 +193,8 @@ def test_a_reservation(client: Client) -> None:
     tube.put("welcome")
 
     for step in interrupt_each_step(tube.reserve, real=True):
-        until(lambda: tube.show()["ready"] == 1, step)
-    assert tube.show()["reserved"] == 1
+        until(lambda: tube.show().ready == 1, step)
+    assert tube.show().reserved == 1
 
 
 def test_a_job_in_progress(coterie: VirtualCluster, client: Client) -> None:
@@ -211,7 +211,7 @@ def test_a_job_in_progress(coterie: VirtualCluster, client: Client) -> None:
         [job] = tube.reserve()
         if not interrupt_step(use, step, real=True):
             break
-        until(lambda: coterie.advance("2m") or tube.show()["reserved"] == 0, step)
+        until(lambda: coterie.advance("2m") or tube.show().reserved == 0, step)
         for job in tube.reserve():
             job.done()
         step += 1

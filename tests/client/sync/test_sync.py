@@ -521,8 +521,8 @@ def test_threads_share_an_object() -> None:
             tokens = [threads.submit(first.__enter__).result(), second.__enter__()]
             # In the thread of the second one.
             first.__exit__(None, None, None)
-            holders = client.semaphore("printers").show()["holders"]
-            assert [holder["token"] for holder in holders] == tokens[1:]
+            holders = client.semaphore("printers").show().holders
+            assert [holder.token for holder in holders] == tokens[1:]
             second.__exit__(None, None, None)
         assert (count, units.state) == (10, "free")
 

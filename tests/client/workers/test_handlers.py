@@ -147,7 +147,7 @@ async def test_a_task_that_is_given_up_keeps_its_error(
     runner = service_of(client, "runner", print, max_failures=1, on_error=lambda *_: runner.stop())
     await runner.run()
     shown = await client.pool("x").task("a")
-    assert (shown["state"], shown["last_error"]["type"]) == ("failed", "session_expired")
+    assert (shown.state, shown.last_error.type) == ("failed", "session_expired")
 
 
 @pytest.mark.parametrize("kind", KINDS)

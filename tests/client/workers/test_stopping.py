@@ -96,10 +96,10 @@ async def is_held(served: ServedNode, kind: str) -> bool:
     """Return whether the job, the task or the leadership is held."""
     async with AsyncClient(served.endpoint) as client:
         if kind == "worker":
-            return bool((await client.tube("t").show())["reserved"])
+            return bool((await client.tube("t").show()).reserved)
         if kind == "runner":
             shown = await client.pool("p").show()
-            return bool(shown["task_count"] - shown["free_count"])
+            return bool(shown.task_count - shown.free_count)
         return await client.election("g").leader() is not None
 
 
@@ -107,8 +107,8 @@ async def is_interrupted(served: ServedNode, kind: str) -> bool:
     """Return whether the job or the task is not done yet."""
     async with AsyncClient(served.endpoint) as client:
         if kind == "worker":
-            return bool((await client.tube("t").show())["ready"])
-        return bool((await client.pool("p").show())["task_count"])
+            return bool((await client.tube("t").show()).ready)
+        return bool((await client.pool("p").show()).task_count)
 
 
 @pytest.mark.parametrize("variant", ["asyncio", "sync"])

@@ -101,7 +101,7 @@ class TestWorker:
         worker = client.worker("t", handle=handle)
         await worker.run()
         assert done == ["1"]
-        assert (await tube.show())["ready"] == 2
+        assert (await tube.show()).ready == 2
 
     async def test_a_worker_stopped_while_it_waits_leaves_no_reservation(
         self, client: AsyncClient
@@ -121,7 +121,7 @@ class TestWorker:
 
     async def _is_empty(self, client: AsyncClient) -> bool:
         figures = await client.tube("t").show()
-        return figures["ready"] + figures["reserved"] == 0
+        return figures.ready + figures.reserved == 0
 
     async def test_a_cancelled_worker_waits_for_its_threads(self, client: AsyncClient) -> None:
         """Their jobs are not released before they have ended."""
@@ -139,7 +139,7 @@ class TestWorker:
         for _ in range(10):
             await asyncio.sleep(0)
         assert not working.done()
-        assert (await tube.show())["reserved"] == 1
+        assert (await tube.show()).reserved == 1
         may_end.set()
         with pytest.raises(asyncio.CancelledError):
             await working
@@ -194,7 +194,7 @@ class TestWorker:
         )
         await worker.run()
         assert (judged, lost) == (["lock"], [])
-        assert (await tube.show())["buried"] == 1
+        assert (await tube.show()).buried == 1
 
     async def test_a_handler_may_end_its_job_itself(self, client: AsyncClient) -> None:
         """The worker does not end it again."""
@@ -207,7 +207,7 @@ class TestWorker:
 
         worker = client.worker("t", handle=handle)
         await worker.run()
-        assert (await tube.show())["buried"] == 1
+        assert (await tube.show()).buried == 1
 
     @pytest.mark.parametrize("handle", [exits, awaits_cancelled, raises_strange])
     async def test_a_handler_that_exits_or_cancels_has_failed(
@@ -226,7 +226,7 @@ class TestWorker:
         worker = client.worker("t", handle=handle, on_error=on_error)
         await worker.run()
         assert [type(error) for error in notified] == [RuntimeError]
-        assert (await tube.show())["buried"] == 1
+        assert (await tube.show()).buried == 1
 
     @pytest.mark.parametrize("is_async", [True, False])
     async def test_a_handler_that_hangs_has_failed(
@@ -252,7 +252,7 @@ class TestWorker:
         )
         await worker.run()
         assert [str(error) for error in logged(caplog)] == ["not finished after 20ms"]
-        assert (await tube.show())["buried"] == 1
+        assert (await tube.show()).buried == 1
 
     async def test_a_hanging_thread_counts_towards_the_concurrency(
         self, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
@@ -277,10 +277,10 @@ class TestWorker:
         await asyncio.to_thread(begun.wait, 60)
 
         async def is_released() -> bool:
-            return bool((await tube.show())["ready"])
+            return bool((await tube.show()).ready)
 
         await until(is_released)
-        assert (await tube.show())["waiting"] == 0
+        assert (await tube.show()).waiting == 0
         may_end.set()
         await until(lambda: len(done) == 2)
         worker.stop()
@@ -316,7 +316,7 @@ class TestWorker:
 
         async def is_over() -> bool:
             shown = await client.tube("failed").show()
-            return bool(shown["ready"] and (await tube.show())["buried"])
+            return bool(shown.ready and (await tube.show()).buried)
 
         await until(is_over)
         worker.stop()
@@ -403,7 +403,7 @@ class TestRunner:
         await running
         assert len(done) == 1
         shown = await pool.show()
-        assert (shown["task_count"], shown["free_count"], shown["sessions"]) == (1, 1, [])
+        assert (shown.task_count, shown.free_count, shown.sessions) == (1, 1, [])
 
     async def test_a_task_that_ended_during_a_request_is_not_started_again(
         self, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
@@ -468,14 +468,14 @@ class TestRunner:
 
         running = asyncio.create_task(runner.run())
         await begun.wait()
-        [session] = (await pool.show())["sessions"]
-        await client.close_session(session["session"])
+        [session] = (await pool.show()).sessions
+        await client.close_session(session.session)
         await cancelled.wait()
         await running
         assert len(tokens) == 2
         assert tokens[1] > tokens[0]
         assert [type(error) for error in notified] == [LockLost]
-        assert (await pool.show())["task_count"] == 0
+        assert (await pool.show()).task_count == 0
 
     async def test_a_failing_task_is_not_retried_immediately(
         self, served: ServedNode, client: AsyncClient
@@ -495,7 +495,7 @@ class TestRunner:
         released = [each for each in served.node.taken if isinstance(each, ReleaseTasks)]
         for each, limit_ms in zip(released, (20, 40, 80, 160), strict=True):
             assert limit_ms / 2 <= each.delay_ms <= limit_ms
-        assert (await pool.show())["task_count"] == 1
+        assert (await pool.show()).task_count == 1
 
     async def test_a_failing_task_does_not_block_others(self, client: AsyncClient) -> None:
         """No runner holds it during the pause."""
@@ -514,7 +514,7 @@ class TestRunner:
         await runner.run()
         assert done == ["b", "c"]
         shown = await client.pool("p").task("a bad one")
-        assert (shown["state"], shown["last_error"]["type"]) == ("delayed", "ValueError")
+        assert (shown.state, shown.last_error.type) == ("delayed", "ValueError")
 
     async def test_a_failed_task_may_go_to_another_runner(self, client: AsyncClient) -> None:
         """For example if the disk of one server is full."""
@@ -536,7 +536,7 @@ class TestRunner:
         await full.run()
         assert failed.is_set()
         await idle.run()
-        assert (await client.pool("p").show())["task_count"] == 0
+        assert (await client.pool("p").show()).task_count == 0
 
     async def test_a_runner_only_gets_tasks_that_it_has_functions_for(
         self, client: AsyncClient
@@ -574,7 +574,7 @@ class TestRunner:
 
         await runner.run()
         shown = await pool.task("a")
-        assert (shown["state"], shown["failures"]) == ("failed", 3)
+        assert (shown.state, shown.failures) == ("failed", 3)
         assert "given up after 3 failures" in caplog.records[-1].getMessage()
 
     @pytest.mark.parametrize("do", [exits, awaits_cancelled, raises_strange])
@@ -717,13 +717,13 @@ class TestRunner:
             seen.append(task.data)
             if len(seen) == 1:
                 put = await pool.put([{"id": "a", "data": "new"}])
-                assert put["updated"] == 1
+                assert put.updated == 1
             else:
                 runner.stop()
 
         await runner.run()
         assert seen == ["old", "new"]
-        assert (await pool.show())["task_count"] == 0
+        assert (await pool.show()).task_count == 0
 
     async def test_a_runner_without_functions_raises_an_error(self, client: AsyncClient) -> None:
         """Before it joins the pool."""
@@ -884,7 +884,7 @@ async def test_a_cancelled_reserve_releases_its_jobs(served: ServedNode) -> None
         async with AsyncClient(served.endpoint) as other:
 
             async def waits() -> bool:
-                return bool((await other.tube("t").show())["waiting"])
+                return bool((await other.tube("t").show()).waiting)
 
             await until(waits)
             client.skipped_ms = 300
@@ -896,7 +896,7 @@ async def test_a_cancelled_reserve_releases_its_jobs(served: ServedNode) -> None
                 await reserving
 
             async def is_ready() -> bool:
-                return bool((await other.tube("t").show())["ready"] == 1)
+                return bool((await other.tube("t").show()).ready == 1)
 
             await until(is_ready)
             served.flows = True
@@ -976,7 +976,7 @@ async def test_an_exception_in_on_error_is_logged(
     worker = client.worker("t", handle=handle, on_error=on_error)
     await worker.run()
     assert [str(error) for error in logged(caplog)] == ["from the callback", "from the handler"]
-    assert (await tube.show())["delayed"] == 1
+    assert (await tube.show()).delayed == 1
 
 
 async def test_an_invalid_candidacy_raises_an_error(client: AsyncClient) -> None:

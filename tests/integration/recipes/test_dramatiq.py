@@ -50,6 +50,6 @@ async def test_workers_share_a_pool(cluster: Cluster, tmp_path: Path) -> None:
             assert "exporting" not in second.output
             await first.end()
             # Instead of waiting for its TTL.
-            [holder] = (await client.semaphore("warehouse").show())["holders"]
-            await client.close_session(holder["session"])
+            [holder] = (await client.semaphore("warehouse").show()).holders
+            await client.close_session(holder.session)
             await second.until_printed("exporting stock")

@@ -147,9 +147,6 @@ class Held:
         """
         self._current_grant()
 
-    # Its name in release 0.2.0.
-    demand = ensure_held
-
     # For subclasses, and the rest of this module.
 
     def _own(self) -> Self:

@@ -75,7 +75,6 @@ class Connection:
 
     Attributes:
         clock: the clock of the client, in ms.
-        unnamed_until_ms: until this time, workers send no name, because the cluster has refused one.
     """
 
     def __init__(
@@ -94,7 +93,6 @@ class Connection:
         self._policy = Policy() if policy is None else policy
         self._timeout_ms = timeout_ms
         self.clock = clock
-        self.unnamed_until_ms = 0
         self._balancer = balancer.Balancer(random.Random())
         self._pid = os.getpid()
         self._sessions: weakref.WeakSet[Closeable] = weakref.WeakSet()

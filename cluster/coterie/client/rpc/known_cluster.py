@@ -7,7 +7,7 @@ its first write:
     they differ                 no write is sent until they agree
     they agree on another id    the cluster was replaced, as by a restore: everything held is lost
 
-Endpoints without an id do not count: they are unreachable, belong to no cluster, or have version 0.2.0.
+Endpoints without an id do not count: they are unreachable, or belong to no cluster.
 """
 
 from __future__ import annotations

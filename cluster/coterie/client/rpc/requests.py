@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Any, Generic, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -119,23 +119,7 @@ class Response(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """Base of the decoded responses. `result["name"]` is the same as `result.name`."""
-
-    def __getitem__(self, name: str) -> Any:
-        if name not in self.__struct_fields__:
-            raise KeyError(name)
-        return getattr(self, name)
-
-    def __iter__(self) -> Iterator[str]:
-        return iter(self.__struct_fields__)
-
-    def keys(self) -> tuple[str, ...]:
-        """Return the names of the members, so that `dict(result)` works."""
-        return self.__struct_fields__
-
-    def get(self, name: str, default: Any = None) -> Any:
-        """Return a member, or `default` if there is none with this name."""
-        return getattr(self, name) if name in self.__struct_fields__ else default
+    """Base of the decoded responses."""
 
 
 class ApiRequest(Request, Generic[R], frozen=True, kw_only=True):
@@ -166,9 +150,8 @@ class Operation(Generic[R]):
     Args:
         call: method and path, with names in braces.
         result: class of the response.
-        kind: a `write` has an Idempotency-Key. A `read` and a `renewal` are repeated without one; nodes of
-            release 0.2.0 would answer a renewal with a key from storage. A `local` request is not in the log,
-            and is not repeated if it may have taken effect.
+        kind: a `write` has an Idempotency-Key. A `read` and a `renewal` are repeated without one. A `local`
+            request is not in the log, and is not repeated if it may have taken effect.
     """
 
     def __init__(

@@ -128,8 +128,6 @@ class SyncHeld(Handle):
         """Whether no other client can get it before it is released, also if it is `lost` by a revocation."""
         return self._inner.is_exclusive
 
-    demand = ensure_held
-
 
 class SyncAttempt(SyncHeld):
     """An attempt at a job or a task. `with` finishes it, or releases it with an error."""
@@ -487,8 +485,6 @@ class Session(SessionMixin):
             Explained(...position=1, ...holders=[BlockerView(session=...)], ...)
         """
         return self._portal.run(self._inner.explain(want))
-
-    demand = ensure_held
 
 
 class SyncAcquirable(AcquirableMixin, SyncHeld):
@@ -2414,10 +2410,6 @@ class Runner(RunnerMixin, SyncAttemptService):
             orders
         """
         self._serve(lambda: self._inner.run(signals=False, grace=grace), signals, grace)
-
-    _SUSPECT_WAIT_S = 10.0
-
-    _SUSPECT_ALONE_S = 60.0
 
     _task_class = Task
 
