@@ -104,7 +104,9 @@ async def test_a_response_must_contain_each_session() -> None:
     """Otherwise it is invalid."""
 
     async def gate(path: str) -> web.Response:
-        return web.json_response({"alive": {"a": 5}, "expired": ["b"], "holds_revisions": {}})
+        return web.json_response(
+            {"alive": {"a": 5}, "expired": ["b"], "holds_revisions": {}, "revoked": []}
+        )
 
     async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
         server.gate = gate
