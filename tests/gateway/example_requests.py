@@ -433,7 +433,7 @@ _CLUSTER: Final = (
     ),
     ExampleRequest("keep it as a learner", "POST /v1/cluster/members/n4/demote", None, 204),
     ExampleRequest("make it a voter again", "POST /v1/cluster/members/n4/promote", None, 204),
-    ExampleRequest("its disk was lost", "POST /v1/cluster/members/n4/replace", {}, 204),
+    ExampleRequest("its disk was lost", "POST /v1/cluster/members/n4/replace", None, 204),
     ExampleRequest("remove a node", "DELETE /v1/cluster/members/n4", None, 204),
 )
 

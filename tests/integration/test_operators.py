@@ -136,16 +136,32 @@ async def test_a_restore_on_each_machine(cluster: Cluster, tmp_path: Path) -> No
 
 async def test_a_node_that_missed_a_replacement_votes_for_the_new_node(cluster: Cluster) -> None:
     """Neither its log nor its settings name that node."""
+    # With only three voters, no node would be promoted while n3 is down.
+    await cluster.start_new("n5")
+    await add(cluster, "n5")
     await cluster.kill("n3")
-    await cluster.leader("n1", "n2")
-    listen = str((await cluster.start_new("n4")).listen)
-    await cluster.succeeds("members", "replace", "n1", "--by", "n4", listen, at=["n2"])
+    await cluster.leader("n1", "n2", "n5")
+    await cluster.start_new("n4")
+    await add(cluster, "n4")
+    for name in ("n1", "n5"):
+        await cluster.succeeds("members", "remove", name, at=["n2"])
     await cluster.leader("n2", "n4")
     token = await next_token(cluster, "n4")
-    await cluster.kill("n1", "n2")
+    await cluster.kill("n1", "n2", "n5")
     await cluster.start("n3")
     await cluster.leader("n3", "n4")
     assert await next_token(cluster, "n3") > token
+
+
+async def test_a_lost_voter_is_removed_before_its_successor_votes(cluster: Cluster) -> None:
+    await cluster.kill("n3")
+    await cluster.leader("n1", "n2")
+    listen = str((await cluster.start_new("n4")).listen)
+    code, _, err = await cluster.run("members", "add", "n4", listen)
+    assert (code, "remove n3 first" in err) == (1, True)
+    assert "remove n3 first" in (await cluster.run("status"))[1]
+    await cluster.succeeds("members", "remove", "n3")
+    await cluster.succeeds("status", "--wait", "1m", at=["n1", "n2", "n4"])
 
 
 async def test_nodes_join_a_leader_that_is_not_in_their_peers(cluster: Cluster) -> None:
@@ -277,8 +293,8 @@ async def test_a_copy_of_the_only_voter_stops_after_its_replacement(empty: Clust
     await empty.succeeds("init", at=["n1"])
     copy = copy_of_running(empty, "n1")
     await add(empty, "n2")
-    listen = str(empty.members["n3"].listen)
-    await empty.succeeds("members", "replace", "n1", "--by", "n3", listen, at=["n2"])
+    await add(empty, "n3")
+    await empty.succeeds("members", "remove", "n1", at=["n2"])
     await put_back(empty, "n1", copy)
     assert await empty.ended("n1") == OLD_COPY
 

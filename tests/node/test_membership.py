@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from coterie.errors import Refused
-from coterie.node.membership import FORMER_MAX, change, next_steps
+from coterie.node.membership import FORMER_MAX, change, next_steps, why_not_promoted
 from coterie.wire.frames import MembersRequest
 from coterie.wire.members import Member, Members
 
@@ -19,21 +19,26 @@ def changed(members: Members, action: str, name: str, **more: object) -> Members
     return change(members, request, {})
 
 
-def test_a_new_node_takes_the_place_of_another_one_in_three_steps() -> None:
-    """Its data folder is known first; then it becomes a voter, and the old node is removed."""
-    members = changed(THREE, "replace", "n2", by="n4", address="n4:1")
+def test_a_new_node_becomes_a_voter_in_two_steps() -> None:
+    """Its data folder is known first."""
+    members = changed(THREE, "add", "n4", address="n4:1")
     assert list(next_steps(members, {})) == []
     disks = {"n4": "disk n4"}
     (members,) = next_steps(members, disks)
     (members,) = next_steps(members, disks)
-    assert members.voters == ("n1", "n2", "n3", "n4")
-    (members,) = next_steps(members, disks)
-    assert (members.voters, members.removed) == (("n1", "n3", "n4"), ("disk n2",))
-    (members,) = next_steps(members, disks)
-    assert (members.nodes["n4"], list(next_steps(members, disks))) == (
-        Member("n4:1", "disk n4", first_start=1_000),
-        [],
-    )
+    assert members.nodes["n4"] == Member("n4:1", "disk n4", first_start=1_000)
+    assert list(next_steps(members, disks)) == []
+
+
+def test_a_promotion_is_refused_only_if_it_leaves_no_tolerance() -> None:
+    """For all clusters of up to seven voters that have a majority."""
+    refused = {
+        (voters, down)
+        for voters in range(1, 8)
+        for down in range((voters + 1) // 2)
+        if why_not_promoted("abcdefg"[:voters], "abcdefg"[:down])
+    }
+    assert refused == {(3, 1), (5, 2), (7, 3)}
 
 
 def test_a_replaced_node_does_not_get_its_old_data_folder() -> None:
@@ -93,18 +98,9 @@ def test_a_replaced_learner_stays_a_learner() -> None:
     assert (members.voters, list(next_steps(members, disks))) == (("n1", "n2"), [])
 
 
-def test_a_learner_is_replaced_by_another_learner() -> None:
-    members = changed(changed(THREE, "demote", "n3"), "replace", "n3", by="n4", address="n4:1")
-    while steps := list(next_steps(members, {"n4": "disk n4"})):
-        (members,) = steps
-    assert (members.voters, list(members.nodes)) == (("n1", "n2"), ["n1", "n2", "n4"])
-
-
 @pytest.mark.parametrize(
     "wanted",
     [
-        MembersRequest(0, "replace", "n1", "n2:1", by="n2"),
-        MembersRequest(0, "replace", "n1", "n3:1", by="n3"),
         MembersRequest(0, "add", "n2", "n2:1", voter=False),
         MembersRequest(0, "add", "n3", "n3:1"),
     ],
@@ -112,43 +108,3 @@ def test_a_learner_is_replaced_by_another_learner() -> None:
 def test_another_request_for_a_member_is_not_taken_for_a_repeat(wanted: MembersRequest) -> None:
     with pytest.raises(Refused, match="already"):
         change(changed(THREE, "demote", "n3"), wanted, {})
-
-
-def test_a_successor_that_loses_its_data_still_replaces_its_predecessor() -> None:
-    members = changed(THREE, "replace", "n2", by="n4", address="n4:1")
-    assert changed(members, "replace", "n2", by="n4", address="n4:1") == members
-    (members,) = next_steps(members, {"n4": "first disk"})
-    assert changed(members, "replace", "n4").nodes["n4"].replaces == "n2"
-
-
-def test_a_second_replacement_can_name_another_address() -> None:
-    members = changed(changed(THREE, "replace", "n2"), "replace", "n2", address="other:1")
-    assert members.nodes["n2"].address == "other:1"
-
-
-@pytest.mark.parametrize(
-    "wanted",
-    [
-        MembersRequest(0, "demote", "n4"),
-        MembersRequest(0, "replace", "n2", "n5:1", by="n5"),
-        MembersRequest(0, "replace", "n4", "n5:1", by="n5"),
-        MembersRequest(0, "add", "n5", "n5:1", by="n2"),
-    ],
-)
-def test_a_request_that_conflicts_with_a_replacement_is_refused(wanted: MembersRequest) -> None:
-    members = changed(THREE, "replace", "n2", by="n4", address="n4:1")
-    with pytest.raises(Refused, match='"n4" is replacing "n2"'):
-        change(members, wanted, {})
-
-
-def test_a_promotion_does_not_cancel_a_replacement() -> None:
-    members = changed(THREE, "replace", "n2", by="n4", address="n4:1")
-    while steps := list(next_steps(members, {"n4": "disk n4"})):
-        members = changed(steps[0], "promote", "n4")
-    assert members.voters == ("n1", "n3", "n4")
-
-
-def test_a_later_node_with_the_name_of_the_predecessor_is_not_replaced() -> None:
-    members = changed(changed(THREE, "replace", "n2", by="n4", address="n4:1"), "remove", "n2")
-    (members,) = next_steps(members, {})
-    assert members.nodes["n4"].replaces is None

@@ -1745,17 +1745,6 @@ def test_a_node_that_lags_reports_the_position_of_a_change_of_members(make: Make
     assert done.index >= nodes["a"].engine.members_index > nodes["b"].applied_index
 
 
-@pytest.mark.parametrize("name", ["a", "c"])
-def test_a_replacement_at_another_address_is_not_taken_for_a_repeat(make: Make, name: str) -> None:
-    nodes = make()
-    nodes.elect("a")
-    done = Ask("b")
-    nodes["b"].change_members(MembersRequest(1, "replace", name, "other:1"), done.take)
-    nodes.answer(done)
-    shown = {one.id: (one.member, one.address) for one in nodes["b"].status().nodes}
-    assert shown[name] == ("joining", "other:1")
-
-
 def test_only_a_node_that_is_missing_is_replaced(make: Make) -> None:
     """One that runs with its data folder may be the result of an earlier attempt."""
     nodes = make()

@@ -5,13 +5,17 @@ They run in the simulator without random faults, so each is exact, and all its i
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Any
 
+import msgspec
 import pytest
 
 from coterie.api.jobs import PutJob
+from coterie.cli.admin.status import best_of, judge
+from coterie.client.rpc.responses import ClusterView
 from coterie.errors import CoterieError
 from coterie.node.node import Node
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
@@ -92,10 +96,10 @@ class Site(World):
         request = MembersRequest(0, action, name, **more)
         return self.ask(at, lambda node, on_reply: node.change_members(request, on_reply))
 
-    def add(self, name: str, *, peer: str = "n1", **more: Any) -> None:
+    def add(self, name: str, *, peer: str = "n1") -> None:
         """Start a new node that knows one member, and wait until it is a voter."""
         self.empty(name, peers=(peer,))
-        assert self.change(peer, "add", name, address=self[name].address, **more) is None
+        assert self.change(peer, "add", name, address=self[name].address) is None
         self.until(lambda: name in self.committed[-1].voters)
 
     def lead(self, name: str) -> None:
@@ -113,6 +117,14 @@ class Site(World):
 
     def member(self, at: str, name: str) -> str | None:
         return next((n.member for n in self.node(at).status().nodes if n.id == name), None)
+
+    def problems(self, *names: str) -> str:
+        """Return the problems that `coterie status` reports with these endpoints."""
+        views = [
+            msgspec.convert(self.node(name).status(), ClusterView, from_attributes=True)
+            for name in names
+        ]
+        return "\n".join(problem.reason for problem in judge(best_of(views), {})[1])
 
     def why_not_ready(self, name: str) -> str:
         return self.node(name).status().why_not_ready or ""
@@ -237,11 +249,12 @@ def test_three_wiped_nodes_of_five_found_nothing_beside_the_others() -> None:
 
 
 def test_a_node_that_missed_a_replacement_is_part_of_a_majority() -> None:
-    site = founded()
+    site = founded(4)
     site.stop("n3")
-    site.add("n4", by="n1")
-    site.until(lambda: "n1" not in site.committed[-1].nodes)
-    site.stop("n1", "n2")
+    site.add("n5")
+    for name in ("n1", "n4"):
+        assert site.change("n2", "remove", name) is None
+    site.stop("n1", "n2", "n4")
     site.start("n3")
     site.run(5.0)
     site.put("n3")
@@ -365,23 +378,9 @@ def test_a_replacement_that_only_the_new_disk_has_is_shown_as_lost() -> None:
     site.put("n2")
 
 
-def test_a_learner_stays_until_its_successor_has_the_log() -> None:
-    site = founded()
-    site.lead("n1")
-    assert site.change("n1", "demote", "n3") is None
-    site.empty("n4", peers=("n1",))
-    site.run(1.0)
-    site.stop("n4")
-    assert site.change("n1", "replace", "n3", by="n4", address=site["n4"].address) is None
-    site.run(3.0)
-    assert "n3" in site.committed[-1].nodes
-    site.start("n4")
-    site.until(lambda: "n3" not in site.committed[-1].nodes)
-
-
 @pytest.mark.parametrize("fault", ["stopped", "silent", "wiped"])
 def test_the_cluster_survives_the_successor_of_a_failed_voter(fault: str) -> None:
-    """The steps of the page for a lost machine. The successor fails as it becomes a voter."""
+    """The successor is promoted only after the removal, and fails at that moment."""
     site = founded()
     site.lead("n1")
     if fault == "silent":
@@ -389,9 +388,13 @@ def test_the_cluster_survives_the_successor_of_a_failed_voter(fault: str) -> Non
     else:
         (site.stop if fault == "stopped" else site.empty)("n3")
     site.run(3.0)
-    assert site.change("n1", "remove", "n3") is None
     assert site.change("n1", "add", "n4", address=site["n4"].address) is None
     site.empty("n4", peers=("n1",))
+    site.run(5.0)
+    assert site.member("n1", "n4") == "joining"
+    for name in ("n1", "n2"):
+        assert re.search("n4 cannot become a voter: .* remove n3 first", site.problems(name))
+    assert site.change("n1", "remove", "n3") is None
     engine = site.node("n1").engine
     site.until(lambda: engine.members and "n4" in engine.members.voters)
     site.stop("n4")
@@ -399,21 +402,34 @@ def test_the_cluster_survives_the_successor_of_a_failed_voter(fault: str) -> Non
     site.put("n2")
 
 
-def test_a_stopped_voter_stays_until_its_successor_votes() -> None:
-    """With only two voters in between, one lost disk would need `recover`."""
+def test_a_refused_promotion_proceeds_when_the_voter_returns() -> None:
+    site = founded(4)
+    site.lead("n1")
+    assert site.change("n1", "demote", "n4") is None
+    site.stop("n3")
+    site.run(3.0)
+    assert site.change("n1", "promote", "n4") is None
+    site.run(3.0)
+    assert site.member("n1", "n4") == "joining"
+    site.start("n3")
+    site.until(lambda: site.member("n1", "n4") == "voter")
+
+
+def test_the_status_shows_a_change_that_is_not_committed() -> None:
+    """Two of the three committed voters run, but cannot elect a leader."""
     site = founded()
     site.lead("n1")
-    site.stop("n3")
+    assert site.change("n1", "add", "n4", address=site["n4"].address) is None
+    site.empty("n4", peers=("n1",))
+    engine = site.node("n1").engine
+    site.until(lambda: engine.members and "n4" in engine.members.voters)
+    site.stop("n3", "n4")
     site.run(5.0)
-    site.add("n4", by="n3")
-    site.until(lambda: "n3" not in site.committed[-1].nodes)
-    assert min(len(members.voters) for members in site.committed) == 3
-
-
-def test_a_learner_does_not_replace_a_voter() -> None:
-    error = founded().change("n2", "add", "n4", address="n4:1", voter=False, by="n3")
-    assert error is not None
-    assert (error.code, error.reason) == ("bad_request", {"field": "replaces"})
+    problems = site.problems("n1", "n2")
+    assert "no leader" in problems
+    assert "not committed: with it, the voters are n1, n2, n3, n4, and 3 of them" in problems
+    site.start("n3", "n4")
+    site.until(lambda: not site.problems("n1", "n2"))
 
 
 def test_the_status_says_why_a_member_is_refused() -> None:

@@ -2178,13 +2178,11 @@ func (o TransferLeadership) Request() (Request, *LeaderView) {
 // AddMember is the operation POST /v1/cluster/members. Add a node; it becomes a voter when it has the
 // log.
 //
-// It becomes a voter when it has the log, unless `voter` is false. Then the node `replaces` is
-// removed.
+// It becomes a voter when it has the log, unless `voter` is false.
 type AddMember struct {
-	Name     string `json:"name"`
-	Address  string `json:"address"`
-	Voter    *bool  `json:"voter,omitzero"`
-	Replaces string `json:"replaces,omitzero"`
+	Name    string `json:"name"`
+	Address string `json:"address"`
+	Voter   *bool  `json:"voter,omitzero"`
 }
 
 // Request implements [Operation].
@@ -2237,17 +2235,13 @@ func (o DemoteMember) Request() (Request, *struct{}) {
 
 // ReplaceMember is the operation POST /v1/cluster/members/{name}/replace. Replace a node that has lost
 // its data.
-//
-// The replacement of a learner is a learner.
 type ReplaceMember struct {
-	Name    string `json:"-"`
-	By      string `json:"by,omitzero"`
-	Address string `json:"address,omitzero"`
+	Name string `json:"-"`
 }
 
 // Request implements [Operation].
 func (o ReplaceMember) Request() (Request, *struct{}) {
-	return Request{Method: "POST", Path: "/v1/cluster/members/" + escape(o.Name) + "/replace", Body: o}, new(struct{})
+	return Request{Method: "POST", Path: "/v1/cluster/members/" + escape(o.Name) + "/replace"}, new(struct{})
 }
 
 // AccessTokenNotFound is a schema of the API. No such token.
@@ -2385,6 +2379,9 @@ type ClaimedTicket struct {
 // unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members
 // that reach this node, but not each other; one of each pair also counts as failed. `refusals` says
 // why the last connection with an unreachable member was refused, if it was.
+//
+// `uncommitted_voters` is empty unless this node has a change of the members that it does not know to
+// be committed. It then has the voters after that change; this node already needs a majority of them.
 type ClusterView struct {
 	Cluster            string            `json:"cluster"`
 	ClusterID          string            `json:"cluster_id"`
@@ -2399,6 +2396,7 @@ type ClusterView struct {
 	WhyNotReady        string            `json:"why_not_ready"`
 	Level              int64             `json:"level"`
 	Voters             []string          `json:"voters"`
+	UncommittedVoters  []string          `json:"uncommitted_voters"`
 	FailuresTolerated  int64             `json:"failures_tolerated"`
 	MissingConnections [][]string        `json:"missing_connections"`
 	Refusals           map[string]string `json:"refusals"`
@@ -3062,7 +3060,8 @@ type NoTicketFree struct {
 //
 // `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a
 // member that came back without its data, or with an old copy) or none. `address` is that for its
-// peers. `replaces` is the node that is removed when this one has the log.
+// peers. `why_not_promoted` is null unless a joining node has to stay a learner because voters are
+// unreachable.
 //
 // `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
 // backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
@@ -3084,7 +3083,7 @@ type NodeView struct {
 	Diverged            bool              `json:"diverged"`
 	Member              string            `json:"member"`
 	Address             string            `json:"address"`
-	Replaces            string            `json:"replaces"`
+	WhyNotPromoted      string            `json:"why_not_promoted"`
 	Memory              *float64          `json:"memory"`
 	Storage             *Storage          `json:"storage"`
 	BackupAtMs          *int64            `json:"backup_at_ms"`

@@ -2012,7 +2012,7 @@ export type Trends = {
   objects: number;
   complete: boolean;
 };
-/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. */
+/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be committed. It then has the voters after that change; this node already needs a majority of them. */
 export type ClusterView = {
   cluster: string;
   cluster_id: string | null;
@@ -2027,12 +2027,13 @@ export type ClusterView = {
   why_not_ready: string | null;
   level: number;
   voters: Array<string>;
+  uncommitted_voters: Array<string>;
   failures_tolerated: number;
   missing_connections: Array<Array<string>>;
   refusals: Record<string, string>;
   nodes: Array<NodeView>;
 };
-/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `replaces` is the node that is removed when this one has the log. `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete backup since its process started, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported. */
+/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable. `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete backup since its process started, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported. */
 export type NodeView = {
   id: string;
   http: string;
@@ -2048,7 +2049,7 @@ export type NodeView = {
   diverged: boolean;
   member: string;
   address: string;
-  replaces: string | null;
+  why_not_promoted: string | null;
   memory: number | null;
   storage: Storage | null;
   backup_at_ms: number | null;
@@ -2094,21 +2095,15 @@ export type LeaderView = {
   leader: string | null;
   term: number;
 };
-/** Add the node `name`, which its peers reach at `address` (host:port). It becomes a voter when it has the log, unless `voter` is false. Then the node `replaces` is removed. */
+/** Add the node `name`, which its peers reach at `address` (host:port). It becomes a voter when it has the log, unless `voter` is false. */
 export type AddMember = {
   name: string;
   address: string;
   voter?: boolean;
-  replaces?: string | null;
 };
 /** The new `address` (host:port) at which its peers reach a node. */
 export type UpdateMember = {
   address: string;
-};
-/** Replace a node that has lost its data, by itself or by the new node `by` at `address`. The replacement of a learner is a learner. */
-export type ReplaceMember = {
-  by?: string | null;
-  address?: string | null;
 };
 /** `call`: method and path of a request; further members: fields of its body */
 export type PathCommand = {
@@ -4255,7 +4250,7 @@ export interface Operations {
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
       name: string;
-    } & ReplaceMember;
+    };
     response: null;
   };
 }

@@ -58,23 +58,12 @@ class Transfer(Body, frozen=True):
 class AddMember(Body, frozen=True):
     """Add the node `name`, which its peers reach at `address` (host:port).
 
-    It becomes a voter when it has the log, unless `voter` is false. Then the node `replaces` is removed.
+    It becomes a voter when it has the log, unless `voter` is false.
     """
 
     name: str
     address: str
     voter: bool = True
-    replaces: str | None = None
-
-
-class ReplaceMember(Body, frozen=True):
-    """Replace a node that has lost its data, by itself or by the new node `by` at `address`.
-
-    The replacement of a learner is a learner.
-    """
-
-    by: str | None = None
-    address: str | None = None
 
 
 class Storage(msgspec.Struct, frozen=True):
@@ -101,8 +90,8 @@ class NodeView(msgspec.Struct, frozen=True):
     recently. A node that is `diverged` has a wrong state, and does not serve requests.
 
     `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a
-    member that came back without its data, or with an old copy) or none. `address` is that for its peers. `replaces` is the
-    node that is removed when this one has the log.
+    member that came back without its data, or with an old copy) or none. `address` is that for its peers.
+    `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable.
 
     `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
     backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
@@ -124,7 +113,7 @@ class NodeView(msgspec.Struct, frozen=True):
     diverged: bool
     member: str
     address: str
-    replaces: str | None
+    why_not_promoted: str | None
     memory: float | None
     storage: Storage | None
     backup_at_ms: int | None
@@ -144,6 +133,9 @@ class ClusterView(msgspec.Struct, frozen=True):
     unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members that
     reach this node, but not each other; one of each pair also counts as failed. `refusals` says why
     the last connection with an unreachable member was refused, if it was.
+
+    `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be
+    committed. It then has the voters after that change; this node already needs a majority of them.
     """
 
     cluster: str
@@ -159,6 +151,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     why_not_ready: str | None
     level: int
     voters: list[str]
+    uncommitted_voters: list[str]
     failures_tolerated: int
     missing_connections: list[list[str]]
     refusals: dict[str, str]
@@ -303,8 +296,6 @@ OPERATIONS = (
     _member(
         path="/v1/cluster/members/{name}/replace",
         summary="Replace a node that has lost its data.",
-        body=ReplaceMember,
-        codes=("member_exists",),
     ),
 )
 

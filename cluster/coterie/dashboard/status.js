@@ -30,6 +30,7 @@ export function statusLine(cluster) {
   const troubles = cluster.nodes.filter(troubleOf).map((node) => `${node.id} ${troubleOf(node)}`);
   if (cluster.ready && !cluster.failures_tolerated && cluster.nodes.length > 1)
     troubles.push("No further voter may fail");
+  if (cluster.uncommitted_voters.length) troubles.push("A change of the members is not committed");
   const versions = [...new Set(up.map((node) => node.version).filter(Boolean))];
   const free = up.flatMap((node) => node.storage?.disk_free_bytes ?? []);
   const memory = up.flatMap((node) => node.memory ?? []);

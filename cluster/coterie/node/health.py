@@ -103,7 +103,7 @@ class Health:
         is_stalled = self._is_stalled(now)
         leader = None if is_stalled else engine.leader
         role = "follower" if is_stalled else engine.role
-        why, members = self._why_not_ready(now), engine.committed_members
+        why, members, latest = self._why_not_ready(now), engine.committed_members, engine.members
         here = NodeStatus(
             id=self._settings.node,
             http=self._settings.http,
@@ -146,13 +146,14 @@ class Health:
             why_not_ready=why,
             stale_ms=self.stale_ms(),
             nodes=tuple(
-                replace(node, **self._members.membership(node.id))
+                replace(node, **self._members.membership(node.id, now))
                 for node in sorted([here, *peers], key=lambda node: node.id)
             ),
             level=self._replica.machine.level,
             cluster_id=None if engine.members is None else engine.members.cluster_id,
             memory=self._memory,
             voters=() if members is None else members.voters,
+            uncommitted_voters=latest.voters if latest and members and latest != members else (),
             refusals={
                 p: r for p, r in self._admission.refusals.items() if p in self._peers.not_connected
             },

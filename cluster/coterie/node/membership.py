@@ -1,14 +1,13 @@
 """Changes of the members, as users request them: plain functions from members to members.
 
 The engine checks whether a change is safe at the moment. The leader completes changes that take
-several steps: a learner with `promote` becomes a voter when it has the log, and then the node that it
-replaces is removed. That order also holds if the old node does not respond: it may only be restarting, and
-without it, one lost disk could end the majority for good.
+several steps: a learner with `promote` becomes a voter when it has the log, unless `why_not_promoted`
+has a reason against it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -51,12 +50,6 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
         raise _not_found(name, members)
     # The replacement of a learner is a learner.
     votes = member.is_voter or member.promote
-    if request.action == "replace" and request.by not in (None, name):
-        assert request.by is not None
-        added = msgspec.structs.replace(
-            request, action="add", name=request.by, by=name, voter=votes
-        )
-        return _added(members, added, starts)
     if request.action == "update":
         for other, known in members.nodes.items():
             if other != name and known.address == request.address:
@@ -76,19 +69,16 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
     if request.action == "remove":
         return _without(members, name)
     if request.action == "replace":
-        address = request.address or member.address
-        if not member.identity and address == member.address:
+        if not member.identity:
             return members  # It is already waiting for a new data folder.
-        fresh = Member(address, "", is_voter=False, promote=votes, replaces=member.replaces)
+        fresh = Member(member.address, "", is_voter=False, promote=votes)
         return _joined(_without(members, name), name, fresh, starts)
     if votes == (request.action == "promote"):
         return members
     if not votes:
         # The leader does it as soon as the node has the log.
         return _with(members, name, msgspec.structs.replace(member, promote=True))
-    if member.replaces in members.nodes:
-        raise _is_replacing(name, member)
-    changed = msgspec.structs.replace(member, is_voter=False, promote=False, replaces=None)
+    changed = msgspec.structs.replace(member, is_voter=False, promote=False)
     return _with(members, name, changed)
 
 
@@ -103,25 +93,24 @@ def next_steps(members: Members, identities: Mapping[str, str]) -> Iterator[Memb
         if not member.identity and identity and identity not in members.removed:
             # From now on, no other data folder is accepted under this name.
             yield _with(members, name, msgspec.structs.replace(member, identity=identity))
-        elif member.replaces is not None and member.replaces not in members.nodes:
-            yield _with(members, name, msgspec.structs.replace(member, replaces=None))
         elif member.promote and member.identity:
             voter = msgspec.structs.replace(member, is_voter=True, promote=False)
             yield _with(members, name, voter)
-        elif member.replaces is not None and (
-            member.is_voter or (member.identity and member.replaces not in members.voters)
-        ):
-            yield _without(members, member.replaces)
 
 
-def _taking_over(before: Members, after: Members) -> set[str]:
-    """Return the learners that need the log for a step: they begin to vote, or their predecessor leaves."""
-    removed = before.nodes.keys() - after.nodes.keys()
-    return {
-        name
-        for name, member in before.nodes.items()
-        if not member.is_voter and (name in after.voters or member.replaces in removed)
-    }
+def why_not_promoted(voters: Collection[str], unreachable: Sequence[str]) -> str | None:
+    """Return why there must not be another voter now; None if there may be.
+
+    With one of three voters lost, a fourth one raises the majority to three. If the new node then
+    fails, the two that served before cannot elect a leader, nor take the promotion back.
+    """
+    count = len(voters) + 1
+    if not unreachable or count - len(unreachable) - 1 > count // 2:
+        return None
+    return (
+        f"with {count} voters and {' and '.join(unreachable)} unreachable, one failure would stop the "
+        f"cluster; remove {' or '.join(unreachable)} first, or start it"
+    )
 
 
 def _joined(members: Members, name: str, fresh: Member, starts: Mapping[str, int]) -> Members:
@@ -136,39 +125,14 @@ def _added(members: Members, request: MembersRequest, starts: Mapping[str, int])
     if member is not None:
         if request.address not in ("", member.address):
             advice = "to move it, run coterie members update; or choose another name"
-        elif request.by in members.nodes and request.by != member.replaces:
-            advice = f"choose a new node; or promote it if necessary, and remove {request.by}"
         elif request.voter != (member.is_voter or member.promote):
             advice = f"run coterie members {'promote' if request.voter else 'demote'} {name}"
         else:
             return members  # A repeated request.
         detail = f'"{name}" is already a member at {member.address}; {advice}'
         raise Refused(detail, code="member_exists", status=409, reason={})
-    if request.by is not None:
-        _check_replaceable(members, request.by, by_voter=request.voter)
-    fresh = Member(request.address, "", is_voter=False, promote=request.voter, replaces=request.by)
+    fresh = Member(request.address, "", is_voter=False, promote=request.voter)
     return _joined(members, name, fresh, starts)
-
-
-def _check_replaceable(members: Members, name: str, *, by_voter: bool) -> None:
-    """Refuse a replacement that would leave more or fewer voters than the user expects."""
-    if (old := members.nodes.get(name)) is None:
-        raise _not_found(name, members)
-    for other, member in members.nodes.items():
-        if member.replaces in members.nodes and name in (other, member.replaces):
-            raise _is_replacing(other, member)
-    if (old.is_voter or old.promote) and not by_voter:
-        detail = (
-            f'replaces: a learner cannot replace a voter; demote "{name}" first, or add a voter'
-        )
-        raise Refused(detail, code="bad_request", status=400, reason={})
-
-
-def _is_replacing(name: str, member: Member) -> Refused:
-    detail = (
-        f'"{name}" is replacing "{member.replaces}"; wait for that, or remove "{name}" to cancel it'
-    )
-    return Refused(detail, code="members_changing", status=409, reason={})
 
 
 def _with(members: Members, name: str, member: Member) -> Members:
@@ -301,8 +265,8 @@ class MembersAdmin:
             if members.nodes.get(name, member).first_start == member.first_start
         }
 
-    def membership(self, name: str) -> dict[str, Any]:
-        """Return the fields `address`, `member` and `replaces` of a `NodeStatus`."""
+    def membership(self, name: str, now: float) -> dict[str, Any]:
+        """Return the fields `address`, `member` and `why_not_promoted` of a `NodeStatus`."""
         member = self.shown().get(name)
         if member is None:
             return {}
@@ -313,7 +277,16 @@ class MembersAdmin:
         )
         if is_other or self._is_lost(name):
             role = "lost"
-        return {"address": member.address, "member": role, "replaces": member.replaces}
+        why = self._why_not_promoted(now) if role == "joining" else None
+        return {"address": member.address, "member": role, "why_not_promoted": why}
+
+    def _why_not_promoted(self, now: float) -> str | None:
+        members = self._engine.members
+        if members is None or members != self._engine.committed_members:
+            return None  # The promotion, or the removal that allows it, may be in progress.
+        others = (name for name in members.voters if name != self._node)
+        unreachable = [name for name in others if not self._peers.is_reachable(name, now)]
+        return why_not_promoted(members.voters, unreachable)
 
     def step(self, now: float) -> None:
         """Ask the leader, and on the leader do the next step of earlier changes."""
@@ -330,7 +303,7 @@ class MembersAdmin:
                 self._ask(leader, pending, request, now)
         members = self._engine.members
         if self._engine.is_leader and members is not None:
-            self._continue(members)
+            self._continue(members, now)
 
     def _ask(self, leader: str, pending: _Change, request: MembersRequest, now: float) -> None:
         pending.ask_at = now + self._settings.after(_ASK_AGAIN_S, round_trips=2)
@@ -373,8 +346,6 @@ class MembersAdmin:
         reason: dict[str, object] = {}
         if code == "node_not_found" and self._engine.members is not None:
             reason["nodes"] = sorted(self._engine.members.nodes)
-        elif code == "bad_request":
-            reason["field"] = response.detail.partition(":")[0]
         error = Refused(response.detail, code=code, status=response.status, reason=reason)
         error.retryable = response.error in _TEMPORARY
         pending.error = error
@@ -414,11 +385,11 @@ class MembersAdmin:
     def _is_replaced(self, members: Members, request: MembersRequest) -> bool:
         """Return whether the node has its new data folder. A repeated request must not reject it, too."""
         name = request.name
-        if request.action != "replace" or request.by not in (None, name):
+        if request.action != "replace":
             return False
         member = members.nodes[name]
         is_there = member.promote or name == self._node or self._peers.is_connected(name)
-        return is_there and request.address in ("", member.address) and not self._is_lost(name)
+        return is_there and not self._is_lost(name)
 
     def _lead_elsewhere(self, code: str | None) -> None:
         """Transfer leadership if this node cannot make a change because it is the leader."""
@@ -432,7 +403,7 @@ class MembersAdmin:
     def _is_lost(self, name: str) -> bool:
         return self._admission.is_lost(name, is_connected=self._peers.is_connected(name))
 
-    def _continue(self, members: Members) -> None:
+    def _continue(self, members: Members, now: float) -> None:
         identities = {name: hello.identity for name, hello in self._admission.peers.items()}
         steps = list(next_steps(members, identities))
         if self._settings.replace_lost:
@@ -442,9 +413,11 @@ class MembersAdmin:
                 if self._is_lost(name)
             ]
         for after in steps:
+            promoted = set(after.voters) - set(members.voters)
+            if promoted - self._capacity.promotable or (promoted and self._why_not_promoted(now)):
+                continue
             # If one is accepted, the engine refuses the others until it is committed.
-            if _taking_over(members, after) <= self._capacity.promotable:
-                self._engine.change_members(after, self._lead_elsewhere)
+            self._engine.change_members(after, self._lead_elsewhere)
 
 
 _ASK_AGAIN_S = 0.2

@@ -28,8 +28,8 @@ class NodeStatus:
     newest_level: the newest feature level that its version reads; None if it has not reported recently.
     diverged: its state differs from that of this node; for this node, from that of most nodes.
     address: of the node for its peers. member: voter, learner, joining (a learner that becomes a voter when
-    it has the log), lost (a member that came back without its data, or with an old copy) or none. replaces: the node that is
-    removed when this one has the log.
+    it has the log), lost (a member that came back without its data, or with an old copy) or none.
+    why_not_promoted: see `membership.why_not_promoted`.
     memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates,
     not_connected_to, round_trip_ms, measured_round_trip_ms, leader_priority: see `Status`.
     """
@@ -49,7 +49,7 @@ class NodeStatus:
     diverged: bool = False
     address: str = ""
     member: str = "none"
-    replaces: str | None = None
+    why_not_promoted: str | None = None
     memory: float | None = None
     storage: Storage | None = None
     backup_at_ms: int | None = None
@@ -98,6 +98,7 @@ class ClusterStatus:
 
     memory: used share of the memory limit of this node.
     voters: the members that count in majorities, also if they are lost.
+    uncommitted_voters: the voters after a change of the members that is not committed; else empty.
     refusals: why a handshake was refused, for members that are not connected.
     """
 
@@ -117,6 +118,7 @@ class ClusterStatus:
     cluster_id: str | None = None
     memory: float = 0.0
     voters: tuple[str, ...] = ()
+    uncommitted_voters: tuple[str, ...] = ()
     refusals: Mapping[str, str] = field(default_factory=dict)
 
     @property
@@ -184,6 +186,10 @@ class Peers:
     def is_connected(self, peer: str | None) -> bool:
         """Return whether messages can be sent to a peer."""
         return peer in self._connected
+
+    def is_reachable(self, peer: str, now: float) -> bool:
+        """Return whether a peer is connected, and has sent a message recently."""
+        return peer in self._connected and now - self._received[peer].at < self._fresh_for
 
     def connect(self, peer: str) -> None:
         """The connection to `peer` is established."""
@@ -284,7 +290,7 @@ class Peers:
         is_fresh = now - received.status_at < 2 * self._fresh_for
         is_connected = peer in self._connected
         applied = 0 if status is None else status.applied_index
-        if not is_connected or now - received.at >= self._fresh_for:
+        if not self.is_reachable(peer, now):
             state = "unreachable"
         elif peer == leader:
             state = "leader"

@@ -288,15 +288,13 @@ class MembersRequest(PeerMessage, frozen=True, tag=28):
     """Asks the leader to change the members.
 
     action: add, remove, promote, demote, replace or update. address: `host:port` of the node for its peers.
-    by: the node that replaces it, or that a new one replaces. voter: promote a new node when it has
-    the log.
+    voter: promote a new node when it has the log.
     """
 
     id: Count
     action: Word
     name: NodeName
     address: Text = ""
-    by: NodeName | None = None
     voter: bool = True
 
 

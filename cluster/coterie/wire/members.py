@@ -23,7 +23,6 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
         identity: random id of its data folder. A node with another one has lost its data.
         is_voter: counts in majorities. A learner receives the log, but does not vote.
         promote: make this learner a voter as soon as it has the log.
-        replaces: name of the node to remove when this one has the log.
         first_start: number of its first start. Requests are identified by node and start, and an earlier
             node may have had the same name.
     """
@@ -32,7 +31,6 @@ class Member(msgspec.Struct, frozen=True, array_like=True):
     identity: Annotated[str, msgspec.Meta(max_length=128)]
     is_voter: bool = True
     promote: bool = False
-    replaces: NodeName | None = None
     first_start: Count = 0
 
 

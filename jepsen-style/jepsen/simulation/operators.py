@@ -197,7 +197,7 @@ def _is_done(request: MembersRequest, members: Members) -> bool:
 
 
 def reshape(world: World, rng: random.Random) -> Nemesis:
-    """Add, remove, demote or promote a node, or replace it by another one.
+    """Add, remove, demote or promote a node.
 
     A node that was removed gets an empty disk, and can be added again.
     """
@@ -223,9 +223,8 @@ def reshape(world: World, rng: random.Random) -> Nemesis:
     if learners and rng.random() < 0.5:
         _ask_for(world, rng, "promote", rng.choice(learners))
     elif spare and rng.random() < 0.6:
-        by = rng.choice((None, rng.choice(voters)))
         name = rng.choice(spare)
-        _ask_for(world, rng, "add", name, address=world.hosts[name].address, by=by)
+        _ask_for(world, rng, "add", name, address=world.hosts[name].address)
     elif len(voters) > 3 and not world.disks_at_risk:
         _ask_for(world, rng, rng.choice(("remove", "remove", "demote")), rng.choice(voters))
     yield 0

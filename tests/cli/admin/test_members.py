@@ -62,18 +62,21 @@ async def test_a_node_is_added() -> None:
     states = [
         member("n4", member="joining", connected=False),
         member("n4", member="joining", applied=3),
-        member("n4", replaces="n2"),
+        member("n4", member="joining", why_not_promoted="remove n3 first"),
         member("n4"),
     ]
     async with ProxiedNode() as server:
         shows(server, *(view(nodes=[member("n1"), state]) for state in states))
-        code, out, err = await run(server, "add", "n4", "n4:7201", "--replaces", "n2")
+        code, out, err = await run(server, "add", "n4", "n4:7201")
         assert (code, out) == (0, "n4 is a voter\n")
-        start, how, log, removing = err.splitlines()
+        start, how, log, refusal = err.splitlines()
         assert start.startswith("n4 does not respond at n4:7201, or is refused")
         assert "access and TLS" in start
         assert how.endswith("--http n4:7101 --listen n4:7201 --peers n1=n1:7201")
-        assert (log, removing) == ("n4 receives the log: 60 %", "n4 is a voter; removing n2")
+        assert (log, refusal) == (
+            "n4 receives the log: 60 %",
+            "n4 cannot become a voter: remove n3 first",
+        )
 
 
 async def test_the_command_does_not_wait_forever() -> None:
@@ -168,8 +171,7 @@ async def test_other_changes() -> None:
         assert (await run(server, "demote", "n2"))[:2] == (0, "n2 is a learner\n")
         code, _, err = await run(server, "remove", "n1")
         assert (code, "last_voter" in err) == (1, True)
-        for by in ((), ("--by", "n2", "other:7201")):
-            code, _, err = await run(server, "replace", "n2", *by)
-            assert (code, "has its data" in err) == (1, True)
+        code, _, err = await run(server, "replace", "n2")
+        assert (code, "has its data" in err) == (1, True)
         expected = ["DELETE /v1/cluster/members/n2", "POST /v1/cluster/members/n2/demote"]
         assert paths(server) == [*expected, "DELETE /v1/cluster/members/n1"]

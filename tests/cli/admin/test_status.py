@@ -32,6 +32,7 @@ def node(name: str, **more: Any) -> dict[str, Any]:
 def view(asked: str = "n1", **more: Any) -> dict[str, Any]:
     """Return a response of `/v1/cluster`."""
     told = {"cluster": "c", "node": asked, "leader": "n1", "term": 3, "commit": 5, "applied": 5}
+    told |= {"uncommitted_voters": []}
     nodes = [node("n1", state="leader"), node("n2"), node("n3")]
     return (
         told | {"digest": "aa", "ready": True, "role": "leader", "level": 2, "nodes": nodes} | more

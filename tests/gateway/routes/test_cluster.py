@@ -34,6 +34,7 @@ async def test_show_the_cluster(api: Api) -> None:
         "why_not_ready": None,
         "level": LEVEL,
         "voters": ["n1"],
+        "uncommitted_voters": [],
         "failures_tolerated": 0,
         "missing_connections": [],
         "refusals": {},
@@ -53,7 +54,7 @@ async def test_show_the_cluster(api: Api) -> None:
                 "diverged": False,
                 "member": "voter",
                 "address": "127.0.0.1:7201",
-                "replaces": None,
+                "why_not_promoted": None,
                 "memory": None,
                 "storage": None,
                 "backup_at_ms": None,
@@ -111,12 +112,11 @@ async def test_change_the_members(api: Api) -> None:
     assert (await api.post(f"{path}/n2/promote")).status == 204
     assert api.node.members.nodes["n2"].promote
     assert (await api.post(f"{path}/n2/demote")).status == 204
-    assert (await api.post(f"{path}/n2/replace", {"by": "n3", "address": "host:7"})).status == 204
-    assert api.node.members.nodes["n3"].replaces == "n2"
+    assert (await api.post(f"{path}/n2/replace")).status == 204
     assert (await api.delete(f"{path}/n2")).status == 204
     assert (await api.delete(f"{path}/n2")).code == "node_not_found"
     assert (await api.delete(f"{path}/n1")).code == "last_voter"
-    got = await api.post(path, {"name": "n3", "address": "other:7"})
+    got = await api.post(path, {"name": "n1", "address": "other:7"})
     assert (got.status, got.code) == (409, "member_exists")
 
 
@@ -136,7 +136,7 @@ async def test_an_invalid_member_is_refused(
     got = await api.post("/v1/cluster/members", body)
     assert (got.status, got.body["field"], detail in got.body["detail"]) == (400, field, True)
     got = await api.post("/v1/cluster/members/n1/replace", {"by": "n4"})
-    assert (got.status, got.body["field"]) == (400, "address")
+    assert (got.status, got.body["field"]) == (400, "by")
 
 
 async def test_metrics_of_the_cluster(make_api: MakeApi, solo: Callable[[], SoloNode]) -> None:

@@ -39,12 +39,13 @@ Examples:
   coterie members remove n4
   coterie members update n3 10.0.0.33:7201               # it has moved with its data
   coterie members replace n2                             # after it has lost its disk
-  coterie members replace n2 --by n5 10.0.0.5:7201       # retire a working machine
 
 Exit codes: see coterie --help
 """
 
 POLL_S: Final = 0.5
+REFUSED_POLLS_MAX: Final = 10
+"""A promotion is reported as refused after this many polls; until then, a voter may be restarting."""
 _COMPLETE: Final = ("voter", "learner")
 
 wait_option = setting(
@@ -77,7 +78,7 @@ def command(
     state = members.state()
     if not state.ready:
         state = members.current() or state
-    names = ("id", "member", "address", "state", "lag", "replaces")
+    names = ("id", "member", "address", "state", "lag")
     nodes = [{name: getattr(node, name) for name in names} for node in state.nodes]
     rows = [tuple(node.values()) for node in nodes]
     if rendering.format_of(output) == "lines":
@@ -85,7 +86,7 @@ def command(
             "\t".join("" if cell is None else str(cell) for cell in row) for row in rows
         )
     else:
-        text = rendering.table(("NODE", "MEMBER", "ADDRESS", "STATE", "LAG", "REPLACES"), rows)
+        text = rendering.table(("NODE", "MEMBER", "ADDRESS", "STATE", "LAG"), rows)
     shown = {"cluster": state.cluster, "cluster_id": state.cluster_id, "nodes": nodes}
     rendering.echo(output, shown, name="\n".join(node.id for node in state.nodes), text=text)
 
@@ -96,25 +97,23 @@ def command(
 @click.option(
     "--learner", is_flag=True, help="Keep it a learner: it serves clients, but does not vote."
 )
-@click.option("--replaces", metavar="NODE", help="Remove this node when the new one has the log.")
 @wait_option
 @_options
 def add(
     name: str,
     address: str,
     learner: bool,
-    replaces: str | None,
     wait_ms: int,
     timeout_ms: int,
     endpoints: tuple[str, ...],
 ) -> None:
     """Add a node, and wait until it is a voter.
 
-    Its peers reach it at HOST:PORT.
+    Its peers reach it at HOST:PORT. If a voter is lost for good, remove it first: the new node stays a
+    learner if one more failure would stop the cluster after its promotion.
     """
     members = _Members(endpoints, timeout_ms)
-    body = {"name": name, "address": address, "voter": not learner}
-    members.change(operations.add_member(**body, replaces=replaces or None))
+    members.change(operations.add_member(name=name, address=address, voter=not learner))
     members.wait(name, ("learner" if learner else "voter",), wait_ms)
 
 
@@ -164,40 +163,25 @@ def demote(name: str, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
 
 @command.command("replace")
 @click.argument("name")
-@click.option(
-    "--by",
-    type=(str, str),
-    metavar="NODE HOST:PORT",
-    help="A new node that takes its place; else the node comes back with an empty data folder.",
-)
 @wait_option
 @_options
-def replace(
-    name: str,
-    by: tuple[str, str] | None,
-    wait_ms: int,
-    timeout_ms: int,
-    endpoints: tuple[str, ...],
-) -> None:
-    """Replace a node that has lost its data, or retire its machine.
+def replace(name: str, wait_ms: int, timeout_ms: int, endpoints: tuple[str, ...]) -> None:
+    """Accept an empty data folder for a node that has lost its data.
 
-    The command waits until the new node is a voter. The replacement of a learner is a learner.
+    The command waits until the node is a voter again. A learner stays a learner.
 
-    If the machine is lost for good, use "remove" and then "add". With --by, the lost node counts
-    until the new one is a voter, so the majority may depend on the new one.
+    To use another machine, run "add" and then "remove"; if the old one is lost, "remove" first.
     """
     members = _Members(endpoints, timeout_ms)
     node = members.node(name)
-    keeps_name = by is None or by[0] == name
-    if keeps_name and node is not None and node.connected and node.member in _COMPLETE:
+    if node is not None and node.connected and node.member in _COMPLETE:
         exit_with(
             exits.REFUSED,
             f"{name} runs and has its data; to give it an empty data folder, stop it first; to use "
-            "another machine, add --by with a new name",
+            "another machine, run coterie members add, and then coterie members remove",
         )
-    body = {} if by is None else {"by": by[0], "address": by[1]}
-    members.change(operations.replace_member(name, **body))
-    members.wait(name if by is None else by[0], _COMPLETE, wait_ms, replace_lost=keeps_name)
+    members.change(operations.replace_member(name))
+    members.wait(name, _COMPLETE, wait_ms, replace_lost=True)
 
 
 class _Members:
@@ -253,7 +237,7 @@ class _Members:
             replace_lost: replace the node if it turns out to be lost. Until then, the leader takes
                 a new request for a repeated one while the node is joining or seems connected.
         """
-        deadline_s, shown = time.monotonic() + wait_ms / 1_000, ""
+        deadline_s, shown, polls = time.monotonic() + wait_ms / 1_000, "", 0
         while True:
             if (state := self.current()) is None:
                 progress = "the change is committed; waiting for an endpoint that has received it"
@@ -261,17 +245,22 @@ class _Members:
                 exit_with(exits.REFUSED, f"{name} was removed by another command")
             elif node.member in _COMPLETE and node.member not in wanted:
                 exit_with(exits.REFUSED, f"{name} was made a {node.member} by another command")
-            elif node.member in wanted and node.replaces is None and self._has_log(node):
+            elif node.member in wanted and self._has_log(node):
                 click.echo(f"{name} is a {node.member}")
                 return
             elif node.member == "lost" and replace_lost and state.ready:
                 progress = f"{name} has lost its data; replacing it"
                 self.change(operations.replace_member(name))
+            elif node.why_not_promoted and state.ready:
+                progress = f"{name} cannot become a voter: {node.why_not_promoted}"
+                if progress == shown and polls >= REFUSED_POLLS_MAX:
+                    exit_with(exits.REFUSED, f"{name} is then promoted without this command")
             else:
                 progress = _progress(state, node)
             if progress != shown:
                 echo_err(progress)
-                shown = progress
+                shown, polls = progress, 0
+            polls += 1
             if time.monotonic() >= deadline_s:
                 exit_with(
                     exits.DONE if wait_ms == 0 else exits.REFUSED,
@@ -304,8 +293,6 @@ def _progress(state: ClusterView, node: NodeView) -> str:
             f"--cluster {state.cluster} --node {node.id} --data DIR --secret-file FILE "
             f"--http {host}:7101 --listen {node.address} --peers {peers}"
         )
-    if node.member == "voter" and node.replaces is not None:
-        return f"{node.id} is a voter; removing {node.replaces}"
     # In steps of ten percent.
     done = 10 * (10 * (node.applied or 0) // max(state.commit, 1))
     return f"{node.id} receives the log: {min(done, 100)} %"

@@ -140,6 +140,10 @@ def best_of(states: list[ClusterView]) -> ClusterView | None:
         else node
         for node in best.nodes
     ]
+    if best.leader is None:
+        # The change that prevents an election may have reached only some nodes.
+        changed = max((state.uncommitted_voters for state in states), key=len)
+        best = replace(best, uncommitted_voters=changed)
     return replace(best, nodes=nodes)
 
 
@@ -172,6 +176,7 @@ def _problems(best: ClusterView, silent: dict[str, str]) -> Iterator[Problem]:
         return
     if best.leader is None:
         yield Problem(f"no leader, according to {best.node}: writes are not possible", _START_NODES)
+    yield from _unfinished_changes(best)
     for node in best.nodes:
         if node.member == "lost":
             hint = f"run coterie members replace {node.id}"
@@ -210,6 +215,22 @@ def _problems(best: ClusterView, silent: dict[str, str]) -> Iterator[Problem]:
             "voters, or have at least three (coterie members promote, coterie members add)",
             "coterie members shows the role of each node",
         )
+
+
+def _unfinished_changes(best: ClusterView) -> Iterator[Problem]:
+    """Yield the changes of the members that wait for unreachable voters."""
+    if voters := best.uncommitted_voters:
+        yield Problem(
+            f"a change of the members is not committed: with it, the voters are {', '.join(voters)}, "
+            f"and {len(voters) // 2 + 1} of them must run",
+            f"{_START_NODES}; if too many are lost for good, run coterie recover",
+        )
+    for node in best.nodes:
+        if node.why_not_promoted and best.leader is not None:
+            yield Problem(
+                f"{node.id} cannot become a voter: {node.why_not_promoted}",
+                "it is then promoted automatically; see coterie members remove --help",
+            )
 
 
 def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:

@@ -1003,8 +1003,8 @@ class NodeView(Result, frozen=True, kw_only=True):
     recently. A node that is `diverged` has a wrong state, and does not serve requests.
 
     `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a
-    member that came back without its data, or with an old copy) or none. `address` is that for its peers. `replaces` is the
-    node that is removed when this one has the log.
+    member that came back without its data, or with an old copy) or none. `address` is that for its peers.
+    `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable.
 
     `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
     backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
@@ -1026,7 +1026,7 @@ class NodeView(Result, frozen=True, kw_only=True):
     diverged: bool
     member: str
     address: str
-    replaces: str | None = None
+    why_not_promoted: str | None = None
     memory: float | None = None
     storage: Storage | None = None
     backup_at_ms: int | None = None
@@ -1046,6 +1046,9 @@ class ClusterView(Result, frozen=True, kw_only=True):
     unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members that
     reach this node, but not each other; one of each pair also counts as failed. `refusals` says why
     the last connection with an unreachable member was refused, if it was.
+
+    `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be
+    committed. It then has the voters after that change; this node already needs a majority of them.
     """
 
     cluster: str
@@ -1061,6 +1064,7 @@ class ClusterView(Result, frozen=True, kw_only=True):
     why_not_ready: str | None = None
     level: int
     voters: list[str]
+    uncommitted_voters: list[str]
     failures_tolerated: int
     missing_connections: list[list[str]]
     refusals: dict[str, str]

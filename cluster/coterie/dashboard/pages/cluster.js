@@ -29,7 +29,7 @@ export async function cluster(reader) {
       table(view.nodes, (node) => node.id, {
         Node: (node) => [node.id, small(node.http)],
         State: stateOf,
-        Member: (node) => [node.member, small(node.replaces && `replaces ${node.replaces}`)],
+        Member: (node) => [node.member, small(node.why_not_promoted)],
         Version: (node) => node.version || null,
         "Entries behind": (node) => amount(node.lag),
         Memory: ({ memory }) => (memory === null ? null : meter(memory, percent(memory))),

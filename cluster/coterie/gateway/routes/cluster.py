@@ -68,18 +68,7 @@ async def add_member(node: NodeApi, request: ParsedRequest) -> Response:
     """Add a node."""
     body = request.body
     name, address = _parsed(parse_name, "name", body.name), _address(body.address)
-    return await _change(node, "add", name, address, by=body.replaces, voter=body.voter)
-
-
-async def replace_member(node: NodeApi, request: ParsedRequest) -> Response:
-    """Replace a node."""
-    by, address = request.body.by, request.body.address
-    if by is not None:
-        _parsed(parse_name, "by", by)
-        if address is None:
-            raise bad_request("address", "is missing, and required with by")
-    address = "" if address is None else _address(address)
-    return await _change(node, "replace", request.path["name"], address, by=by)
+    return await _change(node, "add", name, address, voter=body.voter)
 
 
 async def update_member(node: NodeApi, request: ParsedRequest) -> Response:
@@ -97,15 +86,9 @@ def changing(action: str) -> Callable[[NodeApi, ParsedRequest], Awaitable[Respon
 
 
 async def _change(
-    node: NodeApi,
-    action: str,
-    name: str,
-    address: str = "",
-    *,
-    by: str | None = None,
-    voter: bool = True,
+    node: NodeApi, action: str, name: str, address: str = "", *, voter: bool = True
 ) -> Response:
-    wanted = MembersRequest(0, action, name, address, by, voter)
+    wanted = MembersRequest(0, action, name, address, voter)
     reply = await wait_for_reply(partial(node.change_members, wanted), asyncio.get_running_loop())
     # This node may not have received the change yet.
     return Response(204, fields=(("Coterie-Index", str(reply.index)),))
@@ -137,7 +120,7 @@ _HANDLERS = {
     "POST /v1/cluster/members/{name}/update": update_member,
     "POST /v1/cluster/members/{name}/promote": changing("promote"),
     "POST /v1/cluster/members/{name}/demote": changing("demote"),
-    "POST /v1/cluster/members/{name}/replace": replace_member,
+    "POST /v1/cluster/members/{name}/replace": changing("replace"),
 }
 
 
