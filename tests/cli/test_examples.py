@@ -75,9 +75,9 @@ def test_the_examples_of_reading_commands_work(name: str, shell: Shell) -> None:
 def test_the_examples_of_wrapper_commands_work(name: str, shell: Shell, tmp_path: Path) -> None:
     """With the programs in them, and tickets to claim."""
     for program in ("backup.sh", "report", "download.sh", "train", "migrate"):
-        (tmp_path / program).write_text('#!/bin/sh\nexec test "$COTERIE_TOKEN" -gt 0\n')
+        (tmp_path / program).write_text('#!/bin/sh\nexec test "$COTERIE_FENCING_TOKEN" -gt 0\n')
         (tmp_path / program).chmod(0o755)
-    (tmp_path / "Makefile").write_text("deploy test:\n\ttest $(COTERIE_TOKEN) -gt 0\n")
+    (tmp_path / "Makefile").write_text("deploy test:\n\ttest $(COTERIE_FENCING_TOKEN) -gt 0\n")
     lines = main.get_command(click.Context(main), name).epilog.splitlines()
     shell.line("SESSION=$(coterie sessions open -o name)")
     shell.line("coterie resources issue gpus gpu-1 --data /dev/gpu1 --session $SESSION")

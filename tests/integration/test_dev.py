@@ -285,7 +285,7 @@ async def test_lock_survives_the_death_of_the_leader(
     cluster: LocalCluster,
 ) -> None:
     """The command keeps its token."""
-    script = "echo $COTERIE_TOKEN; read -r word; echo $word; exit 5"
+    script = "echo $COTERIE_FENCING_TOKEN; read -r word; echo $word; exit 5"
     given = ("lock", "orders", "--ttl", "10s", "--endpoints", endpoints_of(cluster), "--")
     async with coterie(*given, "sh", "-c", script) as process:
         assert process.stdin is not None
@@ -309,12 +309,12 @@ async def test_lock_survives_the_death_of_the_leader(
 async def test_lock_waits_for_another_command(cluster: LocalCluster) -> None:
     """The next command gets a larger token."""
     given = ("lock", "orders", "--endpoints", endpoints_of(cluster), "--", "sh", "-c")
-    hold = "echo $COTERIE_TOKEN; read -r word"
+    hold = "echo $COTERIE_FENCING_TOKEN; read -r word"
     async with coterie(*given, hold) as first:
         assert first.stdin is not None
         assert first.stdout is not None
         token = int(await first.stdout.readline())
-        async with coterie(*given, "echo $COTERIE_TOKEN") as second:
+        async with coterie(*given, "echo $COTERIE_FENCING_TOKEN") as second:
             assert second.stdout is not None
             async with AsyncClient(cluster.endpoints) as client, asyncio.timeout(DEADLINE_S):
                 while not (await client.lock("orders").show()).waiters:

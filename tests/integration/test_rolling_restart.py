@@ -53,7 +53,7 @@ async def test_a_rolling_restart(
         runner.task(handle)
         worker, elections = far[0].worker("mail", handle=handle), [c.election("e") for c in far]
         arguments = ("queue", "--wait", "2h", "--endpoints", ",".join(urls), "--", "printenv")
-        command = await enter(coterie("lock", *arguments, "COTERIE_TOKEN"))
+        command = await enter(coterie("lock", *arguments, "COTERIE_FENCING_TOKEN"))
 
         async def until_queued(number: int) -> None:
             async def is_queued() -> bool:

@@ -38,7 +38,7 @@ from coterie.config.values import (
 # Variables with this prefix that are not settings of a node: those of the command line, and those
 # that `coterie lock` sets for its command.
 OTHER_VARIABLES = frozenset(
-    {"CA", "CERT", "CERT_KEY", "CONFIG", "ENDPOINTS", "TOKEN", "LOCK", "SESSION"}
+    {"CA", "CERT", "CERT_KEY", "CONFIG", "ENDPOINTS", "FENCING_TOKEN", "LOCK", "SESSION"}
     | {"ACCESS_TOKEN", "ACCESS_TOKEN_FILE"}
 )
 

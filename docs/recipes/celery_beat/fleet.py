@@ -34,6 +34,6 @@ def refresh(self):
 @before_task_publish.connect
 def show_token(headers=None, **_):
     """Add the fencing token to each message if beat runs under `coterie lock`."""
-    token = os.environ.get("COTERIE_TOKEN")
+    token = os.environ.get("COTERIE_FENCING_TOKEN")
     if token is not None and headers is not None:
         headers["coterie_token"] = int(token)

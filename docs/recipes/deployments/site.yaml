@@ -8,5 +8,5 @@
         fail_msg: run this playbook with ./deploy
 
     - name: Migrate the database
-      ansible.builtin.command: migrate --token {{ lookup('env', 'COTERIE_TOKEN') }}
+      ansible.builtin.command: migrate --token {{ lookup('env', 'COTERIE_FENCING_TOKEN') }}
       run_once: true

@@ -225,7 +225,7 @@ async def test_a_grant_that_ended_before_its_response_starts_no_command(shell: S
     shell.line("TOKEN=$(coterie locks acquire x -o name)")
     async with await asyncio.start_server(forward, "127.0.0.1") as proxy:
         line = f"lock x --ttl 1h --endpoints 127.0.0.1:{proxy.sockets[0].getsockname()[1]}"
-        async with start(shell, line, "echo $COTERIE_TOKEN") as waiter:
+        async with start(shell, line, "echo $COTERIE_FENCING_TOKEN") as waiter:
             await until(lambda: shown(shell, "locks show x")["waiters"])
             is_hanging = True
             shell.line("coterie locks release x --token $TOKEN")

@@ -42,7 +42,7 @@ class TestCommand:
 
     async def test_the_command_gets_the_lock_and_its_token(self) -> None:
         """The lock is released afterwards."""
-        script = 'echo "$COTERIE_LOCK $COTERIE_SESSION $COTERIE_TOKEN $COTERIE_ENDPOINTS"; exit 7'
+        script = 'echo "$COTERIE_LOCK $COTERIE_SESSION $COTERIE_FENCING_TOKEN $COTERIE_ENDPOINTS"; exit 7'
         async with ProxiedNode() as server:
             code, out, err = await finish(*locked(server, script))
             assert re.fullmatch(rf"a/b 1-\w+ 2 http://{server.endpoint}\n", out)
@@ -244,7 +244,7 @@ class TestLoss:
 
     async def test_releasing_the_lock_elsewhere_stops_the_command(self) -> None:
         """The next renewal shows that the session no longer holds it."""
-        script = 'echo "$COTERIE_SESSION $COTERIE_TOKEN"; exec sleep 600'
+        script = 'echo "$COTERIE_SESSION $COTERIE_FENCING_TOKEN"; exec sleep 600'
         with serving() as endpoint:
             words = ("--ttl", "1m", "--endpoints", endpoint, "--", "sh", "-c", script)
             async with coterie("lock", "a", *words) as process:

@@ -55,7 +55,7 @@ async def lab() -> AsyncIterator[Lab]:
 
 
 async def test_a_claim_gets_the_tickets_of_a_provider(lab: Lab) -> None:
-    script = 'echo "$COTERIE_TICKETS $COTERIE_DATA $COTERIE_TICKET_2 $((COTERIE_TOKEN_2 - COTERIE_TOKEN))"'
+    script = 'echo "$COTERIE_TICKETS $COTERIE_DATA $COTERIE_TICKET_2 $((COTERIE_FENCING_TOKEN_2 - COTERIE_FENCING_TOKEN))"'
     claim = ("claim", "lab", "--label", "os=linux", "--count", "2", "--", "sh", "-c", script)
     await lab.client.resource("lab").add("other", labels={"os": "mac"})
     async with lab.provider("--label", "os=linux") as provider:

@@ -91,7 +91,9 @@ async def test_schedules_of_the_cluster(cluster: Cluster, tmp_path: Path) -> Non
     """
     async with running(cluster, "cron", tmp_path) as programs:
         ledger = tmp_path / "ledger"
-        programs.install("tick", f'echo "$COTERIE_SLOT_MS $COTERIE_TOKEN $SERVER" >> {ledger}')
+        programs.install(
+            "tick", f'echo "$COTERIE_SLOT_MS $COTERIE_FENCING_TOKEN $SERVER" >> {ledger}'
+        )
         arguments = ("coterie", "tasks", "schedule", "fleet-cron", "tick", "--data", "tick")
         code, output = await programs.finish("schedule", *arguments, "--cron", "* * * * * *")
         assert code == 0, output

@@ -32,7 +32,12 @@ async def test_deployments_take_turns(cluster: Cluster, tmp_path: Path) -> None:
 
         deploy = ("./deploy", "production")
         first = await programs.start(
-            "first", *deploy, "sh", "-c", "echo token $COTERIE_TOKEN; exec sleep 1h", USER="ann"
+            "first",
+            *deploy,
+            "sh",
+            "-c",
+            "echo token $COTERIE_FENCING_TOKEN; exec sleep 1h",
+            USER="ann",
         )
         token = int((await first.until_printed(r"token (\d+)\n"))[1])
         code, output = await programs.finish("impatient", *deploy, *PLAYBOOK, WAIT="0")

@@ -26,8 +26,8 @@ Examples:
   coterie claim phones --label os=android --count 2 -- make test
 
 The command gets COTERIE_RESOURCE, COTERIE_TICKET, COTERIE_DATA (the ticket's data, if it has any),
-COTERIE_SESSION and COTERIE_TOKEN. With --count, these describe the first ticket; COTERIE_TICKETS has all
-names, separated by spaces, and COTERIE_TICKET_N, COTERIE_DATA_N and COTERIE_TOKEN_N describe each, from 1.
+COTERIE_SESSION and COTERIE_FENCING_TOKEN. With --count, these describe the first ticket; COTERIE_TICKETS has all
+names, separated by spaces, and COTERIE_TICKET_N, COTERIE_DATA_N and COTERIE_FENCING_TOKEN_N describe each, from 1.
 
 The claim is revoked when an issuer revokes its ticket or ends.
 
@@ -47,7 +47,7 @@ def variables(holding: HeldBySession) -> dict[str, str]:
     numbered = {f"_{number}": ticket for number, ticket in enumerate(tickets, 1)}
     for suffix, ticket in {"": tickets[0], **numbered}.items():
         environ[f"COTERIE_TICKET{suffix}"] = ticket.name
-        environ[f"COTERIE_TOKEN{suffix}"] = str(ticket.token)
+        environ[f"COTERIE_FENCING_TOKEN{suffix}"] = str(ticket.token)
         if ticket.data is not None:
             data = payload_of(ticket.data)
             is_text = isinstance(data, str) and "\0" not in data

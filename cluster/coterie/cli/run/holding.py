@@ -126,7 +126,7 @@ class HoldingRun:
             **self.environ,
             **self.variables(holding),
             "COTERIE_SESSION": session.id,
-            "COTERIE_TOKEN": str(holding.token),
+            "COTERIE_FENCING_TOKEN": str(holding.token),
         }
 
         def deadlines() -> Deadlines:

@@ -39,7 +39,7 @@ Examples:
   coterie lock migrate --wait forever -- ./migrate   # a terminal shows the holder
   coterie lock cron/report --wait 0 -q -- ./report   # do nothing if it runs already
 
-The command gets COTERIE_LOCK, COTERIE_SESSION and COTERIE_TOKEN. The token increases with every grant:
+The command gets COTERIE_LOCK, COTERIE_SESSION and COTERIE_FENCING_TOKEN. The token increases with every grant:
 send it with every write, and let the receiver reject smaller ones.
 
 COMMAND and everything it starts run only while the lock is held. If the session cannot be renewed, they

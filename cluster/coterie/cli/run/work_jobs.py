@@ -59,7 +59,7 @@ Examples:
   coterie jobs work mail --count 1 -- sh -c 'echo "$COTERIE_JOB of $COTERIE_TUBE"; cat'
 
 The command gets the job's body as standard input, and the environment variables COTERIE_JOB,
-COTERIE_TUBE, COTERIE_TOKEN and COTERIE_ATTEMPT. The reservation is renewed while the command runs. The
+COTERIE_TUBE, COTERIE_FENCING_TOKEN and COTERIE_ATTEMPT. The reservation is renewed while the command runs. The
 command and its process group are stopped before another worker can get the job, even if coterie itself
 was killed. Delivery is at least once: send the fencing token with each write.
 {STOPPING_HELP}
@@ -137,7 +137,7 @@ def command(tube: str, on_error: Literal["release", "bury"], **common: Any) -> N
             environ = {
                 "COTERIE_JOB": str(job.id),
                 "COTERIE_TUBE": job.tube,
-                "COTERIE_TOKEN": str(job.token),
+                "COTERIE_FENCING_TOKEN": str(job.token),
                 "COTERIE_ATTEMPT": str(job.attempt),
             }
             await commands.run(job, environ, job.body)

@@ -27,7 +27,7 @@ Examples:
   coterie tasks work reports --only weekly --count 1 -- sh -c 'echo "$COTERIE_TASK"'
 
 The command gets the task's data as standard input, and the environment variables COTERIE_TASK,
-COTERIE_POOL, COTERIE_TOKEN, COTERIE_ATTEMPT and, for scheduled tasks, COTERIE_SLOT_MS. The command and
+COTERIE_POOL, COTERIE_FENCING_TOKEN, COTERIE_ATTEMPT and, for scheduled tasks, COTERIE_SLOT_MS. The command and
 its process group are stopped before another worker can get the task, even if coterie itself was killed.
 They are also stopped by "coterie tasks revoke".
 If the exit code is not 0, the task has failed, and is offered again later to any worker.
@@ -79,7 +79,7 @@ def command(pool: str, only: tuple[str, ...], ttl_ms: int, **common: Any) -> Non
             environ = {
                 "COTERIE_TASK": task.id,
                 "COTERIE_POOL": task.pool,
-                "COTERIE_TOKEN": str(task.token),
+                "COTERIE_FENCING_TOKEN": str(task.token),
                 "COTERIE_ATTEMPT": str(task.attempt),
             }
             if task.slot_ms is not None:

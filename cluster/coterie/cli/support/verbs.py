@@ -193,10 +193,10 @@ SESSION_IF_ANY = option(
 )
 LOCK_TOKEN = option(
     "token",
-    "Token of the grant.  [COTERIE_TOKEN]",
+    "Token of the grant.  [COTERIE_FENCING_TOKEN]",
     kind="number",
     is_required=True,
-    environ="COTERIE_TOKEN",
+    environ="COTERIE_FENCING_TOKEN",
 )
 WAIT = option("wait", "How long to wait, or forever; default: do not wait.", kind="time")
 PRIORITY = option(
