@@ -167,7 +167,7 @@ func (s *Session) Issue(ctx context.Context, resource, ticket string, data any, 
 			return requestOf(api.IssueTicket{Name: resource, Session: session, Ticket: ticket, Data: data, Labels: labels})
 		},
 		release: func(session string, _ granted) api.Request {
-			return requestOf(api.RevokeTicket{Name: resource, Session: session, Ticket: ticket})
+			return requestOf(api.RemoveTicket{Name: resource, Session: session, Ticket: ticket})
 		},
 	})
 }

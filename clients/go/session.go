@@ -208,7 +208,7 @@ func (s *Session) pushed(name string, data api.WatchEvent) {
 		s.lease.cancel(lost("session %s %s", s.id, withReason("was revoked", data.Reason)))
 	case name == "revoked":
 		s.lose(*data.Token, withReason("was revoked", data.Reason))
-	case name == "released", name == "lost":
+	case name == "released", name == "removed", name == "lost":
 		s.lose(*data.Token, "was taken away")
 	}
 }

@@ -56,7 +56,7 @@ ROUTES: Final[Mapping[str, Route]] = {
     "semaphore.revoke": Route("POST", "semaphores/{key}/revoke"),
     "semaphore.read": _read("semaphores/{key}"),
     "ticket.issue": Route("POST", "resources/{key}/tickets"),
-    "ticket.revoke": Route("DELETE", "resources/{key}/tickets/{ticket}?session={session}"),
+    "ticket.remove": Route("DELETE", "resources/{key}/tickets/{ticket}?session={session}"),
     "ticket.claim": Route("POST", "resources/{key}/claim"),
     "ticket.release": Route("POST", "resources/{key}/release"),
     "claim.revoke": Route("POST", "resources/{key}/revoke"),

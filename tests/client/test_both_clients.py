@@ -208,7 +208,7 @@ async def test_tickets_are_issued_claimed_and_revoked(client: Any) -> None:
                 await consumer.claim("gpus", wait=0).acquire()
         claim = consumer.claim("gpus", on_state=reported.append)
         with pytest.raises(LockLost, match="the ticket has ended"):
-            await hold_until_lost(claim, offer.revoke)
+            await hold_until_lost(claim, offer.remove)
         assert reported == ["lost"]
         assert consumer.state == "held"
 
@@ -522,7 +522,7 @@ async def test_payloads_keep_their_value_and_type(client: Any, value: Any) -> No
         offer = await session.issue("shelf", "t", value)
         async with session.claim("shelf") as claim:
             found.append(claim.data)
-        await offer.revoke()
+        await offer.remove()
     assert [job.body, *found] == [value] * 3
     assert {type(one) for one in [job.body, *found]} == {type(value)}
 

@@ -799,7 +799,7 @@ async def test_objects_released_by_an_operator_are_lost(
 
             async def end() -> None:
                 if kind == "ticket":
-                    await offer.revoke()
+                    await offer.remove()
                     return
                 token = held.tokens["a"] if isinstance(held, AsyncLocks) else held.token
                 path = {"semaphore": "semaphores/s/release"}.get(kind, "locks/a/release")

@@ -598,7 +598,7 @@ async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) ->
         await sign_in(page, admin)
         await _act(main, "Revoke session", "Revoked")
         await visit(page, "tokens", "Tokens")
-        await _act(_row(page, _id_of(team)), "Revoke", "was revoked")
+        await _act(_row(page, _id_of(team)), "Delete", "was deleted")
         await visit(page, "cluster", "Cluster")
         await expect(page.locator("td[data-label=Disk]")).to_contain_text(["free"] * 3)
         async with page.expect_download() as download:

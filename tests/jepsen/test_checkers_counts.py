@@ -156,7 +156,7 @@ def test_a_revoked_ticket_may_be_another_s_once_it_is_issued_again(history: Hist
     """The previous claim ended with the ticket."""
     issue(history, "t")
     claim(history, "t", "b", 5)
-    history.did("ticket.revoke", "r", {"session": "a", "ticket": "t"}, revoked=True, claimant="b")
+    history.did("ticket.remove", "r", {"session": "a", "ticket": "t"}, removed=True, claimant="b")
     issue(history, "t", token=6)
     claim(history, "t", "c", 7)
     assert CLAIMS.check(history.lines).passed
@@ -165,7 +165,7 @@ def test_a_revoked_ticket_may_be_another_s_once_it_is_issued_again(history: Hist
 def test_a_claim_after_the_ticket_was_revoked_is_found(history: HistoryBuilder) -> None:
     """The ticket was not issued again."""
     issue(history, "t")
-    history.did("ticket.revoke", "r", {"session": "a", "ticket": "t"}, revoked=True, claimant=None)
+    history.did("ticket.remove", "r", {"session": "a", "ticket": "t"}, removed=True, claimant=None)
     claim(history, "t", "c", 7)
     assert CLAIMS.check(history.lines).valid is False
 

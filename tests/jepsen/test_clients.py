@@ -241,7 +241,7 @@ def test_fields_go_where_the_api_has_them() -> None:
     task = {"id": "x", "schedule": {"every_ms": 1_000, "overlap": "skip"}}
     ask = request("task.put", "p", {"tasks": [task]})
     assert ask.body == {"tasks": [{"id": "x", "schedule": {"every": "1000ms", "overlap": "skip"}}]}
-    ask = request("ticket.revoke", "r", {"session": "s", "ticket": "t"})
+    ask = request("ticket.remove", "r", {"session": "s", "ticket": "t"})
     assert (ask.path, ask.body) == ("/v1/resources/r/tickets/t?session=s", None)
     ask = request("lock.read", "a", {"consistency": "stale"})
     assert (ask.path, ask.body, ask.is_read) == ("/v1/locks/a?consistency=stale", None, True)

@@ -9,7 +9,7 @@ import pytest
 
 from coterie.api.schema.base import Abandon
 from coterie.api.sessions import CloseSession
-from coterie.api.tickets import ClaimTicket, IssueTicket, ReleaseTicket, RevokeTicket
+from coterie.api.tickets import ClaimTicket, IssueTicket, ReleaseTicket, RemoveTicket
 from coterie.machine.primitives.tickets import tickets
 from coterie.machine.primitives.tickets.resources import Resource
 from coterie.machine.primitives.tickets.tickets import Tickets
@@ -40,7 +40,7 @@ def script(bench: Bench) -> None:
     bench.claim(c, wait_ms=60_000)
     bench.do(ReleaseTicket(a, LAB, "a", grant.token))
     bench.do(IssueTicket(a, LAB, "a", b"y"))
-    bench.do(RevokeTicket(a, LAB, "a"))
+    bench.do(RemoveTicket(a, LAB, "a"))
     bench.do(IssueTicket(provider, LAB, "b"))
     bench.commit(
         bench.ask(IssueTicket(a, SEATS, "a", b"1")),

@@ -167,7 +167,7 @@ class TestTime:
             offer = offers.issue("db", "shard 1")
             claim = claims.claim("db", wait="0s")
             claim.acquire()
-            offer.revoke()
+            offer.remove()
             assert claim.state == "held"
             coterie.advance("5s")
             assert claim.state == "lost"

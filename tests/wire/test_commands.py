@@ -226,7 +226,7 @@ def test_numbers_are_unique_and_stay() -> None:
         "AcquireSemaphore": 22,
         "ReleaseSemaphore": 23,
         "IssueTicket": 40,
-        "RevokeTicket": 41,
+        "RemoveTicket": 41,
         "ClaimTicket": 42,
         "ReleaseTicket": 43,
         "LockResource": 44,

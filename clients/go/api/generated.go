@@ -606,9 +606,9 @@ func (o IssueTicket) Request() (Request, *TicketIssued) {
 	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/tickets", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TicketIssued)
 }
 
-// RevokeTicket is the operation DELETE /v1/resources/{name}/tickets/{ticket}. Revoke a ticket. A claim
-// on it is revoked too, and the ticket ends with that claim.
-type RevokeTicket struct {
+// RemoveTicket is the operation DELETE /v1/resources/{name}/tickets/{ticket}. Remove a ticket. A claim
+// on it is revoked, and the ticket ends with that claim.
+type RemoveTicket struct {
 	Name   string `json:"-"`
 	Ticket string `json:"-"`
 	// the session that issued the ticket; administrators need none
@@ -618,8 +618,8 @@ type RevokeTicket struct {
 }
 
 // Request implements [Operation].
-func (o RevokeTicket) Request() (Request, *TicketRevoked) {
-	return Request{Method: "DELETE", Path: withQuery("/v1/resources/"+escape(o.Name)+"/tickets/"+escape(o.Ticket), param{"session", o.Session}), IdempotencyKey: o.IdempotencyKey}, new(TicketRevoked)
+func (o RemoveTicket) Request() (Request, *TicketRemoved) {
+	return Request{Method: "DELETE", Path: withQuery("/v1/resources/"+escape(o.Name)+"/tickets/"+escape(o.Ticket), param{"session", o.Session}), IdempotencyKey: o.IdempotencyKey}, new(TicketRemoved)
 }
 
 // GetTicket is the operation GET /v1/resources/{name}/tickets/{ticket}. Show a ticket: its issuer, its
@@ -4027,10 +4027,10 @@ type TicketReleased struct {
 	Released bool `json:"released"`
 }
 
-// TicketRevoked is a schema of the API. The ticket was revoked; `claimant` must release it.
-type TicketRevoked struct {
+// TicketRemoved is a schema of the API. The ticket was removed; `claimant` must release it.
+type TicketRemoved struct {
 	Claimant string `json:"claimant"`
-	Revoked  bool   `json:"revoked"`
+	Removed  bool   `json:"removed"`
 }
 
 // TicketView is a schema of the API. One ticket: `token` is of its issue, `claim_token` of its claim.
@@ -4286,8 +4286,8 @@ type Warnings struct {
 // of `what`.
 //
 // `index` is the log position, and `seq` the number of the event in that entry. `what`: such as
-// granted, released, lost, revoked, expired, closed or put. `kind`: such as session, lock, semaphore,
-// ticket, tube or task. The members after `token` depend on these two.
+// granted, released, lost, revoked, removed, expired, closed or put. `kind`: such as session, lock,
+// semaphore, ticket, tube or task. The members after `token` depend on these two.
 type WatchEvent struct {
 	Index   int64  `json:"index"`
 	Seq     int64  `json:"seq"`

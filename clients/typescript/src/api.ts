@@ -302,7 +302,7 @@ export type WatchResync = {
 export type WatchEnded = {
   why: string;
 };
-/** A change of an object. Later versions may add members, and values of `what`. `index` is the log position, and `seq` the number of the event in that entry. `what`: such as granted, released, lost, revoked, expired, closed or put. `kind`: such as session, lock, semaphore, ticket, tube or task. The members after `token` depend on these two. */
+/** A change of an object. Later versions may add members, and values of `what`. `index` is the log position, and `seq` the number of the event in that entry. `what`: such as granted, released, lost, revoked, removed, expired, closed or put. `kind`: such as session, lock, semaphore, ticket, tube or task. The members after `token` depend on these two. */
 export type WatchEvent = {
   index: number;
   seq: number;
@@ -776,10 +776,10 @@ export type TicketIssued = {
   taken_from: string | null;
   claimant: string | null;
 };
-/** The ticket was revoked; `claimant` must release it. */
-export type TicketRevoked = {
+/** The ticket was removed; `claimant` must release it. */
+export type TicketRemoved = {
   claimant: string | null;
-  revoked: boolean;
+  removed: boolean;
 };
 /** Claim a ticket, or several, waiting at most `wait`. Free tickets are granted in turns: the one whose last claim is the oldest. A session that already has a ticket gets the same one again, unless it asks for `another`, or has `labels` or a `count`. */
 export type ClaimBody = {
@@ -2268,9 +2268,9 @@ export type IssueTicketCommand = {
   /** claims can select tickets by them */
   labels?: Record<string, string> | null;
 };
-/** Revoke a ticket. A claim on it is revoked too, and the ticket ends with that claim. */
-export type RevokeTicketCommand = {
-  call: "revokeTicket";
+/** Remove a ticket. A claim on it is revoked, and the ticket ends with that claim. */
+export type RemoveTicketCommand = {
+  call: "removeTicket";
   name: string;
   ticket: string;
   session?: string;
@@ -2685,7 +2685,7 @@ export type DeleteTokenCommand = {
   revoke_sessions?: boolean;
 };
 /** A command of a batch. Its `call` is an operation id, or method and path. */
-export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RevokeTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
+export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
 export type BadRequestProblem = ProblemDocument & BadRequestReason & {
   code?: "bad_request";
 };
@@ -3327,8 +3327,8 @@ export interface Operations {
     } & Issue;
     response: TicketIssued;
   };
-  /** Revoke a ticket. A claim on it is revoked too, and the ticket ends with that claim. */
-  revokeTicket: {
+  /** Remove a ticket. A claim on it is revoked, and the ticket ends with that claim. */
+  removeTicket: {
     call: "DELETE /v1/resources/{name}/tickets/{ticket}";
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
@@ -3338,7 +3338,7 @@ export interface Operations {
       /** the session that issued the ticket; administrators need none */
       session?: string;
     };
-    response: TicketRevoked;
+    response: TicketRemoved;
   };
   /** Show a ticket: its issuer, its holder, its data. */
   getTicket: {
@@ -4282,7 +4282,7 @@ export const routes = {
   checkSemaphore: {"call": "POST /v1/semaphores/{name}/check", "query": ["consistency"]},
   listSemaphores: {"call": "GET /v1/semaphores", "query": ["prefix", "search", "after", "limit", "consistency"]},
   issueTicket: {"call": "POST /v1/resources/{name}/tickets"},
-  revokeTicket: {"call": "DELETE /v1/resources/{name}/tickets/{ticket}", "query": ["session"]},
+  removeTicket: {"call": "DELETE /v1/resources/{name}/tickets/{ticket}", "query": ["session"]},
   getTicket: {"call": "GET /v1/resources/{name}/tickets/{ticket}", "query": ["consistency"]},
   claimTicket: {"call": "POST /v1/resources/{name}/claim"},
   releaseTicket: {"call": "POST /v1/resources/{name}/release"},

@@ -171,6 +171,7 @@ export class SessionState {
     else if (name === "expiring") this.lease.renewNow();
     else if (name === "revoked") this.#onRevoked(event);
     else if (name === "released") this.#lose(event.token, "it was released by another process");
+    else if (name === "removed") this.#lose(event.token, "it was removed");
     else if (name === "lost") this.#lose(event.token, "it was taken away");
   }
 

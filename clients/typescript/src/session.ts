@@ -206,7 +206,7 @@ export class Session implements AsyncDisposable {
       subject: `ticket "${ticket}" of "${resource}"`,
       passive: true,
       acquire: () => operation("issueTicket", { ...target, data: toPayload(data), labels: options.labels }),
-      release: () => this.#state.release(operation("revokeTicket", target)),
+      release: () => this.#state.release(operation("removeTicket", target)),
     };
     using scope = new Scope(options.signal, this.signal);
     // A release has no token, so it would also withdraw the ticket of a second caller.

@@ -118,8 +118,8 @@ class IssuePermanentTicket(Command, frozen=True, tag=46):
     labels: Labels | None = None
 
 
-class RevokeTicket(Command, frozen=True, tag=41):
-    """Revoke a ticket. A claim on it is revoked too, and the ticket ends with that claim."""
+class RemoveTicket(Command, frozen=True, tag=41):
+    """Remove a ticket. A claim on it is revoked, and the ticket ends with that claim."""
 
     internal: ClassVar[tuple[str, ...]] = ("anybody",)
 
@@ -131,7 +131,7 @@ class RevokeTicket(Command, frozen=True, tag=41):
 
 
 class DeleteTicket(Command, frozen=True, tag=47):
-    """Revoke a ticket of any issuer, or a permanent one; see `RevokeTicket`."""
+    """Remove a ticket of any issuer, or a permanent one; see `RemoveTicket`."""
 
     verb: ClassVar[Verb] = "admin"
 
@@ -292,11 +292,11 @@ class TicketIssued(Outcome, frozen=True, tag=40):
         return (GrantId("ticket", self.name, self.token),) if self.session else ()
 
 
-class TicketRevoked(Outcome, frozen=True, tag=41):
-    """The ticket was revoked; `claimant` must release it."""
+class TicketRemoved(Outcome, frozen=True, tag=41):
+    """The ticket was removed; `claimant` must release it."""
 
     internal: ClassVar[tuple[str, ...]] = ("name", "ticket")
-    revoked: ClassVar[bool] = True
+    removed: ClassVar[bool] = True
 
     name: str
     ticket: str
@@ -395,7 +395,7 @@ class TicketNotFound(NotFound, frozen=True, tag=45):
     def detail(self) -> str:
         return (
             f'resource "{self.name}" has no ticket "{self.ticket}": it was never issued, or was '
-            "revoked, or the session that issued it has ended"
+            "removed, or the session that issued it has ended"
         )
 
 
@@ -413,11 +413,11 @@ class NotIssuer(Refusal, frozen=True, tag=46):
         if not self.issuer:
             return (
                 f'ticket "{self.ticket}" of resource "{self.name}" is permanent; an administrator '
-                "can change or revoke it, without a session"
+                "can change or remove it, without a session"
             )
         return (
             f'ticket "{self.ticket}" of resource "{self.name}" was issued by session '
-            f"{self.issuer}, not by {self.session}; issue it to take it over, then revoke it"
+            f"{self.issuer}, not by {self.session}; issue it to take it over, then remove it"
         )
 
 
@@ -582,8 +582,8 @@ OPERATIONS = (
     ),
     write(
         "DELETE /v1/resources/{name}/tickets/{ticket}",
-        RevokeTicket,
-        TicketRevoked,
+        RemoveTicket,
+        TicketRemoved,
         ResourceNotFound,
         TicketNotFound,
         NotIssuer,

@@ -68,13 +68,13 @@ class AsyncResource(BaseObject):
         )
 
     async def remove(self, ticket: str) -> None:
-        """Revoke a ticket of any issuer; its holder must stop. It needs the right `admin`.
+        """Remove a ticket of any issuer; its holder must stop. It needs the right `admin`.
 
         Examples:
             >>> await client.resource("phones").add("pixel-7")
             >>> await client.resource("phones").remove("pixel-7")
         """
-        await self._connection.call(operations.revoke_ticket(self.name, ticket))
+        await self._connection.call(operations.remove_ticket(self.name, ticket))
 
     async def drain(self, ticket: str) -> None:
         """Let the holder of a ticket finish, and grant it to no other claim. It needs the right `admin`.
@@ -121,7 +121,7 @@ class Ticket:
 class AsyncClaim(HeldBySession):
     """A claim on a ticket, or on several. `token`, `ticket`, `issuer` and `data` are those of the first.
 
-    The claim is lost when an issuer revokes its ticket, or ends. Release it then, as `async with` does:
+    The claim is lost when an issuer removes its ticket, or ends. Release it then, as `async with` does:
     until that, no other session gets the ticket, and this session cannot be renewed.
 
     Examples:
@@ -247,7 +247,7 @@ class AsyncClaim(HeldBySession):
 
 
 class AsyncOffer(Held):
-    """A ticket issued by this session. It exists until the session ends or revokes it.
+    """A ticket issued by this session. It exists until the session ends or removes it.
 
     If another session issues the same ticket, it takes the ticket over. The state is then `lost`, and
     `held` again when that session has ended.
@@ -305,16 +305,16 @@ class AsyncOffer(Held):
         self._session.held.add(self)
         self._session.offers[self.name] = self
 
-    async def revoke(self) -> None:
-        """Revoke the ticket. A session that has claimed it must stop and release it.
+    async def remove(self) -> None:
+        """Remove the ticket. A session that has claimed it must stop and release it.
 
         Examples:
             >>> offer = await session.issue("printers", "floor-1")
-            >>> await offer.revoke()
+            >>> await offer.remove()
         """
         self._grant = None
         self._session.offers.pop(self.name, None)
-        request = operations.revoke_ticket(self.resource, self.ticket, session=self._session.id)
+        request = operations.remove_ticket(self.resource, self.ticket, session=self._session.id)
         await self._session.connection.call(request)
 
     def _lose(self, reason: str) -> None:
@@ -324,7 +324,7 @@ class AsyncOffer(Held):
             self._session.cancel_at_close(regaining)
 
     async def _regain(self) -> None:
-        """Issue the ticket again when the cluster has returned it; end if it was revoked."""
+        """Issue the ticket again when the cluster has returned it; end if it was removed."""
         while self._session.offers.get(self.name) is self:
             try:
                 request = operations.get_ticket(self.resource, self.ticket)

@@ -116,7 +116,7 @@ def _tickets(made: Sequence[Call], lifetimes: Lifetimes, complaints: Violations)
     seen = 0
     about: dict[tuple[str, str], list[Call]] = {}
     for call in made:
-        if call.f in {"ticket.issue", "ticket.revoke"} and call.may_have_happened:
+        if call.f in {"ticket.issue", "ticket.remove"} and call.may_have_happened:
             about.setdefault((call.key, str(call.value.get("ticket"))), []).append(call)
     for read in made:
         if read.f != "ticket.read" or not (read.is_ok or read.code) or is_stale(read):
@@ -130,7 +130,7 @@ def _tickets(made: Sequence[Call], lifetimes: Lifetimes, complaints: Violations)
             before = [c for c in some if c.start_ns < read.end_ns]
             issued = [c for c in before if c.is_ok and c.f == "ticket.issue"]
             surely = [c for c in issued if c.end_ns < read.start_ns]
-            if not surely or any(c.f == "ticket.revoke" for c in before):
+            if not surely or any(c.f == "ticket.remove" for c in before):
                 continue
             # The session that issued the ticket owns it, and the ticket ends with the session.
             ends = [lifetimes.held_until_ns(c.session) for c in before]

@@ -1,12 +1,12 @@
 """K4: a ticket has one claimant and its issued data, and free and claimed tickets add up.
 
 Only certain claims are judged: until the claimant, the issuer, or another session that issues or
-revokes the ticket may have ended them.
+removes the ticket may have ended them.
 
 | f | key | invoke | ok |
 |---|---|---|---|
 | `ticket.issue` | resource | `session`, `ticket`, `data` | `token`, `created`, `claimant` |
-| `ticket.revoke` | resource | `session`, `ticket` | `revoked`, `claimant` |
+| `ticket.remove` | resource | `session`, `ticket` | `removed`, `claimant` |
 | `ticket.claim` | resource | `session`, `wait_ms`, `ticket` (optional) | `ticket`, `token`, `issuer`, `data`; refused: `code` |
 | `ticket.release` | resource | `session`, `ticket`, `token` | – |
 | `ticket.read` | resource | – | `tickets: [{ticket, issuer, token, data, claimant, claim_token}]`, `ticket_count`, `free_count`, `queue_length`; a resource that is not there: refused with `code`, as if empty |
@@ -42,13 +42,13 @@ class Claims:
         lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
         issues: dict[tuple[str, str], list[Call]] = {}
-        revokes: dict[tuple[str, str], list[Call]] = {}
+        removes: dict[tuple[str, str], list[Call]] = {}
         for call in made:
             place = (call.key, str(call.value.get("ticket")))
             if call.f == "ticket.issue" and call.may_have_happened:
                 issues.setdefault(place, []).append(call)
-            elif call.f == "ticket.revoke" and call.may_have_happened:
-                revokes.setdefault(place, []).append(call)
+            elif call.f == "ticket.remove" and call.may_have_happened:
+                removes.setdefault(place, []).append(call)
         holds = list(ticket_holds(made, lifetimes))
         for one, other in overlaps(holds):
             complaints.add(
@@ -59,7 +59,7 @@ class Claims:
             )
         for hold in holds:
             place = (hold.what[1], hold.what[2])
-            _issued(hold, issues.get(place, []), revokes.get(place, []), complaints)
+            _issued(hold, issues.get(place, []), removes.get(place, []), complaints)
         reads = [c for c in made if c.f == "ticket.read" and c.is_ok and not is_stale(c)]
         for call in reads:
             _balance(call, issues, complaints)
@@ -72,18 +72,18 @@ class Claims:
 
 
 def _issued(
-    hold: Hold, issues: Sequence[Call], revokes: Sequence[Call], complaints: Violations
+    hold: Hold, issues: Sequence[Call], removes: Sequence[Call], complaints: Violations
 ) -> None:
     call, ticket = hold.call, hold.what[2]
     before = [issue for issue in issues if issue.start_ns < call.end_ns]
     if not before:
         complaints.add(f"ticket {ticket!r} was claimed, but never issued", call)
         return
-    for revoke in revokes:
-        again = [issue for issue in issues if issue.end_ns > revoke.start_ns]
-        is_before = revoke.is_ok and revoke.answer.get("revoked", True)
-        if is_before and not again and revoke.end_ns < call.start_ns:
-            complaints.add(f"ticket {ticket!r} was claimed after it was revoked", revoke, call)
+    for remove in removes:
+        again = [issue for issue in issues if issue.end_ns > remove.start_ns]
+        is_before = remove.is_ok and remove.answer.get("removed", True)
+        if is_before and not again and remove.end_ns < call.start_ns:
+            complaints.add(f"ticket {ticket!r} was claimed after it was removed", remove, call)
             return
     data = call.answer.get("data")
     # A ticket that was taken over can return to its previous issuer, with that issuer's data.
@@ -139,7 +139,7 @@ def ticket_holds(made: Sequence[Call], lifetimes: Lifetimes) -> Iterator[Hold]:
     given: dict[tuple[str, str, int], int] = {}
     for call in made:
         ticket = str(call.value.get("ticket"))
-        if call.f in {"ticket.issue", "ticket.revoke"} and call.may_have_happened:
+        if call.f in {"ticket.issue", "ticket.remove"} and call.may_have_happened:
             taking.setdefault((call.key, ticket), []).append(call)
         elif call.f == "ticket.release":
             place = (call.key, ticket, int(call.value.get("token") or 0))
@@ -157,7 +157,7 @@ def ticket_holds(made: Sequence[Call], lifetimes: Lifetimes) -> Iterator[Hold]:
             if other.end_ns > call.start_ns:
                 # Another issuer takes over the ticket, which then ends with the new issuer's
                 # session.
-                is_revoke = other.f == "ticket.revoke"
-                ends.append(other.start_ns if is_revoke else lifetimes.held_until_ns(other.session))
+                is_remove = other.f == "ticket.remove"
+                ends.append(other.start_ns if is_remove else lifetimes.held_until_ns(other.session))
         what = ("ticket", call.key, ticket)
         yield Hold(what, call.session, token, call, call.end_ns, min(ends))

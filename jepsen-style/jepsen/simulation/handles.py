@@ -242,7 +242,7 @@ class Program:
             offer = await session.issue("r", self.rng.choice("ttu"))
             await self.sleep(8.0)
             if self.rng.random() < 0.5:
-                await offer.revoke()
+                await offer.remove()
 
     async def lead(self) -> None:
         """Be a candidate, until the program resigns or stops."""

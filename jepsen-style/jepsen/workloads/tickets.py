@@ -1,4 +1,4 @@
-"""Tickets of a resource: issued by some clients, claimed by others, revoked, and ended with their
+"""Tickets of a resource: issued by some clients, claimed by others, removed, and ended with their
 issuers.
 
 The name of a ticket contains its issuer, so two issuers never use the same one. A client without a
@@ -85,7 +85,7 @@ class Tickets(Workload):
                 offered.add(ticket)
             elif rng.random() < 0.1:
                 reply = await call(
-                    client, "ticket.revoke", name, retry_s=RETRY_S, session=session, ticket=ticket
+                    client, "ticket.remove", name, retry_s=RETRY_S, session=session, ticket=ticket
                 )
                 offered.discard(ticket)
             else:

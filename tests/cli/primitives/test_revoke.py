@@ -24,7 +24,7 @@ from tests.polling import until
 ACQUIRE = {
     "locks revoke": "locks acquire x",
     "semaphores revoke": "semaphores acquire x",
-    "resources revoke-claim": "resources claim x",
+    "resources revoke": "resources claim x",
     "tasks revoke": "tasks work x",
 }
 READY = 'echo "$COTERIE_SESSION"; '
@@ -136,7 +136,7 @@ def test_the_next_holder_is_not_revoked(
     [
         ("lock", "locks revoke x"),
         ("semaphore", "semaphores revoke x"),
-        ("claim", "resources revoke-claim x --ticket t"),
+        ("claim", "resources revoke x --ticket t"),
         ("lock", "sessions revoke {}"),
     ],
 )

@@ -364,7 +364,7 @@ class TestSemaphoreAndClaim:
                 words = ("claim", "gpus", "--ttl", "1s", "--endpoints", endpoint, "--")
                 async with coterie(*words, "sh", "-c", script) as process:
                     assert await line_of(process) == f"gpus gpu-1 {given}"
-                    await offer.revoke()
+                    await offer.remove()
                     code, _, err = await rest_of(process)
         assert code == 76
         assert 'ticket "gpus" (token ' in err

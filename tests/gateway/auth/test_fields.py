@@ -60,7 +60,7 @@ FIELDS = {
     "use tickets": {
         "IssueTicket": "$session @name ticket data is_text refresh labels",
         # `anybody` equals issuing the ticket again, and then revoking it.
-        "RevokeTicket": "$session @name ticket anybody",
+        "RemoveTicket": "$session @name ticket anybody",
         "ClaimTicket": "$session @name wait_ms ticket another ttl_ms labels count priority note",
         "ReleaseTicket": "$session @name ticket token",
         "DrainTicket": "@name ticket $session",

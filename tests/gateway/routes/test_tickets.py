@@ -149,7 +149,7 @@ async def test_a_release_requires_the_current_token(any_api: Api) -> None:
     assert (await release(holder, "a", token)).code == "not_holder"
 
 
-async def test_a_revoked_ticket_ends_with_its_claim(any_api: Api) -> None:
+async def test_a_removed_ticket_ends_with_its_claim(any_api: Api) -> None:
     provider, claimant = await any_api.open(), await any_api.open()
     await issue(any_api, provider, "a")
     token = (await claim(any_api, claimant)).body["token"]
@@ -163,7 +163,7 @@ async def test_a_revoked_ticket_ends_with_its_claim(any_api: Api) -> None:
     assert (refused.status, refused.code) == (409, "not_issuer")
     assert (refused.body["session"], refused.body["issuer"]) == (claimant, provider)
     got = await any_api.delete(f"{path}?session={provider}")
-    assert (got.status, got.body) == (200, {"claimant": claimant, "revoked": True})
+    assert (got.status, got.body) == (200, {"claimant": claimant, "removed": True})
     await any_api.post(f"{LAB}/release", {"session": claimant, "ticket": "a", "token": token})
     assert (await any_api.post(check, {"token": token})).body == {
         "valid": False,

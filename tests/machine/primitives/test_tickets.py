@@ -29,13 +29,13 @@ from coterie.api.tickets import (
     NoTicketFree,
     NotIssuer,
     ReleaseTicket,
+    RemoveTicket,
     ResourceNotFound,
-    RevokeTicket,
     TicketClaimed,
     TicketIssued,
     TicketNotFound,
     TicketReleased,
-    TicketRevoked,
+    TicketRemoved,
 )
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.primitive import Blocker
@@ -107,7 +107,7 @@ class TestIssue:
         assert drive.machine.tickets.check("lab", "t", 20) == (True, 20)
 
     def test_returns_to_the_previous_issuer(self) -> None:
-        """With its data, when the new issuer ends, but not if that one revokes it."""
+        """With its data, when the new issuer ends, but not if that one removes it."""
         drive, provider, (a, b, *_) = lab()
         drive.ask(issue(provider, "t", b"old"), issue(a, "t", b"new"), claim(b))
         drive.ask(CloseSession(a))
@@ -115,7 +115,7 @@ class TestIssue:
         info = drive.machine.tickets.ticket("lab", "t", 0)
         assert info is not None
         assert (info.issuer, info.data) == (provider, b"old")
-        drive.ask(issue(a := drive.open(10_000)[0], "t"), RevokeTicket(a, "lab", "t"))
+        drive.ask(issue(a := drive.open(10_000)[0], "t"), RemoveTicket(a, "lab", "t"))
         assert drive.machine.tickets.view("lab", 0) is None
 
     @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
@@ -184,15 +184,15 @@ class TestIssue:
         assert isinstance(drive.one(issue(provider, "t")), TicketIssued)
 
 
-class TestRevoke:
+class TestRemove:
     def test_also_ends_the_claim(self) -> None:
         """Both sessions lose it, and the resource ends with its last ticket."""
         drive, provider, (a, *_) = lab("t")
         drive.ask(claim(a))
-        revoke = RevokeTicket(provider, "lab", "t")
-        assert drive.one(revoke) == TicketRevoked("lab", "t", a)
-        assert events_of(drive) == [("revoked", provider, 6), ("revoked", a, 20)]
-        assert drive.one(revoke) == ResourceNotFound("lab")
+        remove = RemoveTicket(provider, "lab", "t")
+        assert drive.one(remove) == TicketRemoved("lab", "t", a)
+        assert events_of(drive) == [("removed", provider, 6), ("revoked", a, 20)]
+        assert drive.one(remove) == ResourceNotFound("lab")
         assert drive.machine.tickets.view("lab", 0) is None
         info = drive.machine.sessions.view(a, 0)
         assert info is not None
@@ -201,11 +201,11 @@ class TestRevoke:
     def test_is_only_for_the_issuer(self) -> None:
         """Except for clients of ticketd."""
         drive, provider, (a, *_) = lab("t", "u")
-        assert drive.one(RevokeTicket(a, "lab", "t")) == NotIssuer("lab", "t", a, provider)
-        assert drive.one(RevokeTicket(a, "lab", "z")) == TicketNotFound("lab", "z")
-        assert drive.one(RevokeTicket("ff-x", "lab", "t")) == SessionNotFound("ff-x")
-        revoked = drive.one(RevokeTicket(a, "lab", "t", anybody=True))
-        assert revoked == TicketRevoked("lab", "t", None)
+        assert drive.one(RemoveTicket(a, "lab", "t")) == NotIssuer("lab", "t", a, provider)
+        assert drive.one(RemoveTicket(a, "lab", "z")) == TicketNotFound("lab", "z")
+        assert drive.one(RemoveTicket("ff-x", "lab", "t")) == SessionNotFound("ff-x")
+        removed = drive.one(RemoveTicket(a, "lab", "t", anybody=True))
+        assert removed == TicketRemoved("lab", "t", None)
 
 
 class TestClaim:

@@ -21,8 +21,8 @@ from coterie.api.tickets import (
     NoTicketFree,
     NotIssuer,
     ReleaseTicket,
+    RemoveTicket,
     ResumeTicket,
-    RevokeTicket,
     TicketClaimed,
 )
 from coterie.machine.undo import undo
@@ -107,7 +107,7 @@ def test_sessions_cannot_change_a_permanent_ticket(drive: Drive) -> None:
     (session,) = drive.open(HOUR_MS)
     for command in (
         IssueTicket(session, LAB, "a"),
-        RevokeTicket(session, LAB, "a", anybody=True),
+        RemoveTicket(session, LAB, "a", anybody=True),
         DrainTicket(LAB, "a", session),
     ):
         assert drive.one(command) == NotIssuer(LAB, "a", session, "")

@@ -15,7 +15,7 @@ from coterie.api.tickets import (
     ClaimTicket,
     IssueTicket,
     ReleaseTicket,
-    RevokeTicket,
+    RemoveTicket,
     TicketClaimed,
     TicketView,
 )
@@ -53,7 +53,7 @@ class TicketWalk(PrimitiveWalk):
             refresh = rng.random() < 0.3
             return IssueTicket(self.session(), name, ticket, data, is_text, refresh)
         if draw < 0.33:
-            return RevokeTicket(self.session(), name, ticket, rng.random() < 0.4)
+            return RemoveTicket(self.session(), name, ticket, rng.random() < 0.4)
         if draw < 0.6 and self.claims:
             claim = rng.choice(self.claims)
             session = claim.session if rng.random() < 0.9 else self.session()
@@ -150,7 +150,7 @@ class EventChecker:
             assert key not in self.claimed
             self.claimed[key] = whose
         else:
-            assert event.what in {"released", "lost", "revoked"}
+            assert event.what in {"released", "lost", "revoked", "removed"}
             if self.issued.get(key) == whose:
                 assert event.what != "released"
                 del self.issued[key]
@@ -189,7 +189,7 @@ def test_the_walks_cover_every_outcome() -> None:
         "TicketIssued",
         "TicketNotFound",
         "TicketReleased",
-        "TicketRevoked",
+        "TicketRemoved",
         "Withdrawn",
     }
 
@@ -198,5 +198,5 @@ def test_the_walks_cover_every_outcome() -> None:
 def test_a_check_predicts_the_refusal_of_a_command(number: int, seed: int) -> None:
     """It changes nothing."""
     machine = Machine()
-    successes = {"TicketClaimed", "TicketIssued", "TicketReleased", "TicketRevoked"}
+    successes = {"TicketClaimed", "TicketIssued", "TicketReleased", "TicketRemoved"}
     check_predictions(TicketWalk(walk_rng(seed, number)), machine, machine.tickets, successes)

@@ -26,12 +26,12 @@ from coterie.api.tickets import (
     NoTicketFree,
     NotIssuer,
     ReleaseTicket,
+    RemoveTicket,
     ResourceNotFound,
-    RevokeTicket,
     TicketClaimed,
     TicketIssued,
     TicketNotFound,
-    TicketRevoked,
+    TicketRemoved,
     UnlockResource,
     WrongKind,
 )
@@ -150,7 +150,7 @@ def test_native_sessions_leave_nothing_behind() -> None:
     drive = Drive()
     (native,) = drive.open(100_000)
     assert isinstance(drive.one(LockResource(native, "l")), TicketIssued)
-    assert isinstance(drive.one(UnlockResource(native, "l")), TicketRevoked)
+    assert isinstance(drive.one(UnlockResource(native, "l")), TicketRemoved)
     assert drive.one(UnlockResource(native, "l")) == ResourceNotFound("l")
     drive.one(LockResource(native, "l"))
     drive.one(CloseSession(native))
@@ -233,7 +233,7 @@ class TicketdModel:
             KeepAlive
             | CloseSession
             | IssueTicket
-            | RevokeTicket
+            | RemoveTicket
             | ClaimTicket
             | ReleaseTicket
             | LockResource
@@ -257,7 +257,7 @@ class TicketdModel:
             return "none" if resource is None else self.claim(id, resource)
         if resource is None:
             return "unknown resource"
-        if isinstance(command, RevokeTicket):
+        if isinstance(command, RemoveTicket):
             return "ok" if resource.tickets.pop(command.ticket, None) else "unknown ticket"
         if isinstance(command, ReleaseTicket):
             ticket = resource.tickets.get(command.ticket)
@@ -326,7 +326,7 @@ def word(command: Command, outcome: Outcome) -> str:
         return "unknown ticket"
     if isinstance(outcome, NotIssuer):
         return "another's"
-    assert isinstance(outcome, (SessionClosed, SessionRenewed, TicketIssued, TicketRevoked)), (
+    assert isinstance(outcome, (SessionClosed, SessionRenewed, TicketIssued, TicketRemoved)), (
         outcome
     )
     return "ok"
@@ -340,7 +340,7 @@ def any_command(rng: random.Random, sessions: list[str]) -> Command:
         CloseSession(id),
         IssueTicket(id, name, ticket, rng.choice((b"", b"x")), refresh=True),
         IssueTicket(id, name, ticket, b"y", refresh=True),
-        RevokeTicket(id, name, ticket, anybody=True),
+        RemoveTicket(id, name, ticket, anybody=True),
         ClaimTicket(id, name),
         ClaimTicket(id, name),
         ReleaseTicket(id, name, ticket),

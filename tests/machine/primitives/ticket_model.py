@@ -13,14 +13,14 @@ from coterie.api.tickets import (
     NoTicketFree,
     NotIssuer,
     ReleaseTicket,
+    RemoveTicket,
     ResourceNotFound,
     ResourceView,
-    RevokeTicket,
     TicketClaimed,
     TicketIssued,
     TicketNotFound,
     TicketReleased,
-    TicketRevoked,
+    TicketRemoved,
     TicketView,
 )
 from tests.machine.naive import NaiveWait, PrimitiveModel
@@ -193,7 +193,7 @@ class TicketModel(PrimitiveModel):
         return None
 
     def execute(self, seq: int, command: Command, freed: list[str]) -> Outcome:
-        assert isinstance(command, (IssueTicket, RevokeTicket, ClaimTicket, ReleaseTicket))
+        assert isinstance(command, (IssueTicket, RemoveTicket, ClaimTicket, ReleaseTicket))
         found = self.find(command.session)
         if found is None:
             return self.nobody(command.session)
@@ -209,12 +209,12 @@ class TicketModel(PrimitiveModel):
         if ticket is None:
             missing = TicketNotFound(name, command.ticket)
             return missing if self.exists(name) else ResourceNotFound(name)
-        if isinstance(command, RevokeTicket):
+        if isinstance(command, RemoveTicket):
             if ticket.issuer != session and not command.anybody:
                 return NotIssuer(name, ticket.name, session, ticket.issuer)
             self.tickets.remove(ticket)
             claimant = None if ticket.claim is None else ticket.claim[0]
-            return TicketRevoked(name, ticket.name, claimant)
+            return TicketRemoved(name, ticket.name, claimant)
         label = f"{name}/{ticket.name}"
         holder, token, _ = ticket.claim or (None, None, 0)
         if token is not None and command.token not in {None, token}:

@@ -31,7 +31,7 @@ def only_your_own(command: str) -> str:
     )
 
 
-def revoke_verb(kind: str, *parameters: CliParameter, name: str = "revoke", **more: Any) -> Verb:
+def revoke_verb(kind: str, *parameters: CliParameter, **more: Any) -> Verb:
     """Return the verb for a kind of object, such as `lock`; `more` has other fields of `Verb`."""
     effect = (
         "The client is asked to stop, and its session cannot be renewed any more. So the session ends "
@@ -41,7 +41,7 @@ def revoke_verb(kind: str, *parameters: CliParameter, name: str = "revoke", **mo
         "grant. So the grant ends when the holder has stopped, or when its TTL is over."
     )
     return Verb(
-        name=name,
+        name="revoke",
         parameters=(*parameters, replace(WAIT, help="How long to wait; default: until the end.")),
         details=f"{effect} The command waits for this; the exit code is 1 if --wait is over first. "
         "The revocation stays in effect then, and also after Ctrl-C.",

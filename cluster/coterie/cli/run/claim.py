@@ -29,7 +29,7 @@ The command gets COTERIE_RESOURCE, COTERIE_TICKET, COTERIE_DATA (the ticket's da
 COTERIE_SESSION and COTERIE_FENCING_TOKEN. With --count, these describe the first ticket; COTERIE_TICKETS has all
 names, separated by spaces, and COTERIE_TICKET_N, COTERIE_DATA_N and COTERIE_FENCING_TOKEN_N describe each, from 1.
 
-The claim is revoked when an issuer revokes its ticket or ends.
+The claim is revoked when an issuer removes its ticket or ends.
 
 Deadlines, background processes and exit codes are those of a lock: coterie lock --help
 

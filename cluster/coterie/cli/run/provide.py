@@ -148,7 +148,7 @@ class Provider:
     def withdraw(self) -> None:
         """Drain the tickets, and close the session unless the next provider has something to take over.
 
-        Tickets are not revoked: they return to a previous provider that still runs.
+        Tickets are not removed: they return to a previous provider that still runs.
         """
         if self.session is None:
             return
@@ -190,7 +190,7 @@ class Provider:
         try:
             return self.client.send(request).claimant is not None
         except (NotFound, NotIssuer):
-            return False  # It has just been revoked, or the next provider has it.
+            return False  # It has just been removed, or the next provider has it.
 
 
 def _log(text: str) -> None:

@@ -383,7 +383,7 @@ class SessionLease:
                 granted.add(data["name"])
             elif name == "revoked" and "force" in data:
                 revoked.append(convert({"part": "", **data}, RevokedGrant))
-            elif name in {"released", "revoked", "lost"}:
+            elif name in {"released", "revoked", "removed", "lost"}:
                 taken.add(data["token"])
         self._on_revoked(revoked)
         if taken and self.held.has_any(taken):

@@ -440,7 +440,7 @@ class Session(SessionMixin):
         on_state: OnState | None = None,
         default: Default | None = None,
     ) -> Offer:
-        """Issue a ticket, which exists until this session ends or revokes it.
+        """Issue a ticket, which exists until this session ends or removes it.
 
         Issuing it again replaces the data and the labels, and keeps the claim.
 
@@ -620,7 +620,7 @@ class Units(SyncHeldBySession):
 class Claim(SyncHeldBySession):
     """A claim on a ticket, or on several. `token`, `ticket`, `issuer` and `data` are those of the first.
 
-    The claim is lost when an issuer revokes its ticket, or ends. Release it then, as `with` does:
+    The claim is lost when an issuer removes its ticket, or ends. Release it then, as `with` does:
     until that, no other session gets the ticket, and this session cannot be renewed.
 
     Examples:
@@ -670,7 +670,7 @@ class Claim(SyncHeldBySession):
 
 
 class Offer(SyncHeld):
-    """A ticket issued by this session. It exists until the session ends or revokes it.
+    """A ticket issued by this session. It exists until the session ends or removes it.
 
     If another session issues the same ticket, it takes the ticket over. The state is then `lost`, and
     `held` again when that session has ended.
@@ -693,14 +693,14 @@ class Offer(SyncHeld):
         """Name of the ticket."""
         return self._inner.ticket
 
-    def revoke(self) -> None:
-        """Revoke the ticket. A session that has claimed it must stop and release it.
+    def remove(self) -> None:
+        """Remove the ticket. A session that has claimed it must stop and release it.
 
         Examples:
             >>> offer = session.issue("printers", "floor-1")
-            >>> offer.revoke()
+            >>> offer.remove()
         """
-        self._portal.run(self._inner.revoke())
+        self._portal.run(self._inner.remove())
 
 
 class Candidacy(Lock):
@@ -1486,7 +1486,7 @@ class Resource(Handle):
         self._portal.run(self._inner.add(ticket, data, labels=labels, default=default))
 
     def remove(self, ticket: str) -> None:
-        """Revoke a ticket of any issuer; its holder must stop. It needs the right `admin`.
+        """Remove a ticket of any issuer; its holder must stop. It needs the right `admin`.
 
         Examples:
             >>> client.resource("phones").add("pixel-7")

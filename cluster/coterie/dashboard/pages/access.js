@@ -31,7 +31,7 @@ export async function tokens(reader, { prefix, after }) {
       Principal: (row) => row.principal,
       Roles: (row) => row.roles.map((role) => [badge(role), " "]),
       Expires: (row) => (row.expires_ms ? moment(row.expires_ms) : "never"),
-      Actions: revoke,
+      Actions: deleteToken,
     }) ?? nothing("tokens", "coterie tokens create alice --role reader"),
     pager(next),
   ];
@@ -91,15 +91,15 @@ const top = (title) => [
 const listed = (rights) => rights.map((right) => [code(right), " "]);
 
 /** @param {Api.TokenView} token */
-const revoke = ({ id, principal }) =>
+const deleteToken = ({ id, principal }) =>
   button({
-    label: "Revoke",
-    question: `Revoke token “${id}” of ${principal}?`,
+    label: "Delete",
+    question: `Delete token “${id}” of ${principal}?`,
     effect: "All further requests with it are refused, including keepalives. This cannot be undone.",
     needs: ["admin access"],
     isDangerous: true,
     async run(send) {
       await send("DELETE /v1/tokens/{id}", { id });
-      return `Token “${id}” was revoked.`;
+      return `Token “${id}” was deleted.`;
     },
   });

@@ -18,8 +18,8 @@ from coterie.api.tickets import (
     NoTicketFree,
     NotIssuer,
     ReleaseTicket,
+    RemoveTicket,
     ResourceNotFound,
-    RevokeTicket,
     TicketClaimed,
     TicketIssued,
     TicketNotFound,
@@ -179,7 +179,7 @@ class TicketdFront(Front):
             await self._check_exists(session, resource)
             raise _no_ticket(resource, name)
         outcome = await self._client.execute(
-            RevokeTicket(_valid_id(session), resource, name, anybody=True)
+            RemoveTicket(_valid_id(session), resource, name, anybody=True)
         )
         if isinstance(outcome, ResourceNotFound):
             raise _no_resource(resource)

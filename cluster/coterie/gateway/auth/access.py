@@ -20,7 +20,7 @@ from coterie.api.overview import RIGHTS
 from coterie.api.schema.base import Command
 from coterie.api.semaphores import ReleaseSemaphore
 from coterie.api.tasks import JobTemplate, LeavePool, PutTasks, RunTask, tubes_of
-from coterie.api.tickets import DrainTicket, ReleaseTicket, RevokeTicket
+from coterie.api.tickets import DrainTicket, ReleaseTicket, RemoveTicket
 from coterie.gateway.credentials.principals import KIND_OF, KINDS, NotYetKnown, Principal
 from coterie.gateway.operations.parsing import ParsedRequest, check_id
 from coterie.gateway.operations.route import Backup, Local, Route
@@ -30,7 +30,7 @@ from coterie.machine.kernel.sessions import Session
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.tasks.pools import Task, TaskTiming
 
-_RELEASES = (ReleaseLock, ReleaseLocks, ReleaseSemaphore, ReleaseTicket, RevokeTicket)
+_RELEASES = (ReleaseLock, ReleaseLocks, ReleaseSemaphore, ReleaseTicket, RemoveTicket)
 
 
 class Need(NamedTuple):

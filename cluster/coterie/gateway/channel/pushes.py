@@ -26,7 +26,7 @@ _WARNING_PART: Final = 3
 """A session is expiring in the last third of its TTL."""
 
 _ENDS: Final = frozenset({"expired", "closed"})
-_LOSSES: Final = frozenset({"expired", "closed", "ending", "lost", "revoked"})
+_LOSSES: Final = frozenset({"expired", "closed", "ending", "lost", "revoked", "removed"})
 _CHANGES: Final = frozenset({"granted", "released"})
 
 

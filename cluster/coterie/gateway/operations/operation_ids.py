@@ -15,7 +15,7 @@ _IRREGULAR: Final = {
     "DELETE /v1/sessions/{session}": "closeSession",
     "GET /v1/lock-history": "listLockHistory",
     "POST /v1/resources/{name}/tickets": "issueTicket",
-    "DELETE /v1/resources/{name}/tickets/{ticket}": "revokeTicket",
+    "DELETE /v1/resources/{name}/tickets/{ticket}": "removeTicket",
     "POST /v1/resources/{name}/claim": "claimTicket",
     "POST /v1/resources/{name}/release": "releaseTicket",
     "POST /v1/resources/{name}/revoke": "revokeClaim",

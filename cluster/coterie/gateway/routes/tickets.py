@@ -15,10 +15,10 @@ from coterie.api.tickets import (
     IssuePermanentTicket,
     IssueTicket,
     Labels,
+    RemoveTicket,
     ResourceNotFound,
     ResourcePage,
     ResourceView,
-    RevokeTicket,
     TicketNotFound,
     TicketView,
 )
@@ -46,13 +46,13 @@ def issue(request: ParsedRequest) -> IssueTicket | IssuePermanentTicket:
     return IssueTicket(check_session(body.session), *fields, labels=_labels(body.labels))
 
 
-def revoke(request: ParsedRequest) -> RevokeTicket | DeleteTicket:
-    """Return the command that revokes a ticket."""
+def remove(request: ParsedRequest) -> RemoveTicket | DeleteTicket:
+    """Return the command that removes a ticket."""
     session, names = (
         request.query["session"],
         (name_in(request, "name"), name_in(request, "ticket")),
     )
-    return DeleteTicket(*names) if session is None else RevokeTicket(check_session(session), *names)
+    return DeleteTicket(*names) if session is None else RemoveTicket(check_session(session), *names)
 
 
 def claim(request: ParsedRequest) -> ClaimTicket:
@@ -115,7 +115,7 @@ ROUTES = routes(
     },
     makers={
         "POST /v1/resources/{name}/tickets": issue,
-        "DELETE /v1/resources/{name}/tickets/{ticket}": revoke,
+        "DELETE /v1/resources/{name}/tickets/{ticket}": remove,
         "POST /v1/resources/{name}/claim": claim,
     },
 )

@@ -14,9 +14,9 @@ from coterie.api.tickets import (
     IssueTicket,
     Labels,
     ReleaseTicket,
+    RemoveTicket,
     ResourceView,
     ResumeTicket,
-    RevokeTicket,
     TicketClaimed,
     TicketIssued,
     TicketReleased,
@@ -277,7 +277,7 @@ def turn(client: Client, session: Session) -> Part:
         yield Pause(1 + int(rng.expovariate(1 / (200 * MS))))
         if rng.random() < 0.4:
             outcome = yield from client.call(
-                RevokeTicket(session.id, name, ticket, rng.random() < 0.3)
+                RemoveTicket(session.id, name, ticket, rng.random() < 0.3)
             )
             session.note(outcome)
         return

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from coterie.api.schema.base import Outcome
-from coterie.api.tickets import ResourceNotFound, TicketNotFound, TicketRevoked
+from coterie.api.tickets import ResourceNotFound, TicketNotFound, TicketRemoved
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.primitive import Grant, Primitive, target_in
@@ -85,14 +85,14 @@ class TicketStore(Primitive):
             session.add_grant(owned(resource, ISSUED, ticket), ticket.token)
         self._emit(what, resource, ticket, ticket.issuer, ticket.token)
 
-    def _revoke(self, resource: Resource, ticket: Ticket, *, by: str | None) -> Outcome:
-        """Revoke a ticket and its claim. `by` is the session that does it, if any."""
+    def _remove(self, resource: Resource, ticket: Ticket, *, by: str | None) -> Outcome:
+        """Remove a ticket, and revoke its claim. `by` is the session that does it, if any."""
         if not ticket.is_orphan:
             if ticket.issuer != PERMANENT:
                 self._session(ticket.issuer).remove_grant(owned(resource, ISSUED, ticket))
-            self._emit("revoked", resource, ticket, ticket.issuer, ticket.token, by=by)
+            self._emit("removed", resource, ticket, ticket.issuer, ticket.token, by=by)
         claimant = self._drop(resource, ticket, by=by)
-        return TicketRevoked(resource.name, ticket.name, claimant)
+        return TicketRemoved(resource.name, ticket.name, claimant)
 
     def _drop(self, resource: Resource, ticket: Ticket, *, by: str | None) -> str | None:
         """Delete a ticket that its issuer has already lost; return the session of its claimant.

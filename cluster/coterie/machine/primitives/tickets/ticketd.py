@@ -70,7 +70,7 @@ class TicketdStore(TicketStore):
         resource = self.resources[command.name]
         session = self._session(command.session)
         self._keep_until_sweep(resource, session)
-        return self._revoke(resource, resource.tickets[command.name], by=session.id)
+        return self._remove(resource, resource.tickets[command.name], by=session.id)
 
     def _refuse_lock(self, command: LockResource) -> Refusal | None:
         core, name = self._core, command.name
@@ -116,7 +116,7 @@ class TicketdStore(TicketStore):
         return True
 
     def _keep_until_sweep(self, resource: Resource, session: Session) -> None:
-        """Keep a resource whose last ticket such a session revokes."""
+        """Keep a resource whose last ticket such a session removes."""
         if session.sweep_ms and len(resource.tickets) == 1:
             self._sweep_at(resource, next_sweep(self._core.now_ms, session.sweep_ms))
 

@@ -12,7 +12,7 @@ claims are in order of priority, then arrival, and a free ticket belongs to the 
 claim for several tickets gets all in one step. Until then, later claims do not get the free ones that it
 accepts, so it cannot starve; unless the resource has too few for it, so it cannot block them for nothing.
 
-When the session of an issuer ends, or a ticket is revoked, its claim is revoked. The ticket stays as an
+When the session of an issuer ends, or a ticket is removed, its claim is revoked. The ticket stays as an
 orphan until that claim ends, so it has no second claimant even if it is issued again.
 
 Clients of ticketd expect other rules: see `ticketd.py`.
@@ -38,9 +38,9 @@ from coterie.api.tickets import (
     NoTicketFree,
     NotIssuer,
     ReleaseTicket,
+    RemoveTicket,
     ResourceView,
     ResumeTicket,
-    RevokeTicket,
     TicketClaimed,
     TicketDrained,
     TicketIssued,
@@ -88,9 +88,9 @@ class Tickets(TicketdStore):
         self.handlers = {
             **self.handlers,
             IssueTicket: self.issue,
-            RevokeTicket: self.revoke,
+            RemoveTicket: self.remove,
             IssuePermanentTicket: self.issue,
-            DeleteTicket: self.revoke,
+            DeleteTicket: self.remove,
             DrainTicket: self.drain,
             ResumeTicket: self.drain,
             ClaimTicket: self.claim,
@@ -100,7 +100,7 @@ class Tickets(TicketdStore):
         self.checks = {
             **self.checks,
             IssueTicket: Check(target, self._refuse_issue),
-            RevokeTicket: Check(target, self._refuse_change),
+            RemoveTicket: Check(target, self._refuse_change),
             IssuePermanentTicket: Check(target, self._refuse_issue),
             DeleteTicket: Check(target, self._refuse_change),
             DrainTicket: Check(target, self._refuse_change),
@@ -152,16 +152,16 @@ class Tickets(TicketdStore):
             claimant=None if ticket.claim is None else ticket.claim.session,
         )
 
-    def revoke(self, command: RevokeTicket | DeleteTicket, _: RequestId) -> Outcome:
-        """Revoke a ticket and its claim."""
+    def remove(self, command: RemoveTicket | DeleteTicket, _: RequestId) -> Outcome:
+        """Remove a ticket, and revoke its claim."""
         if (refusal := self._refuse_change(command)) is not None:
             return refusal
         resource = self.resources[command.name]
         ticket = resource.tickets[command.ticket]
         if isinstance(command, DeleteTicket):
-            return self._revoke(resource, ticket, by=None)
+            return self._remove(resource, ticket, by=None)
         self._keep_until_sweep(resource, self._session(command.session))
-        return self._revoke(resource, ticket, by=command.session)
+        return self._remove(resource, ticket, by=command.session)
 
     def drain(self, command: DrainTicket | ResumeTicket, _: RequestId) -> Outcome:
         """Take a ticket out of service, or put it back."""
@@ -429,18 +429,18 @@ class Tickets(TicketdStore):
         return core.too_large("tickets", "bytes of ticket data", limit, total, more)
 
     def _refuse_change(
-        self, command: RevokeTicket | DeleteTicket | DrainTicket | ResumeTicket
+        self, command: RemoveTicket | DeleteTicket | DrainTicket | ResumeTicket
     ) -> Refusal | None:
-        session = command.session if isinstance(command, RevokeTicket | DrainTicket) else None
+        session = command.session if isinstance(command, RemoveTicket | DrainTicket) else None
         if session is not None and self._core.sessions.get(session) is None:
             return self._core.session_refusal(session)
         ticket = self._ticket_of(command.name, command.ticket)
         if isinstance(ticket, Refusal):
             return ticket
-        if not isinstance(command, RevokeTicket) and self.resources[command.name].is_lock:
+        if not isinstance(command, RemoveTicket) and self.resources[command.name].is_lock:
             return WrongKind(command.name, True)
         anybody = (
-            isinstance(command, RevokeTicket) and command.anybody and ticket.issuer != PERMANENT
+            isinstance(command, RemoveTicket) and command.anybody and ticket.issuer != PERMANENT
         )
         if session is not None and ticket.issuer != session and not anybody:
             return NotIssuer(command.name, ticket.name, session, ticket.issuer)
