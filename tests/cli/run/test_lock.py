@@ -51,6 +51,17 @@ class TestCommand:
             assert not server.sessions
             assert server.count("POST", "/release") == 1
 
+    @pytest.mark.parametrize(("mode", "code"), [(["--shared"], 0), ([], 75)])
+    async def test_only_a_shared_lock_runs_beside_a_reader(
+        self, mode: list[str], code: int
+    ) -> None:
+        """The wrapped command may repeat its own options."""
+        async with ProxiedNode() as server:
+            at = ("--endpoints", server.endpoint)
+            await finish("locks", "acquire", "a", "--mode", "shared", "--ttl", "1h", *at)
+            options = ("--wait", "0", "--ttl", "1m", *at)
+            assert (await finish("lock", "a", *mode, *options, "--", "true", *options))[0] == code
+
     async def test_a_command_killed_by_a_signal_has_a_shell_exit_code(self) -> None:
         """128 and the number of the signal."""
         async with ProxiedNode() as server:

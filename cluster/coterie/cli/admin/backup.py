@@ -30,6 +30,7 @@ from coterie.cli.support.options import (
     tls_context,
 )
 from coterie.cli.support.progress import progress_bar
+from coterie.cli.support.strict import check_options, refuse_option
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.environment import proxy_for
@@ -60,8 +61,16 @@ class _BackupGroup(click.Group):
     """A group whose first command can be omitted."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Insert `create`."""
+        """Insert `create`, unless the file may be a wrong guess at a command, such as `list`."""
         if args and args[0] not in {*self.commands, "-h", "--help"}:
+            if not ctx.resilient_parsing:
+                check_options(create, args)
+                lenient = click.Context(create, resilient_parsing=True)
+                file = create.make_parser(lenient).parse_args(list(args))[0].get("file")
+                if isinstance(file, str) and re.fullmatch(r"\w[\w-]*", file):
+                    ctx.fail(
+                        f"No such command '{file}'. Use create or verify; for a file, ./{file}"
+                    )
             args = ["create", *args]
         return super().parse_args(ctx, args)
 
@@ -70,8 +79,8 @@ class _BackupGroup(click.Group):
 def command() -> None:
     """Back up a running cluster, and check backups.
 
-    `coterie backup FILE` is short for `coterie backup create FILE`. To use a backup, see
-    `coterie init --from-backup`.
+    `coterie backup FILE` is short for `coterie backup create FILE` if FILE has a dot or a slash.
+    To use a backup, see `coterie init --from-backup`.
     """
 
 
@@ -93,6 +102,9 @@ def create(
     The file appears when it is complete. It includes every write that was acknowledged before the start of the command. If FILE is a folder,
     the name contains the cluster and the time; with `-`, the backup is written to standard output.
     """
+    if str(file) == "-":
+        for flag in ("--every", "--keep"):
+            refuse_option(flag, "needs a folder, not standard output")
     # Remove the unfinished file.
     signal.signal(
         signal.SIGTERM, lambda *_: sys.exit(exits.DONE if every_ms else exits.UNAVAILABLE)

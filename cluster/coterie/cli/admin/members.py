@@ -24,6 +24,7 @@ from coterie.cli.support.options import (
     stacked,
     timeout_option,
 )
+from coterie.cli.support.strict import refuse_option
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.responses import ClusterView, NodeView
@@ -69,6 +70,7 @@ def command(
     write; a majority of them must run. A learner receives the log and serves clients, but does not vote.
     """
     if context.invoked_subcommand is not None:
+        refuse_option("--timeout", f'must follow "{context.invoked_subcommand}"')
         # Its options have the ones given here as defaults.
         os.environ.update(child_environ(os.environ, endpoints))
         return

@@ -11,6 +11,7 @@ import click
 from coterie.api.schema.durations import spell
 from coterie.cli.support.options import exit_with, output_option
 from coterie.cli.support.rendering import table
+from coterie.cli.support.strict import refuse_option
 from coterie.config import settings
 from coterie.config.loading import load
 
@@ -78,6 +79,8 @@ def command(file: Path | None, print_config: bool, output: str, **flags: Any) ->
 
     Before it stops, the node completes the requests in progress and transfers its leadership.
     """
+    if not print_config:
+        refuse_option("--output", "needs --print-config; for the log, use --log-format")
     try:
         config = load(flags, os.environ, file=file)
     except settings.ConfigError as error:

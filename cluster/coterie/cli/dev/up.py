@@ -13,6 +13,7 @@ import click
 
 from coterie.cli.support.options import echo_err, exit_with, setting
 from coterie.cli.support.rendering import table
+from coterie.cli.support.strict import refuse_option
 from coterie.client.rpc.responses import ClusterView
 from coterie.client.rpc.retry import DEFAULT_ENDPOINTS
 from coterie.launcher.logs import parse_record, readable
@@ -81,6 +82,8 @@ def command(
     from coterie.fronts.registry import MODULES
     from coterie.launcher import cluster as local
 
+    if not fronts:
+        refuse_option("--front-base", "cannot be used together with --no-fronts")
     members = local.members_from_ports(
         nodes,
         http_base=http_base,

@@ -23,6 +23,7 @@ from coterie.cli.support.verbs import (
     parse_json,
     part,
     standard_input,
+    with_json_data,
 )
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import Request, new_key
@@ -91,13 +92,6 @@ def with_rate(values: dict[str, Any]) -> dict[str, Any]:
         raise click.UsageError("--per needs --rate")
     per = "1s" if per_ms is None else f"{per_ms}ms"
     return values | {"rate": None if limit is None else {"limit": limit, "per": per}}
-
-
-def with_result(values: dict[str, Any]) -> dict[str, Any]:
-    """Parse `--result` if it is JSON."""
-    if values.pop("json") and values["result"] is not None:
-        return values | {"result": parse_json(values["result"])}
-    return values
 
 
 def for_all(member: str, client: BlockingClient, request: Request) -> dict[str, Any]:
@@ -352,7 +346,7 @@ GROUP = PrimitiveCommand(
                 ),
                 option("json", "--result is a JSON value, not text.", kind="switch"),
             ),
-            prepare=with_result,
+            prepare=partial(with_json_data, name="result"),
             summary="Delete a job, usually after processing it.",
             columns=_COLUMNS,
             id_field="job",

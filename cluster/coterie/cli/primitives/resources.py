@@ -13,6 +13,7 @@ from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.session_names import name_or_id
+from coterie.cli.support.strict import refuse_option
 from coterie.cli.support.verbs import (
     JSON_DATA,
     OPEN_SESSION,
@@ -28,7 +29,6 @@ from coterie.cli.support.verbs import (
 from coterie.client.rpc import operations
 
 RESOURCES = NameSource(operations.list_resources.path, "resources")
-_COMMAND_LINE = click.core.ParameterSource.COMMANDLINE
 _TICKET = CliParameter(name="ticket", is_required=True)
 
 
@@ -65,8 +65,7 @@ def _session_or(flag: str) -> Callable[[FieldValues], FieldValues]:
             if values["session"] is None:
                 raise click.UsageError(f"Missing option '--session' or '--{flag}'.")
             return values
-        if click.get_current_context().get_parameter_source("session") is _COMMAND_LINE:
-            raise click.UsageError(f"--session cannot be used together with --{flag}")
+        refuse_option("--session", f"cannot be used together with --{flag}")
         return values | {"session": None}
 
     return prepare

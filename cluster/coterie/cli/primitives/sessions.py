@@ -57,6 +57,8 @@ def with_meta(body: dict[str, Any]) -> dict[str, Any]:
         key, equals, value = pair.partition("=")
         if not key or not equals:
             raise click.BadParameter(f'"{pair}" is not KEY=VALUE', param_hint="--meta")
+        if key in meta:
+            raise click.BadParameter(f'"{key}" is given more than once', param_hint="--meta")
         try:
             meta[key] = json.loads(value)
         except ValueError:

@@ -18,6 +18,7 @@ from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.session_names import name_or_id
+from coterie.cli.support.strict import refuse_option
 from coterie.cli.support.verbs import (
     JSON_DATA,
     OPEN_SESSION,
@@ -76,6 +77,8 @@ def with_tasks(values: dict[str, Any]) -> dict[str, Any]:
     ids, data, file = values["tasks"], values.pop("data"), values.pop("file")
     if (file is None) == (not ids):
         raise click.UsageError("missing tasks; give their ids, or --file")
+    if file is not None:
+        refuse_option("--data", "cannot be used together with --file")
     more = {} if data is None else {"data": payload(data)}
     tasks = [{"id": each, **more} for each in ids] if file is None else _read(file)
     return values | {"tasks": tasks}
@@ -105,6 +108,7 @@ def with_schedule(body: dict[str, Any]) -> dict[str, Any]:
         task["data"] = body.pop("data")
     job = {name: body.pop(f"job_{name}") for name in _JOB_FIELDS if f"job_{name}" in body}
     if "tube" in body:
+        refuse_option("--overlap", "cannot be used together with --tube; see --job-key")
         task["job"] = job | {"tube": body.pop("tube")}
     elif job:
         raise click.UsageError(f"--job-{next(iter(job))} needs --tube")

@@ -36,6 +36,7 @@ EPILOG = """
 Examples:
   coterie lock nightly-backup -- ./backup.sh
   coterie lock deploy --wait 10m -- make deploy
+  coterie lock catalogue --shared -- ./report        # beside other readers
   coterie lock migrate --wait forever -- ./migrate   # a terminal shows the holder
   coterie lock cron/report --wait 0 -q -- ./report   # do nothing if it runs already
 
@@ -143,13 +144,16 @@ def hold(
     "lock", cls=WrapperCommand, short_help="Run a command while holding a lock.", epilog=EPILOG
 )
 @click.argument("name", shell_complete=completer(LOCKS))
+@click.option(
+    "--shared", is_flag=True, help="Hold it together with other shared holders, such as readers."
+)
 @note_option
 @holding_options
-def command(name: str, note: str | None, **options: Any) -> None:
+def command(name: str, shared: bool, note: str | None, **options: Any) -> None:
     """Run COMMAND while holding the lock NAME; stop it before another client can acquire it."""
     hold(
         f"lock {name}",
-        lambda session, on_state: session.lock(name, note=note, on_state=on_state),
+        lambda session, on_state: session.lock(name, shared=shared, note=note, on_state=on_state),
         lambda _: {"COTERIE_LOCK": name},
         **options,
     )

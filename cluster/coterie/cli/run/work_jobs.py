@@ -31,6 +31,7 @@ from coterie.cli.support.options import (
     setting,
     stacked,
 )
+from coterie.cli.support.strict import refuse_option
 from coterie.client.rpc import operations
 from coterie.errors import CoterieError
 
@@ -131,6 +132,8 @@ working_options = stacked(
 )
 def command(tube: str, on_error: Literal["release", "bury"], **common: Any) -> None:
     """Run COMMAND for each job of TUBE until SIGTERM or Ctrl-C."""
+    if on_error == "bury":
+        refuse_option("--retry", "cannot be used together with --on-error bury")
 
     def make_worker(client: AsyncClient, commands: CommandRunner, **limits: Any) -> AsyncWorker:
         async def handle(job: AsyncJob) -> None:

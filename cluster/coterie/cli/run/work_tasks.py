@@ -10,6 +10,7 @@ from coterie.cli.primitives.tasks import GROUP, POOLS
 from coterie.cli.run.work_jobs import STOPPING_HELP, CommandRunner, work, working_options
 from coterie.cli.support.completion import completer
 from coterie.cli.support.options import Duration, WrapperCommand, setting
+from coterie.cli.support.strict import check_options
 from coterie.cli.support.verbs import command_alone
 from coterie.client.rpc.process_name import process_name
 
@@ -54,7 +55,10 @@ class WorkCommand(WrapperCommand):
         """Parse the arguments for one of the two."""
         if "--" in args or not {"-h", "--help"}.isdisjoint(args):
             return super().make_context(info_name, args, parent, **more)
-        return command_alone(_VERB).make_context(info_name, args, parent, **more)
+        verb = command_alone(_VERB)
+        if not more.get("resilient_parsing"):
+            check_options(verb, args)
+        return verb.make_context(info_name, args, parent, **more)
 
 
 @click.command(

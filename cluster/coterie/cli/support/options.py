@@ -137,6 +137,8 @@ def tls_context() -> ssl.SSLContext | None:
     files = _tls_files()
     if not files:
         return None
+    if "cert-key" in files and "cert" not in files:
+        raise click.UsageError("--cert-key needs --cert")
     import ssl
 
     option, hint = "ca", "use a PEM file with the certificates of the authorities to trust"

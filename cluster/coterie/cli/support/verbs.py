@@ -539,13 +539,13 @@ def parse_json(text: str | bytes) -> object:
     return value
 
 
-def with_json_data(values: FieldValues) -> FieldValues:
-    """Apply `--json` to `--data`."""
+def with_json_data(values: FieldValues, name: str = "data") -> FieldValues:
+    """Apply `--json` to the option with this name."""
     if not values.pop("json"):
         return values
-    if values["data"] is None:
-        raise click.UsageError("--json needs --data")
-    return values | {"data": parse_json(values["data"])}
+    if values[name] is None:
+        raise click.UsageError(f"--json needs --{name}")
+    return values | {name: parse_json(values[name])}
 
 
 def payload(value: object) -> object:

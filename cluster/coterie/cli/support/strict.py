@@ -1,0 +1,46 @@
+"""Refuse options that would have no effect. click uses the last of repeated options, without an error."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import click
+from click.core import ParameterSource
+
+
+def check_options(command: click.Command, args: Sequence[str], before: Sequence[str] = ()) -> None:
+    """Refuse a repeated option with a single value, and one of a group that its command does not have.
+
+    All other mistakes are left to click.
+
+    Args:
+        before: the options that were given to the groups of this command.
+
+    Raises:
+        click.UsageError: an option would be ignored.
+    """
+    context = click.Context(command, resilient_parsing=True, help_option_names=[])
+    _, rest, given = command.make_parser(context).parse_args(list(args))
+    flags = list(before)
+    for option in given:
+        if isinstance(option, click.Option) and not option.multiple:
+            if (flag := option.opts[-1]) in flags:
+                raise click.UsageError(f"{flag} is given more than once; it takes one value")
+            flags.append(flag)
+    if isinstance(command, click.Group):
+        if rest and (found := command.resolve_command(context, rest))[1] is not None:
+            check_options(found[1], found[2], flags)
+        return
+    known = {option.opts[-1] for option in command.params}
+    for flag in before:
+        # Every command that connects to a cluster sends the access token.
+        if ("--endpoints" if flag == "--token-file" else flag) not in known:
+            raise click.UsageError(f'{flag} has no effect on the command "{command.name}"')
+
+
+def refuse_option(flag: str, why: str) -> None:
+    """Raise click.UsageError if an option of the current command was given, even with its default."""
+    context = click.get_current_context()
+    (name,) = (str(option.name) for option in context.command.params if flag in option.opts)
+    if context.get_parameter_source(name) is ParameterSource.COMMANDLINE:
+        raise click.UsageError(f"{flag} {why}")

@@ -1,0 +1,63 @@
+"""An option works or is refused."""
+
+from __future__ import annotations
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from coterie.cli import main
+from tests.cli.machine import Shell
+from tests.cli.test_main import commands_in
+
+
+def test_no_command_accepts_a_single_value_twice() -> None:
+    context = click.Context(main)
+    for words in filter(None, commands_in(main, context)):
+        command: click.Command | None = main
+        for word in words:
+            assert isinstance(command, click.Group)
+            command = command.get_command(context, word)
+        assert command is not None
+        for option in command.params:
+            if isinstance(option, click.Option) and not (option.multiple or option.is_flag):
+                line = [*words, option.opts[0], "1", f"{option.opts[-1]}=2"]
+                ran = CliRunner().invoke(main, line)
+                assert (ran.exit_code, "more than once" in ran.stderr) == (2, True), line
+
+
+@pytest.mark.parametrize(
+    ("line", "why"),
+    [
+        ("claim gpus --ticket a --ticket b -- true", "--ticket is given more than once"),
+        ("lock acquire a --mode shared --mode exclusive", "--mode is given more than once"),
+        ("tasks work a --session a --session b", "--session is given more than once"),
+        ("backup --keep 1 --keep 2 ./a", "--keep is given more than once"),
+        ("--endpoints a:1 status --endpoints b:1", "--endpoints is given more than once"),
+        ("--ca a --ca b status", "--ca is given more than once"),
+        ("--endpoints a:1 certs ca", "--endpoints has no effect"),
+        ("members -o json remove n1", "--output has no effect"),
+        ("members --timeout 1s remove n1", '--timeout must follow "remove"'),
+        ("status --cert-key a", "--cert-key needs --cert"),
+        ("serve -o json", "--output needs --print-config"),
+        ("dev --no-fronts --front-base 1", "--front-base cannot"),
+        ("jobs work a --on-error bury --retry 1s -- true", "--retry cannot"),
+        ("jobs delete 1 --json", "--json needs --result"),
+        ("tasks put a --file b --data c", "--data cannot"),
+        ("tasks schedule a b --every 1h --tube c --overlap allow", "--overlap cannot"),
+        ("sessions open --meta a=1 --meta a=2", '"a" is given more than once'),
+        ("backup - --keep 2", "--keep needs a folder"),
+        ("backup - --every 1h", "--every needs a folder"),
+        ("backup list", "No such command 'list'"),
+        ("backup --timeout 1s list", "No such command 'list'"),
+    ],
+)
+def test_a_mistake_is_refused(shell: Shell, line: str, why: str) -> None:
+    ran = shell.run(*line.split())
+    assert (ran.code, why in ran.err) == (2, True), ran.err
+
+
+@pytest.mark.parametrize("command", ["claim", "provide"])
+def test_a_verb_is_not_taken_for_a_resource(shell: Shell, command: str) -> None:
+    shell.line("coterie resources issue gpus a --permanent")
+    assert shell.line(f"coterie {command} show gpus -o name").out == "gpus\n"
