@@ -102,10 +102,19 @@ func (c *Client) send(ctx context.Context, request api.Request, timeout time.Dur
 		}
 	}
 	last.causes = []error{context.Cause(ctx)}
+	if last.Code == "" && isAny(last.causes[0], ErrUnavailable, context.DeadlineExceeded) && last.Definite {
+		last.Detail += "; " + c.unreachableHint()
+	}
 	if !isAny(last.causes[0], ErrUnavailable, ErrClosed) {
 		last.causes = append(last.causes, ctx.Err())
 	}
 	return nil, &last
+}
+
+// unreachableHint returns what to do if no node responds.
+func (c *Client) unreachableHint() string {
+	return "check that the cluster runs at " + strings.Join(c.config.Endpoints, ", ") +
+		" (Config.Endpoints or COTERIE_ENDPOINTS), or start one on this machine with: coterie dev"
 }
 
 // insist repeats a write until its outcome is final, or ctx is done. Unlike send, it also outlasts

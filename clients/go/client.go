@@ -100,7 +100,7 @@ func (c *Client) ownSession(ctx context.Context) (*Session, error) {
 		return nil, ctx.Err()
 	case <-time.After(c.config.Timeout):
 		// In an outage, each caller would otherwise wait for the timeouts of all earlier ones.
-		return nil, &Error{Detail: "no session yet", Definite: true, Retryable: true, causes: []error{ErrUnavailable}}
+		return nil, &Error{Detail: "no session yet; " + c.unreachableHint(), Definite: true, Retryable: true, causes: []error{ErrUnavailable}}
 	}
 	if c.own == nil || c.own.Err() != nil {
 		s, err := c.openSession(ctx, sessionSpec{parent: context.Background(), ttl: c.config.TTL})

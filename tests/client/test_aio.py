@@ -161,6 +161,13 @@ async def test_a_waiter_gets_the_lock_when_it_is_released() -> None:
         assert (await waiting).session == session
 
 
+async def test_without_a_cluster_the_error_names_all_endpoints_and_what_to_do() -> None:
+    policy = replace(FAST_RETRIES, attempts_max=2)
+    async with AsyncClient("127.0.0.1:1,127.0.0.1:2", policy=policy) as client:
+        with pytest.raises(Definite, match=r"1:1: .*1:2: .*COTERIE_ENDPOINTS.*coterie dev"):
+            await client.lock("a").acquire()
+
+
 async def test_the_error_is_definite_if_no_node_can_be_reached() -> None:
     """Nothing was sent."""
     async with AsyncClient(
@@ -446,4 +453,4 @@ async def test_the_message_about_an_unreachable_node_is_short() -> None:
     async with AsyncClient(f"{host}:{port}", policy=Policy(attempts_max=1)) as client:
         with pytest.raises(Definite) as caught:
             await client.open_session(ttl_ms=9_000)
-    assert str(caught.value).endswith(f"http://{host}:{port}: connection refused")
+    assert caught.value.detail.endswith(f"http://{host}:{port}: connection refused")

@@ -1,5 +1,5 @@
 // Made from the OpenAPI document by `make generate`; do not edit.
-/** A problem document (RFC 9457). `definite`: the request certainly did not take effect. `retryable`: the same request may succeed later. */
+/** A problem document (RFC 9457). `definite`: the request certainly did not take effect. `retryable`: the same request may succeed later. `hint`: the HTTP request or header that solves the problem, if there is one. */
 export type ProblemDocument = {
   type: string;
   title: string;
@@ -8,6 +8,7 @@ export type ProblemDocument = {
   code: string;
   retryable: boolean;
   definite: boolean;
+  hint?: string;
 };
 /** Why a visitor may not pass the gate yet. Ask again after `refresh_ms`, with the cookie. `status`: `early` before the opening; `limited` if the address has joined too often; `busy` if no place could be assigned. `ahead` and `eta_ms` are upper limits, because they include visitors who have left. Before the opening, `eta_ms` is the time until then. `progress` is in percent. */
 export type GateView = {

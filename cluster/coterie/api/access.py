@@ -186,7 +186,7 @@ class RoleNotFound(NotFound, frozen=True, tag=174):
     role: str
 
     def detail(self) -> str:
-        return f'there is no role "{self.role}"; GET /v1/roles lists them'
+        return f'there is no role "{self.role}"; check the list of roles'
 
 
 class AccessTokenNotFound(NotFound, frozen=True, tag=175):
@@ -197,7 +197,7 @@ class AccessTokenNotFound(NotFound, frozen=True, tag=175):
     id: str
 
     def detail(self) -> str:
-        return f'there is no token with the id "{self.id}"; GET /v1/tokens lists them'
+        return f'there is no token with the id "{self.id}"; check the list of tokens'
 
 
 class RoleView(msgspec.Struct, frozen=True):

@@ -198,7 +198,7 @@ class FifoNotFound(NotFound, frozen=True, tag=53):
     name: str
 
     def detail(self) -> str:
-        return f'there is no FIFO queue "{self.name}"; create it with POST /v1/fifos'
+        return f'there is no FIFO queue "{self.name}"; create it first'
 
 
 class FifoInUse(Refusal, frozen=True, tag=54):
@@ -213,7 +213,7 @@ class FifoInUse(Refusal, frozen=True, tag=54):
     def detail(self) -> str:
         return (
             f'FIFO queue "{self.name}" has tickets: {self.tickets}; wait until they are done, or '
-            "delete it with ?force=true"
+            "delete it with force"
         )
 
 
@@ -333,7 +333,7 @@ class TurnNotAccepted(Refusal, frozen=True, tag=61):
     def detail(self) -> str:
         return (
             f'ticket {self.ticket} of FIFO queue "{self.name}" is {self.state}, not accepted; wait '
-            "for its turn first, or give it up with DELETE"
+            "for its turn first, or leave the queue"
         )
 
 

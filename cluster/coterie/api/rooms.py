@@ -150,7 +150,7 @@ class RoomNotFound(NotFound, frozen=True, tag=72):
     name: str
 
     def detail(self) -> str:
-        return f'there is no waiting room "{self.name}"; create it with PUT /v1/rooms/{{room}}'
+        return f'there is no waiting room "{self.name}"; create it first'
 
 
 class PlaceConfirmed(Outcome, frozen=True, tag=74):

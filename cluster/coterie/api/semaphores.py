@@ -184,10 +184,7 @@ class SemaphoreNotFound(NotFound, frozen=True, tag=24):
     name: str
 
     def detail(self) -> str:
-        return (
-            f'there is no semaphore "{self.name}"; create it with PUT /v1/semaphores/{{name}} '
-            "and a limit"
-        )
+        return f'there is no semaphore "{self.name}"; create it by setting its limit'
 
 
 class SemaphoreFull(Occupied, frozen=True, tag=25):

@@ -621,7 +621,7 @@ class PoolNotFound(NotFound, frozen=True, tag=131):
     pool: str
 
     def detail(self) -> str:
-        return f'there is no pool "{self.pool}"; create it with PUT /v1/pools/{{pool}}/tasks'
+        return f'there is no pool "{self.pool}"; create it by putting a task'
 
 
 class TaskNotFound(NotFound, frozen=True, tag=132):

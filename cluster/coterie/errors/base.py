@@ -34,9 +34,11 @@ class CoterieError(Exception):
         code: stable word in snake_case; the `code` of the HTTP problem document.
         definite: the operation certainly did not happen.
         retryable: the same request may succeed later.
+        hint: what to do about it; often empty. The message consists of `detail` and `hint`.
     """
 
     code = "error"
+    hint = ""
     definite = False
     retryable = True
 
@@ -47,6 +49,9 @@ class CoterieError(Exception):
             self.code = code
         if definite is not None:
             self.definite = definite
+
+    def __str__(self) -> str:
+        return f"{self.detail}; {self.hint}" if self.hint else self.detail
 
     def __reduce__(self) -> tuple[Any, ...]:
         """Support copying and pickling, as needed by process pools.

@@ -130,7 +130,7 @@ class VirtualCluster(Closing):
     ) -> VirtualAsyncClient:
         """Return an asyncio client that uses the simulated time.
 
-        It can replace `Client` in the tested program. It does not retry failed requests.
+        It can replace `AsyncClient` in the tested program. It does not retry failed requests.
 
         Args:
             endpoints: ignored; the client always connects to this node by plain HTTP.

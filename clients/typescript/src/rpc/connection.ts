@@ -80,7 +80,12 @@ export class Connection {
     let failure: unknown;
     const isDefinite = () => call.startsWith("GET ") || definiteErrors === sentAts.length;
     const unavailable = () => {
-      const message = `${call} has failed: ${failure ? messageOf(failure) : "no response in time"}`;
+      let message = `${call} has failed: ${failure ? messageOf(failure) : "no response in time"}`;
+      if (!(failure instanceof ProblemError)) {
+        message +=
+          `; check that the cluster runs at ${this.platform.endpoints.join(", ")} (the option endpoints, or ` +
+          "COTERIE_ENDPOINTS), or start one on this machine with: coterie dev";
+      }
       return new UnavailableError(message, { definite: isDefinite(), cause: failure });
     };
     const onSent = () => {

@@ -253,7 +253,7 @@ class SessionNotFound(NotFound, frozen=True, tag=5):
     session: str
 
     def detail(self) -> str:
-        return f'session "{self.session}" is unknown; open one with POST /v1/sessions'
+        return f'session "{self.session}" is unknown; open a new one'
 
 
 class SessionExpired(Refusal, frozen=True, tag=6):

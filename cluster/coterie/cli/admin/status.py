@@ -26,7 +26,7 @@ from coterie.cli.support.rendering import FORMATS, table
 from coterie.client.rpc import operations
 from coterie.client.rpc.known_cluster import conflict_of
 from coterie.client.rpc.responses import ClusterView, NodeView
-from coterie.client.rpc.retry import Policy
+from coterie.client.rpc.retry import UNREACHABLE_HINT, Policy
 from coterie.errors import CoterieError, WrongCluster
 from coterie.host.clock import wall_ms
 
@@ -93,6 +93,8 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
     view = health | ({} if best is None else msgspec.to_builtins(best))
     leader = best.leader if best else None
     rendering.echo(output, view, name=leader, text=_as_table(best, verdict, reasons))
+    if not states:
+        click.echo(UNREACHABLE_HINT, err=True)
     exit_with(verdict)
 
 
@@ -319,7 +321,7 @@ def request_states(
         why = result.detail.removeprefix(f"{url}: ")
         if result.code.startswith("http_"):
             why = f"unexpected status {result.code[5:]}: this address is not that of a node"
-        hint = exits.hint_for(result)
+        hint = exits.address_hint(result)
         failures[url] = why if hint is None else f"{why}; {hint}"
     return states, failures
 

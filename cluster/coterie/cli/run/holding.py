@@ -86,7 +86,7 @@ class HoldingRun:
         try:
             await session.open()
         except Refused as error:
-            self.log(f"cannot open a session: {error.detail}")
+            self.log(f"cannot open a session: {exits.message_of(error)}")
             return exits.NOT_ACQUIRED
         except CoterieError as error:
             self.log(exits.unreachable(error))
@@ -106,7 +106,7 @@ class HoldingRun:
             return exits.LOST
         except Refused as error:
             if not (self.is_quiet and isinstance(error, Occupied)):
-                self.log(error.detail)
+                self.log(exits.message_of(error))
             return exits.NOT_ACQUIRED
         except CoterieError as error:
             self.log(f'cannot acquire {holding.kind} "{holding.name}": {error.detail}')

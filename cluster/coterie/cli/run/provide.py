@@ -218,7 +218,7 @@ class Run:
         try:
             self._provider.offer()
         except Refused as error:
-            _log(error.detail)
+            _log(exits.message_of(error))
             return exits.NOT_ACQUIRED
         except CoterieError as error:
             _log(exits.unreachable(error))
@@ -253,7 +253,7 @@ class Run:
                     _log("stopping; no further claim gets the tickets")
                 self._provider.offer()
             except Revoked as error:
-                _log(error.detail)
+                _log(exits.message_of(error))
                 self._on_signal(signal.SIGTERM)
                 while self._ends.get() is None:
                     pass
@@ -327,5 +327,5 @@ def command(
     try:
         provider.withdraw()
     except CoterieError as error:
-        _log(f"cannot withdraw the tickets, which end with the TTL: {error.detail}")
+        _log(f"cannot withdraw the tickets, which end with the TTL: {exits.message_of(error)}")
     exit_with(code)

@@ -191,8 +191,7 @@ def work(
             except CoterieError as error:
                 if timeout_ms is not None:
                     raise
-                hint = f"; {text}" if (text := exits.hint_for(error)) else ""
-                echo_err(f"{name}: waiting for the cluster: {error.detail}{hint}")
+                echo_err(f"{name}: waiting for the cluster: {exits.message_of(error)}")
             commands = CommandRunner(command, child_environ(os.environ, endpoints), count, kill_ms)
             worker = make_worker(
                 client,
@@ -216,6 +215,11 @@ class _OneLineFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         error = record.exc_info[1] if record.exc_info else None
+        if isinstance(record.args, tuple):
+            record.args = tuple(
+                exits.message_of(each) if isinstance(each, CoterieError) else each
+                for each in record.args
+            )
         return record.getMessage() + (f": {error}" if error else "")
 
 

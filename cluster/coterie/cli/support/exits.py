@@ -12,6 +12,7 @@ from contextlib import contextmanager
 
 import click
 
+from coterie.api.hints import hint_of
 from coterie.errors import CoterieError, Refused
 
 DONE = 0
@@ -57,8 +58,12 @@ def code_of(error: CoterieError, *, is_read: bool = False) -> int:
 
 def unreachable(error: CoterieError) -> str:
     """Return the message for the exit code NOT_REACHED."""
-    hint = f"; {text}" if (text := hint_for(error)) else ""
-    return f"cannot reach the cluster: {error.detail}{hint}"
+    return f"cannot reach the cluster: {message_of(error)}"
+
+
+def message_of(error: CoterieError) -> str:
+    """Return the error and its hint in one line. `str(error)` would name calls of the SDK."""
+    return f"{error.detail}; {hint}" if (hint := hint_for(error)) else error.detail
 
 
 def not_started(program: str, error: OSError) -> tuple[int, str]:
@@ -69,6 +74,14 @@ def not_started(program: str, error: OSError) -> tuple[int, str]:
 
 
 def hint_for(error: CoterieError) -> str | None:
+    """Return what to do about an error on the command line, or None."""
+    if not isinstance(error, Refused):
+        return address_hint(error) or error.hint or None
+    command = hint_of("cli", error.code, error.reason)
+    return f"for example: {command}" if command else address_hint(error)
+
+
+def address_hint(error: CoterieError) -> str | None:
     """Return how to fix a wrong address or wrong TLS settings; None for other errors."""
     detail = error.detail
     if "certificate is not valid for" in detail:

@@ -24,11 +24,12 @@ has no wait: its response is the grant or the refusal.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from typing import Any, Literal, Protocol, final
 
 import msgspec
 
+from coterie.api.hints import hint_of
 from coterie.client.rpc import operations
 from coterie.client.rpc.known_cluster import KnownCluster
 from coterie.client.rpc.requests import Request, Response, ResponseBody
@@ -48,6 +49,10 @@ from coterie.errors.refusals import FAILURES, NODE_CODES, REFUSALS
 KEY = "Idempotency-Key"
 CLUSTER = "Coterie-Cluster"
 DEFAULT_ENDPOINTS = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
+UNREACHABLE_HINT = (
+    "check that the cluster runs and that these are its endpoints (COTERIE_ENDPOINTS), or start one "
+    "on this machine with: coterie dev"
+)
 # Maximum size of a response. Nodes send a few megabytes at most.
 RESPONSE_BYTES_MAX = 64 << 20
 # The time for an attempt is not halved below this; fewer nodes are asked instead.
@@ -59,7 +64,7 @@ OVERDUE_TIMES = 4
 # Endpoints have this time to name their cluster, or longer if responses are usually slow.
 COMPARISON_MS_MIN = 500
 _PROBLEM_MEMBERS = frozenset(
-    {"type", "title", "status", "detail", "instance", "code", "retryable", "definite"}
+    {"type", "title", "status", "detail", "instance", "code", "retryable", "definite", "hint"}
 )
 _decode_object = msgspec.json.Decoder(dict[str, Any]).decode
 
@@ -205,6 +210,9 @@ class Endpoints:
         self._index = 0
         self.cluster = KnownCluster(len(self._urls))
 
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._urls)
+
     def __len__(self) -> int:
         return len(self._urls)
 
@@ -310,6 +318,8 @@ class Call:
         self._in_progress: dict[str, Send] = {}
         self._tried: set[str] = set()
         self._error: CoterieError | None = None
+        # The last failure of each endpoint.
+        self._failures: dict[str, str] = {}
         # Sending times of failed attempts that may have taken effect. After such an attempt, only a
         # response of the cluster to the same key is definite.
         self._unknown_ms: list[int] = []
@@ -468,6 +478,7 @@ class Call:
         self._error = error
         self._endpoints.failed(sent.endpoint)
         self._tried.add(sent.endpoint)
+        self._failures[sent.endpoint] = error.detail.removeprefix(f"{sent.endpoint}: ")
         if not error.definite:
             self._unknown_ms.append(sent.sent_ms)
             if not self._request.may_repeat:
@@ -498,6 +509,10 @@ class Call:
 
     def _final(self, error: CoterieError) -> CoterieError:
         """Return the error of the whole call for the last failure."""
+        if error.code == "unreachable":
+            each = (f"{url}: {self._failures.get(url, 'not tried')}" for url in self._endpoints)
+            error = Definite("; ".join(each), code=error.code)
+            error.hint = UNREACHABLE_HINT
         if self._request.is_read:
             return error
         if error.definite and (self._unknown_ms or self._in_progress):
@@ -537,6 +552,8 @@ def error_of(status: int, problem: dict[str, object] | None, endpoint: str) -> C
         else:
             error = kind(detail, status=status, reason=reason)
         error.definite = problem.get("definite") is not False
+        if hint := hint_of("python", code, reason):
+            error.hint = f"for example: {hint}"
     elif definite:
         error = Definite(detail, code=code)
     else:

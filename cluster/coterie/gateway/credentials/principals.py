@@ -208,7 +208,7 @@ class Principals:
         if not authorization:
             if names:
                 return _with_role(access, tuple(f"{CERTIFICATES}:{name}" for name in names))
-            detail = "send an access token: Authorization: Bearer ct_…"
+            detail = "the request has no access token; send one"
             raise Problem("access_token_missing", detail, headers=_CHALLENGE)
         scheme, _, token = authorization.strip().partition(" ")
         token = token.strip()

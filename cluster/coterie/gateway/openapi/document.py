@@ -31,6 +31,7 @@ class ProblemDocument(msgspec.Struct, frozen=True):
     """A problem document (RFC 9457).
 
     `definite`: the request certainly did not take effect. `retryable`: the same request may succeed later.
+    `hint`: the HTTP request or header that solves the problem, if there is one.
     """
 
     type: str
@@ -40,6 +41,7 @@ class ProblemDocument(msgspec.Struct, frozen=True):
     code: str
     retryable: bool
     definite: bool
+    hint: str = ""
 
 
 def document(routes: Iterable[Route], version: str) -> bytes:

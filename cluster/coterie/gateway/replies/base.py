@@ -7,6 +7,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
+from coterie.api.hints import hint_of
 from coterie.api.problems import KINDS
 from coterie.api.schema.fields import Octets
 from coterie.errors import CoterieError, Refused
@@ -95,6 +96,7 @@ class Problem(Exception):
 
     def document(self) -> dict[str, object]:
         """Return the members of the problem document; the standard's own come first."""
+        hint = hint_of("http", self.code, self.reason)
         return {
             "type": TYPE_PREFIX + self.code,
             "title": self.kind.title,
@@ -103,6 +105,7 @@ class Problem(Exception):
             "code": self.code,
             "retryable": self.retryable,
             "definite": self.definite,
+            **({"hint": hint} if hint else {}),
             **self.reason,
         }
 

@@ -185,8 +185,7 @@ def _deadlock(circle: WaitCycle, reader: Principal) -> Deadlock:
     if circle.is_likely:
         advice = (
             "these sessions wait for each other: unless another thread of one of them releases "
-            "something, one must stop waiting or end; to avoid this, acquire all locks in one "
-            "POST /v1/locks/acquire"
+            "something, one must stop waiting or end; to avoid this, acquire all locks in one step"
         )
     else:
         advice = "these sessions wait for each other, but others may still release the objects"

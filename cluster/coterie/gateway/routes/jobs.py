@@ -164,7 +164,7 @@ def cancel_key(request: ParsedRequest) -> CancelKey:
     """Return the command that cancels the job with a key."""
     key = request.query["key"]
     if key is None:
-        raise bad_request("key", "is missing, and required: ?key=…")
+        raise bad_request("key", "is missing, and required")
     return CancelKey(name_in(request, "tube"), check_name(key, "key"))
 
 

@@ -76,7 +76,7 @@ def _bearer(request: ParsedRequest) -> str:
     if request.authorization is None:
         raise Problem(
             "pass_missing",
-            "send the pass that join returned: Authorization: Bearer <token>",
+            "send the pass that join returned",
             headers={"WWW-Authenticate": CHALLENGE},
         )
     scheme, _, text = request.authorization.strip().partition(" ")
