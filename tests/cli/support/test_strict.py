@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+from unittest.mock import patch
+
 import click
 import pytest
 from click.testing import CliRunner
@@ -53,7 +56,9 @@ def test_no_command_accepts_a_single_value_twice() -> None:
     ],
 )
 def test_a_mistake_is_refused(shell: Shell, line: str, why: str) -> None:
-    ran = shell.run(*line.split())
+    # Options before the command are passed on in the environment.
+    with patch.dict(os.environ):
+        ran = shell.run(*line.split())
     assert (ran.code, why in ran.err) == (2, True), ran.err
 
 
