@@ -51,7 +51,7 @@ def _force_is_forgotten() -> Off:
 
 
 def _claim_ends_with_ticket() -> Off:
-    return edited(TicketStore, "_drop", ("not claimant.sweep_ms", "False"))
+    return edited(TicketStore, "drop", ("not claimant.sweep_ms", "False"))
 
 
 def _same_claim_twice() -> Off:

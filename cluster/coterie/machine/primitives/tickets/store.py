@@ -8,7 +8,7 @@ from coterie.api.schema.base import Outcome
 from coterie.api.tickets import ResourceNotFound, TicketNotFound, TicketRemoved
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
-from coterie.machine.kernel.primitive import Grant, Primitive, target_in
+from coterie.machine.kernel.primitive import Grant, target_in
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.primitives.tickets.resources import (
     CLAIMED,
@@ -21,23 +21,21 @@ from coterie.machine.primitives.tickets.resources import (
 )
 
 
-class TicketStore(Primitive):
+class TicketStore:
     """All tickets, by resource."""
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self.resources = Resources(core.accounts, core.mark_dirty)
 
-    def _session(self, session: str) -> Session:
-        return self._core.holder(session)
-
-    def _ticket_of(self, name: str, ticket: str) -> Ticket | ResourceNotFound | TicketNotFound:
+    def ticket_of(self, name: str, ticket: str) -> Ticket | ResourceNotFound | TicketNotFound:
+        """Return a ticket, or the refusal for the part that is missing."""
         resource = self.resources.get(name)
         if resource is None:
             return ResourceNotFound(name)
         return resource.tickets.get(ticket) or TicketNotFound(name, ticket)
 
-    def _create(
+    def create(
         self,
         resource: Resource,
         name: str,
@@ -53,16 +51,16 @@ class TicketStore(Primitive):
         self._give(resource, ticket, session, "issued")
         return ticket
 
-    def _take_over(self, resource: Resource, ticket: Ticket, session: Session | None) -> None:
+    def take_over(self, resource: Resource, ticket: Ticket, session: Session | None) -> None:
         """Issue a ticket of another session, or an orphaned one."""
         if ticket.is_orphan:
             with self.resources.changing(resource, ticket):
                 ticket.is_orphan = False
             del resource.orphans[ticket.name]
         else:
-            issuer = self._session(ticket.issuer)
+            issuer = self._core.holder(ticket.issuer)
             issuer.remove_grant(owned(resource, ISSUED, ticket))
-            self._emit(
+            self.emit(
                 "lost",
                 resource,
                 ticket,
@@ -70,9 +68,9 @@ class TicketStore(Primitive):
                 ticket.token,
                 by=None if session is None else session.id,
             )
-        self._assign(resource, ticket, session, "issued")
+        self.assign(resource, ticket, session, "issued")
 
-    def _assign(
+    def assign(
         self, resource: Resource, ticket: Ticket, session: Session | None, what: str
     ) -> None:
         """Make a session the issuer of a ticket, under a new token."""
@@ -83,18 +81,18 @@ class TicketStore(Primitive):
         ticket.issuer = PERMANENT if session is None else session.id
         if session is not None:
             session.add_grant(owned(resource, ISSUED, ticket), ticket.token)
-        self._emit(what, resource, ticket, ticket.issuer, ticket.token)
+        self.emit(what, resource, ticket, ticket.issuer, ticket.token)
 
-    def _remove(self, resource: Resource, ticket: Ticket, *, by: str | None) -> Outcome:
+    def remove(self, resource: Resource, ticket: Ticket, *, by: str | None) -> Outcome:
         """Remove a ticket, and revoke its claim. `by` is the session that does it, if any."""
         if not ticket.is_orphan:
             if ticket.issuer != PERMANENT:
-                self._session(ticket.issuer).remove_grant(owned(resource, ISSUED, ticket))
-            self._emit("removed", resource, ticket, ticket.issuer, ticket.token, by=by)
-        claimant = self._drop(resource, ticket, by=by)
+                self._core.holder(ticket.issuer).remove_grant(owned(resource, ISSUED, ticket))
+            self.emit("removed", resource, ticket, ticket.issuer, ticket.token, by=by)
+        claimant = self.drop(resource, ticket, by=by)
         return TicketRemoved(resource.name, ticket.name, claimant)
 
-    def _drop(self, resource: Resource, ticket: Ticket, *, by: str | None) -> str | None:
+    def drop(self, resource: Resource, ticket: Ticket, *, by: str | None) -> str | None:
         """Delete a ticket that its issuer has already lost; return the session of its claimant.
 
         If the claimant may still use it, the ticket stays as an orphan until the claim ends.
@@ -106,30 +104,30 @@ class TicketStore(Primitive):
             if claimant is not None and not claimant.sweep_ms:
                 self.resources.orphan(resource, ticket)
                 self.resources.change(ticket, ticket.data, ticket.is_text, (), ticket.principal)
-                core.revoke(self._grant_of(resource, ticket), "the ticket has ended")
+                core.revoke(self.grant_of(resource, ticket), "the ticket has ended")
                 return claim.session
             claimant = core.sessions.owner(claim.session)
             if claimant is not None:
                 claimant.remove_grant(owned(resource, CLAIMED, ticket))
             self.resources.unclaim(resource, ticket)
-            self._emit("revoked", resource, ticket, claim.session, claim.token, by=by)
+            self.emit("revoked", resource, ticket, claim.session, claim.token, by=by)
         self.resources.drop(resource, ticket)
         self.resources.forget_if_empty(resource)
         return None if claim is None else claim.session
 
-    def _unclaim(self, resource: Resource, ticket: Ticket) -> None:
+    def unclaim(self, resource: Resource, ticket: Ticket) -> None:
         """Remove the claim of a ticket. An orphan is deleted with it, unless a sweep will do that."""
         self.resources.unclaim(resource, ticket)
         if ticket.is_orphan and not resource.is_swept:
-            self._drop(resource, ticket, by=ticket.issuer)
+            self.drop(resource, ticket, by=ticket.issuer)
 
-    def _grant_of(self, resource: Resource, ticket: Ticket) -> Grant:
+    def grant_of(self, resource: Resource, ticket: Ticket) -> Grant:
         """Return the claim of a ticket that has one."""
         assert ticket.claim is not None
-        claimant = self._session(ticket.claim.session)
+        claimant = self._core.holder(ticket.claim.session)
         return Grant(claimant, owned(resource, CLAIMED, ticket), ticket.claim.token, ticket.name)
 
-    def _emit(
+    def emit(
         self,
         what: str,
         resource: Resource,
@@ -139,6 +137,7 @@ class TicketStore(Primitive):
         *,
         by: str | None = None,
     ) -> None:
+        """Add an event of a ticket. `by` is the session that has caused it."""
         more: tuple[tuple[str, Any], ...] = (("ticket", ticket.name),)
         if by is not None:
             more = (*more, ("by", by))

@@ -12,7 +12,7 @@ Source: ticketd (turbosquid).
 from __future__ import annotations
 
 from coterie.api import limits
-from coterie.api.schema.base import Outcome, Refusal
+from coterie.api.schema.base import Command, Outcome, Refusal
 from coterie.api.tickets import (
     LockResource,
     NoTicketFree,
@@ -26,23 +26,24 @@ from coterie.api.tickets import (
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import RESOURCE_SWEPT
 from coterie.machine.kernel.entry import RequestId
-from coterie.machine.kernel.primitive import Check
+from coterie.machine.kernel.primitive import Check, Handler
 from coterie.machine.kernel.sessions import Session, next_sweep
 from coterie.machine.primitives.tickets.resources import Resource, Ticket, by_order
 from coterie.machine.primitives.tickets.store import TicketStore, target
 
 
-class TicketdStore(TicketStore):
+class Ticketd:
     """Locks of resources, and what closed sessions leave until the next sweep."""
 
-    def __init__(self, core: Core) -> None:
-        super().__init__(core)
-        self.handlers = {
+    def __init__(self, core: Core, store: TicketStore) -> None:
+        self._core = core
+        self._store = store
+        self.handlers: dict[type[Command], Handler] = {
             LockResource: self.lock,
             UnlockResource: self.unlock,
         }
         self.timers = {RESOURCE_SWEPT: self._swept}
-        self.checks = {
+        self.checks: dict[type[Command], Check] = {
             LockResource: Check(target, self._refuse_lock),
             UnlockResource: Check(target, self._refuse_unlock),
         }
@@ -51,33 +52,33 @@ class TicketdStore(TicketStore):
         """Lock a resource; its holder gets the same grant again."""
         if (refusal := self._refuse_lock(command)) is not None:
             return refusal
-        name, session = command.name, self._session(command.session)
-        resource = self.resources.ensure(name, self._core.principal)
+        name, session = command.name, self._core.holder(command.session)
+        resource = self._store.resources.ensure(name, self._core.principal)
         resource.is_lock = True
         ticket = resource.tickets.get(name)
         is_new = ticket is None
         if ticket is None:
-            ticket = self._create(resource, name, session, b"", False)
+            ticket = self._store.create(resource, name, session, b"", False)
         elif ticket.is_orphan:
-            self.resources.change(ticket, b"", False, (), session.principal)
-            self._take_over(resource, ticket, session)
+            self._store.resources.change(ticket, b"", False, (), session.principal)
+            self._store.take_over(resource, ticket, session)
         return TicketIssued(name, name, session.id, ticket.token, is_new, None, None)
 
     def unlock(self, command: UnlockResource, _: RequestId) -> Outcome:
         """Release the lock of a resource."""
         if (refusal := self._refuse_unlock(command)) is not None:
             return refusal
-        resource = self.resources[command.name]
-        session = self._session(command.session)
-        self._keep_until_sweep(resource, session)
-        return self._remove(resource, resource.tickets[command.name], by=session.id)
+        resource = self._store.resources[command.name]
+        session = self._core.holder(command.session)
+        self.keep_until_sweep(resource, session)
+        return self._store.remove(resource, resource.tickets[command.name], by=session.id)
 
     def _refuse_lock(self, command: LockResource) -> Refusal | None:
         core, name = self._core, command.name
         session = core.sessions.get(command.session)
         if session is None:
             return core.session_refusal(command.session)
-        resource = self.resources.get(name)
+        resource = self._store.resources.get(name)
         if resource is not None and not resource.is_lock:
             return WrongKind(name, False)
         ticket = None if resource is None else resource.tickets.get(name)
@@ -95,7 +96,7 @@ class TicketdStore(TicketStore):
         session = core.sessions.get(command.session)
         if session is None:
             return core.session_refusal(command.session)
-        resource = self.resources.get(name)
+        resource = self._store.resources.get(name)
         if resource is None:
             return ResourceNotFound(name)
         if not resource.is_lock:
@@ -107,15 +108,15 @@ class TicketdStore(TicketStore):
             return NotIssuer(name, name, session.id, ticket.issuer)
         return None
 
-    def _orphan(self, resource: Resource, ticket: Ticket, issuer: Session) -> bool:
+    def orphan(self, resource: Resource, ticket: Ticket, issuer: Session) -> bool:
         """Keep the ticket of such a session until the next sweep; return False for other sessions."""
         if not issuer.remains_until_ms:
             return False
-        self.resources.orphan(resource, ticket)
+        self._store.resources.orphan(resource, ticket)
         self._sweep_at(resource, issuer.remains_until_ms)
         return True
 
-    def _keep_until_sweep(self, resource: Resource, session: Session) -> None:
+    def keep_until_sweep(self, resource: Resource, session: Session) -> None:
         """Keep a resource whose last ticket such a session removes."""
         if session.sweep_ms and len(resource.tickets) == 1:
             self._sweep_at(resource, next_sweep(self._core.now_ms, session.sweep_ms))
@@ -131,9 +132,9 @@ class TicketdStore(TicketStore):
         # In order of issue: a snapshot does not contain the order in which they were orphaned.
         orphans = sorted(resource.orphans.values(), key=by_order)
         for ticket in orphans:
-            self._drop(resource, ticket, by=ticket.issuer)
+            self._store.drop(resource, ticket, by=ticket.issuer)
         if not orphans:
-            self.resources.forget_if_empty(resource)
+            self._store.resources.forget_if_empty(resource)
 
 
 def can_get_ticket_back(issuer: Session) -> bool:

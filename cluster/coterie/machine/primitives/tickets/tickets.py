@@ -50,7 +50,7 @@ from coterie.api.tickets import (
 )
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
-from coterie.machine.kernel.primitive import Blocker, Check, Grant
+from coterie.machine.kernel.primitive import Blocker, Check, Grant, Primitive
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.tickets.records import tables
@@ -68,8 +68,8 @@ from coterie.machine.primitives.tickets.resources import (
     size,
     sizes,
 )
-from coterie.machine.primitives.tickets.store import owned, target
-from coterie.machine.primitives.tickets.ticketd import TicketdStore, can_get_ticket_back
+from coterie.machine.primitives.tickets.store import TicketStore, owned, target
+from coterie.machine.primitives.tickets.ticketd import Ticketd, can_get_ticket_back
 
 AnyIssue: TypeAlias = IssueTicket | IssuePermanentTicket
 
@@ -77,16 +77,20 @@ SHOWN_BYTES_MAX = 1024 * 1024
 """Total data of tickets in the view of a resource."""
 
 
-class Tickets(TicketdStore):
+class Tickets(Primitive):
     """All tickets, by resource."""
 
     kind = KIND
 
     def __init__(self, core: Core) -> None:
-        super().__init__(core)
+        self._core = core
+        self._store = TicketStore(core)
+        self._ticketd = Ticketd(core, self._store)
+        self.resources = self._store.resources
+        self.timers = self._ticketd.timers
         self.names = self.resources.names
         self.handlers = {
-            **self.handlers,
+            **self._ticketd.handlers,
             IssueTicket: self.issue,
             RemoveTicket: self.remove,
             IssuePermanentTicket: self.issue,
@@ -98,7 +102,7 @@ class Tickets(TicketdStore):
         }
         self.refreshers = {TicketIssued: self._refresh, TicketClaimed: self._refresh}
         self.checks = {
-            **self.checks,
+            **self._ticketd.checks,
             IssueTicket: Check(target, self._refuse_issue),
             RemoveTicket: Check(target, self._refuse_change),
             IssuePermanentTicket: Check(target, self._refuse_issue),
@@ -121,7 +125,7 @@ class Tickets(TicketdStore):
         is_text = command.is_text and is_utf8(data)
         session, issuer, principal = None, PERMANENT, core.principal
         if isinstance(command, IssueTicket):
-            session = self._session(command.session)
+            session = self._core.holder(command.session)
             issuer, principal = session.id, session.principal
             if command.refresh:
                 session.renew(core.now_ms)
@@ -130,7 +134,7 @@ class Tickets(TicketdStore):
         taken_from = None
         is_new = ticket is None
         if ticket is None:
-            ticket = self._create(resource, command.ticket, session, data, is_text)
+            ticket = self._store.create(resource, command.ticket, session, data, is_text)
         else:
             before = ticket.data, ticket.is_text, ticket.labels, ticket.is_leaving
             if ticket.issuer != issuer and not ticket.is_orphan:
@@ -138,9 +142,9 @@ class Tickets(TicketdStore):
             previous = self._previous_issues(ticket, issuer)
             self.resources.change(ticket, data, is_text, previous, principal)
             if taken_from is not None or ticket.is_orphan:
-                self._take_over(resource, ticket, session)
+                self._store.take_over(resource, ticket, session)
             elif before != (data, is_text, labels, False):
-                self._emit("changed", resource, ticket, issuer, ticket.token)
+                self._store.emit("changed", resource, ticket, issuer, ticket.token)
         self.resources.label(resource, ticket, labels)
         return TicketIssued(
             name=name,
@@ -159,9 +163,9 @@ class Tickets(TicketdStore):
         resource = self.resources[command.name]
         ticket = resource.tickets[command.ticket]
         if isinstance(command, DeleteTicket):
-            return self._remove(resource, ticket, by=None)
-        self._keep_until_sweep(resource, self._session(command.session))
-        return self._remove(resource, ticket, by=command.session)
+            return self._store.remove(resource, ticket, by=None)
+        self._ticketd.keep_until_sweep(resource, self._core.holder(command.session))
+        return self._store.remove(resource, ticket, by=command.session)
 
     def drain(self, command: DrainTicket | ResumeTicket, _: RequestId) -> Outcome:
         """Take a ticket out of service, or put it back."""
@@ -175,7 +179,7 @@ class Tickets(TicketdStore):
             else:
                 ticket.is_drained = isinstance(command, DrainTicket)
         what = "drained" if isinstance(command, DrainTicket) else "resumed"
-        self._emit(what, resource, ticket, ticket.issuer, ticket.token)
+        self._store.emit(what, resource, ticket, ticket.issuer, ticket.token)
         claimant = None if ticket.claim is None else ticket.claim.session
         is_drained = ticket.is_drained or ticket.is_leaving
         return TicketDrained(resource.name, ticket.name, is_drained, claimant)
@@ -196,7 +200,7 @@ class Tickets(TicketdStore):
         if found is not None:
             assert resource is not None
             core.kept_positions.forget(entry.arrival)
-            return self._grant(resource, self._session(entry.session), entry, found)
+            return self._grant(resource, self._core.holder(entry.session), entry, found)
         if command.wait_ms <= 0:
             return self.on_timeout(entry)
         if (no_room := core.refusal_to_wait()) is not None:
@@ -218,14 +222,14 @@ class Tickets(TicketdStore):
         """Release a ticket, if the session holds it under this token."""
         if (refusal := self._refuse_release(command)) is not None:
             return refusal
-        name, session = command.name, self._session(command.session)
+        name, session = command.name, self._core.holder(command.session)
         resource = self.resources[name]
         ticket = resource.tickets[command.ticket]
         claim = ticket.claim
         assert claim is not None
         session.remove_grant(owned(resource, CLAIMED, ticket))
-        self._unclaim(resource, ticket)
-        self._emit("released", resource, ticket, session.id, claim.token)
+        self._store.unclaim(resource, ticket)
+        self._store.emit("released", resource, ticket, session.id, claim.token)
         return TicketReleased(name, ticket.name)
 
     # The interface of all primitives.
@@ -237,24 +241,28 @@ class Tickets(TicketdStore):
         if part.startswith(ISSUED):
             assert resource is not None
             ticket = resource.tickets[part.removeprefix(ISSUED)]
-            self._emit("lost", resource, ticket, session.id, token)
-            if not self._orphan(resource, ticket, session) and not self._return(resource, ticket):
-                self._drop(resource, ticket, by=session.id)
+            self._store.emit("lost", resource, ticket, session.id, token)
+            if not self._ticketd.orphan(resource, ticket, session) and not self._return(
+                resource, ticket
+            ):
+                self._store.drop(resource, ticket, by=session.id)
             return
         held = None if resource is None else resource.tickets.get(part.removeprefix(CLAIMED))
         if resource is None or held is None or held.claim is None or held.claim.token != token:
             return  # The session had issued the ticket itself, so it has just been deleted.
-        self._unclaim(resource, held)
-        self._emit("lost", resource, held, session.id, token)
+        self._store.unclaim(resource, held)
+        self._store.emit("lost", resource, held, session.id, token)
 
     def revocable(self, name: str) -> Iterator[Grant]:
         """Iterate over the claims of a resource; if it is a lock of ticketd, over its grant."""
         resource = self.resources.get(name)
         if resource is None:
             return
-        yield from (self._grant_of(resource, ticket) for ticket in resource.claimed.values())
+        yield from (self._store.grant_of(resource, ticket) for ticket in resource.claimed.values())
         if resource.is_lock and (lock := resource.tickets.get(name)) and not lock.is_orphan:
-            yield Grant(self._session(lock.issuer), owned(resource, ISSUED, lock), lock.token, name)
+            yield Grant(
+                self._core.holder(lock.issuer), owned(resource, ISSUED, lock), lock.token, name
+            )
 
     def leave(self, entry: ClaimQueueEntry) -> None:
         """Remove a claim from the queue."""
@@ -356,13 +364,13 @@ class Tickets(TicketdStore):
 
     def check(self, name: str, ticket: str, token: int) -> tuple[bool, int | None]:
         """Return whether the claim of a ticket has this token, and the token of the claim."""
-        found = self._ticket_of(name, ticket)
+        found = self._store.ticket_of(name, ticket)
         claim = None if isinstance(found, Refusal) else found.claim
         return (False, None) if claim is None else (claim.token == token, claim.token)
 
     def ticket(self, name: str, ticket: str, now_ms: int) -> TicketView | None:
         """Return the state of one ticket; None if it does not exist."""
-        found = self._ticket_of(name, ticket)
+        found = self._store.ticket_of(name, ticket)
         return None if isinstance(found, Refusal) else _view(found, now_ms)
 
     def view(self, name: str, now_ms: int) -> ResourceView | None:
@@ -434,7 +442,7 @@ class Tickets(TicketdStore):
         session = command.session if isinstance(command, RemoveTicket | DrainTicket) else None
         if session is not None and self._core.sessions.get(session) is None:
             return self._core.session_refusal(session)
-        ticket = self._ticket_of(command.name, command.ticket)
+        ticket = self._store.ticket_of(command.name, command.ticket)
         if isinstance(ticket, Refusal):
             return ticket
         if not isinstance(command, RemoveTicket) and self.resources[command.name].is_lock:
@@ -457,7 +465,7 @@ class Tickets(TicketdStore):
         session = self._core.sessions.get(command.session)
         if session is None:
             return self._core.session_refusal(command.session)
-        ticket = self._ticket_of(name, command.ticket)
+        ticket = self._store.ticket_of(name, command.ticket)
         if isinstance(ticket, Refusal):
             return ticket
         claim, label = ticket.claim, f"{name}/{ticket.name}"
@@ -539,7 +547,7 @@ class Tickets(TicketdStore):
                 session.principal,
             )
             self.resources.label(resource, ticket, ticket.labels)
-            self._assign(resource, ticket, session, "returned")
+            self._store.assign(resource, ticket, session, "returned")
             return True
         return False
 
@@ -556,7 +564,7 @@ class Tickets(TicketdStore):
             if not session.sweep_ms:
                 ticket.last_claim = claim.token
             session.add_grant(owned(resource, CLAIMED, ticket), claim.token)
-            self._emit("granted", resource, ticket, session.id, claim.token)
+            self._store.emit("granted", resource, ticket, session.id, claim.token)
         return _claimed(resource.name, tickets, is_list=entry.count is not None)
 
 
