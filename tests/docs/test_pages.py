@@ -50,9 +50,7 @@ NOT_RUN = {
     "access.md": 3,  # the examples run in a cluster without access control, and without Kubernetes
     "primitives/sessions.md": 1,  # restarts a worker that was killed
     # needs data of the original system; tests/cli/importing/test_importing.py has examples
-    "migration/ticketd.md": 1,
     "migration/sync.md": 1,
-    "migration/session-queue.md": 1,
     "migration/goyaad.md": 1,
     "migration/beanstalkd.md": 1,
     "migration/go-session-lock.md": 1,

@@ -98,7 +98,7 @@ async def test_metrics_of_the_disk_follow_its_files(
 
 
 async def test_metrics_have_their_documented_names(api: Api) -> None:
-    reference = (Path(__file__).parents[3] / "docs/pages/reference/metrics.md").read_text("utf-8")
+    reference = (Path(__file__).parents[2] / "docs/pages/reference/metrics.md").read_text("utf-8")
     names = re.findall(
         r"(?mi)^# TYPE (coterie_\w+)(?<!_created) ", (await api.get("/metrics")).body
     )

@@ -297,8 +297,8 @@ LOW_LIMITS = {
     "SESSIONS_MAX": 6,
     "LOCKS_MAX": 3,
     "OWNED_PER_SESSION_MAX": 5,
-    "EXPIRED_PER_ENTRY_MAX": {2: 1},
-    "RELEASED_PER_STEP_MAX": {2: 2},
+    "EXPIRED_PER_ENTRY_MAX": 1,
+    "RELEASED_PER_STEP_MAX": 2,
     "WAITERS_PER_LOCK_MAX": 2,
     "MULTI_WAITS_PER_SESSION_MAX": 1,
     "SEMAPHORES_MAX": 2,
@@ -324,7 +324,7 @@ LOW_LIMITS = {
     "TASKS_PER_WORKER_MAX": 2,
     "WORKERS_PER_POOL_MAX": 2,
     "PARKED_MAX": 6,
-    "REPEATED_GRANTS_MAX": {2: 2},
+    "REPEATED_GRANTS_MAX": 2,
     "POSITION_KEPT_MS": 40,
     "KEPT_POSITIONS_MAX": 3,
     "POSITIONS_FORGOTTEN_PER_ENTRY_MAX": 1,
@@ -337,9 +337,7 @@ LOW_LIMITS = {
 }
 
 
-@pytest.mark.parametrize(
-    "low", [LOW_LIMITS, {"RELEASED_PER_STEP_MAX": {2: 1}}], ids=["all", "ends"]
-)
+@pytest.mark.parametrize("low", [LOW_LIMITS, {"RELEASED_PER_STEP_MAX": 1}], ids=["all", "ends"])
 @pytest.mark.parametrize("number", mostly_long(range(WALKS // 3)))
 def test_invariants_at_the_limits(
     number: int, low: dict[str, Any], seed: int, monkeypatch: pytest.MonkeyPatch

@@ -113,7 +113,7 @@ def test_counts_all_objects() -> None:
     first, second = drive.open(1000, 1000)
     drive.ask(AcquireLock(first, "door"), AcquireLock(first, "gate"))
     drive.ask(AcquireLock(second, "door", wait_ms=50), AcquireLock(second, "door", wait_ms=50))
-    drive.ask(KeepAlive(first), key="k", fingerprint=b"f")
+    drive.ask(AcquireLock(first, "gate"), key="k", fingerprint=b"f")
     counts = drive.machine.counts()
     assert (counts.sessions, counts.locks, counts.waiters, counts.parked) == (2, 2, 1, 2)
     assert (counts.answers, counts.keys) == (7, 1)

@@ -206,7 +206,7 @@ def test_an_incomplete_or_foreign_upload_is_refused() -> None:
     with pytest.raises(Refused, match='no upload "b"'):
         upload.load("b", levels.LEVEL)
     with pytest.raises(Refused, match="level"):
-        upload.load("a", 1)
+        upload.load("a", levels.LEVEL - 1)
 
 
 async def test_recover_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

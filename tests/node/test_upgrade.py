@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from coterie import errors
-from coterie.api.locks import AcquireLock, LockGranted
+from coterie.api.locks import AcquireLocks, LocksGranted
 from coterie.api.schema.base import Command
 from coterie.api.schema.levels import LevelNotSupported, RaiseLevel
 from coterie.api.semaphores import ReleaseSemaphore
@@ -66,12 +66,12 @@ def test_an_upgrade_can_be_undone_until_it_is_finished(make: Make) -> None:
     nodes = make(newest=1)
     nodes.elect("a")
     session = nodes.session("a")
-    noted = AcquireLock(session, "noted", note="deploy 812")
+    several = AcquireLocks(session, (("a", False),))
     for newest in (2, 1, 2):
         for name in "cba":
             restart(nodes, name, newest)
             nodes.granted(name, session, f"{name}{newest}{nodes.now()}")
-            assert refused(nodes, NEW) == refused(nodes, noted) == "upgrade_not_finished"
+            assert refused(nodes, NEW) == refused(nodes, several) == "upgrade_not_finished"
             if name != "a" and newest == 2:
                 with pytest.raises(errors.Refused, match="a has version .*reads levels up to 1"):
                     finish(nodes, "c")
@@ -82,8 +82,8 @@ def test_an_upgrade_can_be_undone_until_it_is_finished(make: Make) -> None:
     assert [nodes[name].status().level for name in "abc"] == [2, 2, 2]
     for name in "abc":
         nodes.answer(nodes.submit(name, NEW))
-        noted = AcquireLock(nodes.session(name), name, note="deploy 812")
-        assert isinstance(nodes.answer(nodes.submit(name, noted)), LockGranted)
+        several = AcquireLocks(nodes.session(name), ((name, False),))
+        assert isinstance(nodes.answer(nodes.submit(name, several)), LocksGranted)
     nodes.until(nodes.is_level)
     assert len({nodes[name].machine.digest for name in "abc"}) == 1
 
@@ -109,9 +109,9 @@ def test_a_node_of_the_earlier_version_stops_and_continues_after_its_upgrade(mak
     for name in "ab":
         restart(nodes, name, 2)
     nodes.elect("a")
-    nodes.submit("a", RaiseLevel(2, "0.3.0"))
+    nodes.submit("a", RaiseLevel(2, "2.0"))
     for _ in range(2):
-        with pytest.raises(LevelNotSupported, match="install version 0.3.0 or newer"):
+        with pytest.raises(LevelNotSupported, match="install version 2.0 or newer"):
             nodes.run(10.0)
         nodes.crash("c", power=False)
         nodes.granted("b", session, f"lock {nodes.now()}")
@@ -120,14 +120,14 @@ def test_a_node_of_the_earlier_version_stops_and_continues_after_its_upgrade(mak
     assert nodes["c"].machine.digest == nodes["a"].machine.digest
 
 
-def test_a_node_of_the_earlier_version_stops_if_most_nodes_refuse_it(make: Make) -> None:
-    """It was killed before it stored the entry that raised the level."""
+def test_a_node_of_the_earlier_version_stops_if_a_member_refuses_it(make: Make) -> None:
+    """It was killed before it stored the entry that raised the level. Anybody can send a refusal without a proof."""
     nodes = make(newest=1)
     nodes.isolate("c")
     refused_by = nodes["c"]._admission.refused_by
     refused_by["a"] = PeerRefusal(Reason.LEVEL, "upgrade this node")
     nodes.run(3.0)
-    refused_by["b"] = refused_by["a"]
+    refused_by["b"] = refused_by["a"]._replace(is_proven=True)
     with pytest.raises(LevelNotSupported, match="uses level 2 or higher .* the other nodes"):
         nodes.run(3.0)
 
@@ -140,7 +140,7 @@ def test_a_node_of_the_earlier_version_does_not_install_a_newer_snapshot(make: M
     nodes.crash("c")
     for name in "ab":
         restart(nodes, name, 2)
-    nodes.answer(nodes.submit("a", RaiseLevel(2, "0.3.0")))
+    nodes.answer(nodes.submit("a", RaiseLevel(2, "2.0")))
     for _ in range(60):
         nodes.answer(nodes.submit("a", KeepAlive(session)))
     files = nodes.disks["c"].names()

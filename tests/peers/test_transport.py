@@ -35,6 +35,7 @@ from coterie.peers.transport import (
     Transport,
     TransportTimeouts,
 )
+from coterie.version import FORMAT
 from coterie.wire.members import FormerAddress
 from tests.peers.introductions import SECRET, admission, members_of
 from tests.polling import until
@@ -504,17 +505,6 @@ async def test_one_connection_is_enough() -> None:
             await until(lambda: b"back" in relay.forth)
 
 
-async def test_an_earlier_release_gets_no_frames_on_its_own_connection(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """It would close the connection."""
-    monkeypatch.setattr("coterie.peers.admission.REVISION", 0)
-    node = lonely()
-    async with running(node), Caller(node) as caller:
-        await caller.enter()
-        assert not node.transport.send("n2", b"hello")
-
-
 async def test_the_next_address_is_tried_and_proxies_are_used() -> None:
     one, two = bound(), bound()
     async with Relay(address(two)) as relay:
@@ -656,7 +646,9 @@ async def test_garbage_is_closed_at_once(data: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    "said", [b"", b"cot", b"coterie\x01\x00\x22\x00\x02" + bytes(32)], ids=["", "half", "hello"]
+    "said",
+    [b"", b"cot", b"coterie\x01\x00\x22" + FORMAT.to_bytes(2) + bytes(32)],
+    ids=["", "half", "hello"],
 )
 async def test_a_stalled_handshake_is_closed(said: bytes) -> None:
     """Silence after nothing, after an incomplete head, or after a complete hello is limited in

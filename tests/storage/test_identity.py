@@ -62,7 +62,7 @@ def test_a_folder_of_an_older_format_is_refused_with_a_remedy() -> None:
     disk = folder()
     body = b'{"cluster":"north","node":"n1","unique":"x","boot":1,"peers":{},"members":["n1"]}'
     disk.put("identity", b"%08x %s\n" % (zlib.crc32(body), body))
-    with pytest.raises(IdentityMismatch, match="has format 1, but this version reads format 2"):
+    with pytest.raises(IdentityMismatch, match="has format 1, but this version reads"):
         start(disk)
 
 

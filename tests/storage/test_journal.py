@@ -632,7 +632,7 @@ def test_a_newer_format_is_refused() -> None:
     payload = bytearray(data[8:])
     payload[9] = 7
     crc = crc32(payload, 1).to_bytes(4, "little")
-    with pytest.raises(JournalCorrupt, match="format version 7"):
+    with pytest.raises(JournalCorrupt, match="has format 7"):
         Journal.open(replaced(disk, FIRST, data[:4] + crc + payload))
 
 

@@ -26,13 +26,15 @@ def node(name: str, **more: Any) -> dict[str, Any]:
     """Return a node as in `/v1/cluster`."""
     told = {"id": name, "http": f"http://{name}", "state": "follower", "applied": 5, "lag": 0}
     told |= {"fronts": {}, "diverged": False, "member": "voter", "address": f"{name}:7201"}
+    told |= {"expired_certificates": []}
     return told | {"connected": True, "digest": "aa", "last_heard_ms": 3, "version": "1"} | more
 
 
 def view(asked: str = "n1", **more: Any) -> dict[str, Any]:
     """Return a response of `/v1/cluster`."""
     told = {"cluster": "c", "node": asked, "leader": "n1", "term": 3, "commit": 5, "applied": 5}
-    told |= {"uncommitted_voters": []}
+    told |= {"voters": ["n1", "n2", "n3"], "uncommitted_voters": [], "failures_tolerated": 1}
+    told |= {"missing_connections": [], "refusals": {}}
     nodes = [node("n1", state="leader"), node("n2"), node("n3")]
     return (
         told | {"digest": "aa", "ready": True, "role": "leader", "level": 2, "nodes": nodes} | more
@@ -290,7 +292,7 @@ class TestCommand:
                 "--endpoints",
                 right,
             )
-            assert await finish(*both) == (0, "n1\n", "")
+            assert "given more than once" in (await finish(*both))[2]
         code, _, err = await finish("--endpoints", "", "status")
         assert (code, "'--endpoints': is empty" in err) == (2, True)
 

@@ -114,8 +114,8 @@ async def test_a_wait_ends_when_its_token_expires(
 ) -> None:
     """No log entry is written then."""
     now_ms = 0
-    for module in ("principals", "waits"):
-        monkeypatch.setattr(f"coterie.gateway.auth.{module}.wall_ms", lambda: now_ms)
+    for module in ("credentials.principals", "auth.waits"):
+        monkeypatch.setattr(f"coterie.gateway.{module}.wall_ms", lambda: now_ms)
     api, _ = await guarded(make_api)
     started = []
     for ttl_ms in (1_000, 2_000):

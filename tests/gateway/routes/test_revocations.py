@@ -173,7 +173,7 @@ async def test_all_readers_of_a_lock_are_revoked(api: Api, monkeypatch: pytest.M
     for session in sessions:
         await api.acquire("x", session, mode="shared")
     with monkeypatch.context() as patch:
-        patch.setitem(limits.REVOKED_GRANTS_MAX, 2, 2)
+        patch.setattr(limits, "REVOKED_GRANTS_MAX", 2)
         assert (await api.post("/v1/locks/x/revoke")).body["code"] == "too_many_grants"
     status = (await api.post("/v1/locks/x/revoke")).body
     assert ([one["session"] for one in status["holders"]], status["ends_within_ms"]) == (

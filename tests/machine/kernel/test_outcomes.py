@@ -23,7 +23,7 @@ from coterie.api.schema.base import (
     Void,
     Withdrawn,
 )
-from coterie.api.sessions import KeepAlive, OpenSession, SessionOpened
+from coterie.api.sessions import OpenSession, SessionOpened
 from coterie.client.rpc.requests import new_key
 from coterie.machine.kernel.entry import Group, LogRequest, Origin, RequestId
 from coterie.machine.kernel.outcomes import RequestMemory, size_of
@@ -211,7 +211,7 @@ class TestKeys:
         drive.ask(AcquireLock(first, "door"), key="done", fingerprint=b"f")
         drive.ask(AcquireLock(second, "door", wait_ms=50), key="parked", fingerprint=b"f")
         for key in ("done", "parked"):
-            again = drive.one(KeepAlive(first), key=key, fingerprint=b"g")
+            again = drive.one(PutJob("mail", b""), key=key, fingerprint=b"g")
             assert again == KeyReused(key)
 
     def test_a_repeat_joins_the_wait_of_the_first(self) -> None:
@@ -359,7 +359,7 @@ class TestKeys:
         acquire = AcquireLock(second, "door", wait_ms=500)
         drive.ask(acquire, key="parked", fingerprint=b"f")
         for key in ("a", "b", "c"):
-            drive.ask(KeepAlive(first), key=key, fingerprint=b"f")
+            drive.ask(PutJob("mail", b""), key=key, fingerprint=b"f")
         assert drive.machine.counts().keys == 2
         assert list(drive.machine.requests.keys) == ["b", "c"]
         assert drive.one(acquire, node="n2", key="parked", fingerprint=b"f") == Queued("door", 1)
@@ -438,9 +438,9 @@ class TestKeys:
         """An entry drops a limited number of keys."""
         monkeypatch.setattr(limits, "KEYS_FORGOTTEN_PER_ENTRY_MAX", 3)
         drive = Drive()
-        (session,) = drive.open(1000, now_ms=0)
+        drive.at(0)
         for number in range(5):
-            drive.ask(KeepAlive(session), key=f"k{number}", fingerprint=b"f")
+            drive.ask(PutJob("mail", b""), key=f"k{number}", fingerprint=b"f")
         drive.at(DAY_MS)
         assert drive.machine.counts().keys == 2
         drive.at(DAY_MS)

@@ -19,7 +19,7 @@ from coterie.api.sessions import (
     SessionsRenewed,
     SessionWait,
 )
-from coterie.api.tickets import ClaimTicket, IssueTicket, RemoveTicket
+from coterie.api.tickets import ClaimTicket, IssueTicket, ReleaseTicket, RemoveTicket
 from tests.machine.drive import Drive
 
 
@@ -203,7 +203,7 @@ def test_a_renewal_reports_changed_grants() -> None:
     drive.ask(ClaimTicket(waiter, "seats"))
     changed(waiter)
     before = revisions[-1]
-    drive.ask(RemoveTicket(provider, "seats", "1a"))
+    drive.ask(RemoveTicket(provider, "seats", "1a"), ReleaseTicket(waiter, "seats", "1a"))
     assert changed(waiter)
     drive.ask(IssueTicket(provider, "seats", "1b", b""))
     changed(provider)

@@ -116,6 +116,7 @@ class TestIssue:
         assert info is not None
         assert (info.issuer, info.data) == (provider, b"old")
         drive.ask(issue(a := drive.open(10_000)[0], "t"), RemoveTicket(a, "lab", "t"))
+        drive.ask(CloseSession(b))
         assert drive.machine.tickets.view("lab", 0) is None
 
     @pytest.mark.parametrize("order", [(1, 2), (2, 1)])
@@ -185,13 +186,14 @@ class TestIssue:
 
 
 class TestRemove:
-    def test_also_ends_the_claim(self) -> None:
-        """Both sessions lose it, and the resource ends with its last ticket."""
+    def test_revokes_the_claim(self) -> None:
+        """The ticket ends with the release of its claim, and the resource with its last ticket."""
         drive, provider, (a, *_) = lab("t")
         drive.ask(claim(a))
         remove = RemoveTicket(provider, "lab", "t")
         assert drive.one(remove) == TicketRemoved("lab", "t", a)
         assert events_of(drive) == [("removed", provider, 6), ("revoked", a, 20)]
+        assert drive.one(release(a, "t", 20)) == TicketReleased("lab", "t")
         assert drive.one(remove) == ResourceNotFound("lab")
         assert drive.machine.tickets.view("lab", 0) is None
         info = drive.machine.sessions.view(a, 0)
@@ -209,15 +211,15 @@ class TestRemove:
 
 
 class TestClaim:
-    def test_grants_the_free_ticket_that_was_issued_first(self) -> None:
-        """A released ticket keeps its place in that order."""
+    def test_grants_the_free_ticket_that_was_claimed_longest_ago(self) -> None:
+        """Unused tickets come first, in order of issue."""
         drive, provider, (a, b, c, _) = lab("z", "y", "x")
         assert drive.ask(claim(a), claim(b)) == [
             claimed("z", a, 20, provider),
             claimed("y", b, 21, provider),
         ]
         drive.ask(release(a, "z", 20))
-        assert drive.one(claim(c)) == claimed("z", c, 22, provider)
+        assert drive.one(claim(c)) == claimed("x", c, 22, provider)
 
     def test_again_returns_the_same_ticket(self) -> None:
         """The one held longest, unless the claim asks for `another`."""

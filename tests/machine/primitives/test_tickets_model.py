@@ -118,7 +118,9 @@ def test_a_ticket_has_only_one_claimant(number: int, seed: int) -> None:
                 assert not (free if waiter.ticket is None else waiter.ticket in free), (
                     "a free ticket is kept"
                 )
-        assert {key: (t.issuer, t.token) for key, t in pictures.items()} == checker.issued
+        orphans = checker.claimed.keys() - checker.issued.keys()
+        issued = {key: (t.issuer, t.token) for key, t in pictures.items() if key not in orphans}
+        assert issued == checker.issued
         assert {
             key: (t.claimant, t.claim_token) for key, t in pictures.items() if t.claimant
         } == checker.claimed
@@ -149,6 +151,8 @@ class EventChecker:
             assert key in self.issued
             assert key not in self.claimed
             self.claimed[key] = whose
+        elif event.what == "revoked" and "reason" in dict(event.more):
+            assert self.claimed[key] == whose  # It stays until the claimant has stopped.
         else:
             assert event.what in {"released", "lost", "revoked", "removed"}
             if self.issued.get(key) == whose:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
+from coterie.api.revocations import Revoked, RevokedGrant
 from coterie.api.schema.base import Command, NotHolder, Outcome, StaleToken
+from coterie.api.sessions import KeepAlive
 from coterie.api.tickets import (
     ClaimTicket,
     ClaimWaiter,
@@ -52,7 +54,7 @@ def resource_view(
 
 @dataclass
 class ModelTicket:
-    """A ticket; `claim` is (session, token, since_ms)."""
+    """A ticket; `claim` is (session, token, since_ms). An orphan has ended, except for its claim."""
 
     resource: str
     name: str
@@ -63,6 +65,8 @@ class ModelTicket:
     is_text: bool
     claim: tuple[str, int, int] | None = None
     previous_issues: list[tuple[str, bytes | None, bool]] = field(default_factory=list)
+    last_claim: int = 0
+    is_orphan: bool = False
 
     @property
     def data_bytes(self) -> int:
@@ -78,6 +82,38 @@ class TicketModel(PrimitiveModel):
     """All tickets in order of first issue, and all waits; `wants` is (ticket, another)."""
 
     tickets: list[ModelTicket] = field(default_factory=list)
+    revocations: dict[int, ModelTicket] = field(default_factory=dict)
+
+    def revoked(self, session: str) -> tuple[RevokedGrant, ...]:
+        """Return the revoked claims that a session has not released, in order of revocation."""
+        return tuple(
+            RevokedGrant("ticket", t.resource, token, "the ticket has ended", t.name, False)
+            for token, t in self.revocations.items()
+            if t.claim is not None and t.claim[:2] == (session, token)
+        )
+
+    def drop(self, ticket: ModelTicket) -> None:
+        """End a ticket. It stays until its claimant has stopped."""
+        if ticket.claim is not None and self.find(ticket.claim[0]):
+            ticket.is_orphan, ticket.previous_issues = True, []
+            self.revocations[ticket.claim[1]] = ticket
+        else:
+            self.tickets.remove(ticket)
+
+    def unclaim(self, ticket: ModelTicket) -> None:
+        """End a claim."""
+        ticket.claim = None
+        if ticket.is_orphan:
+            self.tickets.remove(ticket)
+
+    def answer(self, seq: int, command: Command, freed: list[str]) -> Outcome:
+        if isinstance(command, KeepAlive) and (revoked := self.revoked(command.session)):
+            return Revoked(command.session, revoked)
+        return super().answer(seq, command, freed)
+
+    def by_turn(self, resource: str) -> list[ModelTicket]:
+        """Return the tickets of a resource, those first that were claimed longest ago."""
+        return sorted(self.of(resource), key=lambda t: t.last_claim)
 
     def of(self, resource: str) -> list[ModelTicket]:
         """Return the tickets of a resource."""
@@ -105,6 +141,7 @@ class TicketModel(PrimitiveModel):
             for t in self.of(resource)
             if t.claim is not None and wanted in {None, t.name}
         )
+        in_service = sum(not t.is_orphan for t in self.of(resource))
         oldest = claims[0][1] if claims else None
         return NoTicketFree(
             name=resource,
@@ -116,6 +153,7 @@ class TicketModel(PrimitiveModel):
             holder_token=oldest[1] if oldest else None,
             queue_length=sum(entry.arrival != arrival for entry in self.entries(resource)),
             position=1 + self.ahead(resource, wanted, arrival),
+            matching=in_service if wanted is None and in_service < len(self.of(resource)) else None,
         )
 
     def claimed(self, ticket: ModelTicket) -> TicketClaimed:
@@ -135,6 +173,7 @@ class TicketModel(PrimitiveModel):
     def grant(self, ticket: ModelTicket, session: str) -> TicketClaimed:
         """Grant a ticket to a session."""
         ticket.claim = (session, self.next_token(), self.time_ms)
+        ticket.last_claim = self.token
         return self.claimed(ticket)
 
     def position(self, wait: NaiveWait) -> int:
@@ -145,7 +184,9 @@ class TicketModel(PrimitiveModel):
 
     def holds(self, session: str) -> list[tuple[int, str, str]]:
         held = [
-            (t.token, t.resource, f"issued:{t.name}") for t in self.tickets if t.issuer == session
+            (t.token, t.resource, f"issued:{t.name}")
+            for t in self.tickets
+            if t.issuer == session and not t.is_orphan
         ]
         for ticket in self.tickets:
             if ticket.claim is not None and ticket.claim[0] == session:
@@ -153,7 +194,9 @@ class TicketModel(PrimitiveModel):
         return held
 
     def free(self, session: str) -> list[str]:
-        session_size = [(t.token, "issued", t) for t in self.tickets if t.issuer == session]
+        session_size = [
+            (t.token, "issued", t) for t in self.tickets if t.issuer == session and not t.is_orphan
+        ]
         session_size += [
             (t.claim[1], "claimed", t)
             for t in self.tickets
@@ -167,9 +210,9 @@ class TicketModel(PrimitiveModel):
                 ticket.token, ticket.since_ms = self.next_token(), self.time_ms
                 del ticket.previous_issues[ticket.previous_issues.index(there[-1]) :]
             elif what == "issued":
-                self.tickets.remove(ticket)
+                self.drop(ticket)
             else:
-                ticket.claim = None
+                self.unclaim(ticket)
             names.append(ticket.resource)
         return names
 
@@ -186,7 +229,7 @@ class TicketModel(PrimitiveModel):
 
     def match(self, name: str) -> tuple[ModelTicket, NaiveWait] | None:
         """Return the first free ticket with a waiting claim, and the first such claim."""
-        for ticket in self.of(name):
+        for ticket in self.by_turn(name):
             for entry in self.entries(name):
                 if ticket.claim is None and entry.wants[0] in {None, ticket.name}:
                     return ticket, entry
@@ -202,7 +245,7 @@ class TicketModel(PrimitiveModel):
             return self.claim(seq, session, command)
         ticket = self.ticket(name, command.ticket)
         if isinstance(command, IssueTicket):
-            if command.refresh:
+            if command.refresh and not self.revoked(session):
                 found.ends_ms = self.time_ms + found.ttl_ms
             freed.append(name)
             return self.issue(session, ticket, command)
@@ -212,7 +255,7 @@ class TicketModel(PrimitiveModel):
         if isinstance(command, RemoveTicket):
             if ticket.issuer != session and not command.anybody:
                 return NotIssuer(name, ticket.name, session, ticket.issuer)
-            self.tickets.remove(ticket)
+            self.drop(ticket)
             claimant = None if ticket.claim is None else ticket.claim[0]
             return TicketRemoved(name, ticket.name, claimant)
         label = f"{name}/{ticket.name}"
@@ -221,7 +264,7 @@ class TicketModel(PrimitiveModel):
             return StaleToken(label, command.token or 0, token, "ticket")
         if holder != session:
             return NotHolder(label, session, "ticket")
-        ticket.claim = None
+        self.unclaim(ticket)
         freed.append(name)
         return TicketReleased(name, ticket.name)
 
@@ -234,6 +277,9 @@ class TicketModel(PrimitiveModel):
                 command.name, command.ticket, session, token, self.time_ms, None, False
             )
             self.tickets.append(ticket)
+        elif ticket.is_orphan:
+            ticket.is_orphan, ticket.issuer = False, session
+            ticket.token, ticket.since_ms = self.next_token(), self.time_ms
         elif ticket.issuer != session:
             ticket.previous_issues.append((ticket.issuer, ticket.data, ticket.is_text))
             taken_from, ticket.issuer = ticket.issuer, session
@@ -252,9 +298,10 @@ class TicketModel(PrimitiveModel):
     def claim(self, seq: int, session: str, command: ClaimTicket) -> Outcome:
         """Claim a ticket."""
         name, wanted = command.name, command.ticket
-        fitting = [t for t in self.of(name) if wanted in {None, t.name}]
+        fitting = [t for t in self.by_turn(name) if wanted in {None, t.name}]
         mine = [t for t in fitting if t.claim is not None and t.claim[0] == session]
-        if mine and (wanted is not None or not command.another):
+        mine = [t for t in mine if wanted is not None or not t.is_orphan]
+        if mine and not command.another:
             return self.claimed(min(mine, key=lambda t: (t.claim or ("", 0, 0))[1]))
         for ticket in fitting:
             if ticket.claim is None:

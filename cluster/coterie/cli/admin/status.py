@@ -268,7 +268,7 @@ def is_empty(state: ClusterView) -> bool:
 def can_finish_upgrade(best: ClusterView) -> bool:
     """Return whether all nodes support a higher feature level than the cluster uses."""
     supported = min((node.newest_level or 0 for node in best.nodes), default=0)
-    return best.leader is not None and supported > (best.level or 0)
+    return best.leader is not None and supported > best.level
 
 
 def diverged(best: ClusterView) -> dict[int, list[str]]:
@@ -363,7 +363,7 @@ def _as_table(best: ClusterView | None, verdict: int, reasons: list[str]) -> str
 
 def _summary(best: ClusterView) -> list[str]:
     """Return lines about the voters, the last backup and priorities; none if the node does not know them."""
-    voters, tolerated = len(best.voters), best.failures_tolerated or 0
+    voters, tolerated = len(best.voters), best.failures_tolerated
     if not voters:
         return []
     backup = "none since the nodes started"
