@@ -274,7 +274,7 @@ class TestCommand:
         assert (code, "run coterie init" in err) == (4, True), err
 
     async def test_global_options_before_the_command(self) -> None:
-        """They override the environment; options after the command override them."""
+        """They override the environment, and cannot be given again after the command."""
         async with ProxiedNode() as server:
             server.cluster = view()
             right, wrong = server.endpoint, "127.0.0.1:1"
