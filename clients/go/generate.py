@@ -85,14 +85,18 @@ def struct(name: str, doc: str, fields: list[Field]) -> str:
         run: list[Any] = list(group)
         lines += aligned(run, "\t") if is_field else run
     lines += ["}"] if fields else []
-    if special := [each for each in fields if each.type in ENCODERS and each.tag != "-"]:
-        values = ", ".join("".join(ENCODERS[each.type]) % each.name for each in special)
+    special = [each for each in fields if each.type in ENCODERS and each.tag != "-"]
+    has_unset = any(each.name == "Unset" for each in fields)
+    if special or has_unset:
+        values = "".join(", " + "".join(ENCODERS[each.type]) % each.name for each in special)
+        encoded = [each._replace(type=ENCODERS[each.type][0]) for each in special]
+        marshal = "withNulls(o.Unset, " if has_unset else "json.Marshal("
         lines += [
             "\n// MarshalJSON implements [json.Marshaler].",
             f"func (o {name}) MarshalJSON() ([]byte, error) {{",
-            f"\ttype plain {name}\n\treturn json.Marshal(struct {{\n\t\tplain",
-            *aligned([each._replace(type=ENCODERS[each.type][0]) for each in special], "\t\t"),
-            f"\t}}{{plain(o), {values}}})\n}}",
+            f"\ttype plain {name}\n\treturn {marshal}struct {{\n\t\tplain",
+            *(aligned(encoded, "\t\t") if special else ()),
+            f"\t}}{{plain(o){values}}})\n}}",
         ]
     return "\n".join(lines)
 
@@ -149,7 +153,7 @@ class Generator:
         return "*" * is_pointer + SCALARS[kind]
 
     def _fields(self, schema: Schema, *, is_input: bool) -> list[Field]:
-        return [
+        fields = [
             Field(
                 exported(name),
                 self._type(member, is_input=is_input),
@@ -158,6 +162,18 @@ class Generator:
             )
             for name, member in schema.get("properties", {}).items()
         ]
+        # A setting that stays as it is if it is left out has no default in the document.
+        settings = [
+            f'"{name}"'
+            for name, member in schema.get("properties", {}).items()
+            if name not in schema.get("required", ())
+            and "default" not in member
+            and {"type": "null"} in member.get("anyOf", ())
+        ]
+        if is_input and settings:
+            doc = f"settings to remove, or to give their defaults: {', '.join(settings)}"
+            fields.append(Field("Unset", "[]string", "-", doc))
+        return fields
 
     def _operation(self, method: str, path: str, operation: Schema) -> Iterator[str]:
         name = exported(operation["operationId"])

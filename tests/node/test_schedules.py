@@ -15,8 +15,8 @@ from coterie.node.schedules import (
     ALIASES,
     MISSED_COUNTED_MAX,
     NextSlot,
+    _own_window_ms,
     answer,
-    default_catchup_ms,
     following,
     jitter,
     parse_cron,
@@ -112,7 +112,10 @@ class TestCatchup:
         self, schedule: Schedule, window_ms: int
     ) -> None:
         """At least for a minute, and at most for a day."""
-        assert default_catchup_ms(schedule) == window_ms
+        schedule = schedule._replace(catchup_ms=0)
+        first_ms = following(schedule, 0, 0).slot_ms
+        assert first_ms is not None
+        assert (schedule.window_ms or _own_window_ms(schedule, first_ms)) == window_ms
 
 
 class TestCron:

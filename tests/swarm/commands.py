@@ -195,6 +195,8 @@ class RandomCommands:
             usual = [info.ge, info.le]
         elif isinstance(existing, int) and rng.random() < 0.9:
             usual = [existing]
+        elif name == "kept":
+            usual = [rng.getrandbits(32)]
         elif name in DATES:
             usual = [self._machine.core.wall_ms + ms for ms in (-1_000, 0, 500, 3_000)]
         elif name == "ttl_ms":

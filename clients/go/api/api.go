@@ -5,6 +5,10 @@
 //
 // An optional field with its zero value is not sent, so the cluster uses its default. A field of
 // the type any takes a string, a []byte, or a value that encoding/json can encode.
+//
+// A setting of an existing object stays as it is if it is not sent. To remove it, name it in Unset:
+//
+//	api.SetTube{Tube: "mail", Unset: []string{"rate"}}
 package api
 
 import (
@@ -108,6 +112,25 @@ func (p Payload) MarshalJSON() ([]byte, error) { return json.RawMessage(p).Marsh
 // UnmarshalJSON implements [json.Unmarshaler].
 func (p *Payload) UnmarshalJSON(data []byte) error {
 	return (*json.RawMessage)(p).UnmarshalJSON(data)
+}
+
+// withNulls encodes a struct, and adds null for each of these members.
+func withNulls(names []string, value any) ([]byte, error) {
+	body, err := json.Marshal(value)
+	if err != nil || len(names) == 0 {
+		return body, err
+	}
+	var members map[string]json.RawMessage
+	if err := json.Unmarshal(body, &members); err != nil {
+		return nil, err
+	}
+	for _, name := range names {
+		if members[name] != nil {
+			return nil, fmt.Errorf("%s has a value, and is also in Unset", name)
+		}
+		members[name] = nil
+	}
+	return json.Marshal(members)
 }
 
 // payload encodes bytes so that readers can tell them from text.

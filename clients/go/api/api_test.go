@@ -20,6 +20,7 @@ func TestRequests(t *testing.T) {
 		{untyped(ListLocks{Prefix: "a&b", Limit: 5}), "/v1/locks?limit=5&prefix=a%26b", "null"},
 		{untyped(DeleteJob{Job: 1 << 52}), "/v1/jobs/4503599627370496/delete", "{}"},
 		{untyped(AwaitTurn{Fifo: "f", Ticket: "t", Wait: time.Nanosecond}), "/v1/fifos/f/tickets/t/wait", `{"wait":"1ms"}`},
+		{untyped(SetTube{Tube: "t", Keep: time.Second, Unset: []string{"rate"}}), "/v1/tubes/t", `{"keep":"1000ms","rate":null}`},
 		{untyped(PauseTube{Tube: "t"}), "/v1/tubes/t/pause", `{"for":"0ms"}`},
 		{untyped(PutJob{Tube: "t", Body: []byte{255}}), "/v1/tubes/t/jobs", `{"body":{"base64":"/w=="}}`},
 		{untyped(PutJob{Tube: "t", Body: []byte(nil)}), "/v1/tubes/t/jobs", `{"body":{"base64":""}}`},

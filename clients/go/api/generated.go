@@ -578,6 +578,9 @@ func (o ListSemaphores) Request() (Request, *SemaphorePage) {
 
 // IssueTicket is the operation POST /v1/resources/{name}/tickets. Issue a ticket, or change its data;
 // a claim on it is kept.
+//
+// If its issuer stays the same, `data` and `labels` stay as they are if they are left out; null
+// removes them.
 type IssueTicket struct {
 	Name string `json:"-"`
 	// optional; see [Request]
@@ -590,12 +593,14 @@ type IssueTicket struct {
 	Data any `json:"data,omitzero"`
 	// claims can select tickets by them
 	Labels map[string]string `json:"labels,omitzero"`
+	// settings to remove, or to give their defaults: "data", "labels"
+	Unset []string `json:"-"`
 }
 
 // MarshalJSON implements [json.Marshaler].
 func (o IssueTicket) MarshalJSON() ([]byte, error) {
 	type plain IssueTicket
-	return json.Marshal(struct {
+	return withNulls(o.Unset, struct {
 		plain
 		Data payload `json:"data,omitzero"`
 	}{plain(o), payload{o.Data}})
@@ -1006,30 +1011,34 @@ func (o GetFifoTicket) Request() (Request, *FifoTicketView) {
 // right before an admission is active for one interval less than others.
 //
 // Visitors who join before `opens_at` get a random order at that time. A later `opens_at` closes an
-// open room again, and its places expire. `opens_at` and `paused` stay as they are if they are left
-// out.
+// open room again, and its places expire.
+//
+// A new room requires `window_size` and `window_interval`. A setting that is left out stays as it is;
+// null gives it its default.
 type SetRoom struct {
 	Room string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// number of visitors admitted at a time
-	WindowSize int64 `json:"window_size"`
+	WindowSize int64 `json:"window_size,omitzero"`
 	// time between admissions
-	WindowInterval time.Duration `json:"window_interval"`
-	// number of admitted groups that are active at the same time
-	ActiveWindows int64 `json:"active_windows"`
+	WindowInterval time.Duration `json:"window_interval,omitzero"`
+	// number of admitted groups that are active at the same time; default: 2
+	ActiveWindows *int64 `json:"active_windows,omitzero"`
 	// a time with its zone, as in "2026-03-01T08:00:00Z"
 	OpensAt time.Time `json:"opens_at,omitzero"`
 	// visitors can join, but none is admitted
 	Paused *bool `json:"paused,omitzero"`
+	// settings to remove, or to give their defaults: "active_windows", "opens_at", "paused"
+	Unset []string `json:"-"`
 }
 
 // MarshalJSON implements [json.Marshaler].
 func (o SetRoom) MarshalJSON() ([]byte, error) {
 	type plain SetRoom
-	return json.Marshal(struct {
+	return withNulls(o.Unset, struct {
 		plain
-		WindowInterval duration `json:"window_interval"`
+		WindowInterval duration `json:"window_interval,omitzero"`
 	}{plain(o), duration(o.WindowInterval)})
 }
 
@@ -1486,8 +1495,9 @@ func (o RetryJobs) Request() (Request, *JobsRetried) {
 	return Request{Method: "POST", Path: "/v1/tubes/" + escape(o.Tube) + "/retry", IdempotencyKey: o.IdempotencyKey, Body: o}, new(JobsRetried)
 }
 
-// SetTube is the operation PUT /v1/tubes/{tube}. Replace the settings of a tube; those that are left
-// out are removed.
+// SetTube is the operation PUT /v1/tubes/{tube}. Change settings of a tube.
+//
+// A setting that is left out stays as it is; null gives it its default.
 type SetTube struct {
 	Tube string `json:"-"`
 	// optional; see [Request]
@@ -1497,12 +1507,14 @@ type SetTube struct {
 	Rate       *RateRule `json:"rate,omitzero"`
 	// how long new jobs stay after they are done or cancelled; default: 0s
 	Keep time.Duration `json:"keep,omitzero"`
+	// settings to remove, or to give their defaults: "group_limit", "rate", "keep"
+	Unset []string `json:"-"`
 }
 
 // MarshalJSON implements [json.Marshaler].
 func (o SetTube) MarshalJSON() ([]byte, error) {
 	type plain SetTube
-	return json.Marshal(struct {
+	return withNulls(o.Unset, struct {
 		plain
 		Keep duration `json:"keep,omitzero"`
 	}{plain(o), duration(o.Keep)})
@@ -1569,18 +1581,29 @@ func (o ListTubes) Request() (Request, *TubePage) {
 // PutTasks is the operation PUT /v1/pools/{pool}/tasks. Put tasks into a pool: add new ones, update
 // existing ones.
 //
-// `cap` and `give_back` are settings of the pool. The default is to leave them as they are.
+// `cap` and `give_back` are settings of the pool. A setting that is left out stays as it is; null
+// gives it its default.
 type PutTasks struct {
 	Pool string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string      `json:"-"`
-	Tasks          []TaskToPut `json:"tasks"`
-	// remove all other tasks of the pool
+	Tasks          []TaskToPut `json:"tasks,omitzero"`
+	// remove all other tasks of the pool, and all other settings of these
 	Replace bool `json:"replace,omitzero"`
 	// maximum number of tasks per session; 0: only its share
 	Cap *int64 `json:"cap,omitzero"`
 	// take tasks away from sessions that are over their share
 	GiveBack *bool `json:"give_back,omitzero"`
+	// settings to remove, or to give their defaults: "cap", "give_back"
+	Unset []string `json:"-"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o PutTasks) MarshalJSON() ([]byte, error) {
+	type plain PutTasks
+	return withNulls(o.Unset, struct {
+		plain
+	}{plain(o)})
 }
 
 // Request implements [Operation].
@@ -1855,20 +1878,32 @@ func (o ListPools) Request() (Request, *PoolPage) {
 	return Request{Method: "GET", Path: withQuery("/v1/pools", param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(PoolPage)
 }
 
-// SetRole is the operation PUT /v1/roles/{role}. Set the rights of a role. Tokens with this role have
-// them immediately.
+// SetRole is the operation PUT /v1/roles/{role}. Set the rights or limits of a role. Tokens with this
+// role have them immediately.
+//
+// A new role requires `rights`. A setting that is left out stays as it is; null gives it its default.
 type SetRole struct {
 	Role string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// such as "use locks/orders" for all locks whose names begin with orders, or "read *"
-	Rights []string `json:"rights"`
+	Rights []string `json:"rights,omitzero"`
 	// requests per second that each principal with this role may send to each node, without keepalives and
 	// releases; default: no limit
 	Rate *int64 `json:"rate,omitzero"`
 	// bytes that the jobs and other objects of each principal with this role may use; default: its fair
 	// share
 	MemoryLimit *int64 `json:"memory_limit,omitzero"`
+	// settings to remove, or to give their defaults: "rate", "memory_limit"
+	Unset []string `json:"-"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o SetRole) MarshalJSON() ([]byte, error) {
+	type plain SetRole
+	return withNulls(o.Unset, struct {
+		plain
+	}{plain(o)})
 }
 
 // Request implements [Operation].
@@ -3265,16 +3300,18 @@ type Rate struct {
 // `per`, by all workers together.
 type RateRule struct {
 	Limit int64 `json:"limit"`
-	// length of the period
-	Per time.Duration `json:"per"`
+	// length of the period; default: 1s
+	Per time.Duration `json:"per,omitzero"`
+	// settings to remove, or to give their defaults: "per"
+	Unset []string `json:"-"`
 }
 
 // MarshalJSON implements [json.Marshaler].
 func (o RateRule) MarshalJSON() ([]byte, error) {
 	type plain RateRule
-	return json.Marshal(struct {
+	return withNulls(o.Unset, struct {
 		plain
-		Per duration `json:"per"`
+		Per duration `json:"per,omitzero"`
 	}{plain(o), duration(o.Per)})
 }
 
@@ -3799,7 +3836,7 @@ type TaskJob struct {
 	// 1..200 bytes of UTF-8 without control characters
 	Tube string `json:"tube"`
 	// smaller numbers are served first
-	Priority int64 `json:"priority,omitzero"`
+	Priority *int64 `json:"priority,omitzero"`
 	// how long a reservation lasts; default: 60s
 	TTR time.Duration `json:"ttr,omitzero"`
 	// 1..200 bytes of UTF-8 without control characters
@@ -3809,12 +3846,15 @@ type TaskJob struct {
 	// how long the job stays after it is done or cancelled; default: as its tube
 	Keep       time.Duration   `json:"keep,omitzero"`
 	DeadLetter *DeadLetterRule `json:"dead_letter,omitzero"`
+	// settings to remove, or to give their defaults: "priority", "ttr", "key", "group", "keep",
+	// "dead_letter"
+	Unset []string `json:"-"`
 }
 
 // MarshalJSON implements [json.Marshaler].
 func (o TaskJob) MarshalJSON() ([]byte, error) {
 	type plain TaskJob
-	return json.Marshal(struct {
+	return withNulls(o.Unset, struct {
 		plain
 		TTR  duration `json:"ttr,omitzero"`
 		Keep duration `json:"keep,omitzero"`
@@ -3855,8 +3895,8 @@ type TaskRemoved struct {
 //
 // The slots of an interval are multiples since 1970, or counted from `start`. Cron has five fields, or
 // six with seconds first, and may start with `CRON_TZ=Europe/Berlin`. `overlap`: if a run is still in
-// progress, the next one is skipped, waits for its end (at most one does), or runs at the same time.
-// `jitter`: each run starts up to this much later.
+// progress, the next one is skipped (the default), waits for its end (at most one does), or runs at
+// the same time. `jitter`: each run starts up to this much later.
 //
 // A run that would start later than `catchup_window` after its slot, because of an outage, is missed.
 // The default is the time to the next slot, at least a minute and at most a day.
@@ -3873,12 +3913,15 @@ type TaskSchedule struct {
 	// "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds
 	Jitter time.Duration `json:"jitter,omitzero"`
 	Paused *bool         `json:"paused,omitzero"`
+	// settings to remove, or to give their defaults: "every", "start", "cron", "timezone", "overlap",
+	// "catchup_window", "jitter", "paused"
+	Unset []string `json:"-"`
 }
 
 // MarshalJSON implements [json.Marshaler].
 func (o TaskSchedule) MarshalJSON() ([]byte, error) {
 	type plain TaskSchedule
-	return json.Marshal(struct {
+	return withNulls(o.Unset, struct {
 		plain
 		Every         duration `json:"every,omitzero"`
 		CatchupWindow duration `json:"catchup_window,omitzero"`
@@ -3891,20 +3934,25 @@ func (o TaskSchedule) MarshalJSON() ([]byte, error) {
 // A schedule can also be a text: an interval or a cron expression. After `max_failures` failed
 // attempts, the task is given up until it is run manually, put again, or its next slot is due; 0: no
 // limit.
+//
+// A setting that is left out stays as it is; null gives it its default. This also holds inside
+// `schedule` and `job`. `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`.
 type TaskToPut struct {
 	// 1..200 bytes of UTF-8 without control characters
 	ID string `json:"id"`
 	// as a payload, or null
 	Data        any           `json:"data,omitzero"`
 	Schedule    *TaskSchedule `json:"schedule,omitzero"`
-	MaxFailures int64         `json:"max_failures,omitzero"`
+	MaxFailures *int64        `json:"max_failures,omitzero"`
 	Job         *TaskJob      `json:"job,omitzero"`
+	// settings to remove, or to give their defaults: "data", "schedule", "max_failures", "job"
+	Unset []string `json:"-"`
 }
 
 // MarshalJSON implements [json.Marshaler].
 func (o TaskToPut) MarshalJSON() ([]byte, error) {
 	type plain TaskToPut
-	return json.Marshal(struct {
+	return withNulls(o.Unset, struct {
 		plain
 		Data payload `json:"data,omitzero"`
 	}{plain(o), payload{o.Data}})

@@ -755,14 +755,14 @@ export type SemaphorePage = {
   semaphores: Array<SemaphoreView>;
   next?: string | null;
 };
-/** Issue a ticket, change its data and labels, or take it over from the session that issued it. */
+/** Issue a ticket, change its data and labels, or take it over from the session that issued it. If its issuer stays the same, `data` and `labels` stay as they are if they are left out; null removes them. */
 export type Issue = {
   /** 1..200 bytes of UTF-8 without control characters */
   ticket: string;
   /** the ticket ends with it; default: it is permanent */
   session?: string | null;
   /** data for the client that claims the ticket */
-  data?: unknown;
+  data?: unknown | null;
   /** claims can select tickets by them */
   labels?: Record<string, string> | null;
 };
@@ -1051,14 +1051,14 @@ export type FifoSummary = {
   /** milliseconds */
   destroyed_in_ms: number | null;
 };
-/** Create a waiting room (201), or change its settings (200). While visitors wait, it admits `window_size` of them every `window_interval`. They stay active until `active_windows` further groups were admitted, but at least 15 seconds. With 1, a visitor who joins right before an admission is active for one interval less than others. Visitors who join before `opens_at` get a random order at that time. A later `opens_at` closes an open room again, and its places expire. `opens_at` and `paused` stay as they are if they are left out. */
+/** Create a waiting room (201), or change its settings (200). While visitors wait, it admits `window_size` of them every `window_interval`. They stay active until `active_windows` further groups were admitted, but at least 15 seconds. With 1, a visitor who joins right before an admission is active for one interval less than others. Visitors who join before `opens_at` get a random order at that time. A later `opens_at` closes an open room again, and its places expire. A new room requires `window_size` and `window_interval`. A setting that is left out stays as it is; null gives it its default. */
 export type SetRoomBody = {
   /** number of visitors admitted at a time */
-  window_size: number;
+  window_size?: number;
   /** time between admissions */
-  window_interval: string;
-  /** number of admitted groups that are active at the same time */
-  active_windows: number;
+  window_interval?: string;
+  /** number of admitted groups that are active at the same time; default: 2 */
+  active_windows?: number | null;
   /** a time with its zone, as in "2026-03-01T08:00:00Z" */
   opens_at?: string | null;
   /** visitors can join, but none is admitted */
@@ -1420,19 +1420,19 @@ export type JobsRetried = {
   retried: number;
   left: number;
 };
-/** All settings of the tube. A tube exists while it has settings; `{}` removes them. */
+/** Change settings of a tube. A tube exists while it has settings. A setting that is left out stays as it is; null gives it its default. */
 export type SetTubeBody = {
   /** maximum number of reserved jobs per group; with 1, each group runs in order */
   group_limit?: number | null;
   rate?: RateRule | null;
   /** how long new jobs stay after they are done or cancelled; default: 0s */
-  keep?: string;
+  keep?: string | null;
 };
 /** At most `limit` jobs are reserved in any period of the length `per`, by all workers together. */
 export type RateRule = {
   limit: number;
-  /** length of the period */
-  per: string;
+  /** length of the period; default: 1s */
+  per?: string | null;
 };
 /** The tube has these settings. */
 export type TubeSet = {
@@ -1509,28 +1509,28 @@ export type JobTotals = {
   put: number;
   timeouts: number;
 };
-/** Add or update tasks. `cap` and `give_back` are settings of the pool. The default is to leave them as they are. */
+/** Add or update tasks. `cap` and `give_back` are settings of the pool. A setting that is left out stays as it is; null gives it its default. */
 export type PutTasksBody = {
-  tasks: Array<TaskToPut>;
-  /** remove all other tasks of the pool */
+  tasks?: Array<TaskToPut>;
+  /** remove all other tasks of the pool, and all other settings of these */
   replace?: boolean;
   /** maximum number of tasks per session; 0: only its share */
   cap?: number | null;
   /** take tasks away from sessions that are over their share */
   give_back?: boolean | null;
 };
-/** A task to add or update. Without a `schedule`, it runs once. A schedule can also be a text: an interval or a cron expression. After `max_failures` failed attempts, the task is given up until it is run manually, put again, or its next slot is due; 0: no limit. */
+/** A task to add or update. Without a `schedule`, it runs once. A schedule can also be a text: an interval or a cron expression. After `max_failures` failed attempts, the task is given up until it is run manually, put again, or its next slot is due; 0: no limit. A setting that is left out stays as it is; null gives it its default. This also holds inside `schedule` and `job`. `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`. */
 export type TaskToPut = {
   /** 1..200 bytes of UTF-8 without control characters */
   id: string;
   /** as a payload, or null */
-  data?: unknown;
+  data?: unknown | null;
   /** "30s" or "@every 30s" for an interval, else a cron expression in UTC: "0 6 * * MON", "@daily" */
   schedule?: string | TaskSchedule | null;
-  max_failures?: number;
+  max_failures?: number | null;
   job?: TaskJob | null;
 };
-/** When a task runs: at an interval (`every`), or by `cron` in a `timezone`. The slots of an interval are multiples since 1970, or counted from `start`. Cron has five fields, or six with seconds first, and may start with `CRON_TZ=Europe/Berlin`. `overlap`: if a run is still in progress, the next one is skipped, waits for its end (at most one does), or runs at the same time. `jitter`: each run starts up to this much later. A run that would start later than `catchup_window` after its slot, because of an outage, is missed. The default is the time to the next slot, at least a minute and at most a day. */
+/** When a task runs: at an interval (`every`), or by `cron` in a `timezone`. The slots of an interval are multiples since 1970, or counted from `start`. Cron has five fields, or six with seconds first, and may start with `CRON_TZ=Europe/Berlin`. `overlap`: if a run is still in progress, the next one is skipped (the default), waits for its end (at most one does), or runs at the same time. `jitter`: each run starts up to this much later. A run that would start later than `catchup_window` after its slot, because of an outage, is missed. The default is the time to the next slot, at least a minute and at most a day. */
 export type TaskSchedule = {
   /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
   every?: string | null;
@@ -1538,11 +1538,11 @@ export type TaskSchedule = {
   start?: string | null;
   cron?: string | null;
   timezone?: string | null;
-  overlap?: "allow" | "buffer" | "skip";
+  overlap?: "allow" | "buffer" | "skip" | null;
   /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
   catchup_window?: string | null;
   /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
-  jitter?: string;
+  jitter?: string | null;
   paused?: boolean | null;
 };
 /** Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply. The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while the previous job exists. A slot is also skipped if a limit refuses its job. */
@@ -1550,9 +1550,9 @@ export type TaskJob = {
   /** 1..200 bytes of UTF-8 without control characters */
   tube: string;
   /** smaller numbers are served first */
-  priority?: number;
+  priority?: number | null;
   /** how long a reservation lasts; default: 60s */
-  ttr?: string;
+  ttr?: string | null;
   /** 1..200 bytes of UTF-8 without control characters */
   key?: string | null;
   /** such as a tenant or an account; the groups of a tube take turns */
@@ -1814,10 +1814,10 @@ export type PoolSummary = {
   share: number;
   session_count: number;
 };
-/** Set the rights of a role. Tokens with this role have them immediately. */
-export type SetRole = {
+/** Create a role, or change its rights or limits. A new role requires `rights`. A setting that is left out stays as it is; null gives it its default. */
+export type SetRoleBody = {
   /** such as "use locks/orders" for all locks whose names begin with orders, or "read *" */
-  rights: Array<string>;
+  rights?: Array<string>;
   /** requests per second that each principal with this role may send to each node, without keepalives and releases; default: no limit */
   rate?: number | null;
   /** bytes that the jobs and other objects of each principal with this role may use; default: its fair share */
@@ -2265,7 +2265,7 @@ export type IssueTicketCommand = {
   /** the ticket ends with it; default: it is permanent */
   session?: string | null;
   /** data for the client that claims the ticket */
-  data?: unknown;
+  data?: unknown | null;
   /** claims can select tickets by them */
   labels?: Record<string, string> | null;
 };
@@ -2393,11 +2393,11 @@ export type SetRoomCommand = {
   call: "setRoom";
   room: string;
   /** number of visitors admitted at a time */
-  window_size: number;
+  window_size?: number;
   /** time between admissions */
-  window_interval: string;
-  /** number of admitted groups that are active at the same time */
-  active_windows: number;
+  window_interval?: string;
+  /** number of admitted groups that are active at the same time; default: 2 */
+  active_windows?: number | null;
   /** a time with its zone, as in "2026-03-01T08:00:00Z" */
   opens_at?: string | null;
   /** visitors can join, but none is admitted */
@@ -2551,7 +2551,7 @@ export type RetryJobsCommand = {
   /** only the job with this id, if it is among them */
   only?: number | null;
 };
-/** Replace the settings of a tube; those that are left out are removed. */
+/** Change settings of a tube. */
 export type SetTubeCommand = {
   call: "setTube";
   tube: string;
@@ -2559,7 +2559,7 @@ export type SetTubeCommand = {
   group_limit?: number | null;
   rate?: RateRule | null;
   /** how long new jobs stay after they are done or cancelled; default: 0s */
-  keep?: string;
+  keep?: string | null;
 };
 /** Pause a tube for a time; 0 ends the pause. */
 export type PauseTubeCommand = {
@@ -2572,8 +2572,8 @@ export type PauseTubeCommand = {
 export type PutTasksCommand = {
   call: "putTasks";
   pool: string;
-  tasks: Array<TaskToPut>;
-  /** remove all other tasks of the pool */
+  tasks?: Array<TaskToPut>;
+  /** remove all other tasks of the pool, and all other settings of these */
   replace?: boolean;
   /** maximum number of tasks per session; 0: only its share */
   cap?: number | null;
@@ -2663,12 +2663,12 @@ export type RunTaskCommand = {
   pool: string;
   task: string;
 };
-/** Set the rights of a role. Tokens with this role have them immediately. */
+/** Set the rights or limits of a role. Tokens with this role have them immediately. */
 export type SetRoleCommand = {
   call: "setRole";
   role: string;
   /** such as "use locks/orders" for all locks whose names begin with orders, or "read *" */
-  rights: Array<string>;
+  rights?: Array<string>;
   /** requests per second that each principal with this role may send to each node, without keepalives and releases; default: no limit */
   rate?: number | null;
   /** bytes that the jobs and other objects of each principal with this role may use; default: its fair share */
@@ -3791,7 +3791,7 @@ export interface Operations {
     } & RetryJobs;
     response: JobsRetried;
   };
-  /** Replace the settings of a tube; those that are left out are removed. */
+  /** Change settings of a tube. */
   setTube: {
     call: "PUT /v1/tubes/{tube}";
     request: {
@@ -3998,13 +3998,13 @@ export interface Operations {
     };
     response: PoolPage;
   };
-  /** Set the rights of a role. Tokens with this role have them immediately. */
+  /** Set the rights or limits of a role. Tokens with this role have them immediately. */
   setRole: {
     call: "PUT /v1/roles/{role}";
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
       role: string;
-    } & SetRole;
+    } & SetRoleBody;
     response: RoleSet;
   };
   /** Delete a role. Tokens with this role lose its rights. */

@@ -74,7 +74,7 @@ export interface TaskDefinition {
   /** A JSON value or bytes. */
   data?: unknown;
   /** An interval such as `"30s"`, or a cron expression in UTC. Without a schedule, the task runs once. */
-  schedule?: string | TaskSchedule;
+  schedule?: string | TaskSchedule | null;
 }
 
 /**
@@ -182,7 +182,7 @@ export class Client implements AsyncDisposable {
     );
   }
 
-  /** Add tasks to a pool, or update them. */
+  /** Add tasks to a pool, or change them: a member that is left out stays as it is, and `null` removes it. */
   async putTasks(
     pool: string,
     tasks: readonly TaskDefinition[],

@@ -20,18 +20,27 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
-from coterie.api.schema.base import WORK_UNKNOWN, Command, NotFound, Outcome, QueueFull, Verb
-from coterie.api.schema.fields import Name, WallMs
+from coterie.api.schema.base import (
+    WORK_UNKNOWN,
+    Command,
+    NotFound,
+    Outcome,
+    QueueFull,
+    Verb,
+)
+from coterie.api.schema.fields import Count, Name, WallMs
 from coterie.api.schema.operations import (
     AFTER,
     LIMIT,
     PREFIX,
+    Body,
     Nothing,
     Query,
     parse_switch,
     read,
     write,
 )
+from coterie.api.schema.settings import KEEP, Settings
 
 ROLES_MAX = 10_000
 TOKENS_MAX = 100_000
@@ -59,40 +68,51 @@ Rights = Annotated[
 RoleNames = Annotated[tuple[Name, ...], Meta(max_length=100, description="names of existing roles")]
 
 
+RoleRate = Annotated[
+    int,
+    Meta(
+        ge=1,
+        le=1_000_000_000,
+        description="requests per second that each principal with this role may send to each "
+        "node, without keepalives and releases; default: no limit",
+    ),
+]
+MemoryLimit = Annotated[
+    int,
+    Meta(
+        ge=1,
+        le=2**48,
+        description="bytes that the jobs and other objects of each principal with this role may "
+        "use; default: its fair share",
+    ),
+]
+
+
+class SetRoleBody(Body, frozen=True):
+    """Create a role, or change its rights or limits.
+
+    A new role requires `rights`. A setting that is left out stays as it is; null gives it its default.
+    """
+
+    rights: Rights = KEEP
+    rate: RoleRate | None = KEEP
+    memory_limit: MemoryLimit | None = KEEP
+
+
 class SetRole(Command, frozen=True, tag=170):
-    """Set the rights of a role. Tokens with this role have them immediately."""
+    """Set the rights or limits of a role. Tokens with this role have them immediately."""
 
     verb: ClassVar[Verb] = "admin"
+    settings: ClassVar[Settings] = Settings("rights", "rate", "memory_limit")
 
     role: Name
-    rights: Rights
-    rate: (
-        Annotated[
-            int,
-            Meta(
-                ge=1,
-                le=1_000_000_000,
-                description="requests per second that each principal with this role may send to each "
-                "node, without keepalives and releases; default: no limit",
-            ),
-        ]
-        | None
-    ) = None
-    memory_limit: (
-        Annotated[
-            int,
-            Meta(
-                ge=1,
-                le=2**48,
-                description="bytes that the jobs and other objects of each principal with this role may "
-                "use; default: its fair share",
-            ),
-        ]
-        | None
-    ) = None
+    rights: Rights | None
+    rate: RoleRate | None = None
+    memory_limit: MemoryLimit | None = None
+    kept: Count = 0
 
     def texts_inside(self) -> Iterable[str]:
-        return self.rights
+        return self.rights or ()
 
 
 class DeleteRole(Command, frozen=True, tag=171):
@@ -281,7 +301,7 @@ REVOKE_SESSIONS = Query(
 )
 
 OPERATIONS = (
-    write("PUT /v1/roles/{role}", SetRole, RoleSet, QueueFull),
+    write("PUT /v1/roles/{role}", SetRole, RoleSet, QueueFull, body=SetRoleBody),
     write("DELETE /v1/roles/{role}", DeleteRole, RoleDeleted, RoleNotFound),
     read(
         "GET /v1/roles", RolePage, query=(PREFIX, AFTER, LIMIT), summary="List the roles by name."

@@ -55,6 +55,7 @@ from coterie.api.schema.operations import (
     read,
     write,
 )
+from coterie.api.schema.settings import KEEP, Settings
 
 HTTP_BODY_BYTES_MAX: Final = 64 * 1024
 """Size of a job's body in the HTTP API."""
@@ -362,14 +363,16 @@ class PurgeTube(Command, frozen=True, tag=94):
 
 
 class SetTube(Command, frozen=True, tag=95):
-    """Replace the settings of a tube; those that are left out are removed."""
+    """Change settings of a tube."""
 
     verb: ClassVar[Verb] = "admin"
+    settings: ClassVar[Settings] = Settings("group_limit", "rate", "rate.per_ms", "keep_ms")
 
     tube: Name
     group_limit: GroupLimit | None = None
     rate: Rate | None = None
     keep_ms: JobLengthMs = 0
+    kept: Count = 0
 
 
 class RetryJobs(Command, frozen=True, tag=96):
@@ -440,17 +443,23 @@ class RateRule(Body, frozen=True):
     """At most `limit` jobs are reserved in any period of the length `per`, by all workers together."""
 
     limit: RateLimit
-    per: Annotated[Any, length_of("length of the period")]
+    per: Annotated[Any, length_of("length of the period; default: 1s")] | None = KEEP
 
 
 class SetTubeBody(Body, frozen=True):
-    """All settings of the tube. A tube exists while it has settings; `{}` removes them."""
+    """Change settings of a tube. A tube exists while it has settings.
 
-    group_limit: GroupLimit | None = None
-    rate: RateRule | None = None
-    keep: Annotated[
-        Any, length_of("how long new jobs stay after they are done or cancelled; default: 0s")
-    ] = "0s"
+    A setting that is left out stays as it is; null gives it its default.
+    """
+
+    group_limit: GroupLimit | None = KEEP
+    rate: RateRule | None = KEEP
+    keep: (
+        Annotated[
+            Any, length_of("how long new jobs stay after they are done or cancelled; default: 0s")
+        ]
+        | None
+    ) = KEEP
 
 
 class DeleteJobBody(Body, frozen=True):

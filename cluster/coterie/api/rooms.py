@@ -22,6 +22,7 @@ from coterie.api.schema.base import (
 )
 from coterie.api.schema.fields import Count, LengthMs, Ms, Name, Token, WallMs, WallTime, length_of
 from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, Body, read, write
+from coterie.api.schema.settings import KEEP, Settings
 
 WindowSize = Annotated[
     int,
@@ -33,7 +34,7 @@ ActiveWindows = Annotated[
     Meta(
         ge=1,
         le=limits.ACTIVE_WINDOWS_MAX,
-        description="number of admitted groups that are active at the same time",
+        description="number of admitted groups that are active at the same time; default: 2",
     ),
 ]
 PlaceStatus = Literal["waiting", "active", "expired"]
@@ -51,15 +52,18 @@ class SetRoomBody(Body, frozen=True):
     who joins right before an admission is active for one interval less than others.
 
     Visitors who join before `opens_at` get a random order at that time. A later `opens_at` closes an open
-    room again, and its places expire. `opens_at` and `paused` stay as they are if they are left out.
+    room again, and its places expire.
+
+    A new room requires `window_size` and `window_interval`.
+    A setting that is left out stays as it is; null gives it its default.
     """
 
-    window_size: WindowSize
-    window_interval: Annotated[Any, length_of("time between admissions")]
-    active_windows: ActiveWindows
-    opens_at: WallTime | None = None
+    window_size: WindowSize = KEEP
+    window_interval: Annotated[Any, length_of("time between admissions")] = KEEP
+    active_windows: ActiveWindows | None = KEEP
+    opens_at: WallTime | None = KEEP
     paused: Annotated[bool, Meta(description="visitors can join, but none is admitted")] | None = (
-        None
+        KEEP
     )
 
 
@@ -75,10 +79,11 @@ class SetRoom(Command, frozen=True, tag=70):
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     verb: ClassVar[Verb] = "admin"
     internal: ClassVar[tuple[str, ...]] = ("check_every_ms", "only_new", "seed")
+    settings: ClassVar[Settings] = Settings("window_size", "window_interval_ms", "active_windows")
 
     room: Name
-    window_size: WindowSize
-    window_interval_ms: WindowIntervalMs
+    window_size: WindowSize | None
+    window_interval_ms: WindowIntervalMs | None
     active_windows: ActiveWindows
     # For clients of session-queue; see `machine/primitives/rooms/room.py`. `only_new`: do not change a room.
     check_every_ms: LengthMs = 0
@@ -86,6 +91,7 @@ class SetRoom(Command, frozen=True, tag=70):
     opens_at_ms: WallMs | None = None
     paused: bool | None = None
     seed: Count | None = None
+    kept: Count = 0
 
 
 class DeleteRoom(Command, frozen=True, tag=71):
@@ -288,7 +294,15 @@ class RoomPage(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 OPERATIONS = (
-    write("PUT /v1/rooms/{room}", SetRoom, RoomSet, QueueFull, RoomInUse, body=SetRoomBody),
+    write(
+        "PUT /v1/rooms/{room}",
+        SetRoom,
+        RoomSet,
+        QueueFull,
+        RoomNotFound,
+        RoomInUse,
+        body=SetRoomBody,
+    ),
     write("DELETE /v1/rooms/{room}", DeleteRoom, RoomDeleted, RoomNotFound),
     write("POST /v1/rooms/{room}/join", JoinRoom, RoomJoined, RoomNotFound),
     read(

@@ -52,6 +52,7 @@ from coterie.api.schema.operations import (
     revoke,
     write,
 )
+from coterie.api.schema.settings import KEEP, Settings
 
 TaskData = Annotated[bytes, Meta(max_length=limits.TASK_DATA_BYTES_MAX)]
 CronText = Annotated[str, Meta(max_length=limits.CRON_TEXT_MAX)]
@@ -65,6 +66,9 @@ OVERLAP_RULES: Final[tuple[OverlapRule, ...]] = get_args(OverlapRule)
 SKIP, BUFFER, ALLOW = range(3)
 """What happens if a run is due while another one of the task is in progress. Indices of OVERLAP_RULES."""
 
+CATCHUP_MS_LEAST: Final = 60_000
+CATCHUP_MS_MOST: Final = 24 * 3_600_000
+
 Overlap = Annotated[int, Meta(ge=SKIP, le=ALLOW)]
 
 
@@ -76,7 +80,7 @@ class Schedule(NamedTuple):
         start_ms: first slot of an interval; 0: multiples of `every_ms` since 1970.
         cron: five fields, or six with seconds first; empty for an interval.
         timezone: of the cron expression, such as "Europe/Berlin".
-        catchup_ms: a slot that is later than this is missed; 0: each slot has its own window.
+        catchup_ms: a slot that is later than this is missed; 0: see `default_window_ms`.
         jitter_ms: a slot is due up to this much later.
     """
 
@@ -87,6 +91,31 @@ class Schedule(NamedTuple):
     overlap: Overlap
     catchup_ms: LengthMs
     jitter_ms: LengthMs
+
+    @property
+    def window_ms(self) -> int:
+        """The catch-up window of all slots; 0 if each slot has its own."""
+        return self.catchup_ms or (self.every_ms and default_window_ms(self.every_ms))
+
+
+def default_window_ms(gap_ms: int) -> int:
+    """Return the catch-up window of a slot from the time to the next one.
+
+    After an outage, a nightly run is therefore caught up, but a run of every minute is not.
+    """
+    return min(max(gap_ms, CATCHUP_MS_LEAST), CATCHUP_MS_MOST)
+
+
+TASK_SETTINGS: Final = Settings(
+    "data=data,is_text",
+    "max_failures",
+    "schedule",
+    *(f"schedule.{name}" for name in ("every_ms", "start_ms", "cron", "timezone", "overlap")),
+    "schedule.catchup_window=schedule.catchup_ms",
+    "schedule.jitter_ms",
+    "job",
+    *(f"job.{name}" for name in ("priority", "ttr_ms", "key", "group", "keep_ms", "dead_letter")),
+)
 
 
 class NewTask(NamedTuple):
@@ -104,6 +133,7 @@ class NewTask(NamedTuple):
     schedule: Schedule | None = None
     paused: bool | None = None
     max_failures: Count = 0
+    kept: Count = 0
 
 
 NewTasks = Annotated[tuple[NewTask, ...], Meta(max_length=limits.TASKS_PER_COMMAND_MAX)]
@@ -124,6 +154,21 @@ class JobTemplate(NamedTuple):
 def tubes_of(job: JobTemplate) -> tuple[str, ...]:
     """Return the tubes that the jobs of a schedule can be in."""
     return (job.tube,) if job.dead_letter is None else (job.tube, job.dead_letter.tube)
+
+
+def conflict_in(schedule: Schedule | None, job: JobTemplate | None) -> tuple[str, str] | None:
+    """Return a field of a task that does not fit the others, and the reason."""
+    if schedule is None:
+        return job and ("job", "requires a schedule; put a single job into its tube")
+    if bool(schedule.every_ms) == bool(schedule.cron):
+        return "schedule", "must have either every or cron"
+    if schedule.every_ms and schedule.timezone:
+        return "schedule.timezone", "requires cron; an interval has no time zone"
+    if schedule.cron and schedule.start_ms:
+        return "schedule.start", "requires every; a cron expression has no start"
+    if job and job.dead_letter and job.dead_letter.tube == job.tube:
+        return "job.dead_letter.tube", "is the tube of the job; use another one"
+    return None
 
 
 TaskJobs = Annotated[
@@ -347,7 +392,7 @@ class TaskSchedule(Body, frozen=True):
     """When a task runs: at an interval (`every`), or by `cron` in a `timezone`.
 
     The slots of an interval are multiples since 1970, or counted from `start`. Cron has five fields, or
-    six with seconds first, and may start with `CRON_TZ=Europe/Berlin`. `overlap`: if a run is still in progress, the next one is skipped, waits
+    six with seconds first, and may start with `CRON_TZ=Europe/Berlin`. `overlap`: if a run is still in progress, the next one is skipped (the default), waits
     for its end (at most one does), or runs at the same time. `jitter`: each run starts up to this much
     later.
 
@@ -355,14 +400,14 @@ class TaskSchedule(Body, frozen=True):
     The default is the time to the next slot, at least a minute and at most a day.
     """
 
-    every: Duration | None = None
-    start: WallTime | None = None
-    cron: ZoneOrCron | None = None
-    timezone: ZoneOrCron | None = None
-    overlap: OverlapRule = "skip"
-    catchup_window: Duration | None = None
-    jitter: Duration = "0s"
-    paused: bool | None = None
+    every: Duration | None = KEEP
+    start: WallTime | None = KEEP
+    cron: ZoneOrCron | None = KEEP
+    timezone: ZoneOrCron | None = KEEP
+    overlap: OverlapRule | None = KEEP
+    catchup_window: Duration | None = KEEP
+    jitter: Duration | None = KEEP
+    paused: bool | None = KEEP
 
 
 class TaskJob(Body, frozen=True):
@@ -373,12 +418,12 @@ class TaskJob(Body, frozen=True):
     """
 
     tube: Name
-    priority: Priority = 0
-    ttr: Ttr = "60s"
-    key: Name | None = None
-    group: GroupName | None = None
-    keep: Keep | None = None
-    dead_letter: DeadLetterRule | None = None
+    priority: Priority | None = KEEP
+    ttr: Ttr | None = KEEP
+    key: Name | None = KEEP
+    group: GroupName | None = KEEP
+    keep: Keep | None = KEEP
+    dead_letter: DeadLetterRule | None = KEEP
 
 
 class TaskToPut(Body, frozen=True):
@@ -387,23 +432,30 @@ class TaskToPut(Body, frozen=True):
     A schedule can also be a text: an interval or a cron expression. After `max_failures` failed
     attempts, the task is given up until it is run manually, put again, or its next slot is due; 0: no
     limit.
+
+    A setting that is left out stays as it is; null gives it its default. This also holds
+    inside `schedule` and `job`. `every` replaces `cron` and `timezone`; `cron` replaces `every` and `start`.
     """
 
     id: Name
-    data: OptionalPayload = None
-    schedule: TaskSchedule | ScheduleText | None = None
-    max_failures: Annotated[int, Meta(ge=0, le=2**31)] = 0
-    job: TaskJob | None = None
+    data: OptionalPayload | None = KEEP
+    schedule: TaskSchedule | ScheduleText | None = KEEP
+    max_failures: Annotated[int, Meta(ge=0, le=2**31)] | None = KEEP
+    job: TaskJob | None = KEEP
 
 
 class PutTasksBody(Body, frozen=True):
     """Add or update tasks.
 
-    `cap` and `give_back` are settings of the pool. The default is to leave them as they are.
+    `cap` and `give_back` are settings of the pool.
+    A setting that is left out stays as it is; null gives it its default.
     """
 
-    tasks: Annotated[list[TaskToPut], Meta(max_length=limits.TASKS_PER_COMMAND_MAX)]
-    replace: Annotated[bool, Meta(description="remove all other tasks of the pool")] = False
+    tasks: Annotated[list[TaskToPut], Meta(max_length=limits.TASKS_PER_COMMAND_MAX)] = KEEP
+    replace: Annotated[
+        bool,
+        Meta(description="remove all other tasks of the pool, and all other settings of these"),
+    ] = False
     cap: (
         Annotated[
             int,
@@ -412,11 +464,11 @@ class PutTasksBody(Body, frozen=True):
             ),
         ]
         | None
-    ) = None
+    ) = KEEP
     give_back: (
         Annotated[bool, Meta(description="take tasks away from sessions that are over their share")]
         | None
-    ) = None
+    ) = KEEP
 
 
 class HeldTask(Body, frozen=True):

@@ -59,6 +59,7 @@ from coterie.api.schema.operations import (
     revoke,
     write,
 )
+from coterie.api.schema.settings import KEEP, Settings
 
 TicketData = Annotated[bytes, Meta(max_length=limits.TICKET_DATA_BYTES_MAX)]
 OneTicket = Annotated[Name, Meta(description="only this ticket")]
@@ -78,6 +79,9 @@ HowMany = Annotated[
 
 def _label_map(meaning: str) -> Meta:
     return Meta(max_length=limits.LABELS_PER_TICKET_MAX, description=meaning)
+
+
+TICKET_SETTINGS = Settings("data=data,is_text", "labels")
 
 
 class IssueTicket(Command, frozen=True, tag=40):
@@ -102,6 +106,7 @@ class IssueTicket(Command, frozen=True, tag=40):
     # For clients of ticketd: also renew the session.
     refresh: bool = False
     labels: Labels | None = None
+    kept: Count = 0
 
 
 class IssuePermanentTicket(Command, frozen=True, tag=46):
@@ -116,6 +121,7 @@ class IssuePermanentTicket(Command, frozen=True, tag=46):
     data: TicketData | None = None
     is_text: bool | None = False
     labels: Labels | None = None
+    kept: Count = 0
 
 
 class RemoveTicket(Command, frozen=True, tag=41):
@@ -540,16 +546,21 @@ class ResourcePage(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Issue(Body, frozen=True):
-    """Issue a ticket, change its data and labels, or take it over from the session that issued it."""
+    """Issue a ticket, change its data and labels, or take it over from the session that issued it.
+
+    If its issuer stays the same, `data` and `labels` stay as they are if they are left out; null removes them.
+    """
 
     ticket: Name
     session: (
         Annotated[SessionId, Meta(description="the ticket ends with it; default: it is permanent")]
         | None
     ) = None
-    data: Annotated[Any, Meta(description="data for the client that claims the ticket")] = None
+    data: Annotated[Any, Meta(description="data for the client that claims the ticket")] | None = (
+        KEEP
+    )
     labels: Annotated[dict[Name, Name], _label_map("claims can select tickets by them")] | None = (
-        None
+        KEEP
     )
 
 

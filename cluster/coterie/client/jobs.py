@@ -25,6 +25,7 @@ import msgspec
 
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, wait_ms_of
+from coterie.api.schema.settings import KEEP
 from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
@@ -42,7 +43,7 @@ from coterie.client.rpc.payloads import (
     traceback_of,
 )
 from coterie.client.rpc.process_name import process_name
-from coterie.client.rpc.requests import ApiRequest, Operation
+from coterie.client.rpc.requests import ApiRequest, Operation, setting
 from coterie.client.rpc.responses import (
     DeadLetter,
     JobPut,
@@ -277,26 +278,31 @@ class AsyncTube(BaseObject):
     async def configure(
         self,
         *,
-        group_limit: int | None = None,
-        rate: int | None = None,
-        per: Length = "1s",
-        keep: Length = 0,
+        group_limit: int | None = KEEP,
+        rate: int | None = KEEP,
+        per: Length = KEEP,
+        keep: Length | None = KEEP,
     ) -> None:
-        """Replace all settings of the tube; without arguments, remove them.
+        """Change the given settings of the tube. None removes one.
 
         Args:
             group_limit: maximum number of reserved jobs per group. With 1, each group runs in order.
             rate: maximum number of reservations in any period of the length `per`, by all workers.
-            per: the period of `rate`.
+            per: the period of `rate`; a second for a new rate.
             keep: how long new jobs stay after they are done or cancelled.
 
         Examples:
             >>> await client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
         """
-        rule = None if rate is None else {"limit": rate, "per": f"{ms_of(per, 'per')}ms"}
+        if per is not KEEP and rate in {KEEP, None}:
+            raise ValueError("per: needs a rate")
+        period = {} if per is KEEP else {"per": f"{ms_of(per, 'per')}ms"}
         await self._connection.call(
             operations.set_tube(
-                self.name, group_limit=group_limit, rate=rule, keep_ms=ms_of(keep, "keep")
+                self.name,
+                group_limit=setting(group_limit),
+                rate=setting(rate, lambda limit: {"limit": limit, **period}),
+                keep_ms=setting(keep, lambda length: ms_of(length, "keep")),
             )
         )
 

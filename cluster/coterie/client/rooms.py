@@ -13,9 +13,11 @@ import msgspec
 
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of, wait_ms_of
+from coterie.api.schema.settings import KEEP
 from coterie.client.objects import BaseObject, Moment
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.requests import setting
 from coterie.client.rpc.responses import PlaceView, RoomSet, RoomView
 from coterie.errors import LockLost, NotYourTurn
 
@@ -35,21 +37,23 @@ class AsyncRoom(BaseObject):
     async def set(
         self,
         *,
-        window_size: int,
-        window_interval: Length,
-        active_windows: int,
-        opens_at: Moment | None = None,
-        paused: bool | None = None,
+        window_size: int = KEEP,
+        window_interval: Length = KEEP,
+        active_windows: int | None = KEEP,
+        opens_at: Moment | None = KEEP,
+        paused: bool | None = KEEP,
     ) -> RoomSet:
-        """Create the room, or change its settings.
+        """Create the room, or change the given settings. None gives one its default.
+
+        A new room requires `window_size` and `window_interval`.
 
         Args:
             window_size: number of places admitted together.
             window_interval: time between two admissions.
-            active_windows: number of windows for which a place stays active.
+            active_windows: number of windows for which a place stays active; default: 2.
             opens_at: no visitor is admitted before this time, and those who have joined by then get a
-                random order. None leaves it as it is.
-            paused: visitors can join, but none is admitted. None leaves it as it is.
+                random order.
+            paused: visitors can join, but none is admitted.
 
         Raises:
             RoomInUse: `opens_at` is in the future, but visitors wait in the open room.
@@ -61,11 +65,13 @@ class AsyncRoom(BaseObject):
         return await self._connection.send(
             operations.set_room(
                 self.name,
-                window_size=window_size,
-                window_interval_ms=ms_of(window_interval, "window_interval"),
-                active_windows=active_windows,
-                opens_at=opens_at,
-                paused=paused,
+                window_size=setting(window_size),
+                window_interval_ms=setting(
+                    window_interval, lambda length: ms_of(length, "window_interval")
+                ),
+                active_windows=setting(active_windows),
+                opens_at=setting(opens_at),
+                paused=setting(paused),
             )
         )
 

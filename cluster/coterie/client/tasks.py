@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from coterie.api.schema.settings import KEEP
 from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
 from coterie.client.rpc.payloads import Default, payload_of
+from coterie.client.rpc.requests import setting
 from coterie.client.rpc.responses import PoolView, TaskRan, TasksPut, TaskView
 
 
@@ -27,16 +29,16 @@ class AsyncPool(BaseObject):
         tasks: Iterable[Mapping[str, object] | str],
         *,
         replace: bool = False,
-        cap: int | None = None,
-        give_back: bool | None = None,
+        cap: int | None = KEEP,
+        give_back: bool | None = KEEP,
         default: Default | None = None,
     ) -> TasksPut:
-        """Add or update tasks.
+        """Add tasks, or change the given settings of tasks and of the pool. None removes a setting.
 
         Args:
             tasks: each is an id, or `{"id", "data"?, "schedule"?}` as in the HTTP API. The data may also
                 be bytes.
-            replace: remove all other tasks.
+            replace: remove all other tasks, and all other settings of these.
             cap: maximum number of tasks of one worker.
             give_back: whether a worker with more than its share loses the tasks that it started last.
             default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
@@ -55,7 +57,11 @@ class AsyncPool(BaseObject):
                 task["data"] = payload_of(data, default)
         return await self._connection.send(
             operations.put_tasks(
-                self.name, tasks=listed, replace=replace, cap=cap, give_back=give_back
+                self.name,
+                tasks=listed,
+                replace=replace,
+                cap=setting(cap),
+                give_back=setting(give_back),
             )
         )
 

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Any, ClassVar
 
 from coterie.api.schema.durations import Length
+from coterie.api.schema.settings import KEEP
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.held import Grant, Held
 from coterie.client.leases.managed import ManagedSession
@@ -18,7 +19,7 @@ from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import Default, Payload, payload_in, payload_of
-from coterie.client.rpc.requests import ApiRequest, Request
+from coterie.client.rpc.requests import ApiRequest, Request, setting
 from coterie.client.rpc.responses import ResourceView, TicketClaimed
 from coterie.errors import CoterieError, GrantEnded, Refused
 
@@ -50,21 +51,23 @@ class AsyncResource(BaseObject):
     async def add(
         self,
         ticket: str,
-        data: Payload | None = None,
+        data: Payload | None = KEEP,
         *,
-        labels: Mapping[str, str] | None = None,
+        labels: Mapping[str, str] | None = KEEP,
         default: Default | None = None,
     ) -> None:
-        """Issue a permanent ticket, or replace its data and labels. It needs the right `admin`.
+        """Issue a permanent ticket, or change its data or labels. It needs the right `admin`.
 
-        The arguments are those of `AsyncSession.issue`.
+        The arguments are those of `AsyncSession.issue`. One that is left out stays as it is; None removes it.
 
         Examples:
             >>> await client.resource("phones").add("pixel-7", labels={"os": "android"})
         """
-        value = None if data is None else payload_of(data, default)
+        value = setting(data, lambda given: payload_of(given, default))
         await self._connection.send(
-            operations.issue_ticket(self.name, ticket=ticket, data=value, labels=_sent(labels))
+            operations.issue_ticket(
+                self.name, ticket=ticket, data=value, labels=setting(labels, dict)
+            )
         )
 
     async def remove(self, ticket: str) -> None:
@@ -297,8 +300,9 @@ class AsyncOffer(Held):
                 self.resource,
                 session=self._session.id,
                 ticket=self.ticket,
-                data=self._data,
-                labels=self._labels,
+                # A ticket that has returned must not keep the labels of another provider.
+                data=setting(self._data),
+                labels=setting(self._labels),
             )
         )
         self._grant, self._why_lost = Grant(issued.token), None

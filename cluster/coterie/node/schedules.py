@@ -16,7 +16,6 @@ import re
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
-from itertools import islice
 from typing import Final, NamedTuple
 from zoneinfo import ZoneInfo
 
@@ -24,7 +23,15 @@ from cronsim import CronSim, CronSimError
 from cronsim.cronsim import Field
 
 from coterie.api.limits import CRON_TEXT_MAX, WALL_MS_MAX
-from coterie.api.tasks import SKIP, Schedule, SetSlot, SlotRequest
+from coterie.api.tasks import (
+    CATCHUP_MS_LEAST,
+    CATCHUP_MS_MOST,
+    SKIP,
+    Schedule,
+    SetSlot,
+    SlotRequest,
+    default_window_ms,
+)
 
 ALIASES: Final = {
     "@yearly": "0 0 1 1 *",
@@ -37,8 +44,6 @@ ALIASES: Final = {
 }
 """Names of common cron expressions, as in crontab(5)."""
 
-CATCHUP_MS_LEAST: Final = 60_000
-CATCHUP_MS_MOST: Final = 24 * 3_600_000
 
 MISSED_COUNTED_MAX: Final = 1_000
 """Missed slots of a cron expression are counted up to this number."""
@@ -174,25 +179,6 @@ def _plain_term(term: str, position: int) -> str:
     return ",".join(map(str, values[:: int(found[3] or 1)]))
 
 
-def default_catchup_ms(schedule: Schedule) -> int:
-    """Return the time between the first two slots as a catch-up window: at most a day.
-
-    After an outage, a nightly run is therefore caught up, but a run of every minute is not.
-    """
-    return _window_ms(schedule.every_ms or _gap_ms(schedule.cron, schedule.timezone))
-
-
-def _window_ms(gap_ms: int) -> int:
-    return min(max(gap_ms, CATCHUP_MS_LEAST), CATCHUP_MS_MOST)
-
-
-@lru_cache(maxsize=1024)
-def _gap_ms(cron: str, timezone: str) -> int:
-    """Return the time between the first two slots since 1970, which is the same on every node."""
-    first = list(islice(_cron(Schedule(0, 0, cron, timezone, 0, 0, 0), 0), 2))
-    return first[1] - first[0] if len(first) == 2 else CATCHUP_MS_MOST
-
-
 def following(schedule: Schedule, after_ms: int, wall_ms: int) -> NextSlot:
     """Return the first slot after `after_ms` that is not too late to run.
 
@@ -204,7 +190,7 @@ def following(schedule: Schedule, after_ms: int, wall_ms: int) -> NextSlot:
         ValueError: this node does not know the time zone, or cannot parse the cron expression.
     """
     # With the whole jitter: the state machine decides about slots at the edge when they are due.
-    oldest_ms = wall_ms - schedule.catchup_ms - schedule.jitter_ms
+    oldest_ms = wall_ms - schedule.window_ms - schedule.jitter_ms
     if schedule.every_ms:
         return _of_interval(schedule, after_ms, oldest_ms)
     return _of_cron(schedule, after_ms, oldest_ms)
@@ -233,9 +219,9 @@ def answer(wanted: SlotRequest, wall_ms: int) -> SetSlot:
 
 def _own_window_ms(schedule: Schedule, slot_ms: int) -> int:
     """Return the catch-up window of a slot if the schedule has none: the time to the next slot."""
-    if schedule.catchup_ms or schedule.every_ms:
+    if schedule.window_ms:
         return 0
-    return _window_ms(next(_cron(schedule, slot_ms), slot_ms + CATCHUP_MS_MOST) - slot_ms)
+    return default_window_ms(next(_cron(schedule, slot_ms), slot_ms + CATCHUP_MS_MOST) - slot_ms)
 
 
 def jitter(wanted: SlotRequest, slot_ms: int) -> int:

@@ -245,6 +245,25 @@ class Occupied(Refusal, frozen=True):
         )
 
 
+class InvalidSetting(Refusal, frozen=True, tag=28):
+    """A setting is missing, or does not fit those that the object keeps."""
+
+    code: ClassVar[str] = "bad_request"
+    http_statuses: ClassVar[tuple[int, ...]] = (400,)
+    internal: ClassVar[tuple[str, ...]] = ("problem",)
+
+    field: str
+    problem: str
+
+    @classmethod
+    def missing(cls, field: str, kind: str, name: str) -> InvalidSetting:
+        """Return the refusal to create an object without a required setting."""
+        return cls(field, f'is missing; there is no {kind} "{name}", and a new one requires it')
+
+    def detail(self) -> str:
+        return f"{self.field}: {self.problem}"
+
+
 class SessionNotFound(NotFound, frozen=True, tag=5):
     """No such session."""
 

@@ -90,8 +90,8 @@ def with_rate(values: dict[str, Any]) -> dict[str, Any]:
     limit, per_ms = values["rate"], values.pop("per")
     if limit is None and per_ms is not None:
         raise click.UsageError("--per needs --rate")
-    per = "1s" if per_ms is None else f"{per_ms}ms"
-    return values | {"rate": None if limit is None else {"limit": limit, "per": per}}
+    per = {} if per_ms is None else {"per": f"{per_ms}ms"}
+    return values | {"rate": None if limit is None else {"limit": limit, **per}}
 
 
 def for_all(member: str, client: BlockingClient, request: Request) -> dict[str, Any]:
@@ -315,14 +315,14 @@ GROUP = PrimitiveCommand(
             operation=operations.set_tube,
             parameters=(
                 option("rate", "Maximum number of reservations per period.", kind="number"),
-                option("per", "The period of --rate; default: 1s.", kind="time"),
+                option("per", "The period of --rate; 1s for a new rate.", kind="time"),
             ),
             prepare=with_rate,
             columns=("tube", "group_limit", "rate.limit", "rate.per_ms", "keep_ms"),
             id_field="tube",
             examples=(
                 "coterie jobs set reports --group-limit 1 --rate 100 --per 1m --keep 1h",
-                "coterie jobs set reports",
+                "coterie jobs set reports --unset rate",
             ),
         ),
         Verb(

@@ -17,10 +17,10 @@ GROUP = PrimitiveCommand(
         Verb(
             name="set",
             operation=operations.set_role,
-            parameters=(CliParameter(name="rights", is_many=True, metavar="RIGHT…"),),
+            parameters=(CliParameter(name="rights", is_many=True, metavar="[RIGHT]…"),),
             columns=("role", "rights", "rate", "memory_limit"),
             id_field="role",
-            details="It replaces the whole role: without --rate, the role has no rate.",
+            details="The given rights replace all earlier ones. Without any, they stay as they are.",
             examples=('coterie roles set mailer "use jobs/mail" "read *"',),
         ),
         Verb(

@@ -2,43 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-from msgspec.structs import replace
-
 from coterie.api.rooms import OPERATIONS
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.verbs import (
     CliParameter,
-    FieldValues,
     PrimitiveCommand,
     Verb,
     option,
     part,
 )
 from coterie.client.rpc import operations
-from coterie.client.rpc.requests import Request
-from coterie.errors import RoomNotFound
-
-if TYPE_CHECKING:
-    from coterie.client.rpc.blocking import BlockingClient
-
-
-def _change(client: BlockingClient, request: Request) -> FieldValues:
-    """Send settings. Those that are left out stay as they are."""
-    given = request.body or {}
-    try:
-        room = client.call(Request("GET", request.path)).body
-    except RoomNotFound:
-        if "window_size" not in given:
-            raise
-        current: FieldValues = {"active_windows": 2}
-    else:
-        current = {name: room[name] for name in ("window_size", "active_windows")}
-        current["window_interval"] = f"{room['window_interval_ms']}ms"
-    response: FieldValues = client.call(replace(request, body={**current, **given})).body
-    return response
 
 
 def _pause_verb(name: str, summary: str, *, paused: bool) -> Verb:
@@ -48,7 +22,6 @@ def _pause_verb(name: str, summary: str, *, paused: bool) -> Verb:
         operation=operations.set_room,
         parameters=(part("room", NameSource(operations.list_rooms.path, "rooms", "room")),),
         make_body=lambda _: {"paused": paused},
-        run=_change,
         columns=("room", "paused"),
         id_field="room",
         examples=(f"coterie rooms {name} sale",),
@@ -66,20 +39,17 @@ GROUP = PrimitiveCommand(
             operation=operations.set_room,
             parameters=(
                 option(
-                    "active_windows",
-                    "Number of admitted groups that are active at the same time; default: as before, or 2.",
-                    kind="number",
-                ),
-                option(
                     "opens_at",
                     "Time of the opening, such as 2026-03-01T08:00:00Z. Earlier visitors get a random order.",
                     metavar="TIME",
                 ),
             ),
-            run=_change,
             columns=("room", "window_size", "window_interval_ms", "active_windows"),
             id_field="room",
-            examples=("coterie rooms set sale --window-size 100 --window-interval 30s",),
+            examples=(
+                "coterie rooms set sale --window-size 100 --window-interval 30s",
+                "coterie rooms set sale --window-size 200",
+            ),
         ),
         Verb(
             name="join",

@@ -30,6 +30,7 @@ from coterie.cli.support.verbs import (
     payload,
     read_input,
     token_pairs,
+    unset_option,
     with_json_data,
 )
 from coterie.client.rpc import operations
@@ -75,6 +76,9 @@ def with_tasks(values: dict[str, Any]) -> dict[str, Any]:
     """
     values = with_json_data(values)
     ids, data, file = values["tasks"], values.pop("data"), values.pop("file")
+    changes_pool = values["cap"] is not None or values["give_back"] or values["unset"]
+    if changes_pool and not ids and file is None and data is None:
+        return values
     if (file is None) == (not ids):
         raise click.UsageError("missing tasks; give their ids, or --file")
     if file is not None:
@@ -101,18 +105,20 @@ def with_schedule(body: dict[str, Any]) -> dict[str, Any]:
     """Make the body that puts one task with a schedule.
 
     Raises:
-        click.UsageError: neither `--every` nor `--cron`, or both.
+        click.UsageError: options contradict each other.
     """
     task: dict[str, Any] = {"id": body.pop("task")}
     if "data" in body:
         task["data"] = body.pop("data")
     job = {name: body.pop(f"job_{name}") for name in _JOB_FIELDS if f"job_{name}" in body}
-    if "tube" in body:
+    if body.get("tube") is not None:
         refuse_option("--overlap", "cannot be used together with --tube; see --job-key")
         task["job"] = job | {"tube": body.pop("tube")}
     elif job:
         raise click.UsageError(f"--job-{next(iter(job))} needs --tube")
-    if ("every" in body) == ("cron" in body):
+    elif "tube" in body:
+        task["job"] = body.pop("tube")
+    if "every" in body and "cron" in body:
         raise click.UsageError("give either --every or --cron")
     return {"tasks": [task | {"schedule": body}]}
 
@@ -209,7 +215,7 @@ GROUP = PrimitiveCommand(
         ),
         Verb(
             name="schedule",
-            summary="Put one task with a schedule, and show its next runs.",
+            summary="Put one task with a schedule or change it, and show its next runs.",
             operation=operations.put_tasks,
             parameters=(
                 part("pool", POOLS),
@@ -218,6 +224,7 @@ GROUP = PrimitiveCommand(
                 JSON_DATA,
                 *_SCHEDULE,
                 *_JOB,
+                unset_option("data", *(each.name for each in (*_SCHEDULE[2:], *_JOB))),
             ),
             prepare=with_json_data,
             make_body=with_schedule,

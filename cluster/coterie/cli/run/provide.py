@@ -32,7 +32,7 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.verbs import payload
 from coterie.client.leases.session import SESSION_ENDED
-from coterie.client.rpc import operations
+from coterie.client.rpc import operations, requests
 from coterie.client.rpc.process_name import process_name
 from coterie.errors import CoterieError, NotFound, NotIssuer, Refused, Revoked
 from coterie.launcher.processes import exit_code_of
@@ -138,8 +138,8 @@ class Provider:
                 self.resource,
                 session=self.session,
                 ticket=ticket,
-                data=self.tickets[ticket],
-                labels=self.labels,
+                data=requests.setting(self.tickets[ticket]),
+                labels=requests.setting(self.labels),
             )
         )
         taken = f", taken over from session {issued.taken_from}" if issued.taken_from else ""

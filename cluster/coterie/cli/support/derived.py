@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
+from types import NoneType
+from typing import get_args
 
 import click
 import msgspec
@@ -12,6 +14,7 @@ from msgspec import inspect
 
 from coterie.api.schema import durations
 from coterie.api.schema.operations import Operation
+from coterie.api.schema.settings import KEEP
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.verbs import (
     LIMIT,
@@ -23,6 +26,7 @@ from coterie.cli.support.verbs import (
     Kind,
     Verb,
     part,
+    unset_option,
 )
 
 _QUERY = {"prefix": PREFIX, "search": SEARCH, "limit": LIMIT}
@@ -80,6 +84,9 @@ def _parameters(operation: Operation, by_call: Mapping[str, Operation]) -> Itera
             yield replace(SESSION, is_required=field.required)
         else:
             yield _option(field)
+    fields = msgspec.structs.fields(operation.body)
+    if names := [f.name for f in fields if f.default is KEEP and NoneType in get_args(f.type)]:
+        yield unset_option(*names)
     for query in operation.query:
         if query.name in _QUERY:
             yield _QUERY[query.name]
@@ -101,7 +108,7 @@ def _option(field: inspect.Field) -> CliParameter:
         flag=f"--{field.name.replace('_', '-')}",
         help=f"{meaning[:1].upper()}{meaning[1:]}." if meaning else "",
         kind="time" if schema.get("pattern") == durations.PATTERN else _kind_of(kind),
-        is_required=field.default is msgspec.NODEFAULT,
+        is_required=field.required,
         is_many=isinstance(kind, (inspect.ListType, inspect.VarTupleType)),
     )
 

@@ -176,6 +176,16 @@ def option(name: str, text: str, **more: Any) -> CliParameter:
     return CliParameter(name=name, flag=f"--{name.replace('_', '-')}", help=text, **more)
 
 
+def unset_option(*names: str) -> CliParameter:
+    """Return `--unset`, which sends null for some of these settings."""
+    flags = tuple(name.replace("_", "-") for name in names)
+    text = (
+        f"Remove a setting, or restore its default; can be repeated: {', '.join(flags)}. "
+        "Settings that are not named stay as they are."
+    )
+    return option("unset", text, kind=flags, is_many=True, metavar="SETTING")
+
+
 JSON_DATA = option("json", "--data is a JSON value, not text.", kind="switch")
 OPEN_SESSION = "export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name)"
 SESSIONS = NameSource(operations.list_sessions.path, "sessions", "session")
@@ -373,6 +383,10 @@ def _request(verb: Verb, values: FieldValues, key: str | None, is_stale: bool) -
         if value is None or (value is False and parameter.kind == "switch") or value == ():
             continue
         locations[parameter.location][parameter.name] = _api_value(parameter, value)
+    for flag in dict.fromkeys(locations["body"].pop("unset", ())):
+        if (name := flag.replace("-", "_")) in locations["body"]:
+            raise click.UsageError(f"--unset {flag} cannot be used together with a value for it")
+        locations["body"][name] = None
     body: FieldValues | None = locations["body"]
     if verb.make_body is not None:
         body = verb.make_body(locations["body"])

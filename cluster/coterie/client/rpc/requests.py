@@ -10,13 +10,14 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Generic, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 
 import msgspec
 
 from coterie.api.schema.converting import convert
+from coterie.api.schema.settings import KEEP
 from coterie.errors import Indefinite
 
 FINAL = "~"
@@ -26,6 +27,16 @@ _BOUND_PATHS = ("/v1/sessions/", "/v1/jobs/", "/tickets/")
 _PLAIN = re.compile(r"[A-Za-z0-9_.~/-]*")
 
 R = TypeVar("R", bound="Result")
+
+
+_NULL = object()
+
+
+def setting(value: Any, convert: Callable[[Any], object] = lambda value: value) -> object:
+    """Return a setting as a field of an `Operation`: `KEEP` is left out, and None is sent as null."""
+    if value is KEEP:
+        return None
+    return _NULL if value is None else convert(value)
 
 
 class Request(msgspec.Struct, frozen=True):
@@ -171,9 +182,11 @@ class Operation(Generic[R]):
             fields: of the body, or the query of GET and DELETE. None is left out, and `x_ms` is sent as the
                 duration `x`.
         """
-        values = {}
+        values: dict[str, Any] = {}
         for name, value in fields.items():
-            if value is not None:
+            if value is _NULL:
+                values[name.removesuffix("_ms")] = None
+            elif value is not None:
                 is_duration = name.endswith("_ms")
                 values[name[:-3] if is_duration else name] = f"{value}ms" if is_duration else value
         has_body = self.method in {"POST", "PUT"}

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from coterie.api.schema.durations import Length
+from coterie.api.schema.settings import KEEP
 from coterie.client.aio import AsyncClient
 from coterie.client.fifos import AsyncFifo, AsyncTurn
 from coterie.client.jobs import AsyncJob, AsyncTube
@@ -1471,14 +1472,14 @@ class Resource(Handle):
     def add(
         self,
         ticket: str,
-        data: Payload | None = None,
+        data: Payload | None = KEEP,
         *,
-        labels: Mapping[str, str] | None = None,
+        labels: Mapping[str, str] | None = KEEP,
         default: Default | None = None,
     ) -> None:
-        """Issue a permanent ticket, or replace its data and labels. It needs the right `admin`.
+        """Issue a permanent ticket, or change its data or labels. It needs the right `admin`.
 
-        The arguments are those of `Session.issue`.
+        The arguments are those of `Session.issue`. One that is left out stays as it is; None removes it.
 
         Examples:
             >>> client.resource("phones").add("pixel-7", labels={"os": "android"})
@@ -1655,21 +1656,23 @@ class Room(Handle):
     def set(
         self,
         *,
-        window_size: int,
-        window_interval: Length,
-        active_windows: int,
-        opens_at: Moment | None = None,
-        paused: bool | None = None,
+        window_size: int = KEEP,
+        window_interval: Length = KEEP,
+        active_windows: int | None = KEEP,
+        opens_at: Moment | None = KEEP,
+        paused: bool | None = KEEP,
     ) -> RoomSet:
-        """Create the room, or change its settings.
+        """Create the room, or change the given settings. None gives one its default.
+
+        A new room requires `window_size` and `window_interval`.
 
         Args:
             window_size: number of places admitted together.
             window_interval: time between two admissions.
-            active_windows: number of windows for which a place stays active.
+            active_windows: number of windows for which a place stays active; default: 2.
             opens_at: no visitor is admitted before this time, and those who have joined by then get a
-                random order. None leaves it as it is.
-            paused: visitors can join, but none is admitted. None leaves it as it is.
+                random order.
+            paused: visitors can join, but none is admitted.
 
         Raises:
             RoomInUse: `opens_at` is in the future, but visitors wait in the open room.
@@ -1987,17 +1990,17 @@ class Tube(TubeMixin):
     def configure(
         self,
         *,
-        group_limit: int | None = None,
-        rate: int | None = None,
-        per: Length = "1s",
-        keep: Length = 0,
+        group_limit: int | None = KEEP,
+        rate: int | None = KEEP,
+        per: Length = KEEP,
+        keep: Length | None = KEEP,
     ) -> None:
-        """Replace all settings of the tube; without arguments, remove them.
+        """Change the given settings of the tube. None removes one.
 
         Args:
             group_limit: maximum number of reserved jobs per group. With 1, each group runs in order.
             rate: maximum number of reservations in any period of the length `per`, by all workers.
-            per: the period of `rate`.
+            per: the period of `rate`; a second for a new rate.
             keep: how long new jobs stay after they are done or cancelled.
 
         Examples:
@@ -2262,16 +2265,16 @@ class Pool(Handle):
         tasks: Iterable[Mapping[str, object] | str],
         *,
         replace: bool = False,
-        cap: int | None = None,
-        give_back: bool | None = None,
+        cap: int | None = KEEP,
+        give_back: bool | None = KEEP,
         default: Default | None = None,
     ) -> TasksPut:
-        """Add or update tasks.
+        """Add tasks, or change the given settings of tasks and of the pool. None removes a setting.
 
         Args:
             tasks: each is an id, or `{"id", "data"?, "schedule"?}` as in the HTTP API. The data may also
                 be bytes.
-            replace: remove all other tasks.
+            replace: remove all other tasks, and all other settings of these.
             cap: maximum number of tasks of one worker.
             give_back: whether a worker with more than its share loses the tasks that it started last.
             default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:

@@ -129,10 +129,11 @@ const changeRate = ({ room, window_size, window_interval_ms }) =>
     needs: [`admin rooms/${room}`],
     async run(send, fields) {
       const [size, interval] = [fields.get("size"), fields.get("interval")];
-      const set = await change(send, room, {
+      const changes = {
         ...(size && { window_size: Number(size) }),
         ...(interval && { window_interval: interval }),
-      });
+      };
+      const set = await send("PUT /v1/rooms/{room}", { room }, changes);
       return `“${room}” admits ${number(set.window_size)} every ${duration(set.window_interval_ms)}.`;
     },
   });
@@ -148,22 +149,10 @@ function pause({ room, paused }) {
       : "No further visitor is admitted until you resume it. Visitors can join, and keep their places.",
     needs: [`admin rooms/${room}`],
     async run(send) {
-      await change(send, room, { paused: !paused });
+      await send("PUT /v1/rooms/{room}", { room }, { paused: !paused });
       return `“${room}” was ${label.toLowerCase()}d.`;
     },
   });
-}
-
-/**
- * Change some settings of a room. The API requires the others too; read them now, because the page may be old.
- * @param {import("../actions.js").Send} send
- * @param {string} room
- * @param {object} changes
- */
-async function change(send, room, changes) {
-  const { window_size, window_interval_ms, active_windows } = await send("GET /v1/rooms/{room}", { room });
-  const settings = { window_size, window_interval: `${window_interval_ms}ms`, active_windows };
-  return send("PUT /v1/rooms/{room}", { room }, { ...settings, ...changes });
 }
 
 /**

@@ -28,6 +28,7 @@ from coterie.gateway.replies import Problem
 from coterie.gateway.replies.derived import problem_of
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.machine import Machine
+from coterie.machine.primitives.tasks.merging import settings_after
 from coterie.machine.primitives.tasks.pools import Task, TaskTiming
 
 _RELEASES = (ReleaseLock, ReleaseLocks, ReleaseSemaphore, ReleaseTicket, RemoveTicket)
@@ -135,7 +136,13 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> Itera
 def _scheduled_jobs(machine: Machine, command: Command) -> list[JobTemplate]:
     """Return the jobs that a command makes a schedule put."""
     if type(command) is PutTasks:
-        return [job for _, job in command.jobs or ()]
+        given = dict(command.jobs or ())
+        after = (
+            settings_after(new, given.get(new.id), task).job
+            for new in command.tasks
+            if (task := _task(machine, command.pool, new.id)) and task.job
+        )
+        return [*given.values(), *filter(None, after)]
     if type(command) is RunTask and (task := _task(machine, command.pool, command.task)):
         return [] if task.job is None else [task.job]
     return []
@@ -155,9 +162,10 @@ def _administers(machine: Machine, command: Command) -> bool:
     if type(command) is PutTasks:
         if command.replace or command.cap is not None or command.give_back is not None:
             return True
-        # A task that is put without its schedule also loses its pause.
+        # A task whose schedule is removed also loses its pause.
         return any(
             _timing(machine, command.pool, new.id) is not None
+            and not settings_after(new, None, _task(machine, command.pool, new.id)).schedule
             if new.schedule is None
             else new.paused is not None
             for new in command.tasks

@@ -40,20 +40,16 @@ def usage(context: ReadContext, request: ParsedRequest) -> UsageView:
 
 
 def _set_role(request: ParsedRequest) -> SetRole:
-    rights = request.body.rights
-    for at, right in enumerate(rights):
+    body, kept = SetRole.settings.split(request.body)
+    for at, right in enumerate(body.rights or ()):
         check_name(right, f"rights[{at}]")
         kind = right.partition(" ")[2].partition("/")[0]
         if kind not in (*KINDS, "*"):
             raise bad_request(
                 f"rights[{at}]", f'"{kind}" is unknown; use * or one of: {", ".join(KINDS)}'
             )
-    return SetRole(
-        check_name(request.path["role"], "role"),
-        rights,
-        request.body.rate,
-        request.body.memory_limit,
-    )
+    role = check_name(request.path["role"], "role")
+    return SetRole(role, body.rights, body.rate, body.memory_limit, kept)
 
 
 def _delete_token(request: ParsedRequest) -> DeleteToken:

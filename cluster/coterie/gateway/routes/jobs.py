@@ -25,7 +25,6 @@ from coterie.api.jobs import (
     ReleaseJobBody,
     ReserveJobs,
     SetTube,
-    SetTubeBody,
     TubePage,
 )
 from coterie.api.tasks import TaskJob
@@ -81,8 +80,8 @@ def job_options(body: PutJobBody | TaskJob, tube: str, at: str = "") -> dict[str
     if rule is not None and check_name(rule.tube, f"{at}dead_letter.tube") == tube:
         raise bad_request(f"{at}dead_letter.tube", "is the tube of the job; use another one")
     return {
-        "priority": body.priority,
-        "ttr_ms": _ttr_ms(body.ttr, f"{at}ttr"),
+        "priority": body.priority or 0,
+        "ttr_ms": _ttr_ms("60s" if body.ttr is None else body.ttr, f"{at}ttr"),
         "key": None if body.key is None else check_name(body.key, f"{at}key"),
         "group": None if body.group is None else check_name(body.group, f"{at}group"),
         "keep_ms": None if keep is None else length_ms(keep, f"{at}keep", 0, limits.LENGTH_MS_MAX),
@@ -91,13 +90,14 @@ def job_options(body: PutJobBody | TaskJob, tube: str, at: str = "") -> dict[str
 
 
 def set_tube(request: ParsedRequest) -> SetTube:
-    """Return the command that replaces the settings of a tube."""
-    body: SetTubeBody = request.body
+    """Return the command that changes settings of a tube."""
+    body, kept = SetTube.settings.split(request.body)
     rate = None
     if body.rate is not None:
-        rate = Rate(body.rate.limit, length_ms(body.rate.per, "rate.per", 1, limits.LENGTH_MS_MAX))
-    keep_ms = length_ms(body.keep, "keep", 0, limits.LENGTH_MS_MAX)
-    return SetTube(name_in(request, "tube"), body.group_limit, rate, keep_ms)
+        per = "1s" if body.rate.per is None else body.rate.per
+        rate = Rate(body.rate.limit, length_ms(per, "rate.per", 1, limits.LENGTH_MS_MAX))
+    keep_ms = 0 if body.keep is None else length_ms(body.keep, "keep", 0, limits.LENGTH_MS_MAX)
+    return SetTube(name_in(request, "tube"), body.group_limit, rate, keep_ms, kept)
 
 
 def delete(request: ParsedRequest) -> DeleteJob:

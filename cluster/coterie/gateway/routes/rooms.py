@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from coterie.api.rooms import OPERATIONS, AdmissionKey, PlaceView, RoomNotFound, RoomPage, SetRoom
 from coterie.api.schema.base import Command
+from coterie.api.schema.settings import KEEP, named
 from coterie.gateway.credentials.passes import Passes, PassInvalid
 from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.parsing import ParsedRequest, check_name, length_ms, wall_ms
@@ -22,14 +23,16 @@ CHALLENGE: Final = 'Bearer realm="coterie waiting room"'
 
 def set_room(request: ParsedRequest) -> SetRoom:
     """Return the command of a request."""
-    body = request.body
+    body, kept = SetRoom.settings.split(request.body)
+    interval, opens_at = request.body.window_interval, named(body.opens_at, 0)
     return SetRoom(
         check_name(request.path["room"], "room"),
         body.window_size,
-        length_ms(body.window_interval, "window_interval", 100, 366 * 86_400_000),
-        body.active_windows,
-        opens_at_ms=None if body.opens_at is None else wall_ms(body.opens_at, "opens_at"),
-        paused=body.paused,
+        None if interval is KEEP else length_ms(interval, "window_interval", 100, 366 * 86_400_000),
+        body.active_windows or 2,
+        opens_at_ms=None if opens_at is None else wall_ms(opens_at, "opens_at"),
+        paused=named(body.paused, False),
+        kept=kept,
     )
 
 

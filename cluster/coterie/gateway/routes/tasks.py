@@ -10,10 +10,11 @@ from msgspec.structs import replace
 from coterie.api.limits import TASK_DATA_BYTES_MAX
 from coterie.api.schema import durations
 from coterie.api.schema.base import Refusal
+from coterie.api.schema.settings import KEEP, named
 from coterie.api.tasks import (
     OPERATIONS,
     OVERLAP_RULES,
-    SKIP,
+    TASK_SETTINGS,
     FinishTasks,
     FinishTasksBody,
     JobTemplate,
@@ -32,6 +33,7 @@ from coterie.api.tasks import (
     TaskToPut,
     TaskView,
     Work,
+    conflict_in,
 )
 from coterie.gateway.operations.derived import command_maker, routes
 from coterie.gateway.operations.paging import page, requested
@@ -68,33 +70,29 @@ control characters need more."""
 def put(request: ParsedRequest) -> PutTasks:
     """Return the command that puts tasks."""
     body: PutTasksBody = request.body
+    if body.tasks is KEEP and body.replace:
+        raise bad_request("tasks", "is missing, and required with replace; [] removes all tasks")
     ids: set[str] = set()
     tasks, jobs = [], []
-    given = (task.schedule for task in body.tasks if task.schedule is not None)
+    given = (task.schedule for task in body.tasks or () if task.schedule)
     check_cron_length(
         sum(len(one if isinstance(one, str) else one.cron or "") for one in given), "tasks"
     )
-    for index, task in enumerate(body.tasks):
+    for index, task in enumerate(body.tasks or ()):
         field = f"tasks[{index}]"
         if task.id in ids:
             raise bad_request(f"{field}.id", f'"{task.id[:80]}" is given twice')
         ids.add(task.id)
-        tasks.append(_new_task(task, field))
-        if task.job is not None:
-            if task.schedule is None:
-                raise bad_request(
-                    f"{field}.job", "requires a schedule; put a single job into its tube"
-                )
-            tube = check_name(task.job.tube, f"{field}.job.tube")
-            jobs.append(
-                (task.id, JobTemplate(tube, **job_options(task.job, tube, f"{field}.job.")))
-            )
+        new, job = _new_task(task, field, keeps=not body.replace)
+        tasks.append(new)
+        if job is not None:
+            jobs.append((task.id, job))
     return PutTasks(
         name_in(request, "pool"),
         tuple(tasks),
         body.replace,
-        body.cap,
-        body.give_back,
+        named(body.cap, 0),
+        named(body.give_back, False),
         tuple(jobs) or None,
     )
 
@@ -108,22 +106,37 @@ def check_cron_length(length: int, field: str) -> None:
         )
 
 
-def _new_task(task: TaskToPut, field: str) -> NewTask:
+def _new_task(task: TaskToPut, field: str, *, keeps: bool) -> tuple[NewTask, JobTemplate | None]:
+    """Return a task and its job. Unless it `keeps` the settings that are left out, they get defaults."""
+    is_short = isinstance(task.schedule, str)
+    if isinstance(task.schedule, str | TaskSchedule):
+        task = replace(task, schedule=_with_implied(task.schedule))
+    task, kept = TASK_SETTINGS.split(task)
     data, is_text = to_optional_bytes(task.data, f"{field}.data", TASK_DATA_BYTES_MAX)
     if is_text and (size := len(encode_json(task.data))) > DATA_JSON_BYTES_MAX:
         raise Problem(
             "too_large",
             f"{field}.data has {size} bytes as JSON; at most {DATA_JSON_BYTES_MAX}; send it as bytes",
         )
-    schedule, paused = None, None
-    if isinstance(task.schedule, str):
-        schedule = _schedule_of_text(task.schedule, f"{field}.schedule")
-    elif task.schedule is not None:
-        schedule = _schedule(task.schedule, f"{field}.schedule")
-        paused = task.schedule.paused
-    return NewTask(
-        check_name(task.id, f"{field}.id"), data, is_text, schedule, paused, task.max_failures
-    )
+    schedule = paused = job = None
+    if isinstance(task.schedule, TaskSchedule):
+        try:
+            schedule = _schedule(task.schedule, f"{field}.schedule")
+        except Problem as problem:
+            if not is_short:
+                raise
+            # The client did not send the part that the problem names.
+            raise bad_request(f"{field}.schedule", problem.detail.partition(": ")[2]) from None
+        paused = named(task.schedule.paused, False)
+    if task.job is not None:
+        tube = check_name(task.job.tube, f"{field}.job.tube")
+        job = JobTemplate(tube, **job_options(task.job, tube, f"{field}.job."))
+    kept = kept if keeps else 0
+    # With kept settings, the state machine checks this.
+    if not kept and (conflict := conflict_in(schedule, job)):
+        raise bad_request(f"{field}.{conflict[0]}", conflict[1])
+    id = check_name(task.id, f"{field}.id")
+    return NewTask(id, data, is_text, schedule, paused, task.max_failures or 0, kept), job
 
 
 def work(request: ParsedRequest) -> Work:
@@ -174,49 +187,42 @@ def _held(body: FinishTasksBody) -> tuple[tuple[str, int | None], ...]:
     )
 
 
-def _schedule_of_text(text: str, field: str) -> Schedule:
-    every = text.removeprefix("@every ")
-    is_interval = re.fullmatch(durations.PATTERN, every) is not None
-    body = TaskSchedule(every=every) if is_interval else TaskSchedule(cron=text)
-    try:
-        return _schedule(body, field)
-    except Problem as problem:
-        # The client did not send the part that the problem names.
-        raise bad_request(field, problem.detail.partition(": ")[2]) from None
+def _with_implied(body: TaskSchedule | str) -> TaskSchedule:
+    """Return a schedule as an object, with null for the settings that its `every` or `cron` replaces."""
+    if isinstance(body, str):
+        every = body.removeprefix("@every ")
+        is_interval = re.fullmatch(durations.PATTERN, every) is not None
+        body = TaskSchedule(every=every) if is_interval else TaskSchedule(cron=body)
+    names = ["cron", "timezone"] if body.every else ["every", "start"] if body.cron else []
+    if body.cron and "TZ=" in body.cron:
+        names.append("timezone")
+    return replace(body, **{name: None for name in names if getattr(body, name) is KEEP})
 
 
 def _schedule(body: TaskSchedule, field: str) -> Schedule:
-    if (body.every is None) == (body.cron is None):
-        raise bad_request(field, "must have either every or cron")
-    schedule = _slots(body, field)._replace(
-        overlap=OVERLAP_RULES.index(body.overlap),
-        jitter_ms=length_ms(body.jitter, f"{field}.jitter", 0, JITTER_MS_MAX),
+    """Check each setting by itself; `conflict_in` checks their combination."""
+
+    def ms(name: str, least_ms: int, most_ms: int) -> int:
+        value = getattr(body, name)
+        return 0 if value is None else length_ms(value, f"{field}.{name}", least_ms, most_ms)
+
+    cron = timezone = ""
+    if body.cron or body.timezone:
+        try:
+            parsed = schedules.parse_cron(body.cron or "@daily", body.timezone)
+        except ValueError as error:
+            part, _, detail = str(error).partition(": ")
+            raise bad_request(f"{field}.{part}", detail) from None
+        cron, timezone = parsed.cron if body.cron else "", parsed.timezone
+    return Schedule(
+        every_ms=ms("every", EVERY_MS_MIN, YEAR_MS),
+        start_ms=0 if body.start is None else wall_ms(body.start, f"{field}.start"),
+        cron=cron,
+        timezone=timezone,
+        overlap=OVERLAP_RULES.index(body.overlap or "skip"),
+        catchup_ms=ms("catchup_window", CATCHUP_MS_MIN, YEAR_MS),
+        jitter_ms=ms("jitter", 0, JITTER_MS_MAX),
     )
-    window = body.catchup_window
-    if window is None and schedule.cron:
-        return schedule  # Each slot gets its own window.
-    if window is None:
-        return schedule._replace(catchup_ms=schedules.default_catchup_ms(schedule))
-    catchup_ms = length_ms(window, f"{field}.catchup_window", CATCHUP_MS_MIN, YEAR_MS)
-    return schedule._replace(catchup_ms=catchup_ms)
-
-
-def _slots(body: TaskSchedule, field: str) -> Schedule:
-    """Return the schedule without the fields that intervals and cron expressions share."""
-    if body.every is not None:
-        if body.timezone is not None:
-            raise bad_request(f"{field}.timezone", "requires cron; an interval has no time zone")
-        every_ms = length_ms(body.every, f"{field}.every", EVERY_MS_MIN, YEAR_MS)
-        start_ms = 0 if body.start is None else wall_ms(body.start, f"{field}.start")
-        return Schedule(every_ms, start_ms, "", "", SKIP, 0, 0)
-    assert body.cron is not None
-    if body.start is not None:
-        raise bad_request(f"{field}.start", "requires every; a cron expression has no start")
-    try:
-        return schedules.parse_cron(body.cron, body.timezone)
-    except ValueError as error:
-        part, _, detail = str(error).partition(": ")
-        raise bad_request(f"{field}.{part}", detail) from None
 
 
 def show(context: ReadContext, request: ParsedRequest) -> PoolView:

@@ -8,10 +8,10 @@ from coterie.api.limits import TICKET_DATA_BYTES_MAX
 from coterie.api.schema.operations import TokenChecked
 from coterie.api.tickets import (
     OPERATIONS,
+    TICKET_SETTINGS,
     ClaimBody,
     ClaimTicket,
     DeleteTicket,
-    Issue,
     IssuePermanentTicket,
     IssueTicket,
     Labels,
@@ -38,12 +38,12 @@ from coterie.gateway.replies.derived import problem_of
 
 def issue(request: ParsedRequest) -> IssueTicket | IssuePermanentTicket:
     """Return the command that issues a ticket."""
-    body: Issue = request.body
+    body, kept = TICKET_SETTINGS.split(request.body)
     data, is_text = to_optional_bytes(body.data, "data", TICKET_DATA_BYTES_MAX)
     fields = name_in(request, "name"), check_name(body.ticket, "ticket"), data, is_text
     if body.session is None:
-        return IssuePermanentTicket(*fields, _labels(body.labels))
-    return IssueTicket(check_session(body.session), *fields, labels=_labels(body.labels))
+        return IssuePermanentTicket(*fields, _labels(body.labels), kept)
+    return IssueTicket(check_session(body.session), *fields, labels=_labels(body.labels), kept=kept)
 
 
 def remove(request: ParsedRequest) -> RemoveTicket | DeleteTicket:

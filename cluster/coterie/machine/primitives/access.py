@@ -25,7 +25,7 @@ from coterie.api.access import (
     TokenSet,
     TokenView,
 )
-from coterie.api.schema.base import Outcome, QueueFull
+from coterie.api.schema.base import InvalidSetting, Outcome, QueueFull
 from coterie.api.sessions import RevokeSessions
 from coterie.machine.kernel.accounts import Ceilings
 from coterie.machine.kernel.core import Core
@@ -59,7 +59,7 @@ class Roles:
         self.rates: dict[str, int] = {}
         self._ceilings = ceilings.by_role
 
-    def set(self, role: SetRole | _RoleRecord) -> None:
+    def set(self, role: RoleSet | _RoleRecord) -> None:
         """Create or replace a role."""
         self.delete(role.role)
         self.names[role.role] = role.rights
@@ -139,11 +139,16 @@ class Access(Primitive):
     def set_role(self, command: SetRole, _: RequestId) -> Outcome:
         """Create or change a role."""
         roles = self.roles.names
-        if command.role not in roles and len(roles) >= ROLES_MAX:
+        current = self.roles.view(command.role, 0) if command.role in roles else None
+        command = command.settings.merge(command, command.kept, current)
+        if command.rights is None:
+            return InvalidSetting.missing("rights", "role", command.role)
+        if current is None and len(roles) >= ROLES_MAX:
             return QueueFull("roles", ROLES_MAX)
-        self.roles.set(command)
+        role = RoleSet(command.role, command.rights, command.rate, command.memory_limit)
+        self.roles.set(role)
         self.revision += 1
-        return RoleSet(command.role, command.rights, command.rate, command.memory_limit)
+        return role
 
     def delete_role(self, command: DeleteRole, _: RequestId) -> Outcome:
         """Delete a role."""

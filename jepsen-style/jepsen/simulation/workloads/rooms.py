@@ -32,7 +32,8 @@ ROOMS = ("launch", "sale")
 SIZES, INTERVALS_MS, ACTIVE = (1, 3), (300, 700), (1, 2)
 # The first moves as soon as possible, the second is checked periodically.
 CHECKS_MS = {"launch": 0, "sale": 130}
-GATED = SetRoom("gated", 2, 900, 2)
+GATE_SIZE, GATE_INTERVAL_MS = 2, 900
+GATED = SetRoom("gated", GATE_SIZE, GATE_INTERVAL_MS, 2)
 
 
 @dataclass(slots=True)
@@ -106,8 +107,8 @@ class GateChecker(Checker):
         super().__init__(complain)
         self._confirmed: set[int] = set()
         self._admitted: set[int] = set()
-        self._free = GATED.window_size
-        self._stepped_ms = -GATED.window_interval_ms
+        self._free = GATE_SIZE
+        self._stepped_ms = -GATE_INTERVAL_MS
         self._was_paused = False
 
     def applied(self, entry: Entry) -> None:

@@ -399,9 +399,10 @@ class Jobs(WallTimePrimitive):
         return TubePaused(name, for_ms)
 
     def set_tube(self, command: SetTube, _: RequestId) -> TubeSet | Refusal:
-        """Replace the settings of a tube. Reservations beyond a new limit continue."""
+        """Change settings of a tube. Reservations beyond a new limit continue."""
         core, name = self._core, command.tube
-        if name in self.store.tubes or command != SetTube(name):
+        command = command.settings.merge(command, command.kept, self.store.tubes.get(name))
+        if name in self.store.tubes or command != SetTube(name, kept=command.kept):
             if (refusal := self._refuse_tube(name)) is not None:
                 return refusal
             self.store.configure(self.store.tube(name, core.principal), command)

@@ -37,7 +37,7 @@ from coterie.api.rooms import (
     RoomView,
     SetRoom,
 )
-from coterie.api.schema.base import Outcome, Refusal
+from coterie.api.schema.base import InvalidSetting, Outcome, Refusal
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, ROOM_OPENS, ROOM_SLIDES
 from coterie.machine.kernel.entry import RequestId
@@ -127,8 +127,11 @@ class Rooms(Primitive):
         if (refusal := self._refuse_set(command)) is not None:
             return refusal
         core, name = self._core, command.room
-        settings = (command.window_size, command.window_interval_ms, command.active_windows)
         room = self._by_name.get(name)
+        command = command.settings.merge(command, command.kept, room)
+        assert command.window_size is not None
+        assert command.window_interval_ms is not None
+        settings = (command.window_size, command.window_interval_ms, command.active_windows)
         is_new = room is None
         if room is None:
             kind = CheckedRoom if command.check_every_ms else Room
@@ -265,7 +268,14 @@ class Rooms(Primitive):
     # Implementation.
 
     def _refuse_set(self, command: SetRoom) -> Refusal | None:
-        if (room := self._by_name.get(command.room)) is None:
+        room = self._by_name.get(command.room)
+        command = command.settings.merge(command, command.kept, room)
+        if command.window_size is None and command.window_interval_ms is None:
+            return RoomNotFound(command.room)
+        if command.window_size is None or command.window_interval_ms is None:
+            field = "window_size" if command.window_size is None else "window_interval"
+            return InvalidSetting.missing(field, "waiting room", command.room)
+        if room is None:
             return self._core.full("rooms", limits.ROOMS_MAX, command.room)
         closes = room.opening is None and (command.opens_at_ms or 0) > self._core.wall_ms
         return RoomInUse(room.name) if closes and room.waiting else None

@@ -265,7 +265,7 @@ class Slots:
         if slot.slot_ms <= timing.ran_ms <= wall_ms:
             # The slot has run already, before the clock was set back.
             return timing.ran_ms
-        if wall_ms - slot.due_ms > (timing.schedule.catchup_ms or slot.catchup_ms):
+        if wall_ms - slot.due_ms > (timing.schedule.window_ms or slot.catchup_ms):
             self._miss(task, timing, 1, (("slot_ms", slot.slot_ms),))
         else:
             timing.ran_ms = slot.slot_ms

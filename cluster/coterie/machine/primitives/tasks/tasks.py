@@ -70,6 +70,7 @@ from coterie.machine.kernel.names import with_prefix
 from coterie.machine.kernel.primitive import Blocker, Check, Grant, WallTimePrimitive, target_in
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.primitives.tasks.merging import merged
 from coterie.machine.primitives.tasks.pools import (
     KIND,
     Pool,
@@ -128,7 +129,11 @@ class Tasks(WallTimePrimitive):
 
     def put(self, command: PutTasks, _: RequestId) -> TasksPut | Refusal:
         """Add and update tasks; with `replace`, remove the others. All or nothing."""
-        if (refusal := self._refuse_put(command)) is not None:
+        complete = merged(command, self.pools.get(command.pool), self._core.principal)
+        if isinstance(complete, Refusal):
+            return complete
+        command = complete
+        if (refusal := self._exceeded_limit(command)) is not None:
             return refusal
         named = {new.id: new for new in command.tasks}
         pool = self.pools.get(command.pool)
@@ -509,6 +514,10 @@ class Tasks(WallTimePrimitive):
         return pool
 
     def _refuse_put(self, command: PutTasks) -> Refusal | None:
+        complete = merged(command, self.pools.get(command.pool), self._core.principal)
+        return complete if isinstance(complete, Refusal) else self._exceeded_limit(command)
+
+    def _exceeded_limit(self, command: PutTasks) -> Refusal | None:
         """Return the limit that these tasks would exceed, or None."""
         pool, named = self.pools.get(command.pool), {new.id for new in command.tasks}
         headroom = self._core.headroom

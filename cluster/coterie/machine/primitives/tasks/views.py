@@ -123,7 +123,7 @@ def _view_of_schedule(timing: TaskTiming) -> ScheduleView:
         cron=schedule.cron or None,
         timezone=schedule.timezone or None,
         overlap=OVERLAP_RULES[schedule.overlap],
-        catchup_window_ms=schedule.catchup_ms or (timing.slot.catchup_ms if timing.slot else 0),
+        catchup_window_ms=schedule.window_ms or (timing.slot.catchup_ms if timing.slot else 0),
         jitter_ms=schedule.jitter_ms,
         paused=timing.paused,
     )

@@ -28,6 +28,7 @@ from typing import TypeAlias
 from coterie.api import limits
 from coterie.api.schema.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
 from coterie.api.tickets import (
+    TICKET_SETTINGS,
     ClaimedTicket,
     ClaimTicket,
     ClaimWaiter,
@@ -120,6 +121,7 @@ class Tickets(Primitive):
         """Issue a new ticket, or an existing one again; `settle` serves the claims that wait for it."""
         if (refusal := self._refuse_issue(command)) is not None:
             return refusal
+        command = self._merged(command)
         core, name, data, labels = self._core, command.name, command.data, command.labels or ()
         # Data that is not UTF-8 is returned as bytes, even if the client called it text.
         is_text = command.is_text and is_utf8(data)
@@ -403,6 +405,15 @@ class Tickets(Primitive):
         return ResourceView(name, tickets, waiters, len(tickets), free, len(waiters))
 
     # Implementation. The methods `_refuse_…` return the refusal of a command, or None.
+
+    def _merged(self, command: AnyIssue) -> AnyIssue:
+        """Add the settings that a ticket keeps. A new issuer gets none: the data may be an old address."""
+        resource = self.resources.get(command.name)
+        ticket = None if resource is None else resource.tickets.get(command.ticket)
+        issuer = command.session if isinstance(command, IssueTicket) else PERMANENT
+        if ticket is None or ticket.is_orphan or ticket.issuer != issuer:
+            return command
+        return TICKET_SETTINGS.merge(command, command.kept, ticket)
 
     def _refuse_issue(self, command: AnyIssue) -> Refusal | None:
         core, name, session, issuer = self._core, command.name, None, PERMANENT

@@ -1,0 +1,64 @@
+"""Complete the tasks of a put with the settings that they keep; see `api/schema/settings.py`."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from coterie.api.schema.base import InvalidSetting
+from coterie.api.tasks import (
+    TASK_SETTINGS,
+    JobTemplate,
+    NewTask,
+    PutTasks,
+    Schedule,
+    conflict_in,
+    tubes_of,
+)
+from coterie.machine.primitives.tasks.pools import Pool, Task
+from coterie.shares import ROOT
+
+
+class TaskSettings(NamedTuple):
+    """The values of `TASK_SETTINGS`."""
+
+    data: bytes | None
+    is_text: bool | None
+    schedule: Schedule | None
+    max_failures: int
+    job: JobTemplate | None
+
+
+def settings_after(new: NewTask, job: JobTemplate | None, task: Task | None) -> TaskSettings:
+    """Return the settings that a task has after a put."""
+    after = TaskSettings(new.data, new.is_text, new.schedule, new.max_failures, job)
+    if task is None or not new.kept:
+        return after
+    schedule = None if task.timing is None else task.timing.schedule
+    before = TaskSettings(task.data, task.is_text, schedule, task.max_failures, task.job)
+    after = TASK_SETTINGS.merge(after, new.kept, before)
+    if after.schedule and after.schedule.cron and not after.schedule.timezone:
+        return after._replace(schedule=after.schedule._replace(timezone="UTC"))
+    return after
+
+
+def merged(command: PutTasks, pool: Pool | None, principal: str) -> PutTasks | InvalidSetting:
+    """Return a command that names all settings of its tasks."""
+    tasks, jobs = list(command.tasks), dict(command.jobs or ())
+    for at, new in enumerate(tasks):
+        task, given = None if pool is None else pool.tasks.get(new.id), jobs.get(new.id)
+        if not new.kept or not (task or given or new.schedule):
+            continue
+        data, is_text, schedule, max_failures, job = settings_after(new, given, task)
+        if conflict := conflict_in(schedule, job):
+            return InvalidSetting(f"tasks[{at}].{conflict[0]}", conflict[1])
+        # The node that checked the rights for the tubes may not have known this job yet.
+        is_foreign = task is not None and principal not in {task.principal, ROOT, ""}
+        if is_foreign and job and not (given and tubes_of(given) == tubes_of(job)):
+            why = "was set by another principal; name its tube, and its dead_letter if it has one"
+            return InvalidSetting(f"tasks[{at}].job", why)
+        tasks[at] = NewTask(new.id, data, is_text, schedule, new.paused, max_failures)
+        if job is not None:
+            jobs[new.id] = job
+    return replace(command, tasks=tuple(tasks), jobs=tuple(jobs.items()))

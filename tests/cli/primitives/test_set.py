@@ -1,0 +1,71 @@
+"""Commands change only the settings that they name."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.cli.machine import Shell
+
+
+def test_settings_that_are_left_out_stay(shell: Shell) -> None:
+    """A new rate must not shorten the time of the admitted visitors."""
+    shell.line("coterie rooms set sale --window-size 1 --window-interval 1s --active-windows 600")
+    shell.line("coterie rooms pause sale")
+    shell.line("coterie rooms set sale --window-size 50")
+    room = json.loads(shell.line("coterie rooms show sale -o json").out)
+    assert (room["window_size"], room["active_windows"], room["paused"]) == (50, 600, True)
+    assert shell.line("coterie rooms pause other").code == 3
+
+
+@pytest.mark.parametrize(
+    ("command", "first", "second", "show", "expected"),
+    [
+        (
+            "jobs set x",
+            "--group-limit 1 --rate 1 --per 1m --keep 1h",
+            "--rate 5 --unset keep",
+            "jobs tube x",
+            {"group_limit": 1, "rate": {"limit": 5, "per_ms": 60_000}, "keep_ms": 0},
+        ),
+        (
+            "roles set x",
+            "'read *' --rate 1",
+            "--unset rate",
+            "roles set x",
+            {"rights": ["read *"], "rate": None},
+        ),
+        (
+            "tasks put x",
+            "t --cap 1 --give-back",
+            "--unset give-back",
+            "tasks show x",
+            {"cap": 1, "give_back": False},
+        ),
+        (
+            "tasks schedule x t",
+            "--every 1h --data a --tube b",
+            "--jitter 1s --unset tube",
+            "tasks task x t",
+            {"data": "a", "job": None, "state": "scheduled"},
+        ),
+        (
+            "resources issue x t --permanent",
+            "--data a --label b=c",
+            "--unset labels",
+            "resources ticket x t",
+            {"data": "a", "labels": {}},
+        ),
+    ],
+)
+def test_unset_removes_only_its_setting(
+    shell: Shell, command: str, first: str, second: str, show: str, expected: dict[str, object]
+) -> None:
+    for options in (first, second):
+        assert shell.line(f"coterie {command} {options}").code == 0
+    shown = json.loads(shell.line(f"coterie {show} -o json").out)
+    assert {name: shown[name] for name in expected} == expected
+    assert (
+        shell.line(f"coterie {command} {first} --unset {second.rsplit(maxsplit=1)[-1]}").code == 2
+    )
