@@ -7,24 +7,24 @@ from collections import Counter
 
 import pytest
 
-from coterie.shares import EVERYBODY, ROOT, Pool, Turns, stranger
+from coterie.shares import EVERYBODY, ROOT, FairPool, Turns, stranger
 
 
-def fill(pool: Pool, owner: str) -> int:
+def fill(pool: FairPool, owner: str) -> int:
     while pool.take(owner):
         pass
     return pool.used.get(owner, 0)
 
 
 def test_an_owner_takes_as_much_as_remains_for_the_others() -> None:
-    pool = Pool(1_600)
+    pool = FairPool(1_600)
     assert [fill(pool, name) for name in "abcd"] == [800, 400, 200, 100]
     assert (pool.limit_of("e"), pool.limit_of("a"), pool.refused) == (50, 450, 4)
 
 
 def test_greedy_owners_end_with_equal_shares(rng: random.Random) -> None:
     """The first one has an advantage only until it gives something back."""
-    pool = Pool(1_000)
+    pool = FairPool(1_000)
     fill(pool, "a")
     for _ in range(20_000):
         if (owner := rng.choice("abcd")) in pool.used:
@@ -35,11 +35,11 @@ def test_greedy_owners_end_with_equal_shares(rng: random.Random) -> None:
 
 
 def test_without_access_control_one_client_takes_everything() -> None:
-    assert fill(Pool(100), EVERYBODY) == 100
+    assert fill(FairPool(100), EVERYBODY) == 100
 
 
 def test_strangers_divide_a_small_allowance_by_address() -> None:
-    pool = Pool(1_600)
+    pool = FairPool(1_600)
     assert [fill(pool, stranger(f"10.0.0.{number}")) for number in range(3)] == [50, 25, 12]
     for number in range(3, 200):
         fill(pool, stranger(f"10.0.0.{number}"))
@@ -61,14 +61,14 @@ def test_a_network_of_ipv6_is_one_stranger(first: str, second: str, is_same: boo
 
 
 def test_root_gets_in_when_many_principals_have_taken_everything() -> None:
-    pool = Pool(1_600)
+    pool = FairPool(1_600)
     for number in range(100):
         fill(pool, str(number))
     assert (pool.total, pool.take("late"), fill(pool, ROOT)) == (1_600, False, 100)
 
 
 def test_one_large_item_may_exceed_a_share() -> None:
-    pool = Pool(100)
+    pool = FairPool(100)
     assert [pool.take("a", 70), pool.take("a", 1), pool.take("b", 15)] == [True, False, True]
     pool.add("a", -70)
     pool.add("b", -15)

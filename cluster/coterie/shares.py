@@ -57,7 +57,7 @@ def share(used: int, free: int) -> int:
     return (used + free) // 2
 
 
-class Pool:
+class FairPool:
     """How much each owner uses of something that is limited.
 
     Args:

@@ -22,7 +22,7 @@ from coterie.config.certificates import ApiCertificates
 from coterie.config.loading import load
 from coterie.gateway.credentials.principals import Principals, root_token
 from coterie.gateway.server import Gateway, GatewaySettings
-from coterie.net.http import Connection
+from coterie.net.http import HttpConnection
 from coterie.testing.local_node import LocalNode
 
 HOST = "127.0.0.1"
@@ -242,7 +242,7 @@ async def test_a_connection_knows_the_names_of_its_client(secured: Secured) -> N
     _, writer = await asyncio.open_connection(HOST, secured.port, ssl=context)
     connections = secured.gateway._limits
     assert connections is not None
-    while not (found := [each for each in connections if isinstance(each, Connection)]):
+    while not (found := [each for each in connections if isinstance(each, HttpConnection)]):
         await asyncio.sleep(0.01)
     assert found[0].names == ("alice",)
     writer.close()

@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator
 import pytest
 from aiohttp import web
 
-from coterie.net.http import Connection
+from coterie.net.http import HttpConnection
 from tests.gateway.conftest import Api
 from tests.net.servers import echo_front
 
@@ -200,7 +200,7 @@ async def test_http_2_is_refused_at_once(address: Address) -> None:
 
 
 async def test_what_a_connection_needs_of_aiohttp() -> None:
-    """If this fails after an upgrade of aiohttp, adapt `Connection`."""
+    """If this fails after an upgrade of aiohttp, adapt `HttpConnection`."""
 
     async def handle(_: web.BaseRequest) -> web.Response:
         return web.Response()
@@ -209,7 +209,7 @@ async def test_what_a_connection_needs_of_aiohttp() -> None:
     assert not base._messages, "`_has_parsed` reads this queue"
     base.data_received(LAST)
     assert base._messages, "`_has_parsed` reads this queue"
-    tree = ast.parse(inspect.getsource(Connection))
+    tree = ast.parse(inspect.getsource(HttpConnection))
     defined = {node.name for node in tree.body[0].body if hasattr(node, "name")}  # type: ignore[attr-defined]
     attributes = (node for node in ast.walk(tree) if isinstance(node, ast.Attribute))
     defined |= {node.attr for node in attributes if isinstance(node.ctx, ast.Store)}

@@ -32,7 +32,7 @@ from coterie.peers.handshake import Dialler, Listener, PeerSession
 from coterie.peers.transport import (
     LOGGED_ERRORS_MAX,
     STRANGERS_MAX,
-    Transport,
+    PeerTransport,
     TransportTimeouts,
 )
 from coterie.version import FORMAT
@@ -96,7 +96,7 @@ class Node:
                 who[key] = changes.pop(key)
         self.admission = admission(name, **who)
         values: dict[str, object] = {"clock": time.monotonic, "rng": random.Random(name)}
-        self.transport = Transport(
+        self.transport = PeerTransport(
             admission=self.admission,
             listen=listen,
             receiver=self.received,

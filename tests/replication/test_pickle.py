@@ -20,7 +20,7 @@ import pytest
 
 from coterie.api.schema import levels
 from coterie.peers.admission import Admission
-from coterie.peers.transport import Transport
+from coterie.peers.transport import PeerTransport
 from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
 from coterie.storage.disk import Disk, DiskFailed, OsDisk
@@ -221,7 +221,7 @@ async def test_a_bomb_sent_by_an_authenticated_peer_does_not_go_off(
         admission = Admission(identity, (SECRET,))
         admission.members = three[victim].node.engine.members
         admission.levels = levels.LEAST, levels.LEVEL
-        transport = Transport(
+        transport = PeerTransport(
             admission=admission,
             listen=("127.0.0.1", 0),
             receiver=NullReceiver(),

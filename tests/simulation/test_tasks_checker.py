@@ -6,7 +6,7 @@ import pytest
 
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.primitives.tasks import tasks
-from coterie.machine.primitives.tasks.pools import Pool, Run, Slot
+from coterie.machine.primitives.tasks.pools import Run, Slot, TaskPool
 from coterie.machine.primitives.tasks.runs import Runs
 from coterie.machine.primitives.tasks.slots import Slots
 from coterie.machine.primitives.tasks.tasks import Tasks
@@ -20,7 +20,7 @@ def any_token_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
     """Tasks can be finished with any token, as in go-session-lock."""
     find = tasks._find
 
-    def lax(pool: Pool, id: str, session: str | None, token: int | None) -> object:
+    def lax(pool: TaskPool, id: str, session: str | None, token: int | None) -> object:
         return find(pool, id, None, None)
 
     monkeypatch.setattr(tasks, "_find", lax)
@@ -28,14 +28,14 @@ def any_token_is_accepted(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def everything_for_the_first(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first worker gets all tasks."""
-    monkeypatch.setattr(Pool, "next_for", lambda pool, *_: [pool.runs[n] for n in pool.free])
+    monkeypatch.setattr(TaskPool, "next_for", lambda pool, *_: [pool.runs[n] for n in pool.free])
 
 
 def shares_are_wrong(monkeypatch: pytest.MonkeyPatch) -> None:
     """The share is three times too large."""
-    share = Pool.share.fget
+    share = TaskPool.share.fget
     assert share is not None
-    monkeypatch.setattr(Pool, "share", property(lambda pool: 3 * share(pool) + 1))
+    monkeypatch.setattr(TaskPool, "share", property(lambda pool: 3 * share(pool) + 1))
 
 
 def tasks_remain_with_ended_sessions(monkeypatch: pytest.MonkeyPatch) -> None:

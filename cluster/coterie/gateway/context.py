@@ -23,7 +23,7 @@ from coterie.gateway.operations.usage import Usage
 from coterie.gateway.replies import Problem
 from coterie.gateway.trends import TrendStore
 from coterie.net import browsers
-from coterie.net.http import Connection, RequestHead
+from coterie.net.http import HttpConnection, RequestHead
 from coterie.net.limits import Limits
 from coterie.node.api import NodeApi
 from coterie.telemetry.logs import Sampler
@@ -121,7 +121,7 @@ class Context:
             for end in range(5, len(parts) + 1)
         )
 
-    def principal_of(self, head: RequestHead, connection: Connection) -> Principal:
+    def principal_of(self, head: RequestHead, connection: HttpConnection) -> Principal:
         """Return the principal of a request; see `Principals.find`."""
         authorization = head.field(b"authorization")
         return self.principals.find(self.node.machine.access, authorization, connection.names)
@@ -137,7 +137,7 @@ class Context:
             return True
         return now.rights != before.rights
 
-    def assign(self, connection: Connection, owner: str) -> None:
+    def assign(self, connection: HttpConnection, owner: str) -> None:
         """Count a connection for an owner.
 
         Raises:

@@ -42,9 +42,9 @@ from coterie.gateway.operations.route import (
 )
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
 from coterie.machine.undo import undo
-from coterie.net.http import Connection, RequestHead
+from coterie.net.http import HttpConnection, RequestHead
 from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
-from coterie.shares import Pool
+from coterie.shares import FairPool
 
 LARGE_BYTES: Final = 2 * 1024
 """With access control, the bytes of larger requests count for their owner."""
@@ -97,7 +97,7 @@ class Exchange(ABC):
     def __init__(
         self,
         context: Context,
-        connection: Connection,
+        connection: HttpConnection,
         route: Route,
         head: RequestHead,
         is_cbor: bool,
@@ -117,7 +117,7 @@ class Exchange(ABC):
         )
         self._started = context.clock()
         # Its part of the pools of its owner.
-        self._lane: Pool | None = None
+        self._lane: FairPool | None = None
         self._bytes: tuple[str, int] | None = None
         self._task: asyncio.Task[None] | None = None
         # Of a write.

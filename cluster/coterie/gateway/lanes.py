@@ -9,10 +9,10 @@ from __future__ import annotations
 import math
 
 from coterie.gateway.replies import Problem
-from coterie.shares import EVERYBODY, Pool, is_stranger
+from coterie.shares import EVERYBODY, FairPool, is_stranger
 
 
-def refusal(pool: Pool, owner: str, what: str) -> Problem:
+def refusal(pool: FairPool, owner: str, what: str) -> Problem:
     """Return the response to an owner that has no room in a pool.
 
     Args:
@@ -47,8 +47,8 @@ class RequestLimits:
     __slots__ = ("_ahead", "bytes", "lanes", "rate_limited", "refused")
 
     def __init__(self, *, requests_max: int, keepalives_max: int, waits_max: int, bytes_max: int):
-        self.lanes = (Pool(requests_max), Pool(waits_max), Pool(keepalives_max))
-        self.bytes = Pool(bytes_max)
+        self.lanes = (FairPool(requests_max), FairPool(waits_max), FairPool(keepalives_max))
+        self.bytes = FairPool(bytes_max)
         self.refused = self.rate_limited = 0
         # By principal: the requests that its rate has not covered yet, and the time of that number.
         self._ahead: dict[str, tuple[float, float]] = {}

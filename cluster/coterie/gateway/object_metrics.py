@@ -17,7 +17,7 @@ from coterie.api.tasks import DELAYED, FAILED, FREE, HELD
 from coterie.machine.kernel.tallies import BOUNDS_MS, LAST_LOSS_MS, Durations
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.jobs.tubes import RESERVED
-from coterie.machine.primitives.tasks.pools import Pool
+from coterie.machine.primitives.tasks.pools import TaskPool
 from coterie.telemetry.metrics import MetricValue
 
 Values: TypeAlias = Mapping[str, float | Mapping[str, float]]
@@ -68,7 +68,7 @@ class Reading(NamedTuple):
     stale_ms: int | None = 0
 
 
-def late_ms(machine: Machine, pool: Pool, wall_ms: int) -> int:
+def late_ms(machine: Machine, pool: TaskPool, wall_ms: int) -> int:
     """Return how late the oldest scheduled run without a worker is; 0 without one."""
     limit = max(_RUNS_EXAMINED_MIN, _RUNS_EXAMINED // len(machine.tasks.pools))
     slots = (pool.runs[number].slot_ms for number in islice(pool.free, limit))

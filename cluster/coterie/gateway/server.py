@@ -45,7 +45,7 @@ from coterie.net.limits import (
 )
 from coterie.net.senders import Networks
 from coterie.node.api import NodeApi
-from coterie.shares import Pool
+from coterie.shares import FairPool
 from coterie.telemetry.logs import Sampler
 from coterie.telemetry.metrics import Metrics
 from coterie.version import __version__
@@ -311,7 +311,7 @@ class Gateway:
         return [*self._routes, *others, *dashboard.ROUTES]
 
 
-def _pools(context: Context) -> dict[str, Pool]:
+def _pools(context: Context) -> dict[str, FairPool]:
     """Return everything that the clients of a node share, by the names in `GET /v1/usage`."""
     connections, lanes = context.connections, context.admission.lanes
     return {

@@ -26,7 +26,7 @@ from coterie.gateway.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, wants_cbor
 from coterie.gateway.operations.route import Backup, Gate, Lane, Route
 from coterie.gateway.replies import Problem, Response
-from coterie.net.http import SERVER, Connection, HttpError, RequestHead
+from coterie.net.http import SERVER, HttpConnection, HttpError, RequestHead
 from coterie.shares import is_stranger
 from coterie.storage.backups import BackupInvalid, BackupStream
 
@@ -54,7 +54,7 @@ class HttpHandler:
         self._channels = channels
 
     async def handle(
-        self, request: web.BaseRequest, head: RequestHead, connection: Connection
+        self, request: web.BaseRequest, head: RequestHead, connection: HttpConnection
     ) -> web.StreamResponse:
         """Return the response to a request."""
         context, content_type = self._context, head.field(b"content-type")
@@ -103,7 +103,7 @@ class HttpHandler:
             self._context.check_sender(head)
         return self._context.find_route(head.method, head.path)
 
-    def _identify(self, head: RequestHead, connection: Connection) -> Problem | None:
+    def _identify(self, head: RequestHead, connection: HttpConnection) -> Problem | None:
         """Count the connection for the principal of a request, before its body is read.
 
         Returns:
@@ -160,7 +160,7 @@ class HttpExchange(Exchange):
     def __init__(
         self,
         context: Context,
-        connection: Connection,
+        connection: HttpConnection,
         route: Route,
         head: RequestHead,
         is_cbor: bool,

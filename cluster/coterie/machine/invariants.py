@@ -22,7 +22,7 @@ from coterie.machine.primitives.jobs import tubes
 from coterie.machine.primitives.locks.records import LockQueueEntry, is_enough
 from coterie.machine.primitives.rooms.room import Room
 from coterie.machine.primitives.semaphores import Semaphore
-from coterie.machine.primitives.tasks.pools import Pool
+from coterie.machine.primitives.tasks.pools import TaskPool
 from coterie.machine.primitives.tickets.resources import is_utf8
 
 Rules: TypeAlias = Iterator[tuple[str, dict[str, bool]]]
@@ -332,7 +332,7 @@ def _jobs(machine: Machine) -> Rules:
 
 
 def _pools(machine: Machine) -> Rules:
-    pools: Iterable[Pool] = machine.tasks.pools.values()
+    pools: Iterable[TaskPool] = machine.tasks.pools.values()
     revisions = [one.timing.revision for pool in pools for one in pool.tasks.values() if one.timing]
     yield "cluster", {"each schedule has its own token": _own_tokens(machine, revisions)}
     for pool in pools:
@@ -355,7 +355,7 @@ def _pools(machine: Machine) -> Rules:
         yield from _tasks(machine, pool)
 
 
-def _tasks(machine: Machine, pool: Pool) -> Rules:
+def _tasks(machine: Machine, pool: TaskPool) -> Rules:
     for task in pool.tasks.values():
         subject = f'task "{task.id}" of pool "{pool.name}"'
         yield subject, {"it has a schedule or a run": bool(task.timing or task.runs)}

@@ -1,7 +1,7 @@
 """An HTTP/1.1 server: that of aiohttp, with limits for hostile and slow clients.
 
 aiohttp parses requests and writes responses. It does not limit the size of a whole head, nor the memory of
-all connections. A `Connection` therefore passes data to aiohttp in portions: first a head, then its body if
+all connections. A `HttpConnection` therefore passes data to aiohttp in portions: first a head, then its body if
 the handler reads it, and the next request only after the response. aiohttp alone decides what the data
 means.
 """
@@ -26,7 +26,7 @@ from coterie.net.listener import Listener
 from coterie.net.senders import Networks, address_text, client_address
 from coterie.net.tls import call_at_expiry, lacks_certificate, names_in
 from coterie.net.tls_transport import TlsTransport
-from coterie.shares import EVERYBODY, Pool, Turns, group_of
+from coterie.shares import EVERYBODY, FairPool, Turns, group_of
 
 SERVER: Final = "Coterie"
 """The header field Server. By default, aiohttp would send its version."""
@@ -104,7 +104,7 @@ class Handler(Protocol):
     """Responds to the requests of a server."""
 
     async def handle(
-        self, request: web.BaseRequest, head: RequestHead, connection: Connection
+        self, request: web.BaseRequest, head: RequestHead, connection: HttpConnection
     ) -> web.StreamResponse:
         """Return the response. The call is cancelled if the client disconnects.
 
@@ -166,14 +166,14 @@ class HttpServer:
         self.settings = settings
         self.is_draining = False
         self._web = web.Server(
-            lambda request: cast(Connection, request.protocol).respond(request),
+            lambda request: cast(HttpConnection, request.protocol).respond(request),
             handler_cancellation=True,
         )
         self._listener = Listener(limits, self.accept)
         self._sweeper: asyncio.Task[None] | None = None
-        self._turns: Turns[Connection, Callable[[], None]] = Turns()
+        self._turns: Turns[HttpConnection, Callable[[], None]] = Turns()
         self._has_turns = False
-        self._starts: Pool | None = None
+        self._starts: FairPool | None = None
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
@@ -192,23 +192,23 @@ class HttpServer:
 
     def accept(self) -> asyncio.Protocol:
         """Return the protocol for a new connection."""
-        return Connection(self, self._web)
+        return HttpConnection(self, self._web)
 
     def may_start(self, owner: str) -> bool:
         """Return whether a request may start without a turn, and count it."""
         if self._starts is None:
-            self._starts = Pool(_STARTS_PER_ITERATION)
+            self._starts = FairPool(_STARTS_PER_ITERATION)
             asyncio.get_running_loop().call_soon(setattr, self, "_starts", None)
         return self._starts.take(owner)
 
-    def take_turn(self, connection: Connection, step: Callable[[], None]) -> None:
+    def take_turn(self, connection: HttpConnection, step: Callable[[], None]) -> None:
         """Call `step` in a later loop iteration. Each iteration runs only a few steps."""
         if not self._has_turns:
             self._has_turns = True
             asyncio.get_running_loop().call_soon(self._run_turns)
         self._turns.add(group_of(connection.owner), connection, step)
 
-    def cancel_turn(self, connection: Connection) -> None:
+    def cancel_turn(self, connection: HttpConnection) -> None:
         """Drop the step of a connection."""
         self._turns.discard(group_of(connection.owner), connection)
 
@@ -230,7 +230,7 @@ class HttpServer:
             within_s: maximum age of the connections, and maximum time to wait.
         """
         newest = self.limits.newest(within_s)
-        if waits := [each.first_request for each in newest if isinstance(each, Connection)]:
+        if waits := [each.first_request for each in newest if isinstance(each, HttpConnection)]:
             await asyncio.wait(waits, timeout=within_s)
 
     def drain(self) -> None:
@@ -244,7 +244,7 @@ class HttpServer:
         await self._listener.stop()
         closed = []
         for each in self.limits:
-            if isinstance(each, Connection):
+            if isinstance(each, HttpConnection):
                 closed.append(each.closed)
                 each.close_after_response()
         if closed:
@@ -267,7 +267,7 @@ class HttpServer:
             limits.sweep()
 
 
-class Connection(web.RequestHandler):
+class HttpConnection(web.RequestHandler):
     """A client connection.
 
     Attributes:

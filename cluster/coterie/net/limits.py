@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
 from coterie.host import descriptors
-from coterie.shares import EVERYBODY, Pool, is_stranger, stranger
+from coterie.shares import EVERYBODY, FairPool, is_stranger, stranger
 
 SURPLUS_MAX: Final = 16
 """Number of connections above the limit of a server, for health checks. A further one replaces the
@@ -89,7 +89,7 @@ class Buffers:
 
     def __init__(self, bytes_max: int) -> None:
         # The first request of every connection arrives before its token is checked.
-        self.pool = Pool(bytes_max, allowance=bytes_max // 2)
+        self.pool = FairPool(bytes_max, allowance=bytes_max // 2)
         self.evicted = 0
         self._owners = Owners()
         self._sizes: dict[Closable, int] = {}
@@ -167,7 +167,7 @@ class Limits:
         received: Buffers = BUFFERS,
         unsent: Buffers = UNSENT,
     ):
-        self.pool, self.strangers = Pool(limit), Pool(limit)
+        self.pool, self.strangers = FairPool(limit), FairPool(limit)
         self.has_principals = has_principals
         self.received = received
         self.unsent = unsent

@@ -15,7 +15,7 @@ from coterie.node.peers import ClusterStatus
 from coterie.node.pending import OnReply
 from coterie.node.recovery import RestoreOptions
 from coterie.node.settings import Counters
-from coterie.shares import Pool
+from coterie.shares import FairPool
 from coterie.storage.backups import BackupStream
 from coterie.wire.frames import MembersRequest
 
@@ -47,7 +47,7 @@ class NodeApi(Protocol):
     def parked(self) -> int:
         """Number of requests that wait in a queue of the state machine."""
 
-    def pools(self) -> Mapping[str, Pool]:
+    def pools(self) -> Mapping[str, FairPool]:
         """Return what the principals share in this node, by name; read-only."""
 
     def submit(

@@ -20,7 +20,7 @@ from coterie.machine import snapshot
 from coterie.node.node import Node
 from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission, PeerHello
-from coterie.peers.transport import Transport
+from coterie.peers.transport import PeerTransport
 from coterie.replication.engine import Engine
 from coterie.storage.background import in_thread
 from coterie.storage.backups import BackupInfo
@@ -55,7 +55,7 @@ class Driver:
 
     Args:
         listen: (host, port) or a bound socket for connections from peers.
-        connect_to: see `Transport`.
+        connect_to: see `PeerTransport`.
         secrets: see `Admission`.
         memory, storage: see `Node`.
         on_fatal: called once with the exception that ended a round. It must stop the process, or at
@@ -90,7 +90,7 @@ class Driver:
         self._is_stopped = True
         self._is_closed = False
         admission = Admission(identity, secrets)
-        self.transport = Transport(
+        self.transport = PeerTransport(
             admission=admission,
             listen=listen,
             connect_to=connect_to,

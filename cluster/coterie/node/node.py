@@ -25,7 +25,7 @@ from coterie.node.leadership import Leadership
 from coterie.node.membership import MembersAdmin
 from coterie.node.peers import ClusterStatus, Peers
 from coterie.node.pending import OnReply, ignore_reply, no_leader
-from coterie.node.proposer import Proposer, Scheduler
+from coterie.node.proposer import Proposer, SlotProposer
 from coterie.node.reads import Reads
 from coterie.node.recovery import RestoreOptions
 from coterie.node.replica import Replica
@@ -37,7 +37,7 @@ from coterie.peers.admission import Admission, PeerHello
 from coterie.peers.dialling import Addresses, addresses_to_dial
 from coterie.replication import positions
 from coterie.replication.engine import Engine
-from coterie.shares import Pool
+from coterie.shares import FairPool
 from coterie.storage.background import Background, inline
 from coterie.storage.backups import BackupStream
 from coterie.storage.disk import Disk
@@ -169,7 +169,7 @@ class Node:
             wake=wake,
         )
         replica.on_entry, replica.on_snapshot = requests.on_entry, requests.on_snapshot
-        self._scheduler = Scheduler(replica, requests, wall_clock=self.wall_clock, clock=clock)
+        self._scheduler = SlotProposer(replica, requests, wall_clock=self.wall_clock, clock=clock)
         self._upgrades = Upgrades(settings, replica=replica, requests=requests, admission=admission)
         self._transfers = Transfers(
             settings,
@@ -258,7 +258,7 @@ class Node:
     def parked(self) -> int:
         return self.requests.pending.parked
 
-    def pools(self) -> dict[str, Pool]:
+    def pools(self) -> dict[str, FairPool]:
         pending, memory = (
             self.requests.pending,
             self.machine.core.accounts.as_pool(self._capacity.pool),

@@ -13,7 +13,7 @@ import msgspec
 
 from coterie.api.schema.base import Outcome
 from coterie.errors import CoterieError, NoLeader, ShuttingDown
-from coterie.shares import Pool
+from coterie.shares import FairPool
 from coterie.wire.frames import ForwardedRequest
 
 
@@ -75,7 +75,7 @@ class PendingRequest(msgspec.Struct, eq=False):
     deadline: float
     parks_for: float
     waits_for_leader: bool = False
-    pool: Pool | None = None
+    pool: FairPool | None = None
     attempts: int = 0
     sent_at: float = 0.0
     is_sent: bool = False
@@ -99,7 +99,7 @@ class Pending:
     """
 
     def __init__(self, *, limit: int) -> None:
-        self.ordinary, self.urgent = Pool(limit - limit // 4), Pool(limit // 4)
+        self.ordinary, self.urgent = FairPool(limit - limit // 4), FairPool(limit // 4)
         self._limit = limit
         self._requests: dict[int, PendingRequest] = {}
         self._parked = 0
@@ -219,6 +219,6 @@ def units_of(body: bytes) -> int:
     return 1 + len(body) // 1024
 
 
-def _leave_pool(request: PendingRequest, pool: Pool) -> None:
+def _leave_pool(request: PendingRequest, pool: FairPool) -> None:
     pool.add(request.encoded.principal, -units_of(request.encoded.body))
     request.pool = None

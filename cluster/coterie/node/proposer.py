@@ -213,7 +213,7 @@ class Proposer:
         return machine.is_due_at(self._wall_clock.now_ms())
 
 
-class Scheduler:
+class SlotProposer:
     """On the leader: computes the next slots that scheduled tasks request, and proposes them."""
 
     def __init__(

@@ -147,7 +147,7 @@ class UnknownPeerStats:
     last_error: str | None = None
 
 
-class Transport:
+class PeerTransport:
     """All connections of one node to its peers. It runs in one event loop without threads.
 
     Args:
@@ -594,7 +594,7 @@ class _Wire(asyncio.Protocol):
     hello: PeerHello
     """Of the peer, after the handshake."""
 
-    def __init__(self, owner: Transport, side: Dialler | Listener):
+    def __init__(self, owner: PeerTransport, side: Dialler | Listener):
         self.ready = asyncio.Event()
         """Set when the handshake has ended; if it succeeded, `session` is set."""
         self.lost = asyncio.Event()
@@ -821,7 +821,7 @@ class _Wire(asyncio.Protocol):
 class _Inbound(_Wire):
     """A connection opened by a peer."""
 
-    def __init__(self, owner: Transport, address: str, side: Listener):
+    def __init__(self, owner: PeerTransport, address: str, side: Listener):
         super().__init__(owner, side)
         self.address = address
         self.is_taken = False
@@ -850,7 +850,7 @@ class _Inbound(_Wire):
 class _Outbound(_Wire):
     """A connection opened by this node."""
 
-    def __init__(self, owner: Transport, peer: str, address: str, admission: Admission):
+    def __init__(self, owner: PeerTransport, peer: str, address: str, admission: Admission):
         super().__init__(owner, Dialler(admission, peer, os.urandom(NONCE_BYTES)))
         self.peer = peer
         self.address = address

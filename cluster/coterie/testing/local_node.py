@@ -24,7 +24,7 @@ from coterie.node.peers import ClusterStatus, NodeStatus
 from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
 from coterie.node.recovery import RestoreOptions
 from coterie.node.settings import Counters
-from coterie.shares import Pool
+from coterie.shares import FairPool
 from coterie.storage.backups import BackupInfo, BackupStream
 from coterie.wire import commands, snapshot
 from coterie.wire.frames import MembersRequest
@@ -89,7 +89,7 @@ class LocalNode:
         self._fresh: list[LogRequest] = []
         self._listeners: dict[Callable[[], None], None] = {}
 
-    def pools(self) -> dict[str, Pool]:
+    def pools(self) -> dict[str, FairPool]:
         return {"memory-bytes": self.machine.core.accounts.as_pool(self.memory_pool)}
 
     def submit(

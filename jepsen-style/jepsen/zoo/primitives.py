@@ -35,7 +35,7 @@ from coterie.machine.primitives.rooms.room import Room, WindowStep, WindowTimer
 from coterie.machine.primitives.rooms.rooms import Rooms
 from coterie.machine.primitives.semaphores import Semaphore, Semaphores
 from coterie.machine.primitives.tasks import tasks as tasks_module
-from coterie.machine.primitives.tasks.pools import Pool, PoolWorker, Run, Slot, Task
+from coterie.machine.primitives.tasks.pools import PoolWorker, Run, Slot, Task, TaskPool
 from coterie.machine.primitives.tasks.slots import Slots
 from coterie.machine.primitives.tasks.stopping import PendingStops
 from coterie.machine.primitives.tasks.tasks import Tasks
@@ -421,7 +421,7 @@ def _any_task_token() -> Off:
     """A task can be finished without its token."""
     find = tasks_module._find
 
-    def lax(pool: Pool, id: str, session: str | None, token: int | None) -> Any:
+    def lax(pool: TaskPool, id: str, session: str | None, token: int | None) -> Any:
         return find(pool, id, None, None)
 
     return replaced(tasks_module, _find=lax)
@@ -430,18 +430,18 @@ def _any_task_token() -> Off:
 def _unfair() -> Off:
     """The first worker gets all tasks."""
 
-    def all_there_is(pool: Pool, worker: PoolWorker, room: int) -> list[Run]:
+    def all_there_is(pool: TaskPool, worker: PoolWorker, room: int) -> list[Run]:
         free = [pool.runs[number] for number in pool.free]
         return [run for run in free if worker.can_do(run)][:room]
 
-    return replaced(Pool, next_for=all_there_is)
+    return replaced(TaskPool, next_for=all_there_is)
 
 
 def _shares_wrong() -> Off:
     """A share is three times too large."""
     # The property itself, which has no type.
-    share: Any = vars(Pool)["share"].fget
-    return replaced(Pool, share=property(lambda pool: 3 * share(pool) + 1))
+    share: Any = vars(TaskPool)["share"].fget
+    return replaced(TaskPool, share=property(lambda pool: 3 * share(pool) + 1))
 
 
 def _dead_keep_tasks() -> Off:

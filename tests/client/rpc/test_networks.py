@@ -16,7 +16,7 @@ from coterie.client.rpc.events import Event
 from coterie.client.rpc.retry import Policy
 from coterie.client.session import AsyncSession
 from coterie.gateway.server import Gateway, GatewaySettings
-from coterie.net.http import Connection
+from coterie.net.http import HttpConnection
 from coterie.net.keepalive import keep_alive
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy
@@ -157,9 +157,9 @@ async def test_both_ends_notice_within_half_a_minute_if_the_other_one_is_gone(
 ) -> None:
     """With TCP keepalives and timeouts."""
     ends: list[Any] = []
-    connection_made = Connection.connection_made
+    connection_made = HttpConnection.connection_made
 
-    def served(proxy: Connection, transport: asyncio.BaseTransport) -> None:
+    def served(proxy: HttpConnection, transport: asyncio.BaseTransport) -> None:
         ends.append(transport.get_extra_info("socket"))
         connection_made(proxy, transport)
 
@@ -167,7 +167,7 @@ async def test_both_ends_notice_within_half_a_minute_if_the_other_one_is_gone(
         keep_alive(sock)
         ends.append(sock)
 
-    monkeypatch.setattr(Connection, "connection_made", served)
+    monkeypatch.setattr(HttpConnection, "connection_made", served)
     monkeypatch.setattr(transport, "keep_alive", kept)
     monkeypatch.setattr(channel, "keep_alive", kept)
     async with AsyncClient(node.http, policy=LONG_TIMEOUTS) as client:

@@ -20,7 +20,7 @@ from coterie.api.tasks import (
     Work,
     Worked,
 )
-from coterie.machine.primitives.tasks.pools import Pool
+from coterie.machine.primitives.tasks.pools import TaskPool
 from tests.machine.primitives.test_tasks import WallDrive, put
 from tests.machine.snapshots import load_checked
 
@@ -167,9 +167,11 @@ class TestGiveBack:
         drive.work(one)
         drive.ask(*(Work(other, "p", 0) for other in others))
         steps = []
-        share_of = Pool.share_of
+        share_of = TaskPool.share_of
         monkeypatch.setattr(
-            Pool, "share_of", lambda pool, worker: steps.append(worker) or share_of(pool, worker)
+            TaskPool,
+            "share_of",
+            lambda pool, worker: steps.append(worker) or share_of(pool, worker),
         )
         drive.work(one)
         assert len(steps) < 10

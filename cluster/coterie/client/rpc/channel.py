@@ -22,9 +22,9 @@ import msgspec
 
 from coterie.api.channel import CANCEL, DRAINED, JSON, OPERATIONS_MAX, PATH, TEXT_LENGTH_MAX
 from coterie.client.rpc.authorization import authorization
-from coterie.client.rpc.exchange import Exchange
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import CLUSTER, RESPONSE_BYTES_MAX, AttemptFailed
+from coterie.client.rpc.running_attempt import RunningAttempt
 from coterie.net import websocket
 from coterie.net.keepalive import keep_alive
 
@@ -64,7 +64,7 @@ class ChannelCallbacks(NamedTuple):
     """
 
     on_unsupported: Callable[[str], None]
-    on_unsent: Callable[[Exchange], None]
+    on_unsent: Callable[[RunningAttempt], None]
     on_pushes: Callable[[list[Push]], None]
     on_draining: Callable[[str], None]
 
@@ -101,7 +101,7 @@ class Channel(asyncio.Protocol):
         self._authorization: dict[str, str] = {}
         self._head = b""
         self._frames = websocket.FrameReader(RESPONSE_BYTES_MAX, is_masked=False)
-        self._exchanges: dict[int, Exchange] = {}
+        self._attempts: dict[int, RunningAttempt] = {}
         # Operations and cancellations, by id.
         self._unsent: dict[int, bytes] = {}
         self._last_id = 0
@@ -122,13 +122,13 @@ class Channel(asyncio.Protocol):
             if not self.received_at:
                 self._callbacks.on_unsupported(self.endpoint)
             self.retire()
-        elif not self._exchanges and now > self._used_at + IDLE_S:
+        elif not self._attempts and now > self._used_at + IDLE_S:
             self.retire()
-        return not (self._is_retired or self._is_suspect) and len(self._exchanges) < OPERATIONS_MAX
+        return not (self._is_retired or self._is_suspect) and len(self._attempts) < OPERATIONS_MAX
 
-    def send(self, exchange: Exchange, request: Request) -> bool:
+    def send(self, running: RunningAttempt, request: Request) -> bool:
         """Send a request soon; return False if it is too large."""
-        sent = exchange.sent
+        sent = running.sent
         self._last_id = id = self._last_id + 1
         headers = None
         if request.bearer is not None or "traceparent" in sent.headers:
@@ -137,8 +137,8 @@ class Channel(asyncio.Protocol):
         item = _encode((id, f"{sent.method} {sent.path}", body, request.key, headers))
         if len(item) > ITEM_BYTES_MAX:
             return False
-        exchange.withdraw, exchange.id = self.cancel, id
-        self._exchanges[id] = exchange
+        running.withdraw, running.id = self.cancel, id
+        self._attempts[id] = running
         if not self._unsent:
             self._loop.call_soon(self._flush)
         self._unsent[id] = item
@@ -148,7 +148,7 @@ class Channel(asyncio.Protocol):
 
     def cancel(self, id: int) -> bool:
         """Cancel a request in progress; return whether it was sent."""
-        del self._exchanges[id]
+        del self._attempts[id]
         was_sent = self._unsent.pop(id, None) is None
         if not self._unsent:
             self._loop.call_soon(self._flush)
@@ -170,7 +170,7 @@ class Channel(asyncio.Protocol):
     def retire(self) -> None:
         """Accept no further requests, and close after the last response."""
         self._is_retired = True
-        if not self._exchanges:
+        if not self._attempts:
             self.close("it is not used")
 
     def close(self, why: str) -> None:
@@ -189,8 +189,8 @@ class Channel(asyncio.Protocol):
             self._stream.abort()
         self._is_open = False
         self._pass_to_http(list(self._unsent))
-        while self._exchanges:
-            self._exchanges.pop(next(iter(self._exchanges))).end(AttemptFailed("lost", why))
+        while self._attempts:
+            self._attempts.pop(next(iter(self._attempts))).end(AttemptFailed("lost", why))
 
     # Opening.
 
@@ -283,9 +283,9 @@ class Channel(asyncio.Protocol):
     def _pass_to_http(self, ids: list[int]) -> None:
         """Send requests over HTTP that the node has certainly not started."""
         for id in ids:
-            if (exchange := self._exchanges.pop(id, None)) is not None:
+            if (running := self._attempts.pop(id, None)) is not None:
                 self._unsent.pop(id, None)
-                self._callbacks.on_unsent(exchange)
+                self._callbacks.on_unsent(running)
 
     # Receiving.
 
@@ -302,7 +302,7 @@ class Channel(asyncio.Protocol):
                     self._write(websocket.PONG, payload)
                 elif opcode == websocket.CLOSE:
                     if int.from_bytes(payload[:2]) == DRAINED:
-                        self._pass_to_http(list(self._exchanges))
+                        self._pass_to_http(list(self._attempts))
                     self._fail(payload[2:].decode() or "the connection was closed")
         except (ValueError, msgspec.MsgspecError) as error:
             self._fail(f"invalid response: {error}")
@@ -317,12 +317,12 @@ class Channel(asyncio.Protocol):
                 self._callbacks.on_draining(self.endpoint)
             elif isinstance(item.status, str):
                 pushes.append((item.status, msgspec.json.decode(item.body, type=dict)))
-            elif (exchange := self._exchanges.pop(item.id, None)) is not None:
+            elif (running := self._attempts.pop(item.id, None)) is not None:
                 headers = {CLUSTER: cast(str, self.cluster_id), "Coterie-Index": str(item.index)}
                 if item.headers:
                     headers |= {name.title(): value for name, value in item.headers.items()}
                 body = bytes(item.body)
-                exchange.end((item.status, headers, b"" if body == b"null" else body))
+                running.end((item.status, headers, b"" if body == b"null" else body))
         if pushes:
             # After the callers have processed the responses, which may be the grants of these pushes.
             self._loop.call_soon(self._callbacks.on_pushes, pushes)

@@ -25,7 +25,6 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.channel import Channel, ChannelCallbacks, Push
 from coterie.client.rpc.environment import proxy_for
-from coterie.client.rpc.exchange import Exchange, wake
 from coterie.client.rpc.requests import Request, Response
 from coterie.client.rpc.retry import (
     CLUSTER,
@@ -40,6 +39,7 @@ from coterie.client.rpc.retry import (
     Send,
     Step,
 )
+from coterie.client.rpc.running_attempt import RunningAttempt, wake
 from coterie.errors import ClientClosed
 from coterie.net.keepalive import keep_alive
 
@@ -110,21 +110,21 @@ class Transport:
     async def run(self, call: Call, request: Request) -> Response:
         """Take the steps of a call, and return its response."""
         loop = self.loop
-        exchanges: list[Exchange] = []
+        attempts: list[RunningAttempt] = []
         step = call.begin(self._clock())
         try:
             # `isinstance` is slow for Structs.
             while type(step) is Send or type(step) is Pause:
                 now = loop.time()
                 if type(step) is Send:
-                    exchanges.append(self._start(step, request, now))
+                    attempts.append(self._start(step, request, now))
                 resume_at = math.inf if step.pause_ms is None else now + step.pause_ms / 1_000
-                while (ended := _ended(exchanges, now)) is None and now < resume_at:
+                while (ended := _ended(attempts, now)) is None and now < resume_at:
                     woken, until = loop.create_future(), resume_at
-                    for exchange in exchanges:
-                        exchange.woken = woken
-                        if exchange.due < until:  # noqa: PLR1730 - `min` is slower
-                            until = exchange.due
+                    for running in attempts:
+                        running.woken = woken
+                        if running.due < until:  # noqa: PLR1730 - `min` is slower
+                            until = running.due
                     alarm = self._alarm(until)
                     alarm.add(woken)
                     try:
@@ -135,18 +135,18 @@ class Transport:
                 if ended is None:
                     step = call.resumed(self._clock())
                 else:
-                    exchanges.remove(ended)
+                    attempts.remove(ended)
                     step = self._report(call, ended, request)
-            for slower in exchanges:
+            for slower in attempts:
                 self.node_is_silent(slower.sent.endpoint, slower.began)
         finally:
-            if exchanges:
-                await self._cancel(exchanges, request)
+            if attempts:
+                await self._cancel(attempts, request)
         if type(step) is Failed:
             raise step.error
         return step.response
 
-    def _start(self, sent: Send, request: Request, now: float) -> Exchange:
+    def _start(self, sent: Send, request: Request, now: float) -> RunningAttempt:
         """Start an attempt.
 
         An attempt that waits is cancelled when its node stops responding to other requests: another node
@@ -154,19 +154,19 @@ class Transport:
         """
         if self._is_closed:
             raise ClientClosed
-        exchange = Exchange(sent, now)
+        running = RunningAttempt(sent, now)
         channel = self._channel(sent, now)
-        if channel is None or not channel.send(exchange, request):
-            self._send_http(exchange)
+        if channel is None or not channel.send(running, request):
+            self._send_http(running)
         if request.wait_ms:
-            self.polls[sent.endpoint][request.key or exchange] = exchange.cancel
-        return exchange
+            self.polls[sent.endpoint][request.key or running] = running.cancel
+        return running
 
-    def _report(self, call: Call, exchange: Exchange, request: Request) -> Step:
+    def _report(self, call: Call, running: RunningAttempt, request: Request) -> Step:
         """Return the next step after an attempt has ended."""
-        sent, result = exchange.sent, exchange.result
+        sent, result = running.sent, running.result
         if request.wait_ms:
-            self._forget_poll(exchange, request)
+            self._forget_poll(running, request)
         if isinstance(result, tuple):
             status, headers, body = result
             return call.answered(sent, status, headers, body, self._clock())
@@ -174,20 +174,20 @@ class Transport:
         if not isinstance(result, AttemptFailed):
             raise result
         if result.how == "unsent" or (result.how == "late" and not sent.is_cut_short):
-            self.node_is_silent(sent.endpoint, exchange.began)
+            self.node_is_silent(sent.endpoint, running.began)
         why = result.why or f"no response within {roughly(sent.timeout_ms)}"
         return call.failed(sent, result.how, why, self._clock())
 
-    async def _cancel(self, exchanges: list[Exchange], request: Request) -> None:
-        for exchange in exchanges:
-            exchange.cancel()
-            self._forget_poll(exchange, request)
-        if tasks := [exchange.task for exchange in exchanges if exchange.task is not None]:
+    async def _cancel(self, attempts: list[RunningAttempt], request: Request) -> None:
+        for running in attempts:
+            running.cancel()
+            self._forget_poll(running, request)
+        if tasks := [running.task for running in attempts if running.task is not None]:
             await asyncio.wait(tasks)
 
-    def _forget_poll(self, exchange: Exchange, request: Request) -> None:
-        polls, key = self.polls[exchange.sent.endpoint], request.key or exchange
-        if polls.get(key) == exchange.cancel:
+    def _forget_poll(self, running: RunningAttempt, request: Request) -> None:
+        polls, key = self.polls[running.sent.endpoint], request.key or running
+        if polls.get(key) == running.cancel:
             del polls[key]
 
     async def wait(self, task: asyncio.Task[Any], timeout_s: float) -> None:
@@ -284,23 +284,23 @@ class Transport:
 
     # HTTP.
 
-    def _send_http(self, exchange: Exchange) -> None:
+    def _send_http(self, running: RunningAttempt) -> None:
         """Send a request over HTTP, in the time that is left."""
-        left_s = max(0.001, exchange.due - self.loop.time())
+        left_s = max(0.001, running.due - self.loop.time())
         # aiohttp has the timer now: only it knows whether the request was sent.
-        exchange.withdraw, exchange.due = None, math.inf
-        exchange.task = self.loop.create_task(self._request(exchange, left_s))
+        running.withdraw, running.due = None, math.inf
+        running.task = self.loop.create_task(self._request(running, left_s))
 
     async def send_all(self, requests: list[Send]) -> dict[str, object]:
         """Send each request once over HTTP, at the same time; return the results by endpoint."""
-        exchanges = [Exchange(sent, self.loop.time()) for sent in requests]
+        attempts = [RunningAttempt(sent, self.loop.time()) for sent in requests]
         await asyncio.gather(
-            *(self._request(each, each.sent.timeout_ms / 1_000) for each in exchanges)
+            *(self._request(each, each.sent.timeout_ms / 1_000) for each in attempts)
         )
-        return {each.sent.endpoint: each.result for each in exchanges}
+        return {each.sent.endpoint: each.result for each in attempts}
 
-    async def _request(self, exchange: Exchange, left_s: float) -> None:
-        sent = exchange.sent
+    async def _request(self, running: RunningAttempt, left_s: float) -> None:
+        sent = running.sent
         connect_s = min(sent.connect_ms / 1_000, left_s * 0.9)
         result: RawResponse | AttemptFailed | Exception = AttemptFailed(
             "lost", "the request was cancelled"
@@ -322,8 +322,8 @@ class Transport:
         except Exception as error:  # noqa: BLE001 - raised in the caller
             result = error
         finally:
-            if exchange.result is None:
-                exchange.end(result)
+            if running.result is None:
+                running.end(result)
 
     def pool(self) -> aiohttp.ClientSession:
         """Return the pool of HTTP connections."""
@@ -347,13 +347,13 @@ class Transport:
         return self._http
 
 
-def _ended(exchanges: list[Exchange], now: float) -> Exchange | None:
+def _ended(attempts: list[RunningAttempt], now: float) -> RunningAttempt | None:
     """Return an attempt that has a result or has timed out."""
-    for exchange in exchanges:
-        if now >= exchange.due:
-            exchange.cancel("late", "")
-        if exchange.result is not None:
-            return exchange
+    for running in attempts:
+        if now >= running.due:
+            running.cancel("late", "")
+        if running.result is not None:
+            return running
     return None
 
 
@@ -396,7 +396,7 @@ def _reason(error: Exception) -> str:
 
 
 def _failure_kind(error: Exception) -> FailureKind:
-    """Return how an exchange failed. Without a connection, nothing was sent."""
+    """Return how an attempt failed. Without a connection, nothing was sent."""
     if isinstance(
         error,
         aiohttp.ClientConnectorError

@@ -20,7 +20,7 @@ from typing import Any, TypeAlias, TypeVar
 from coterie.api.schema.durations import Length, ms_of, spell
 from coterie.client.leases.held import Held, interrupt
 from coterie.client.rpc.connection import LOG, Connection
-from coterie.client.rpc.exchange import wake
+from coterie.client.rpc.running_attempt import wake
 from coterie.client.workers.signals import on_signals, on_signals_if_main
 from coterie.errors import CoterieError, LockLost
 

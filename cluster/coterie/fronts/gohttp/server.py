@@ -25,7 +25,14 @@ from coterie.fronts.gohttp.messages import (
 )
 from coterie.fronts.shared.node_client import is_forbidden
 from coterie.host.clock import monotonic
-from coterie.net.http import SERVER, Connection, HttpError, HttpServer, HttpSettings, RequestHead
+from coterie.net.http import (
+    SERVER,
+    HttpConnection,
+    HttpError,
+    HttpServer,
+    HttpSettings,
+    RequestHead,
+)
 from coterie.net.limits import Limits
 from coterie.net.senders import SENDER, Networks
 
@@ -161,7 +168,7 @@ class GoServer:
     # Called by connections; see `net.http.Handler`.
 
     async def handle(
-        self, request: web.BaseRequest, head: RequestHead, connection: Connection
+        self, request: web.BaseRequest, head: RequestHead, connection: HttpConnection
     ) -> web.Response:
         """Return the response to a request."""
         body = await connection.read_body(request, self._body_bytes_max)

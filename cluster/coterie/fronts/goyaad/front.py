@@ -120,7 +120,7 @@ class GoyaadFront(Front):
         self._context = context
         self._server = TcpServer("goyaad", self._serve)
         self._sessions = SessionKeeper(context)
-        self._connections: set[_Connection] = set()
+        self._connections: set[_GoyaadConnection] = set()
         self._is_draining = False
 
     def drain(self) -> None:
@@ -137,7 +137,7 @@ class GoyaadFront(Front):
         await self._sessions.stop()
 
     async def _serve(self, reader: ClientReader, writer: asyncio.StreamWriter) -> None:
-        connection = _Connection(self._context, self._sessions, self._confirm, reader, writer)
+        connection = _GoyaadConnection(self._context, self._sessions, self._confirm, reader, writer)
         self._connections.add(connection)
         try:
             if self._is_draining:
@@ -164,7 +164,7 @@ class GoyaadFront(Front):
             _log.warning("delivery took too long; the job may be delivered twice")
 
 
-class _Connection:
+class _GoyaadConnection:
     """Serves one client; its requests are executed concurrently."""
 
     def __init__(

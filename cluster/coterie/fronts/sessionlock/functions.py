@@ -38,7 +38,7 @@ from coterie.api.tasks import (
 from coterie.errors import CoterieError, Refused
 from coterie.fronts.sessionlock.errors import SqlError
 from coterie.fronts.shared.node_client import NodeClient
-from coterie.machine.primitives.tasks.pools import Pool
+from coterie.machine.primitives.tasks.pools import TaskPool
 from coterie.wire.commands import is_name
 
 POOL: Final = "session-lock"
@@ -158,7 +158,7 @@ class SessionLock:
         """Return the native id of a session; for NULL or an invalid number, an id that no session has."""
         return f"{number if number and 0 < number <= _NUMBER_MAX else 0:x}-{self._nonce}"
 
-    async def _read_pool(self) -> Pool | None:
+    async def _read_pool(self) -> TaskPool | None:
         with _sql_errors():
             return (await self._client.read(self._pool)).tasks.pools.get(self._pool)
 

@@ -34,7 +34,7 @@ from coterie.gateway.operations.route import Route, Stream
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
 from coterie.machine.temporary import TemporaryGrant
 from coterie.net import websocket
-from coterie.net.http import UNREAD_BYTES_MAX, Connection, RequestHead
+from coterie.net.http import UNREAD_BYTES_MAX, HttpConnection, RequestHead
 from coterie.node.pending import Reply, RequestAnswered
 from coterie.shares import EVERYBODY, is_stranger
 
@@ -69,7 +69,7 @@ class Channel:
     def __init__(
         self,
         context: Context,
-        connection: Connection,
+        connection: HttpConnection,
         pushes: SessionPushes,
         *,
         authorization: bytes | None,

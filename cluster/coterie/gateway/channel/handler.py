@@ -15,7 +15,7 @@ from coterie.gateway.operations.parsing import bad_request
 from coterie.gateway.operations.scheduler import TimeShare
 from coterie.gateway.replies import CLUSTER_HEADER, Problem
 from coterie.net import websocket
-from coterie.net.http import SERVER, Connection, RequestHead
+from coterie.net.http import SERVER, HttpConnection, RequestHead
 
 
 class ChannelHandler:
@@ -28,7 +28,7 @@ class ChannelHandler:
         self._time = TimeShare(context.loop, context.clock)
 
     async def serve(
-        self, request: web.BaseRequest, head: RequestHead, connection: Connection
+        self, request: web.BaseRequest, head: RequestHead, connection: HttpConnection
     ) -> web.StreamResponse:
         """Open a channel, and return when it is closed. It needs no token: each operation is checked.
 

@@ -17,7 +17,7 @@ from coterie.api.primitives import HELD_KINDS
 from coterie.gateway.context import Context, Credentials
 from coterie.gateway.events.matching import event_fields
 from coterie.machine.kernel.events import Event
-from coterie.net.http import Connection
+from coterie.net.http import HttpConnection
 
 PUSHES_MAX: Final = 2_000
 """Limit of events, and of warnings, after one round of the node. The end of a session is always pushed."""
@@ -33,7 +33,7 @@ _CHANGES: Final = frozenset({"granted", "released"})
 class Subscriber(Protocol):
     """A channel; see `connection.Channel`."""
 
-    connection: Connection
+    connection: HttpConnection
     sessions: set[str]
     credentials: dict[str, Credentials]
 

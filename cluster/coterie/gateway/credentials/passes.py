@@ -32,7 +32,7 @@ _HEADER: Final = b"eyJhbGciOiJIUzI1NiIsInR5cCI6IkpXVCJ9."
 _COOKIE: Final = re.compile(re.escape(_HEADER) + rb"[\w-]+\.[\w-]+")
 
 
-class Admission(Pass, frozen=True):
+class AdmissionPass(Pass, frozen=True):
     """The claims of an admission token. `exp` is in seconds since 1970."""
 
     exp: int
@@ -66,7 +66,7 @@ class Passes:
 
     def admit(self, claims: Pass, exp: int) -> str:
         """Return the admission token for a pass."""
-        admission = Admission(claims.iat, claims.room, claims.made, claims.sub, exp)
+        admission = AdmissionPass(claims.iat, claims.room, claims.made, claims.sub, exp)
         return _signed(msgspec.json.encode(admission), _admission_key(self._keys[0], claims.room))
 
     def read_cookie(self, text: bytes, room: str) -> Pass | None:
@@ -81,7 +81,7 @@ class Passes:
             if hmac.compare_digest(signature, _signature(signed, key)):
                 return _claims(signed, Pass, room)
             if hmac.compare_digest(signature, _signature(signed, _admission_key(key, room))):
-                return _claims(signed, Admission, room)
+                return _claims(signed, AdmissionPass, room)
         return None
 
     def read(self, text: str) -> Pass:

@@ -27,7 +27,7 @@ from coterie.gateway.lanes import refusal
 from coterie.gateway.replies import Problem
 from coterie.machine.kernel.events import Event, EventLog
 from coterie.node.api import NodeApi
-from coterie.shares import EVERYBODY, Pool
+from coterie.shares import EVERYBODY, FairPool
 
 NOTIFY_EVERY_S: Final = 0.005
 """Minimum time between two examinations of new entries."""
@@ -148,7 +148,7 @@ class Hub:
     ) -> None:
         self._node = node
         self._loop = loop
-        self.pool = Pool(watchers_max)
+        self.pool = FairPool(watchers_max)
         self._watchers: SubscriberIndex[Watcher] = SubscriberIndex()
         self._entries: deque[EntryEvents] = deque(maxlen=ENTRIES_KEPT)
         self._unsubscribe = node.on_applied(self._on_applied)

@@ -25,7 +25,7 @@ from coterie.api.rooms import (
 )
 from coterie.api.schema.base import Command, Outcome
 from coterie.errors import CoterieError, NoLeader
-from coterie.gateway.credentials.passes import Admission, Passes
+from coterie.gateway.credentials.passes import AdmissionPass, Passes
 from coterie.gateway.replies.derived import problem_of
 from coterie.machine.primitives.rooms.room import Room
 from coterie.node.api import NodeApi
@@ -101,7 +101,7 @@ class Gatekeeper:
             claims = passes.read_cookie(cookie, name)
             if claims is None or (room is not None and claims.made < room.token):
                 continue
-            if isinstance(claims, Admission) and wall_ms < claims.exp * 1000:
+            if isinstance(claims, AdmissionPass) and wall_ms < claims.exp * 1000:
                 return Decision(None)
             room = self._current(room, name)
             is_unknown = (claims.made, claims.position) > (room.token, room.joined)

@@ -10,7 +10,7 @@ from typing import Final, Protocol
 
 import structlog
 
-from coterie.net.http import Connection
+from coterie.net.http import HttpConnection
 from coterie.node.pending import Reply
 from coterie.shares import EVERYBODY, Turns, group_of
 
@@ -29,7 +29,7 @@ _PAUSE: Final = 5
 class Scheduled(Protocol):
     """A request in progress; see `exchange.Exchange`."""
 
-    connection: Connection
+    connection: HttpConnection
     is_abandoned: bool
     owner: str
 

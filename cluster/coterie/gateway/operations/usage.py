@@ -7,7 +7,7 @@ from heapq import nlargest
 from typing import Final
 
 from coterie.api.access import ShareView
-from coterie.shares import EVERYBODY, STRANGERS, Pool, is_stranger
+from coterie.shares import EVERYBODY, STRANGERS, FairPool, is_stranger
 
 ANONYMOUS: Final = "anonymous-connections"
 """The pool in which only clients without a token have shares."""
@@ -24,7 +24,7 @@ class Usage:
     def __init__(
         self,
         node: str = "",
-        pools: Callable[[], Mapping[str, Pool]] = dict,
+        pools: Callable[[], Mapping[str, FairPool]] = dict,
         *,
         is_shared: bool = False,
     ) -> None:
@@ -46,7 +46,7 @@ class Usage:
                 yield _view(name, pool, owner)
 
 
-def _view(name: str, pool: Pool, owner: str) -> ShareView:
+def _view(name: str, pool: FairPool, owner: str) -> ShareView:
     used, limit = pool.used.get(owner, 0), pool.limit_of(owner)
     if is_stranger(owner):
         return ShareView(name, "", owner.removeprefix(STRANGERS), used, limit)

@@ -31,7 +31,7 @@ from coterie.gateway.operations.route import ReadContext
 from coterie.host import clock
 from coterie.machine.kernel.names import Sorted, with_prefix
 from coterie.machine.primitives.jobs.tubes import BURIED, RESERVED, Tube
-from coterie.machine.primitives.tasks.pools import Pool
+from coterie.machine.primitives.tasks.pools import TaskPool
 
 WORST_MAX: Final = 5
 ACTIVITIES_MAX: Final = 1_000
@@ -47,7 +47,9 @@ def _names(names: Sorted, request: ParsedRequest, right: str) -> list[str]:
     return [*islice(found, STEPS_MAX + 1)]
 
 
-def _tubes_and_pools(context: ReadContext, request: ParsedRequest) -> tuple[list[Tube], list[Pool]]:
+def _tubes_and_pools(
+    context: ReadContext, request: ParsedRequest
+) -> tuple[list[Tube], list[TaskPool]]:
     tubes, tasks = context.machine.jobs.store.tubes, context.machine.tasks
     return (
         [tubes[name] for name in _names(tubes, request, "jobs")],
@@ -100,7 +102,7 @@ def show_workers(context: ReadContext, request: ParsedRequest) -> Workers:
     return Workers(found[:ACTIVITIES_MAX], is_complete)
 
 
-def _activities(tubes: list[Tube], pools: list[Pool], now_ms: int) -> Iterator[WorkerActivity]:
+def _activities(tubes: list[Tube], pools: list[TaskPool], now_ms: int) -> Iterator[WorkerActivity]:
     """Yield the waiting workers last, so that no busy one looks idle in a list that is cut."""
     for tube in tubes:
         reserved = tube.queues[RESERVED]

@@ -16,7 +16,7 @@ from coterie.api.tasks import (
     conflict_in,
     tubes_of,
 )
-from coterie.machine.primitives.tasks.pools import Pool, Task
+from coterie.machine.primitives.tasks.pools import Task, TaskPool
 from coterie.shares import ROOT
 
 
@@ -43,7 +43,7 @@ def settings_after(new: NewTask, job: JobTemplate | None, task: Task | None) -> 
     return after
 
 
-def merged(command: PutTasks, pool: Pool | None, principal: str) -> PutTasks | InvalidSetting:
+def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks | InvalidSetting:
     """Return a command that names all settings of its tasks."""
     tasks, jobs = list(command.tasks), dict(command.jobs or ())
     for at, new in enumerate(tasks):

@@ -45,7 +45,7 @@ _PARTS: Final = 10**12
 """Parts of one run, to compute fractions with integers."""
 
 _ALL: Final = (None,)
-"""The key in `Pool.awaited` of workers that can do all tasks."""
+"""The key in `TaskPool.awaited` of workers that can do all tasks."""
 
 _EXAMINED_MAX: Final = 100
 """Limit of runs that are checked for a worker beyond its share, and of workers that could take them."""
@@ -163,7 +163,7 @@ class Task:
 
     counts_as: ClassVar[str] = "tasks"
 
-    pool: Pool
+    pool: TaskPool
     id: str
     data: bytes | None
     is_text: bool | None
@@ -255,7 +255,7 @@ class PoolWorker:
 
 
 @dataclass(slots=True, eq=False)
-class Pool:
+class TaskPool:
     """One pool.
 
     Attributes:

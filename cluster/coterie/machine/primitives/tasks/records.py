@@ -20,10 +20,10 @@ from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.tasks.pools import (
     KIND,
-    Pool,
     PoolWorker,
     Run,
     Task,
+    TaskPool,
     TaskTiming,
     WorkerQueueEntry,
 )
@@ -111,7 +111,7 @@ class _StopRecord(Record):
 
 _POOL = Layout(
     _PoolRecord,
-    Pool,
+    TaskPool,
     derived=(
         "tasks",
         "ids",

@@ -10,7 +10,7 @@ from coterie.api.tasks import DELAYED, FAILED, FREE, HELD, JobTemplate, NewTask,
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
-from coterie.machine.primitives.tasks.pools import KIND, Pool, PoolWorker, Run, Task
+from coterie.machine.primitives.tasks.pools import KIND, PoolWorker, Run, Task, TaskPool
 from coterie.machine.primitives.tasks.runs import Runs
 from coterie.machine.primitives.tasks.slots import PutFor, Slots
 from coterie.machine.primitives.tasks.stopping import PendingStop
@@ -28,13 +28,13 @@ class TaskStore:
 
     def __init__(self, core: Core, put_for: PutFor) -> None:
         self._core = core
-        self.pools: dict[str, Pool] = SortedDict()
+        self.pools: dict[str, TaskPool] = SortedDict()
         self.tasks = 0
         self.workers = 0
         self.runs = Runs(core)
         self.slots = Slots(core, self.runs, put_for)
 
-    def remove_pool(self, pool: Pool) -> int:
+    def remove_pool(self, pool: TaskPool) -> int:
         """Remove a pool without waiters, and return the number of its tasks."""
         removed = self.keep_only(pool, {})
         for worker in pool.workers.values():
@@ -46,7 +46,9 @@ class TaskStore:
 
     # Tasks.
 
-    def add(self, pool: Pool, tasks: Sequence[NewTask], jobs: Mapping[str, JobTemplate]) -> None:
+    def add(
+        self, pool: TaskPool, tasks: Sequence[NewTask], jobs: Mapping[str, JobTemplate]
+    ) -> None:
         """Add tasks that the pool does not have."""
         pool.ids.update(new.id for new in tasks)
         for new in tasks:
@@ -121,7 +123,7 @@ class TaskStore:
             else:
                 self.remove(task)
 
-    def keep_only(self, pool: Pool, ids: Mapping[str, NewTask]) -> int:
+    def keep_only(self, pool: TaskPool, ids: Mapping[str, NewTask]) -> int:
         """Remove all other tasks of a pool, and return their number.
 
         The tables are built again from the remaining tasks, which is much faster than removing many.
@@ -160,7 +162,7 @@ class TaskStore:
 
     # Workers.
 
-    def join(self, pool: Pool, session: Session) -> PoolWorker:
+    def join(self, pool: TaskPool, session: Session) -> PoolWorker:
         """Add a worker to a pool."""
         core = self._core
         token = core.tokens.next()
@@ -173,7 +175,7 @@ class TaskStore:
         core.events.append(Event("joined", KIND, pool.name, session.id, token))
         return worker
 
-    def leave(self, pool: Pool, worker: PoolWorker) -> None:
+    def leave(self, pool: TaskPool, worker: PoolWorker) -> None:
         """Remove a worker that holds nothing from a pool."""
         self._core.accounts.remove(worker)
         pool.set_only(worker, None)

@@ -73,10 +73,10 @@ from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.tasks.merging import merged
 from coterie.machine.primitives.tasks.pools import (
     KIND,
-    Pool,
     PoolWorker,
     Run,
     Task,
+    TaskPool,
     WorkerQueueEntry,
 )
 from coterie.machine.primitives.tasks.records import tables
@@ -138,7 +138,7 @@ class Tasks(WallTimePrimitive):
         named = {new.id: new for new in command.tasks}
         pool = self.pools.get(command.pool)
         if pool is None:
-            pool = self.pools[command.pool] = Pool(command.pool, self._core.principal)
+            pool = self.pools[command.pool] = TaskPool(command.pool, self._core.principal)
             self._core.accounts.add(pool)
         if command.cap is not None:
             pool.cap = command.cap
@@ -309,7 +309,7 @@ class Tasks(WallTimePrimitive):
                 pool.set_only(worker, ())
         return PoolLeft(command.pool, 0)
 
-    def _remove_worker(self, pool: Pool, worker: PoolWorker, session: Session) -> PoolLeft:
+    def _remove_worker(self, pool: TaskPool, worker: PoolWorker, session: Session) -> PoolLeft:
         entry = pool.entries.get(session.id)
         if entry is not None:
             pool.exit(entry)
@@ -504,7 +504,7 @@ class Tasks(WallTimePrimitive):
         task = pool.tasks.get(id)
         return TaskNotFound(pool_name, id) if task is None else task
 
-    def _each(self, command: FinishTasks | ReleaseTasks) -> Pool | Refusal | None:
+    def _each(self, command: FinishTasks | ReleaseTasks) -> TaskPool | Refusal | None:
         """Return the pool, or None if it was deleted and the session must still stop tasks of it."""
         if command.session is not None and self._core.sessions.get(command.session) is None:
             return self._core.session_refusal(command.session)
@@ -566,7 +566,7 @@ class Tasks(WallTimePrimitive):
 
     def _give(
         self,
-        pool: Pool,
+        pool: TaskPool,
         worker: PoolWorker,
         session: Session,
         room: int,
@@ -588,7 +588,7 @@ class Tasks(WallTimePrimitive):
         return Worked(pool.name, session.id, pool.share_of(worker), tasks, given_back)
 
     def _take_surplus(
-        self, pool: Pool, worker: PoolWorker, confirms: bool
+        self, pool: TaskPool, worker: PoolWorker, confirms: bool
     ) -> tuple[TaskToken, ...]:
         """Return the tasks over a worker's share. They are free now, or with `confirm` when released."""
         surplus = pool.surplus_of(worker)
@@ -600,7 +600,7 @@ class Tasks(WallTimePrimitive):
 
 
 def _find(
-    pool: Pool | None, id: str, session: str | None, token: int | None
+    pool: TaskPool | None, id: str, session: str | None, token: int | None
 ) -> Run | tuple[str, int | None]:
     """Return the run with this holder and token, or a problem code and the newest token of the task.
 

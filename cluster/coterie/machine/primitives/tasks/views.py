@@ -19,15 +19,15 @@ from coterie.api.tasks import (
     TaskState,
     TaskView,
 )
-from coterie.machine.primitives.tasks.pools import Pool, Run, Task, TaskTiming
+from coterie.machine.primitives.tasks.pools import Run, Task, TaskPool, TaskTiming
 
 
-def summary_of(pool: Pool) -> PoolSummary:
+def summary_of(pool: TaskPool) -> PoolSummary:
     """Return the state of a pool in numbers."""
     return PoolSummary(**_counts(pool), session_count=len(pool.workers))
 
 
-def view_of_pool(pool: Pool, now_ms: int) -> PoolView:
+def view_of_pool(pool: TaskPool, now_ms: int) -> PoolView:
     """Return the state of a pool, without its tasks."""
     sessions = [
         PoolSession(
@@ -42,7 +42,7 @@ def view_of_pool(pool: Pool, now_ms: int) -> PoolView:
     return PoolView(**_counts(pool), sessions=sessions, tasks=[])
 
 
-def _counts(pool: Pool) -> dict[str, Any]:
+def _counts(pool: TaskPool) -> dict[str, Any]:
     return {
         "pool": pool.name,
         "cap": pool.cap or None,

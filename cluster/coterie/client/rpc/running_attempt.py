@@ -8,7 +8,7 @@ from collections.abc import Callable
 from coterie.client.rpc.retry import AttemptFailed, FailureKind, RawResponse, Send
 
 
-class Exchange:
+class RunningAttempt:
     """One attempt of a call: a request to one node, on a channel or in a task that uses HTTP.
 
     Attributes:
