@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import gzip
 import importlib
+import os
 import pkgutil
 import random
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
@@ -26,6 +28,7 @@ from coterie.api.schema.levels import RaiseLevel
 from coterie.machine import snapshot
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
+from coterie.version import FORMAT
 from coterie.wire import batch, cbor, commands
 from coterie.wire.frames import ForwardedRequest
 from tests.machine.all_walk import AllWalk
@@ -126,7 +129,7 @@ def content(level: int) -> str:
         snapshot.Head,
         *(record for _, record, _ in snapshot._tables(Machine().core, 1)),
     )
-    lines: list[str] = []
+    lines = [f"format {FORMAT}"]
     for kind in kinds:
         if getattr(kind, "since", 1) <= level:
             fields = msgspec.structs.fields(kind)[: levels.size_at(kind, level)]
@@ -178,6 +181,23 @@ def _modules(package: ModuleType) -> Iterator[ModuleType]:
             yield importlib.import_module(found.name)
 
 
+def would_be_misread() -> bool:
+    """Return whether this version accepts data of the recorded one, although they differ."""
+    recorded = file_of(levels.LEAST).read_text()
+    if not recorded.startswith(f"format {FORMAT}\n"):
+        return False
+    if recorded != content(levels.LEAST):
+        return True
+    before, now = replayed(file_of(levels.LEAST, "log").read_bytes())
+    return before != now
+
+
 if __name__ == "__main__" and levels.LEVEL > RELEASED:
+    if not RELEASED and not os.environ.get("SAME_FORMAT") and would_be_misread():
+        sys.exit(
+            "the log, the snapshots or a rule has changed, so a node would misread earlier data; raise "
+            "FORMAT in cluster/coterie/version.py, and add the last commit to LAST_COMMITS. If you have "
+            "raised it since your last push, run: make generate SAME_FORMAT=1"
+        )
     file_of(levels.LEVEL).write_text(content(levels.LEVEL))
     file_of(levels.LEVEL, "log").write_bytes(recorded_log(levels.LEVEL))
