@@ -90,7 +90,7 @@ class TestInterval:
         assert slot_ms is not None
         first = after_ms // every_ms + 1
         slow = [n * every_ms for n in range(first, first + 600)]
-        late = [slot for slot in slow if slot < wall_ms - catchup_ms]
+        late = [slot for slot in slow if slot < wall_ms - (catchup_ms or max(every_ms, MINUTE))]
         assert missed == len(late)
         assert slot_ms == slow[len(late)]
 

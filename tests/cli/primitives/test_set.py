@@ -17,6 +17,8 @@ def test_settings_that_are_left_out_stay(shell: Shell) -> None:
     room = json.loads(shell.line("coterie rooms show sale -o json").out)
     assert (room["window_size"], room["active_windows"], room["paused"]) == (50, 600, True)
     assert shell.line("coterie rooms pause other").code == 3
+    ran = shell.line("coterie rooms set other --window-size 1")
+    assert (ran.code, "interval: is missing" in ran.err) == (2, True), ran
 
 
 @pytest.mark.parametrize(

@@ -43,7 +43,6 @@ def shell(shell: Shell) -> Shell:
         ("coterie locks acquire orders", "--session"),
         ("coterie locks release orders --session s", "--token"),
         ("coterie semaphores set printers", "--limit"),
-        ("coterie rooms set sale --window-size 1", "--window-interval"),
     ],
 )
 def test_a_missing_option_is_reported_without_a_request(

@@ -11,7 +11,7 @@ import pytest
 from coterie.api import limits
 from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
-from coterie.client.rpc import polls
+from coterie.client.rpc import operations, polls
 from coterie.client.rpc.responses import JobView
 from coterie.errors import JobNotFound
 from coterie.testing.served_node import ServedNode
@@ -104,3 +104,14 @@ async def test_retry_all_dead_jobs(client: AsyncClient, monkeypatch: pytest.Monk
         await job.release(error=ValueError())
     assert (await tube.retry(), await tube.retry(dead_letter="failed")) == (0, 5)
     assert [job.group for job in await tube.reserve(limit=9)] == ["g"] * 5
+
+
+async def test_none_removes_a_setting_and_the_others_stay(client: AsyncClient) -> None:
+    tube = client.tube("t")
+    await tube.configure(group_limit=5, rate=1, per="1m", keep="1h")
+    await tube.configure(rate=2, keep=None)
+    shown = (await client.call(operations.get_tube("t"))).body
+    assert (shown["group_limit"], shown["keep_ms"]) == (5, 0)
+    assert shown["rate"] == {"limit": 2, "per_ms": 60_000}
+    with pytest.raises(ValueError, match="needs a rate"):
+        await tube.configure(per="1s")

@@ -27,7 +27,7 @@ _SCHEDULE = "every_ms start_ms cron timezone overlap catchup_ms jitter_ms"
 
 FIELDS = {
     "admin access": {
-        "SetRole": "role rights rate memory_limit",
+        "SetRole": "role rights rate memory_limit kept",
         "DeleteRole": "role",
         "SetToken": "id digest principal roles ttl_ms",
         "DeleteToken": "id revoke_sessions",
@@ -58,7 +58,7 @@ FIELDS = {
         "RevokeUnits": _REVOKE,
     },
     "use tickets": {
-        "IssueTicket": "$session @name ticket data is_text refresh labels",
+        "IssueTicket": "$session @name ticket data is_text refresh labels kept",
         # `anybody` equals issuing the ticket again, and then revoking it.
         "RemoveTicket": "$session @name ticket anybody",
         "ClaimTicket": "$session @name wait_ms ticket another ttl_ms labels count priority note",
@@ -69,7 +69,7 @@ FIELDS = {
     },
     "admin tickets": {
         "RevokeClaim": f"{_REVOKE} ticket",
-        "IssuePermanentTicket": "@name ticket data is_text labels",
+        "IssuePermanentTicket": "@name ticket data is_text labels kept",
         "DeleteTicket": "@name ticket",
         "ResumeTicket": "@name ticket",
     },
@@ -89,7 +89,7 @@ FIELDS = {
     "use rooms": {"JoinRoom": "@room at_gate", "ConfirmPlace": "@room room_token position"},
     "admin rooms": {
         "SetRoom": "@room window_size window_interval_ms active_windows check_every_ms only_new "
-        "opens_at_ms paused seed",
+        "opens_at_ms paused seed kept",
         "DeleteRoom": "@room",
     },
     "use jobs": {
@@ -112,12 +112,12 @@ FIELDS = {
     "admin jobs": {
         "PauseTube": "@tube for_ms",
         "PurgeTube": "@tube state",
-        "SetTube": "@tube group_limit rate.limit rate.per_ms keep_ms",
+        "SetTube": "@tube group_limit rate.limit rate.per_ms keep_ms kept",
     },
     "use tasks": {
         "PutTasks": "@pool tasks.id tasks.data tasks.is_text !tasks.paused tasks.max_failures !replace "
         "!cap !give_back @jobs.tube jobs.priority jobs.ttr_ms jobs.key jobs.group jobs.keep_ms "
-        "@jobs.dead_letter.tube jobs.dead_letter.after "
+        "@jobs.dead_letter.tube jobs.dead_letter.after tasks.kept "
         + re.sub(r"(\w+)", r"tasks.schedule.\1", _SCHEDULE),
         "Work": "$session @pool limit wait_ms only confirm",
         "FinishTasks": "$session @pool tasks",
@@ -236,12 +236,13 @@ async def test_only_an_administrator_overrides_a_pause(make_api: MakeApi) -> Non
     assert (await root.call("POST /v1/pools/p/tasks/t/pause")).status == 200
     assert (await root.call("PUT /v1/tubes/t/pause", {"for": "1h"})).status == 200
     assert (await ann.call(put, {"tasks": [{"id": "t", "schedule": "2h"}]})).status == 200
+    assert (await ann.call(put, {"tasks": [{"id": "t"}]})).status == 200
     assert (await ann.call("GET /v1/pools/p/tasks/t")).body["schedule"]["paused"]
     for call in (
         (run, None),
         ("POST /v1/jobs/1/reserve", {}),
         (put, {"tasks": [{"id": "t", "schedule": {"every": "2h", "paused": False}}]}),
-        (put, {"tasks": [{"id": "t"}]}),
+        (put, {"tasks": [{"id": "t", "schedule": None}]}),
     ):
         refused = await ann.call(*call)
         assert (refused.status, refused.body["verb"]) == (403, "admin"), call
@@ -263,3 +264,14 @@ async def test_jobs_of_schedules_and_finished_jobs_need_the_right_for_their_tube
         assert (await ann.call(f"POST /v1/jobs/{job}/reserve", {})).status == 403
         await root.call(f"DELETE /v1/jobs/{job}")
         assert (await ann.call(f"GET /v1/jobs/{job}?wait=1s")).status == status
+
+
+async def test_a_change_of_a_task_needs_the_right_for_the_job_that_it_keeps(
+    make_api: MakeApi,
+) -> None:
+    """The data of the task is the body of that job."""
+    _, root = await guarded(make_api)
+    ann, put = await client(root, "ann", "use tasks"), "PUT /v1/pools/p/tasks"
+    await root.call(put, {"tasks": [{"id": "t", "schedule": "1h", "job": {"tube": "mail"}}]})
+    refused = await ann.call(put, {"tasks": [{"id": "t", "data": "spam"}]})
+    assert (refused.status, "jobs/mail" in refused.body["detail"]) == (403, True)

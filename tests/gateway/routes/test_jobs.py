@@ -548,13 +548,13 @@ async def test_a_wait_for_a_job_that_is_not_kept_ends_with_404(api: Api) -> None
 
 
 async def test_settings_of_a_tube(api: Api) -> None:
-    """They are replaced as a whole, and keep the tube."""
+    """They keep the tube until all are removed."""
     body = {"group_limit": 2, "rate": {"limit": 5, "per": "1m"}, "keep": "1s"}
     settings = {"group_limit": 2, "rate": {"limit": 5, "per_ms": 60_000}, "keep_ms": 1_000}
     assert (await api.call("PUT", "/v1/tubes/mail", body=body)).body == {"tube": "mail", **settings}
     (tube,) = (await api.get("/v1/tubes")).body["tubes"]
     assert settings.items() <= tube.items()
-    await api.call("PUT", "/v1/tubes/mail", body={})
+    await api.call("PUT", "/v1/tubes/mail", body=dict.fromkeys(body))
     assert (await api.get("/v1/tubes")).body["tubes"] == []
 
 

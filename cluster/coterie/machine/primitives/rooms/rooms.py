@@ -270,7 +270,8 @@ class Rooms(Primitive):
     def _refuse_set(self, command: SetRoom) -> Refusal | None:
         room = self._by_name.get(command.room)
         command = command.settings.merge(command, command.kept, room)
-        if command.window_size is None and command.window_interval_ms is None:
+        is_change = command.paused is not None or command.opens_at_ms is not None
+        if is_change and command.window_size is None and command.window_interval_ms is None:
             return RoomNotFound(command.room)
         if command.window_size is None or command.window_interval_ms is None:
             field = "window_size" if command.window_size is None else "window_interval"
