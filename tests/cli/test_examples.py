@@ -67,6 +67,8 @@ def test_the_examples_of_reading_commands_work(name: str, shell: Shell) -> None:
         said = line.partition("  # ")[0].partition(" && ")[0].partition(" | jq")[0]
         said = re.sub(r"10\.0\.0\.[0-9:.,]+", shell.endpoint, said).replace("--to n2", "--to n1")
         before, bar, after = said.partition(" | ")
+        for flag in ENDING.get(name, "").split()[::2]:
+            before = re.sub(rf" {flag} \S+", "", before)
         ran = shell.line(f"{before} {ENDING.get(name, '')}{bar}{after}")
         assert ran.code == 0, f"{said}\n{ran.out}{ran.err}"
 
