@@ -46,6 +46,9 @@ type WorkerConfig struct {
 // dead letter has its own limit. If the context was cancelled, the result does not count, and the
 // job is released for another attempt.
 func (c *Client) NewWorker(config WorkerConfig, handle func(context.Context, *Job) error) *Service {
+	if config.Concurrency < 0 || config.Retries.Delay < 0 {
+		return c.newService(refuseNegative)
+	}
 	config.Concurrency = max(config.Concurrency, 1)
 	return c.newService((&worker{c, config, handle}).run)
 }

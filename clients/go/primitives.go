@@ -3,6 +3,7 @@ package coterie
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"time"
@@ -60,17 +61,24 @@ type acquirer struct {
 	get func(context.Context, want) (*Grant, error)
 }
 
+func (a acquirer) getWithoutLabels(ctx context.Context, w want) (*Grant, error) {
+	if w.labels != nil {
+		return nil, fmt.Errorf("coterie: option Labels has no effect on %s; use it with Claim or Issue", w.name)
+	}
+	return a.get(ctx, w)
+}
+
 // Lock acquires a lock exclusively. The context limits only the wait; the grant has its own.
 //
 // Goroutines that share a session also exclude each other. Like [sync.Mutex], a lock is not
 // reentrant.
 func (a acquirer) Lock(ctx context.Context, name string, opts ...Option) (*Grant, error) {
-	return a.get(ctx, wantLock(name, "exclusive", optionsOf(opts)))
+	return a.getWithoutLabels(ctx, wantLock(name, "exclusive", optionsOf(opts)))
 }
 
 // RLock acquires a lock in shared mode, beside other readers.
 func (a acquirer) RLock(ctx context.Context, name string, opts ...Option) (*Grant, error) {
-	return a.get(ctx, wantLock(name, "shared", optionsOf(opts)))
+	return a.getWithoutLabels(ctx, wantLock(name, "shared", optionsOf(opts)))
 }
 
 func wantLock(name, mode string, o options) want {
@@ -94,7 +102,7 @@ func (a acquirer) Acquire(ctx context.Context, semaphore string, units int64, op
 		return nil, fmt.Errorf("coterie: invalid units %d; expected 1 or more", units)
 	}
 	o := optionsOf(opts)
-	return a.get(ctx, want{
+	return a.getWithoutLabels(ctx, want{
 		options: o, name: fmt.Sprintf("semaphore %q", semaphore),
 		acquire: func(session string, wait time.Duration) api.Request {
 			return requestOf(api.AcquireSemaphore{
@@ -160,11 +168,14 @@ func (a acquirer) ClaimSeveral(ctx context.Context, resource string, count int64
 // Releasing the grant withdraws the ticket. The grant is lost if another session issues the same
 // ticket. To replace the data, send [api.IssueTicket] with [Call].
 func (s *Session) Issue(ctx context.Context, resource, ticket string, data any, opts ...Option) (*Grant, error) {
-	labels := optionsOf(opts).labels
+	o := optionsOf(opts)
+	if !o.deadline.IsZero() || o.priority != 0 || o.note != "" {
+		return nil, errors.New("coterie: options MaxWait, Priority and Note have no effect on Issue; use only Labels")
+	}
 	return s.acquire(ctx, want{
 		options: optionsOf([]Option{MaxWait(0)}), name: fmt.Sprintf("ticket %q of %q", ticket, resource), takesTurns: true,
 		acquire: func(session string, _ time.Duration) api.Request {
-			return requestOf(api.IssueTicket{Name: resource, Session: session, Ticket: ticket, Data: data, Labels: labels})
+			return requestOf(api.IssueTicket{Name: resource, Session: session, Ticket: ticket, Data: data, Labels: o.labels})
 		},
 		release: func(session string, _ granted) api.Request {
 			return requestOf(api.RemoveTicket{Name: resource, Session: session, Ticket: ticket})

@@ -36,6 +36,11 @@ func (c *Client) newService(run func(ctx, accepting context.Context) error) *Ser
 	return s
 }
 
+// refuseNegative is the run function of a service with an invalid configuration.
+func refuseNegative(_, _ context.Context) error {
+	return errors.New("coterie: negative Concurrency or Retries.Delay; use 0 for the default")
+}
+
 // Run runs the service until ctx is done, [Service.Shutdown] is called, or the client is closed.
 // It returns when all handlers have returned. Their contexts have the values of ctx, and are
 // cancelled with it. A service runs only once.
@@ -147,7 +152,7 @@ func (r Retries) isExhausted(failures int64) bool {
 }
 
 func (r Retries) delay(earlierFailures int64, longest time.Duration) time.Duration {
-	return backoff(cmp.Or(max(r.Delay, 0), time.Second), longest, earlierFailures)
+	return backoff(cmp.Or(r.Delay, time.Second), longest, earlierFailures)
 }
 
 // Permanent wraps the error of a handler, so that its job or task is not attempted again.

@@ -47,6 +47,9 @@ type RunnerConfig struct {
 // again after a pause. It is given up after a [Permanent] error or too many failures. If the context
 // was cancelled, the result does not count, and the task is released for another attempt.
 func (c *Client) NewRunner(config RunnerConfig, handle func(context.Context, *Task) error) *Service {
+	if config.Concurrency < 0 || config.Retries.Delay < 0 {
+		return c.newService(refuseNegative)
+	}
 	config.Concurrency = max(config.Concurrency, 1)
 	return c.newService(func(ctx, accepting context.Context) error {
 		return c.inSessions(accepting, config.TTL, func(s *Session) (bool, error) {

@@ -93,6 +93,8 @@ def _operation(method: str, path: str, operation: Schema) -> tuple[str, str] | N
     route: Schema = {"call": call}
     if query := [each["name"] for each in parameters if each["in"] == "query"]:
         route["query"] = query
+    if body:
+        route["body"] = True
     if operation.get("x-coterie-renews"):
         route["renews"] = True
     name, comment = operation["operationId"], _comment({"description": operation["summary"]})

@@ -654,3 +654,27 @@ async def test_locks_are_lost_with_their_session(client: Any, served: ServedNode
     assert not caught.value.definite
     with pytest.raises(LockLost):
         lock.ensure_held()
+
+
+@pytest.mark.parametrize(
+    ("argument", "call"),
+    [
+        ("on_state", lambda client: client.lock("a", on_state=asyncio.sleep)),
+        ("on_state", lambda client: client.session(on_state=asyncio.sleep)),
+        ("on_state", lambda client: client.tube("a").reserve(on_state=asyncio.sleep)),
+        ("on_lost", lambda client: client.worker("a", handle=print, on_lost=asyncio.sleep)),
+        ("on_error", lambda client: client.worker("a", handle=print, on_error="delete")),
+        ("on_error", lambda client: client.runner("a", on_error=asyncio.sleep)),
+        ("on_deposed", lambda client: client.election("a", on_deposed=asyncio.sleep)),
+        ("owner", lambda client: client.session(owner="ann")),
+        ("shared", lambda client: client.locks("x", shared="rates")),
+        ("tasks", lambda client: client.pool("a").put("import")),
+        ("tasks", lambda client: client.pool("a").put({"id": "import"})),
+        ("units", lambda client: client.semaphore("a", units=2).release(3)),
+    ],
+)
+async def test_an_argument_works_or_is_refused(
+    client: Any, argument: str, call: Callable[[Any], Any]
+) -> None:
+    with pytest.raises((TypeError, ValueError), match=f"^{argument}: "):
+        await call(client)

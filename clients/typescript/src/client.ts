@@ -11,6 +11,7 @@ import {
   type ResponseOf,
   toPayload,
 } from "./operations.js";
+import { checkOptions } from "./options.js";
 import type { ConnectionOptions } from "./platform/types.js";
 import { type CallOptions, CLEAN_UP_MS, Connection } from "./rpc/connection.js";
 import { elect, type ElectionOptions, type Leader, observe } from "./services/election.js";
@@ -91,6 +92,9 @@ export class Client implements AsyncDisposable {
   #session?: Promise<Session>;
 
   constructor(options: ClientOptions = {}) {
+    checkOptions("Client", options);
+    checkOptions("the client's session", options.session);
+    checkOptions("tls", options.tls);
     const { timeoutMs = 10_000, session = {}, onError = console.warn } = options;
     // An error of `onError` must not interrupt the library.
     const report = (message: string, cause: unknown) =>
@@ -121,6 +125,7 @@ export class Client implements AsyncDisposable {
 
   /** Open a session, and renew it until it is closed. */
   async session(options: SessionOptions = {}): Promise<Session> {
+    checkOptions("session", options);
     using scope = new Scope(options.signal, this.#closed.signal);
     const state = await SessionState.open(this.#connection, { ...options, signal: scope.signal });
     // The sessions of runners and elections are not closed this way: their handlers must return first.
@@ -132,23 +137,27 @@ export class Client implements AsyncDisposable {
   }
 
   /** Acquire a lock in the client's own session; see {@link Session.lock}. */
-  lock(name: string, options: LockOptions = {}): Promise<Grant> {
+  async lock(name: string, options: LockOptions = {}): Promise<Grant> {
+    checkOptions("lock", options);
     return this.#inOwnSession(options, (session, each) => session.lock(name, each));
   }
 
   /** Acquire units of a semaphore in the client's own session; see {@link Session.semaphore}. */
-  semaphore(name: string, options: SemaphoreOptions = {}): Promise<Grant> {
+  async semaphore(name: string, options: SemaphoreOptions = {}): Promise<Grant> {
+    checkOptions("semaphore", options);
     return this.#inOwnSession(options, (session, each) => session.semaphore(name, each));
   }
 
   /** Claim a ticket in the client's own session; see {@link Session.claim}. */
-  claim(resource: string, options: ClaimOptions = {}): Promise<Claim> {
+  async claim(resource: string, options: ClaimOptions = {}): Promise<Claim> {
+    checkOptions("claim", options);
     return this.#inOwnSession(options, (session, each) => session.claim(resource, each));
   }
 
   /** Put a job. Its body is a JSON value or a `Uint8Array`. */
   async put(tube: string, body: unknown, options: PutOptions = {}): Promise<JobPut> {
-    const { priority, key, deadLetter, delayMs, ttrMs, at, group, keepMs, replace } = options;
+    checkOptions("put", options);
+    const { priority, key, deadLetter, delayMs, ttrMs, at, group, keepMs, replace, ...rest } = options;
     const [delay, ttr, keep] = [delayMs, ttrMs, keepMs].map((ms) =>
       ms === undefined ? undefined : toDuration(ms),
     );
@@ -164,7 +173,7 @@ export class Client implements AsyncDisposable {
       keep,
       replace,
     };
-    return this.call("putJob", { tube, ...job }, options);
+    return this.call("putJob", { tube, ...job }, rest);
   }
 
   /**
@@ -176,6 +185,7 @@ export class Client implements AsyncDisposable {
     handler: Handler<Job<Body>>,
     options: AttemptOptions = {},
   ): Service {
+    checkOptions("worker", options);
     const [names, retries] = [[tubes].flat(), new Retries(options)];
     return this.#start(`the worker of "${names.join('", "')}"`, options, (loop) =>
       work(loop, names, handler, retries),
@@ -200,6 +210,7 @@ export class Client implements AsyncDisposable {
    * throws, the task is retried later, or given up after `maxFailures`. If its signal was aborted, it runs again.
    */
   runner<Data = unknown>(pool: string, handler: Handler<Task<Data>>, options: RunnerOptions = {}): Service {
+    checkOptions("runner", options);
     const retries = new Retries(options);
     return this.#start(`the runner of "${pool}"`, options, (loop) =>
       loop.repeat(() => runInSession(loop, pool, handler, retries, options)),
@@ -211,6 +222,7 @@ export class Client implements AsyncDisposable {
    * is done. If its signal was aborted, the client is a candidate again after it has returned.
    */
   election(group: string, lead: Handler<Held>, options: ElectionOptions = {}): Service {
+    checkOptions("election", options);
     const { signal, graceMs = 0 } = options;
     return this.#start(`the election of "${group}"`, { signal, graceMs }, (loop) =>
       elect(loop, group, lead, options),
@@ -218,12 +230,14 @@ export class Client implements AsyncDisposable {
   }
 
   /** Yield the leader of a group, and then each change; null while there is none. Short terms may be skipped. */
-  observe(group: string, { signal }: { signal?: AbortSignal } = {}): AsyncGenerator<Leader | null, void> {
-    return observe(this.#connection, group, signal);
+  observe(group: string, options: { signal?: AbortSignal } = {}): AsyncGenerator<Leader | null, void> {
+    checkOptions("observe", options);
+    return observe(this.#connection, group, options.signal);
   }
 
   /** Yield events in log order, without gaps and duplicates. The watch starts with the iteration. */
   watch(options: WatchOptions = {}): AsyncGenerator<WatchEvent | Resync, void> {
+    checkOptions("watch", options);
     return watch(this.#connection, options);
   }
 
@@ -247,6 +261,7 @@ export class Client implements AsyncDisposable {
   }
 
   async #send<Body>(encoded: Operation<Body>, options: CallOptions): Promise<Body> {
+    checkOptions("call", options);
     using scope = new Scope(options.signal, this.#closed.signal);
     const { timeoutMs, idempotencyKey, token } = options;
     return (await this.#connection.send(encoded, { timeoutMs, idempotencyKey, token, signal: scope.signal }))

@@ -28,7 +28,7 @@ export function operation<Name extends OperationName>(
   name: Name,
   request: RequestOf<Name>,
 ): Operation<ResponseOf<Name>> {
-  const route: { call: string; query?: string[]; renews?: boolean } = routes[name];
+  const route: { call: string; query?: string[]; body?: boolean; renews?: boolean } = routes[name];
   const members = new Map<string, unknown>(
     Object.entries(request).filter(([, value]) => value !== undefined),
   );
@@ -41,6 +41,11 @@ export function operation<Name extends OperationName>(
   const query = route.query
     ?.filter((member) => members.has(member))
     .map((member) => `${member}=${take(member)}`);
+  // The cluster refuses unknown members of a body, but only if the operation has one.
+  if (!route.body && members.size > 0) {
+    const known = [...(route.call.match(/\w+(?=\})/g) ?? []), ...(route.query ?? [])].join(", ");
+    throw new TypeError(`unknown member "${[...members.keys()][0]}" of ${name}; expected ${known || "none"}`);
+  }
   const body = members.size > 0 ? Object.fromEntries(members) : undefined;
   const encoded = rawOperation<ResponseOf<Name>>(query?.length ? `${path}?${query.join("&")}` : path, body);
   // A late copy must not undo a later change of the TTL.

@@ -2,6 +2,7 @@ import type { ClaimedTicket, LockHeldProblem, TicketClaimed } from "./api.js";
 import { isProblem, isRefusal, LostError, messageOf, ProblemError } from "./errors.js";
 import type { Held, Hold } from "./lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "./operations.js";
+import { checkOptions } from "./options.js";
 import { CLEAN_UP_MS } from "./rpc/connection.js";
 import { poll } from "./rpc/waits.js";
 import { type HoldOptions, type SessionState, tokensOf } from "./session-state.js";
@@ -72,6 +73,11 @@ export interface ClaimOptions extends QueueOptions {
   count?: number;
 }
 
+export interface IssueOptions {
+  labels?: Record<string, string>;
+  signal?: AbortSignal;
+}
+
 /** The requests for one kind of grant. */
 interface Kind<Granted> extends HoldOptions {
   subject: string;
@@ -112,6 +118,7 @@ export class Session implements AsyncDisposable {
 
   /** Acquire a lock. Callers in one session exclude each other too, so it is not reentrant. */
   async lock(name: string, options: LockOptions = {}): Promise<Grant> {
+    checkOptions("lock", options);
     const { shared = false, priority, note } = options;
     const [session, mode] = [this.id, shared ? "shared" : "exclusive"] as const;
     const kind: Kind<{ token: number }> = {
@@ -145,6 +152,7 @@ export class Session implements AsyncDisposable {
 
   /** Acquire units of a semaphore. Create it first, with the operation `setSemaphore`. */
   async semaphore(name: string, options: SemaphoreOptions = {}): Promise<Grant> {
+    checkOptions("semaphore", options);
     const { units, priority, note } = options;
     const session = this.id;
     const kind: Kind<{ token: number }> = {
@@ -160,6 +168,7 @@ export class Session implements AsyncDisposable {
 
   /** Claim a ticket of a resource, or several. The claim is lost when an issuer withdraws its ticket, or ends. */
   async claim(resource: string, options: ClaimOptions = {}): Promise<Claim> {
+    checkOptions("claim", options);
     const { ticket, labels, count, priority, note } = options;
     const target = { name: resource, session: this.id };
     const wanted = { ...target, ticket, labels, count, priority, note, another: true };
@@ -195,12 +204,8 @@ export class Session implements AsyncDisposable {
    * Issue a ticket that other sessions can claim. Its release withdraws it. It is lost if another session issues
    * it. To change its data, call the operation `issueTicket`.
    */
-  async issue(
-    resource: string,
-    ticket: string,
-    data?: unknown,
-    options: { labels?: Record<string, string>; signal?: AbortSignal } = {},
-  ): Promise<Grant> {
+  async issue(resource: string, ticket: string, data?: unknown, options: IssueOptions = {}): Promise<Grant> {
+    checkOptions("issue", options);
     const target = { name: resource, ticket, session: this.id };
     const kind: Kind<{ token: number }> = {
       subject: `ticket "${ticket}" of "${resource}"`,

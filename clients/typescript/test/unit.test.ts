@@ -4,10 +4,12 @@ import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { Readable } from "node:stream";
 import { test } from "node:test";
+import { Client } from "../src/index.js";
 import { usableMs } from "../src/lease.js";
 import { fromPayload, operation, rawOperation, toPayload } from "../src/operations.js";
 import { parseEndpoints } from "../src/platform/endpoints.js";
 import { serverSentEvents } from "../src/rpc/http.js";
+import { Session } from "../src/session.js";
 import { onAbort, Scope } from "../src/signals.js";
 import { after, backoffMs, fromDuration, now } from "../src/time.js";
 import { Turns } from "../src/turns.js";
@@ -138,4 +140,38 @@ test("server-sent events can be split anywhere", async () => {
     { name: "granted", data: { name: "id: 3" }, index: null },
     { name: "heartbeat", data: {}, index: 7 },
   ]);
+});
+
+test("each method refuses unknown options", async () => {
+  await using client = new Client({ endpoints: "127.0.0.1:1" });
+  const required: Record<string, unknown[]> = {
+    call: ["listLocks", {}],
+    request: ["GET /", undefined],
+    putTasks: ["a", []],
+  };
+  for (const object of [client, new Session(undefined as never)] as any[]) {
+    for (const [name, { value }] of Object.entries(
+      Object.getOwnPropertyDescriptors(Object.getPrototypeOf(object)),
+    )) {
+      if (!value || ["constructor", "close"].includes(name)) continue;
+      const first = required[name] ?? Array(value.length).fill("a");
+      await assert.rejects(async () => object[name](...first, { typo: 1 }), /unknown option "typo"/, name);
+    }
+  }
+});
+
+test("the error for an option names the right one", async () => {
+  await using client = new Client({ endpoints: "127.0.0.1:1" });
+  await assert.rejects(client.put("a", 1, { delay: 60_000 } as never), /"delay" of put; use delayMs/);
+  await assert.rejects(client.lock("a", { waitMs: "5s" } as never), /number of milliseconds/);
+  await assert.rejects(client.lock("a", 5000 as never), /expected an object/);
+  await assert.rejects(client.call("listLocks", { prefx: "a" } as never), /"prefx".*prefix/);
+  assert.throws(() => new Client({ endpoint: "a:1" } as never), /use endpoints/);
+  assert.throws(() => new Client({ session: { ttl: 5 } } as never), /use ttlMs/);
+  assert.throws(() => new Client("a:1" as never), /expected an object/);
+});
+
+test("without a cluster, the error names all endpoints and what to do", async () => {
+  await using client = new Client({ endpoints: "127.0.0.1:1,127.0.0.1:2", timeoutMs: 100 });
+  await assert.rejects(client.put("a", 1), /1:1, .*1:2 .*coterie dev/);
 });

@@ -28,7 +28,7 @@ from coterie.api.schema.durations import Length, delay_ms_of, ms_of, wait_ms_of
 from coterie.api.schema.settings import KEEP
 from coterie.client.leases.held import Attempt, Grant
 from coterie.client.leases.lease import Lease, Renewal
-from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
+from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, check_callbacks
 from coterie.client.objects import BaseObject, Moment
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.connection import LOG, Connection
@@ -635,6 +635,7 @@ async def reserve(
     Args:
         deletes: deletes the jobs when they are done; by default, each job sends its own request.
     """
+    check_callbacks(on_state=on_state)
     request = operations.reserve_from_tubes(
         tubes=list(tubes), limit=limit, wait_ms=wait_ms_of(wait), worker=process_name()
     )

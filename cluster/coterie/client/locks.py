@@ -146,6 +146,8 @@ class AsyncLocks(HeldBySession):
         priority: int = 0,
         on_state: OnState | None = None,
     ):
+        if isinstance(shared, str | bool):
+            raise TypeError(f'shared: {shared!r}; pass the names of locks, such as ("rates",)')
         self._modes = dict.fromkeys(names, "exclusive") | dict.fromkeys(shared, "shared")
         if not self._modes or len(self._modes) < len(names) + len(shared):
             raise ValueError("name at least one lock, and each lock only once")

@@ -91,11 +91,11 @@ class AsyncUnits(HeldBySession):
             )
 
     async def _release_units(self, units: int | None) -> None:
-        if units is None or units >= self._left:
+        if units is None or units == self._left:
             await self._release()
             return
-        if units < 1:
-            raise ValueError(f"units: {units}; use 1 or more")
+        if not 1 <= units < self._left:
+            raise ValueError(f"units: {units}; use 1 or more, and at most {self._left}")
         request = self._release_request(self._current_grant(), units)
         # Before the request: if the cluster has fewer units than these, another client released them.
         self._left -= units

@@ -49,6 +49,8 @@ class AsyncPool(BaseObject):
             >>> await client.pool("reports").put([{"id": "weekly", "schedule": schedule}])
             TasksPut(pool='reports', added=1, ...)
         """
+        if isinstance(tasks, str | Mapping):
+            raise TypeError(f"tasks: {type(tasks).__name__}; pass a list, also for one task")
         listed: list[dict[str, object]] = [
             {"id": task} if isinstance(task, str) else dict(task) for task in tasks
         ]

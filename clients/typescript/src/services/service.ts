@@ -1,6 +1,7 @@
 import type { AttemptError } from "../api.js";
 import { isTemporary, LostError, messageOf } from "../errors.js";
 import type { Hold } from "../lease.js";
+import { checkOptions } from "../options.js";
 import type { Connection } from "../rpc/connection.js";
 import { onAbort, Scope, sleep } from "../signals.js";
 import { after, backoffMs, toDuration } from "../time.js";
@@ -68,8 +69,9 @@ export class ServiceLoop implements Service {
     return this.#stopping.signal;
   }
 
-  async stop({ graceMs = this.#graceMs } = {}): Promise<void> {
-    this.#beginStop(graceMs);
+  async stop(options: { graceMs?: number } = {}): Promise<void> {
+    checkOptions("stop", options);
+    this.#beginStop(options.graceMs ?? this.#graceMs);
     await this.done.catch(() => {});
   }
 

@@ -28,7 +28,14 @@ import msgspec
 
 from coterie.api.schema.durations import Length
 from coterie.client.leases.lease import Lease, LeaseState
-from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState, call_safely, caller
+from coterie.client.leases.renewer import (
+    CancelScope,
+    LeaseRenewer,
+    OnState,
+    call_safely,
+    caller,
+    check_callbacks,
+)
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.responses import RevokedGrant
 from coterie.errors import CoterieError, LockLost, Occupied
@@ -85,6 +92,7 @@ class Held:
 
     def __init__(self, name: str, *, on_state: OnState | None = None):
         self.name = name
+        check_callbacks(on_state=on_state)
         self._on_state = on_state
         self._clear()
 

@@ -9,6 +9,7 @@ object that represents it was garbage-collected, and in a forked process.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import os
 import threading
 import weakref
@@ -32,6 +33,13 @@ _ACTIVE: dict[int, weakref.ref[LeaseRenewer]] = {}
 OnState: TypeAlias = Callable[[LeaseState], object]
 Renew: TypeAlias = Callable[[int], Awaitable[Renewal]]
 """Sends a renewal that may take so many milliseconds."""
+
+
+def check_callbacks(**callbacks: object) -> None:
+    """Raise `TypeError` for a coroutine function. Callbacks are not awaited, so it would never run."""
+    for name, callback in callbacks.items():
+        if callback is not None and inspect.iscoroutinefunction(callback):
+            raise TypeError(f"{name}: a coroutine function is never awaited; pass a plain function")
 
 
 def call_safely(

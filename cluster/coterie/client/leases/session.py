@@ -19,7 +19,7 @@ from coterie.client.leases.held import Held, HeldObjects, State, describe
 from coterie.client.leases.keepalives import KeepaliveBatcher, renew_session
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.local_locks import LocalLock
-from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, caller
+from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, caller, check_callbacks
 from coterie.client.rpc import operations
 from coterie.client.rpc.channel import Push
 from coterie.client.rpc.connection import Connection
@@ -99,7 +99,10 @@ class SessionLease:
         self.ttl_ms: int = ms_of(ttl, "ttl")
         self._name = name
         self._meta = meta
+        if isinstance(owner, str) and owner != "process":
+            raise ValueError(f'owner: {owner!r}; use a task, a thread or "process", or else name=')
         self._owner = owner
+        check_callbacks(on_state=on_state)
         self._on_state = on_state
         self._resume = resume
         # What the resumed session holds, until it is acquired again.

@@ -21,6 +21,7 @@ import msgspec
 
 from coterie.api.locks import ELECTION
 from coterie.api.schema.durations import Length, ms_of
+from coterie.client.leases.renewer import check_callbacks
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.locks import AsyncCandidacy
 from coterie.client.rpc import operations
@@ -77,6 +78,7 @@ class AsyncElection(Service):
         self._session_name = name
         self._value = value
         self._ttl_ms = ms_of(ttl, "ttl")
+        check_callbacks(on_elected=on_elected, on_deposed=on_deposed)
         self._on_elected = on_elected
         self._on_deposed = on_deposed
 

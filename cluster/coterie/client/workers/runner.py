@@ -21,7 +21,7 @@ from typing import Any, ClassVar, TypeVar, overload
 
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, roughly
 from coterie.client.leases.held import Attempt, Grant
-from coterie.client.leases.renewer import LeaseRenewer, call_safely
+from coterie.client.leases.renewer import LeaseRenewer, call_safely, check_callbacks
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
@@ -221,6 +221,7 @@ class AsyncRunner(AttemptService):
         self._ttl_ms = ms_of(ttl, "ttl")
         self._session_name = name
         self._tick_ms = max(1, ms_of(tick, "tick"))
+        check_callbacks(on_error=on_error)
         self._on_error = on_error
         self._by_id: dict[str, Handler[Any]] = {}
         self._for_all: Handler[Any] | None = None

@@ -20,7 +20,7 @@ from typing import Any, Literal, TypeAlias
 
 from coterie.api.schema.durations import Length, roughly
 from coterie.client.jobs import AsyncJob, release_all, reserve
-from coterie.client.leases.renewer import call_safely
+from coterie.client.leases.renewer import call_safely, check_callbacks
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.deletes import DeleteBatcher
@@ -61,6 +61,9 @@ class AsyncWorker(AttemptService):
         on_error: OnError,
         on_lost: Callable[[AsyncJob], object] | None,
     ):
+        check_callbacks(on_error=on_error, on_lost=on_lost)
+        if not callable(on_error) and on_error not in {"release", "bury"}:
+            raise ValueError(f'on_error: {on_error!r}; use "release", "bury" or a function')
         if not tubes:
             raise ValueError("name at least one tube")
         super().__init__(connection, f"worker of {', '.join(tubes)}", limits)

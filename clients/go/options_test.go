@@ -1,0 +1,36 @@
+package coterie
+
+import (
+	"strings"
+	"testing"
+	"time"
+)
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func TestErrorsNameTheMistake(t *testing.T) {
+	c, err := New(Config{Endpoints: []string{"127.0.0.1:1", "127.0.0.1:2"}, Timeout: 100 * time.Millisecond})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	ctx, labels := t.Context(), Labels(map[string]string{"os": "linux"})
+	for _, test := range []struct {
+		err  error
+		want string
+	}{
+		{errorOf(c.Lock(ctx, "a")), "http://127.0.0.1:1, http://127.0.0.1:2"},
+		{errorOf(c.Lock(ctx, "a", labels)), "option Labels"},
+		{errorOf(c.RLock(ctx, "a", labels)), "option Labels"},
+		{errorOf(c.Acquire(ctx, "a", 1, labels)), "option Labels"},
+		{errorOf(new(Session).Issue(ctx, "a", "b", nil, Note("x"))), "Note"},
+		{errorOf(new(Session).Issue(ctx, "a", "b", nil, MaxWait(0))), "MaxWait"},
+		{errorOf(new(Session).Issue(ctx, "a", "b", nil, Priority(1))), "Priority"},
+		{c.NewWorker(WorkerConfig{Concurrency: -1}, nil).Run(ctx), "Concurrency"},
+		{c.NewRunner(RunnerConfig{Retries: Retries{Delay: -1}}, nil).Run(ctx), "Retries.Delay"},
+	} {
+		if test.err == nil || !strings.Contains(test.err.Error(), test.want) {
+			t.Errorf("got %v, want %q", test.err, test.want)
+		}
+	}
+}

@@ -1,0 +1,83 @@
+/** Checks of options at run time: JavaScript has no compiler that refuses a misspelt one. */
+
+import type { ClientOptions, PutOptions } from "./client.js";
+import type { CallOptions } from "./rpc/connection.js";
+import type { ElectionOptions } from "./services/election.js";
+import type { RunnerOptions } from "./services/runner.js";
+import type { AttemptOptions } from "./services/service.js";
+import type { SessionOptions } from "./session-state.js";
+import type { ClaimOptions, IssueOptions, LockOptions, SemaphoreOptions } from "./session.js";
+import type { WatchOptions } from "./watch.js";
+
+/** The compiler refuses a list that lacks an option of the interface. */
+type Names<Options> = Record<keyof Options, 1>;
+
+const call = { signal: 1, timeoutMs: 1, idempotencyKey: 1, token: 1 } satisfies Names<CallOptions>;
+const queue = { waitMs: 1, signal: 1, priority: 1, note: 1 } as const;
+const worker = {
+  signal: 1,
+  graceMs: 1,
+  concurrency: 1,
+  retryMs: 1,
+  maxFailures: 1,
+} satisfies Names<AttemptOptions>;
+
+const OPTIONS = {
+  Client: {
+    endpoints: 1,
+    token: 1,
+    tls: 1,
+    timeoutMs: 1,
+    session: 1,
+    onError: 1,
+  } satisfies Names<ClientOptions>,
+  "the client's session": { ttlMs: 1, name: 1 } satisfies Names<Required<ClientOptions>["session"]>,
+  tls: { ca: 1, cert: 1, key: 1 } satisfies Names<Required<ClientOptions>["tls"]>,
+  call,
+  session: { ttlMs: 1, name: 1, signal: 1 } satisfies Names<SessionOptions>,
+  lock: { ...queue, shared: 1 } satisfies Names<LockOptions>,
+  semaphore: { ...queue, units: 1 } satisfies Names<SemaphoreOptions>,
+  claim: { ...queue, ticket: 1, labels: 1, count: 1 } satisfies Names<ClaimOptions>,
+  issue: { labels: 1, signal: 1 } satisfies Names<IssueOptions>,
+  put: {
+    priority: 1,
+    delayMs: 1,
+    at: 1,
+    ttrMs: 1,
+    key: 1,
+    deadLetter: 1,
+    group: 1,
+    keepMs: 1,
+    replace: 1,
+    ...call,
+  } satisfies Names<PutOptions>,
+  worker,
+  runner: { ...worker, ttlMs: 1, name: 1, only: 1 } satisfies Names<RunnerOptions>,
+  election: { signal: 1, graceMs: 1, ttlMs: 1, name: 1, value: 1 } satisfies Names<ElectionOptions>,
+  stop: { graceMs: 1 },
+  observe: { signal: 1 },
+  watch: { path: 1, prefix: 1, session: 1, after: 1, signal: 1 } satisfies Names<WatchOptions>,
+};
+
+/** Throw a `TypeError` for an option that would be ignored or misread. */
+export function checkOptions(of: keyof typeof OPTIONS, options: unknown = {}): void {
+  const known = Object.keys(OPTIONS[of]);
+  // It is a common short form of `{ signal }`.
+  if (options instanceof AbortController) options = { signal: options.signal };
+  if (Object.prototype.toString.call(options) !== "[object Object]")
+    throw new TypeError(`invalid options of ${of}; expected an object with any of: ${known.join(", ")}`);
+  for (const [name, value] of Object.entries(options as object)) {
+    if (!known.includes(name)) {
+      const meant = known.find((each) => stem(each) === stem(name));
+      const advice = meant ? `use ${meant}` : `expected one of: ${known.join(", ")}`;
+      throw new TypeError(`unknown option "${name}" of ${of}; ${advice}`);
+    }
+    if (name.endsWith("Ms") && value !== undefined && typeof value !== "number")
+      throw new TypeError(`invalid ${name}: ${String(value)}; expected a number of milliseconds`);
+  }
+}
+
+/** Return the same text for `delay`, `delay_ms` and `delayMs`. */
+function stem(name: string): string {
+  return name.toLowerCase().replace(/_|m?s$/g, "");
+}
