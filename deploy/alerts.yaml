@@ -127,7 +127,7 @@ groups:
         annotations:
           summary: The leader changed {{ $value }} times in 15 minutes.
           description: >-
-            Machines pause for longer than election_min_ms, or the network loses packets.
+            Machines pause for longer than the election timeout, or the network loses packets.
 
       - alert: CoterieRefusesRequests
         expr: rate(coterie_http_refused_total[5m]) > 1

@@ -15,7 +15,7 @@ x-node: &node
     context: ..
     dockerfile: deploy/Dockerfile
   restart: on-failure
-  # Longer than the node's own drain_timeout_ms of 5 s.
+  # Longer than the 5 s that a node may need to shut down.
   stop_grace_period: 15s
   mem_limit: 2g
   read_only: true

@@ -49,8 +49,8 @@ def settings() -> str:
         "# Settings",
         "",
         "You can set each value in a TOML file, as an environment variable, or as a command-line option of",
-        "`coterie serve`. The names correspond: `election_min_ms`, `COTERIE_ELECTION_MIN_MS` and",
-        "`--election-min-ms`. Options override environment variables, which override the file.",
+        "`coterie serve`. The names correspond: `round_trip_ms`, `COTERIE_ROUND_TRIP_MS` and",
+        "`--round-trip-ms`. Options override environment variables, which override the file.",
         "`coterie serve --print-config` shows the effective values and their sources.",
         "",
         "If a value is invalid, the node does not start. The error message lists all invalid values, with their",
@@ -62,6 +62,8 @@ def settings() -> str:
         "|---|---|---|---|",
     ]
     for row in SETTINGS:
+        if row.is_hidden:
+            continue
         shape = _cell(row.shape) + (", no option" if row.flag is None else "")
         lines.append(f"| `{row.key}` | {shape} | {_default(row.key)} | {_cell(row.meaning)} |")
     return "\n".join(lines) + "\n"

@@ -401,7 +401,6 @@ def node_settings(config: Config, memory_max: int) -> NodeSettings:
         segment_bytes=config.segment_bytes,
         finish_upgrade_after=config.finish_upgrade_after_ms / 1000 or None,
         engine=EngineSettings(
-            heartbeat=config.heartbeat_ms / 1000,
             election_min=config.election_min_ms / 1000,
             election_max=config.election_max_ms / 1000,
             check_quorum=config.election_max_ms / 1000,

@@ -37,7 +37,7 @@ spec:
       automountServiceAccountToken: false
       # Otherwise, the service named coterie adds variables such as COTERIE_PORT.
       enableServiceLinks: false
-      # Longer than preStop (5 s) and drain_timeout_ms (5 s) together.
+      # Longer than preStop (5 s) and the node's shutdown (5 s) together.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true

@@ -55,16 +55,13 @@ class TestSources:
         assert str(found.origins["http"]) == "flag --http"
         assert str(found.origins["listen"]) == "environment COTERIE_LISTEN"
         assert str(found.origins["cluster"]) == f"file {file}"
-        assert str(found.origins["heartbeat_ms"]) == "default"
+        assert str(found.origins["round_trip_ms"]) == "default"
 
-    def test_election_timeouts_follow_the_round_trip_unless_they_are_given(self) -> None:
+    def test_election_timeouts_follow_the_round_trip(self) -> None:
         near = load(LEAST, {})
         assert (near.election_min_ms, near.election_max_ms) == (400, 900)
         far = load(LEAST | {"round_trip_ms": "240ms"}, {})
         assert (far.election_min_ms, far.election_max_ms) == (1_360, 2_820)
-        assert str(far.origins["election_min_ms"]) == "derived from round_trip_ms"
-        given = load(LEAST | {"round_trip_ms": "240ms", "election_min_ms": 400}, {})
-        assert (given.election_min_ms, given.election_max_ms) == (400, 2_820)
 
     def test_the_environment_may_name_the_file(self, tmp_path: Path) -> None:
         """COTERIE_CONFIG is used unless the flag is given."""
@@ -97,14 +94,14 @@ class TestSources:
 
     def test_an_unknown_key_is_refused_with_the_likely_one(self, tmp_path: Path) -> None:
         """An unknown key in the file prevents the start instead of being ignored."""
-        with pytest.raises(ConfigError, match=r"hearbeat_ms .*did you mean heartbeat_ms"):
-            load(LEAST, {}, file=write(tmp_path, "hearbeat_ms = 5"))
+        with pytest.raises(ConfigError, match=r"roundtrip_ms .*did you mean round_trip_ms"):
+            load(LEAST, {}, file=write(tmp_path, "roundtrip_ms = 5"))
 
     def test_a_misspelt_variable_is_warned_of(self) -> None:
         """The environment may contain any variable, so a similar name is only a warning."""
-        found = load(LEAST, {"COTERIE_HEARBEAT_MS": "5", "COTERIE_SERVICE_HOST": "10.0.0.1"})
+        found = load(LEAST, {"COTERIE_ROUNDTRIP_MS": "5", "COTERIE_SERVICE_HOST": "10.0.0.1"})
         assert found.warnings == (
-            "COTERIE_HEARBEAT_MS is an unknown setting and was ignored; did you mean COTERIE_HEARTBEAT_MS?",
+            "COTERIE_ROUNDTRIP_MS is an unknown setting and was ignored; did you mean COTERIE_ROUND_TRIP_MS?",
         )
 
     def test_paths_in_a_file_are_counted_from_its_folder(self, tmp_path: Path) -> None:
@@ -122,7 +119,7 @@ class TestErrorMessages:
     def test_all_mistakes_are_named_at_once(self) -> None:
         """The operator can correct all of them together."""
         with pytest.raises(ConfigError) as caught:
-            load({"http": "nonsense"}, {"COTERIE_HEARTBEAT_MS": "5 parsecs"})
+            load({"http": "nonsense"}, {"COTERIE_ROUND_TRIP_MS": "5 parsecs"})
         assert len(caught.value.problems) == 4
         assert str(caught.value).startswith("4 settings are wrong:\n  node: missing")
 
@@ -144,14 +141,12 @@ class TestErrorMessages:
             ("peers", {"insecure": True}, "move it above"),
             ("peers", 5, "not a list of peers"),
             ("data", " ", "is not a valid path"),
-            ("heartbeat_ms", True, "is not a duration"),
-            ("heartbeat_ms", 1.5, "is not a duration"),
-            ("heartbeat_ms", "500us", "is not a duration"),
-            ("heartbeat_ms", "-1s", "is not a duration"),
-            ("heartbeat_ms", -1, "is not a duration"),
-            ("heartbeat_ms", "5ms", "use 10 to 10000 ms"),
-            ("election_min_ms", "100ms", "less than three heartbeats"),
-            ("election_max_ms", "401ms", "too close to election_min_ms"),
+            ("round_trip_ms", True, "is not a duration"),
+            ("round_trip_ms", 1.5, "is not a duration"),
+            ("round_trip_ms", "500us", "is not a duration"),
+            ("round_trip_ms", "-1s", "is not a duration"),
+            ("round_trip_ms", -1, "is not a duration"),
+            ("round_trip_ms", "5s", "use 0 to 500 ms"),
             ("segment_bytes", "64 parsecs", "is not a valid size"),
             ("segment_bytes", -1, "is negative"),
             ("segment_bytes", "1", "use 4096 to"),
@@ -463,14 +458,17 @@ class TestShown:
         rows = {row.key: row for row in found.rows()}
         told = json.loads(found.to_json())
 
-        assert list(rows) == list(told) == [entry.key for entry in SETTINGS]
+        assert list(rows) == list(told) == [entry.key for entry in SETTINGS if not entry.is_hidden]
         assert rows["secret"].value == "(hidden, 1 of them)"
         assert rows["peers"].value == "n2=[::1]:1,n3=127.0.0.1:2"
         assert told["node"] == {"value": "n1", "origin": "flag --node"}
         assert told["peers"]["value"] == {"n2": "[::1]:1", "n3": "127.0.0.1:2"}
-        assert told["heartbeat_ms"]["value"] == 100
+        assert told["round_trip_ms"]["value"] == 0
         assert told["tls_ca"]["value"] is None
         assert SECRET not in found.to_json()
+
+    def test_a_hidden_setting_is_shown_if_it_is_set(self) -> None:
+        assert "segment_bytes" in load(LEAST | {"segment_bytes": "1MiB"}, {}).to_json()
 
     def test_a_config_cannot_be_changed(self) -> None:
         """It is frozen, and so are its mappings."""

@@ -14,7 +14,7 @@ from types import ModuleType
 import pytest
 import yaml
 
-from coterie.config.settings import Config
+from coterie.config.settings import SETTINGS, Config
 from coterie.errors.refusals import REFUSALS
 from tests.docs.pages import ELSEWHERE, ROOT, blocks_of, commands_of, pages, text_of
 
@@ -77,7 +77,9 @@ def test_the_reference_is_current(reference: ModuleType) -> None:
 def test_all_settings_are_documented() -> None:
     page = text_of("reference/settings.md")
     keys = [field.name for field in dataclasses.fields(Config) if "setting" in field.metadata]
-    assert [key for key in keys if f"| `{key}` |" not in page] == []
+    assert [key for key in keys if f"| `{key}` |" not in page] == [
+        each.key for each in SETTINGS if each.is_hidden
+    ]
 
 
 @pytest.mark.parametrize("page", PRIMITIVES)

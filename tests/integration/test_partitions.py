@@ -23,14 +23,13 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 SNAPSHOT_ENTRIES = 200
 SETTINGS = {
     "snapshot_entries": SNAPSHOT_ENTRIES,
-    # Long, so that only the faults of a test cause elections, and a busy machine does not.
-    "election_min_ms": "2s",
-    "election_max_ms": "3s",
+    # Elections after 2 to 4.1 s: only the faults of a test cause them, and a busy machine does not.
+    "round_trip_ms": 400,
     # Long enough for a node to notice that it has no leader.
-    "request_timeout_ms": "9s",
+    "request_timeout_ms": "13s",
 }
 # A node without a leader requests votes at least twice in this time.
-CANDIDATE_S = 6.0
+CANDIDATE_S = 8.2
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

@@ -148,8 +148,6 @@ def _settle(
             "their access at the next step; use 2 or more"
         )
 
-    _settle_elections(values, origins, problems)
-
     if not values["advertise_http"]:
         http: Address = values["http"]
         host = socket.gethostname() if http.is_wildcard else http.host
@@ -164,32 +162,6 @@ def _settle(
             )
     elif has_https:
         values["advertise_http"] = values["advertise_http"].replace("http://", "https://")
-
-
-def _settle_elections(
-    values: dict[str, Any], origins: dict[str, SettingSource], problems: list[str]
-) -> None:
-    """Derive the election timeouts that are not given, and check them."""
-    # The minimum outlasts the retransmission of a lost packet. The range grows too, because candidates
-    # split the votes if they start within one round trip.
-    for key, round_trips in (("election_min_ms", 4), ("election_max_ms", 8)):
-        if values["round_trip_ms"] and origins[key].kind == "default":
-            values[key] += round_trips * values["round_trip_ms"]
-            origins[key] = SettingSource("derived", "from round_trip_ms")
-    heartbeat_ms = values["heartbeat_ms"]
-    least_ms, most_ms = values["election_min_ms"], values["election_max_ms"]
-    if least_ms < 3 * heartbeat_ms:
-        problems.append(
-            f"election_min_ms: {least_ms} ({origins['election_min_ms']}) is less than three "
-            f"heartbeats of {heartbeat_ms} ms, so one late heartbeat would cause an "
-            "election; raise it or lower heartbeat_ms"
-        )
-    if most_ms < least_ms * 3 // 2:
-        problems.append(
-            f"election_max_ms: {most_ms} ({origins['election_max_ms']}) is too close to "
-            f"election_min_ms {least_ms}, so elections would often fail; use at least "
-            f"{least_ms * 3 // 2}"
-        )
 
 
 def _settle_tls(

@@ -92,6 +92,7 @@ class Setting(NamedTuple):
     default: Any
     meaning: str
     is_secret: bool
+    is_hidden: bool
 
     @property
     def flag(self) -> str | None:
@@ -104,15 +105,23 @@ class Setting(NamedTuple):
         return ENVIRONMENT_PREFIX + self.key.upper()
 
 
-def setting(kind: ValueType, default: object, meaning: str, *, is_secret: bool = False) -> Any:
+def setting(
+    kind: ValueType,
+    default: object,
+    meaning: str,
+    *,
+    is_secret: bool = False,
+    is_hidden: bool = False,
+) -> Any:
     """Return a field of `Config` that is a setting.
 
     Args:
         default: REQUIRED if there is none.
         meaning: description for help texts.
         is_secret: the value is never shown, and has no flag.
+        is_hidden: only tests need it. The help omits it, and so does `--print-config` unless it is set.
     """
-    entry = Setting("", kind.parse, kind.shape, default, meaning, is_secret)
+    entry = Setting("", kind.parse, kind.shape, default, meaning, is_secret, is_hidden)
     return field(repr=not is_secret, metadata={"setting": entry})
 
 
@@ -268,37 +277,28 @@ class Config:
     round_trip_ms: int = setting(
         duration_ms(0, 500),
         0,
-        "longest round trip between nodes in different regions; the timeouts follow from it",
+        "longest round trip between nodes in different regions; the election timeout and others follow from it",
     )
     leader_priority: int = setting(
         count(0, 1_000), 0, "a leader hands over to a healthy voter with a higher priority"
     )
-    heartbeat_ms: int = setting(
-        duration_ms(10, 10_000), 100, "interval between the leader's heartbeats"
-    )
-    election_min_ms: int = setting(
-        duration_ms(50, 60_000),
-        400,
-        "minimum time without a heartbeat before a node starts an election; the default grows by 4 "
-        "round trips",
-    )
-    election_max_ms: int = setting(
-        duration_ms(50, 60_000),
-        900,
-        "maximum of that time; a leader without a majority steps down after it; the default grows by 8 "
-        "round trips",
-    )
     snapshot_entries: int = setting(
-        count(10, 10**9), 100_000, "number of log entries between snapshots"
+        count(10, 10**9), 100_000, "number of log entries between snapshots", is_hidden=True
     )
     snapshot_bytes: int = setting(
         size(4_096, 2**40),
         64 * 2**20,
         "size of the log between snapshots; with access, at most an eighth of memory_max",
+        is_hidden=True,
     )
-    segment_bytes: int = setting(size(4_096, 2**32), 64 * 2**20, "size of one log file")
+    segment_bytes: int = setting(
+        size(4_096, 2**32), 64 * 2**20, "size of one log file", is_hidden=True
+    )
     request_timeout_ms: int = setting(
-        duration_ms(100, 600_000), 10_000, "time limit for a request, not counting its wait"
+        duration_ms(100, 600_000),
+        10_000,
+        "time limit for a request, not counting its wait",
+        is_hidden=True,
     )
     requests_max: int = setting(
         count(1, 10**6),
@@ -315,6 +315,7 @@ class Config:
         duration_ms(0, 600_000),
         5_000,
         "time limit for completing requests and transferring leadership at shutdown",
+        is_hidden=True,
     )
     finish_upgrade_after_ms: int = setting(
         duration_ms(0, 30 * 86_400_000),
@@ -345,6 +346,16 @@ class Config:
         return {name: address for name, address in found.items() if address is not None}
 
     @property
+    def election_min_ms(self) -> int:
+        """Minimum time without a heartbeat before an election. It outlasts the retransmission of a packet."""
+        return 400 + 4 * self.round_trip_ms
+
+    @property
+    def election_max_ms(self) -> int:
+        """Maximum of that time. The range grows too: candidates split the votes within one round trip."""
+        return 900 + 8 * self.round_trip_ms
+
+    @property
     def has_tls(self) -> bool:
         """Whether peers authenticate with certificates, in addition to the secret."""
         return self.tls_cert is not None
@@ -356,15 +367,24 @@ class Config:
 
     def rows(self) -> list[Row]:
         """Return all settings in their defined order."""
-        return [Row(entry.key, self._shown(entry), self.origins[entry.key]) for entry in SETTINGS]
+        return [
+            Row(entry.key, self._shown(entry), self.origins[entry.key]) for entry in self._listed()
+        ]
 
     def to_json(self) -> str:
         """Return all settings and their sources as a JSON object."""
         shown = {
             entry.key: {"value": self._plain(entry), "origin": str(self.origins[entry.key])}
-            for entry in SETTINGS
+            for entry in self._listed()
         }
         return json.dumps(shown, indent=2)
+
+    def _listed(self) -> list[Setting]:
+        return [
+            entry
+            for entry in SETTINGS
+            if not entry.is_hidden or self.origins[entry.key].kind != "default"
+        ]
 
     def _shown(self, entry: Setting) -> str:
         value = getattr(self, entry.key)

@@ -17,11 +17,13 @@ from tests.cli.running import finish
 LEAST = ["serve", "--node", "n1", "--data", "here"]
 
 
-def test_all_settings_except_secrets_have_an_option() -> None:
+def test_the_help_has_all_settings_except_secrets_and_hidden_ones() -> None:
     """All users can read the arguments of a process."""
     shown = CliRunner().invoke(main, ["serve", "--help"]).output
     for entry in SETTINGS:
-        assert (f"--{entry.key.replace('_', '-')} " in shown) != entry.is_secret
+        assert (f"--{entry.key.replace('_', '-')} " in shown) != (
+            entry.is_secret or entry.is_hidden
+        )
 
 
 def test_print_config_shows_values_and_sources() -> None:
@@ -42,11 +44,11 @@ def test_print_config_shows_values_and_sources() -> None:
 def test_print_config_as_json(tmp_path: Path) -> None:
     """For programs."""
     file = tmp_path / "n1.toml"
-    file.write_text('node = "n1"\ndata = "d"\nheartbeat_ms = "50ms"\n', encoding="utf-8")
+    file.write_text('node = "n1"\ndata = "d"\nround_trip_ms = "50ms"\n', encoding="utf-8")
     shown = CliRunner().invoke(
         main, ["serve", "--config", str(file), "--print-config", "-o", "json"]
     )
-    assert json.loads(shown.stdout)["heartbeat_ms"] == {"value": 50, "origin": f"file {file}"}
+    assert json.loads(shown.stdout)["round_trip_ms"] == {"value": 50, "origin": f"file {file}"}
 
 
 def test_invalid_settings_end_with_2() -> None:

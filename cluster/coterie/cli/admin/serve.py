@@ -55,6 +55,7 @@ def add_settings(command: click.Command) -> None:
             click.Option(
                 [entry.flag, entry.key],
                 metavar=entry.shape,
+                hidden=entry.is_hidden,
                 multiple=entry.key == "peers",
                 help=meaning + (f"  [{shown}]" if shown != "" else ""),
             )
