@@ -87,7 +87,7 @@ test("a ticket is issued once in a session, and withdrawn after a cancel", async
   setImmediate(() => cancel.abort());
   await assert.rejects(cancelled, { name: "AbortError" });
   for await (const { what } of client.watch({ path: "/resources/issued", after }))
-    if (what === "revoked") break;
+    if (what === "removed") break;
 });
 
 test("a job is buried after maxFailures, with its last error", async () => {
