@@ -84,17 +84,17 @@ async def test_an_earlier_format_is_refused_and_left_untouched(tmp_path: Path) -
 
         await until(both_refuse, "refusals")
         await cluster.stop()
-    before = files()
-    for command in (
-        ("serve", "--config", str(folder / "n1.toml")),
-        ("recover", "--from", str(folder / "n1")),
-        ("backup", "verify", backup),
-        ("dev", "--data", str(folder)),
-    ):
-        code, _, err = await finish(*command)
-        assert (code != 0, LAST_COMMITS[FORMAT - 1] in err) == (True, True), err
-    assert f"rm -r {folder}" in err
-    assert files() == before
+        before = files()
+        for command in (
+            ("serve", "--config", str(folder / "n1.toml")),
+            ("recover", "--from", str(folder / "n1")),
+            ("backup", "verify", backup),
+            ("dev", "--data", str(folder)),
+        ):
+            code, _, err = await finish(*command)
+            assert (code != 0, LAST_COMMITS[FORMAT - 1] in err) == (True, True), err
+        assert f"rm -r {folder}" in err
+        assert files() == before
 
 
 async def test_a_node_with_a_wrong_state_stops_serving(tmp_path: Path) -> None:
