@@ -10,11 +10,11 @@ import pytest
 from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.contract import COMMANDS, OUTCOMES
-from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted
+from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome, Undecodable
 from coterie.api.schema.levels import LevelNotSupported, LevelRaised, RaiseLevel
-from coterie.api.semaphores import ReleaseSemaphore
+from coterie.api.semaphores import DeleteSemaphore, ReleaseSemaphore
 from coterie.machine.kernel.entry import LogEntry
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands
@@ -26,7 +26,7 @@ from tests.wire import record_levels
 
 RELEASE = ReleaseSemaphore("1-s", "pool", 7, 2)
 RELEASE_ALL = ReleaseSemaphore("1-s", "pool", 7)
-SEVERAL = AcquireLocks("1-s", (("a", False), ("b", False)))
+DELETE = DeleteSemaphore("pool")
 
 
 @pytest.fixture
@@ -102,7 +102,7 @@ def test_fields_that_are_newer_than_the_level_are_not_written() -> None:
 
 
 @pytest.mark.parametrize(
-    "command", [RELEASE, SEVERAL, Batch((RELEASE_ALL, RELEASE)), Batch((SEVERAL,))]
+    "command", [RELEASE, DELETE, Batch((RELEASE_ALL, RELEASE)), Batch((DELETE,))]
 )
 @pytest.mark.usefixtures("later")
 def test_a_command_above_the_level_is_neither_written_nor_read(command: Command) -> None:

@@ -7,10 +7,9 @@ from collections.abc import Iterator
 import pytest
 
 from coterie import errors
-from coterie.api.locks import AcquireLocks, LocksGranted
 from coterie.api.schema.base import Command
 from coterie.api.schema.levels import LevelNotSupported, RaiseLevel
-from coterie.api.semaphores import ReleaseSemaphore
+from coterie.api.semaphores import DeleteSemaphore, ReleaseSemaphore, SemaphoreNotFound
 from coterie.api.sessions import KeepAlive, OpenSession
 from coterie.machine.machine import Machine
 from coterie.node import digests
@@ -66,12 +65,15 @@ def test_an_upgrade_can_be_undone_until_it_is_finished(make: Make) -> None:
     nodes = make(newest=1)
     nodes.elect("a")
     session = nodes.session("a")
-    several = AcquireLocks(session, (("a", False),))
     for newest in (2, 1, 2):
         for name in "cba":
             restart(nodes, name, newest)
             nodes.granted(name, session, f"{name}{newest}{nodes.now()}")
-            assert refused(nodes, NEW) == refused(nodes, several) == "upgrade_not_finished"
+            assert (
+                refused(nodes, NEW)
+                == refused(nodes, DeleteSemaphore("pool"))
+                == "upgrade_not_finished"
+            )
             if name != "a" and newest == 2:
                 with pytest.raises(errors.Refused, match="a has version .*reads levels up to 1"):
                     finish(nodes, "c")
@@ -82,8 +84,9 @@ def test_an_upgrade_can_be_undone_until_it_is_finished(make: Make) -> None:
     assert [nodes[name].status().level for name in "abc"] == [2, 2, 2]
     for name in "abc":
         nodes.answer(nodes.submit(name, NEW))
-        several = AcquireLocks(nodes.session(name), ((name, False),))
-        assert isinstance(nodes.answer(nodes.submit(name, several)), LocksGranted)
+        assert isinstance(
+            nodes.answer(nodes.submit(name, DeleteSemaphore("pool"))), SemaphoreNotFound
+        )
     nodes.until(nodes.is_level)
     assert len({nodes[name].machine.digest for name in "abc"}) == 1
 

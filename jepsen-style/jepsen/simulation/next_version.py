@@ -12,10 +12,9 @@ from typing import Any
 from unittest import mock
 
 from coterie.api import limits
-from coterie.api.locks import AcquireLocks
 from coterie.api.schema import levels
 from coterie.api.schema.base import SESSION_OBJECTS, QueueFull
-from coterie.api.semaphores import ReleaseSemaphore
+from coterie.api.semaphores import DeleteSemaphore, ReleaseSemaphore
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.sessions import Session
 from coterie.wire import commands
@@ -31,7 +30,7 @@ def _check_session_limit(core: Core, session: Session, more: int = 1) -> QueueFu
 CHANGES: tuple[tuple[Any, str, Any], ...] = (
     (levels, "LEVEL", 2),
     # A command, a field of a command, and another value of a limit.
-    (AcquireLocks, "since", 2),
+    (DeleteSemaphore, "since", 2),
     (ReleaseSemaphore, "newer", {"units": 2}),
     (Core, "check_session_limit", _check_session_limit),
 )
