@@ -89,11 +89,12 @@ async def test_an_earlier_format_is_refused_and_left_untouched(tmp_path: Path) -
             ("serve", "--config", str(folder / "n1.toml")),
             ("recover", "--from", str(folder / "n1")),
             ("backup", "verify", backup),
+            ("doctor", "--config", str(folder / "n1.toml"), "--timeout", "1s"),
             ("dev", "--data", str(folder)),
         ):
-            code, _, err = await finish(*command)
-            assert (code != 0, LAST_COMMITS[FORMAT - 1] in err) == (True, True), err
-        assert f"rm -r {folder}" in err
+            code, out, err = await finish(*command)
+            assert (code != 0, LAST_COMMITS[FORMAT - 1] in out + err) == (True, True), err
+        assert f"rm -r {folder}/n1 " in err
         assert files() == before
 
 

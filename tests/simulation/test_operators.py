@@ -402,6 +402,18 @@ def test_the_cluster_survives_the_successor_of_a_failed_voter(fault: str) -> Non
     site.put("n2")
 
 
+def test_the_removal_of_the_wrong_voter_is_refused_before_its_client_gives_up() -> None:
+    """Otherwise it would take effect when the operator removes the right one."""
+    site = founded()
+    site.lead("n1")
+    site.stop("n3")
+    site.run(3.0)
+    replies: list[Any] = []
+    site.node("n1").change_members(MembersRequest(0, "remove", "n2"), replies.append)
+    site.run(4.0)
+    assert [reply.error.code for reply in replies] == ["no_majority"]
+
+
 def test_a_refused_promotion_proceeds_when_the_voter_returns() -> None:
     site = founded(4)
     site.lead("n1")

@@ -1,4 +1,4 @@
-"""Access control: the rights of a role, the tokens with which clients identify themselves, and quotas.
+"""Access control: the rights of a role, and the tokens with which clients identify themselves.
 
 A right is a text such as `use locks/orders`: what may be done, the kind of objects, and how their names
 begin. `use` includes `read`, and `admin` includes both. `read *` is for all kinds.
@@ -6,9 +6,7 @@ begin. `use` includes `read`, and `admin` includes both. `read *` is for all kin
 A client sends a token as `ct_<id>_<secret>`. The cluster knows only a digest of the secret, which the
 creator of the token chooses.
 
-A quota limits how many objects can exist with names that begin in the same way. It is for all clients
-together: a team gets a quota by a role that is limited to such names. Commands and outcomes have the
-numbers 170 to 179.
+Commands and outcomes have the numbers 170 to 179.
 """
 
 from __future__ import annotations

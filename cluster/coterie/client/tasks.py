@@ -26,7 +26,7 @@ class AsyncPool(BaseObject):
 
     async def put(
         self,
-        tasks: Iterable[Mapping[str, object] | str],
+        tasks: Iterable[Mapping[str, object] | str] = KEEP,
         *,
         replace: bool = False,
         cap: int | None = KEEP,
@@ -52,7 +52,8 @@ class AsyncPool(BaseObject):
         if isinstance(tasks, str | Mapping):
             raise TypeError(f"tasks: {type(tasks).__name__}; pass a list, also for one task")
         listed: list[dict[str, object]] = [
-            {"id": task} if isinstance(task, str) else dict(task) for task in tasks
+            {"id": task} if isinstance(task, str) else dict(task)
+            for task in (() if tasks is KEEP else tasks)
         ]
         for task in listed:
             if (data := task.get("data")) is not None:
@@ -60,7 +61,7 @@ class AsyncPool(BaseObject):
         return await self._connection.send(
             operations.put_tasks(
                 self.name,
-                tasks=listed,
+                tasks=None if tasks is KEEP else listed,
                 replace=replace,
                 cap=setting(cap),
                 give_back=setting(give_back),

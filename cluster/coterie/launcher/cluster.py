@@ -394,9 +394,10 @@ class LocalCluster:
             for name in self.members:
                 check_format(self.folder / name)
         except OtherFormat as error:
+            folders = sorted(str(file.parent) for file in self.folder.glob("n*/identity"))
             raise CannotStart(
                 f"{self.folder} {describe_format(error.found)}; to start again without its data, "
-                f"run: rm -r {shlex.quote(str(self.folder))}"
+                f"run: rm -r {shlex.join(folders)}"
             ) from None
 
     def _check_size(self) -> None:

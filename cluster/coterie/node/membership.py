@@ -185,6 +185,11 @@ class _Change:
     open: int = 0
     error: CoterieError | None = None
 
+    @property
+    def lacks_majority(self) -> bool:
+        """Whether all attempts were refused, the last one because too few of the new voters respond."""
+        return not self.open and self.error is not None and self.error.code == "no_majority"
+
     def failure(self) -> CoterieError:
         """Return the error for the user. It is definite only if every attempt was refused."""
         if not self.open:
@@ -297,7 +302,9 @@ class MembersAdmin:
             if is_own_removal and self._admission.is_refused(Reason.REMOVED):
                 # The leader has closed the connection before it could respond.
                 self._complete(MembersResponse(number, None))
-            elif now >= pending.deadline or (leader is None and now >= pending.no_leader_at):
+            elif now >= pending.deadline or (
+                now >= pending.no_leader_at and (leader is None or pending.lacks_majority)
+            ):
                 self._fail(number, pending.failure())
             elif leader is not None and pending.ask_at <= now < pending.deadline - _ASK_AGAIN_S:
                 self._ask(leader, pending, request, now)

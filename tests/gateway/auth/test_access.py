@@ -285,6 +285,35 @@ async def test_a_team_at_its_memory_limit_can_still_work_off_its_jobs(make_api: 
     assert (await ann.call(*put)).status == 201
 
 
+async def test_settings_can_be_changed_at_the_memory_limit(make_api: MakeApi) -> None:
+    """The task stays within its owner's limit when an administrator changes its schedule."""
+    api, root = await guarded(make_api)
+    ann, bob = await client(root, "ann", "admin *"), await client(root, "bob", "admin *")
+    room, tasks = "PUT /v1/rooms/r", "PUT /v1/pools/p/tasks"
+    task = {"id": "t", "data": "x", "schedule": "1h", "job": {"tube": "mail"}}
+    await ann.call(room, {"window_size": 2, "window_interval": "1s"})
+    await ann.call("PUT /v1/semaphores/s", {"limit": 2})
+    await ann.call(tasks, {"tasks": [task]})
+    await root.call("PUT /v1/roles/of-ann", {"memory_limit": 1})
+    for call, body, status in (
+        (room, {"paused": True, "window_size": 1}, 200),
+        (room, {"active_windows": 100}, 429),
+        ("PUT /v1/semaphores/s", {"limit": 1}, 200),
+        (tasks, {"tasks": [task], "cap": 1}, 200),
+        (tasks, {"tasks": [task | {"data": "longer"}]}, 429),
+        (tasks, {"tasks": [{"id": "new"}]}, 429),
+    ):
+        assert (await ann.call(call, body)).status == status, body
+    for admin in (root, bob):
+        assert (await admin.call(tasks, {"tasks": [{"id": "t", "schedule": "2h"}]})).status == 200
+    assert api.node.machine.core.accounts.of("ann").numbers["tasks"] == 1
+
+
+async def test_a_built_in_role_keeps_its_rights(make_api: MakeApi) -> None:
+    _, root = await guarded(make_api)
+    assert (await root.call("PUT /v1/roles/reader", {"rate": 5})).body["rights"] == ["read *"]
+
+
 async def test_each_right_of_a_role_needs_a_known_kind(make_api: MakeApi) -> None:
     _, root = await guarded(make_api)
     got = await root.call("PUT /v1/roles/ops", {"rights": ["read */a", "use lock/a"]})

@@ -16,8 +16,10 @@ from coterie.api.access import (
     TokenSet,
 )
 from coterie.api.jobs import (
+    DeleteJob,
     JobPut,
     PutJob,
+    ReserveJobs,
 )
 from coterie.api.schema.base import Command
 from tests.machine.drive import Drive
@@ -100,3 +102,15 @@ def test_clients_without_a_stored_token_have_a_ceiling(role: str, principal: str
     drive = Drive()
     drive.ask(PutJob("mail", b""), SetRole(role, (), memory_limit=5_000))
     assert puts(drive, principal) == 5
+
+
+def test_kept_results_leave_room_below_a_ceiling() -> None:
+    """A principal cannot delete finished jobs, so they must not lock it out."""
+    drive = Drive()
+    drive.one(SetRole("cert:ann", (), memory_limit=100_000))
+    drive.principal = "cert:ann"
+    drive.ask(*[PutJob("mail", b"", keep_ms=60_000)] * 50)
+    for job in drive.one(ReserveJobs(("mail",), limit=50)).jobs:
+        drive.one(DeleteJob(job.job, job.token, result=bytes(16_000)))
+    assert drive.machine.counts().jobs_finished == 2
+    assert puts(drive, "cert:ann") == 20

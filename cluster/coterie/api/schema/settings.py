@@ -11,7 +11,7 @@ a command replaces all settings.
 
 from __future__ import annotations
 
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
@@ -31,35 +31,45 @@ class Settings:
     """
 
     def __init__(self, *names: str) -> None:
-        self._members = [name.partition("=")[0].removesuffix("_ms").split(".") for name in names]
-        self._fields = [
-            (1 << bit, *field.rpartition(".")[::2])
-            for bit, name in enumerate(names)
-            for field in name.rpartition("=")[2].split(",")
-        ]
+        self._bits = {name.partition("=")[0]: 1 << bit for bit, name in enumerate(names)}
+        # Bit and name in the body, and in the command, by part; "" is the whole.
+        self._members: dict[str, list[tuple[int, str]]] = {}
+        self._fields: dict[str, list[tuple[int, str]]] = {}
+        for name, (path, bit) in zip(names, self._bits.items(), strict=True):
+            part, _, member = path.removesuffix("_ms").rpartition(".")
+            self._members.setdefault(part, []).append((bit, member))
+            for field in name.rpartition("=")[2].split(","):
+                self._fields.setdefault(part, []).append((bit, field.rpartition(".")[2]))
+
+    def keeps(self, kept: int, name: str) -> bool:
+        """Return whether a command leaves a setting as it is."""
+        return bool(kept & self._bits[name])
 
     def split(self, body: T) -> tuple[T, int]:
         """Return a body with None for each absent setting, and `kept` for its command."""
         kept = 0
-        absent: dict[str, dict[str, Any]] = {}
-        for bit, (*outer, name) in enumerate(self._members):
-            if getattr(getattr(body, outer[0]) if outer else body, name, None) is KEEP:
-                kept |= 1 << bit
-                absent.setdefault(outer[0] if outer else "", {})[name] = None
-        return _changed(body, absent), kept
+        changes: dict[str, Any] = {}
+        for part, members in self._members.items():
+            if given := getattr(body, part) if part else body:
+                absent = {} if part else changes
+                for bit, name in members:
+                    if getattr(given, name) is KEEP:
+                        kept |= bit
+                        absent[name] = None
+                if part:
+                    changes[part] = _replace(given, absent)
+        return _replace(body, changes), kept
 
     def merge(self, new: T, kept: int, current: object | None) -> T:
         """Return `new` with the kept settings of an object, whose attributes have the same names."""
-        if current is None:
-            return new
-        values: dict[str, dict[str, Any]] = {}
-        for mask, outer, name in self._fields:
-            if not kept & mask:
-                continue
-            source = getattr(current, outer) if outer else current
-            if not outer or (source is not None and getattr(new, outer) is not None):
-                values.setdefault(outer, {})[name] = getattr(source, name)
-        return _changed(new, values)
+        changes: dict[str, Any] = {}
+        for part, fields in self._fields.items() if current is not None else ():
+            given, old = (getattr(new, part), getattr(current, part)) if part else (new, current)
+            # A request can have 10,000 tasks, and most of them are usually unchanged.
+            if given is not None and old is not None and given != old:
+                values = {name: getattr(old, name) for bit, name in fields if kept & bit}
+                changes |= {part: _replace(given, values)} if part else values
+        return cast(T, _replace(new, changes)) if changes else new
 
 
 def named(value: T | None, default: T) -> T | None:
@@ -69,10 +79,8 @@ def named(value: T | None, default: T) -> T | None:
     return default if value is None else value
 
 
-def _changed(whole: T, values: dict[str, dict[str, Any]]) -> T:
-    """Replace fields of a Struct or named tuple, by the name of their part; "" is the whole."""
-    own = values.pop("", {})
-    parts = {name: _changed(getattr(whole, name), {"": part}) for name, part in values.items()}
-    replace: Any = getattr(type(whole), "_replace", msgspec.structs.replace)
-    changed: T = replace(whole, **(parts | own))
-    return changed
+def _replace(whole: Any, values: dict[str, Any]) -> Any:
+    """Replace fields of a Struct or named tuple."""
+    if isinstance(whole, tuple):
+        return tuple.__new__(type(whole), map(values.get, whole._fields, whole))  # type: ignore[attr-defined]
+    return msgspec.structs.replace(whole, **values)

@@ -67,6 +67,8 @@ class _BackupGroup(click.Group):
                 check_options(create, args)
                 lenient = click.Context(create, resilient_parsing=True)
                 file = create.make_parser(lenient).parse_args(list(args))[0].get("file")
+                if file in self.commands:
+                    ctx.fail(f"Options must follow '{file}'.")
                 if isinstance(file, str) and re.fullmatch(r"\w[\w-]*", file):
                     ctx.fail(
                         f"No such command '{file}'. Use create or verify; for a file, ./{file}"

@@ -32,6 +32,8 @@ from coterie.gateway.credentials.principals import Principal
 from coterie.host.clock import SKEW_MS_MAX, monotonic
 from coterie.node.peers import round_trip_problems
 from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
+from coterie.storage.identity import OtherFormat, check_format
+from coterie.version import describe_format
 
 State = Literal["ok", "warning", "wrong"]
 
@@ -59,7 +61,12 @@ class Finding(NamedTuple):
 
 
 def data_folder(config: Config) -> list[Finding]:
-    """Check that the current user can write to the data folder, or create it."""
+    """Check that the current user can write to the data folder, or create it, and its format."""
+    try:
+        check_format(config.data)
+    except OtherFormat as error:
+        hint = "run that version, or found a new cluster with empty folders"
+        return [Finding("data folder", "wrong", f"it {describe_format(error.found)}", hint)]
     folder = nearest(config.data)
     if not os.access(folder, os.W_OK | os.X_OK):
         return [

@@ -186,7 +186,7 @@ def work(
         async with async_client(endpoints) as client:
             try:
                 await client.call(
-                    operations.get_cluster(), timeout_ms=timeout_ms or REPORT_AFTER_MS
+                    operations.get_identity(), timeout_ms=timeout_ms or REPORT_AFTER_MS
                 )
             except CoterieError as error:
                 if timeout_ms is not None:

@@ -25,7 +25,7 @@ def check_options(command: click.Command, args: Sequence[str], before: Sequence[
     for option in given:
         if isinstance(option, click.Option) and not option.multiple:
             if (flag := option.opts[-1]) in flags:
-                raise click.UsageError(f"{flag} is given more than once; it takes one value")
+                raise click.UsageError(f"{flag} is given more than once; remove one")
             flags.append(flag)
     if isinstance(command, click.Group):
         if rest and (found := command.resolve_command(context, rest))[1] is not None:

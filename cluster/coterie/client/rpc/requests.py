@@ -151,7 +151,7 @@ class ApiRequest(Request, Generic[R], frozen=True, kw_only=True):
         try:
             return convert(response.body, self.result)
         except msgspec.ValidationError as error:
-            detail = f"{response.endpoint}: invalid {self.result.__name__}: {error}"
+            detail = f"{response.endpoint}: invalid {self.result.__name__}: {error}; check the version of the node"
             raise Indefinite(detail, code="bad_answer") from error
 
 

@@ -2262,7 +2262,7 @@ class Pool(Handle):
 
     def put(
         self,
-        tasks: Iterable[Mapping[str, object] | str],
+        tasks: Iterable[Mapping[str, object] | str] = KEEP,
         *,
         replace: bool = False,
         cap: int | None = KEEP,

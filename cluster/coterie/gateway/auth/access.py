@@ -19,7 +19,7 @@ from coterie.api.locks import ReleaseLock, ReleaseLocks
 from coterie.api.overview import RIGHTS
 from coterie.api.schema.base import Command
 from coterie.api.semaphores import ReleaseSemaphore
-from coterie.api.tasks import JobTemplate, LeavePool, PutTasks, RunTask, tubes_of
+from coterie.api.tasks import TASK_SETTINGS, JobTemplate, LeavePool, PutTasks, RunTask, tubes_of
 from coterie.api.tickets import DrainTicket, ReleaseTicket, RemoveTicket
 from coterie.gateway.credentials.principals import KIND_OF, KINDS, NotYetKnown, Principal
 from coterie.gateway.operations.parsing import ParsedRequest, check_id
@@ -138,11 +138,14 @@ def _scheduled_jobs(machine: Machine, command: Command) -> list[JobTemplate]:
     if type(command) is PutTasks:
         given = dict(command.jobs or ())
         after = (
-            settings_after(new, given.get(new.id), task).job
+            task.job
+            if TASK_SETTINGS.keeps(new.kept, "job")
+            else settings_after(new, given.get(new.id), task).job
             for new in command.tasks
-            if (task := _task(machine, command.pool, new.id)) and task.job
+            if (task := _task(machine, command.pool, new.id))
+            and task.job not in (None, given.get(new.id))
         )
-        return [*given.values(), *filter(None, after)]
+        return list(dict.fromkeys((*given.values(), *filter(None, after))))
     if type(command) is RunTask and (task := _task(machine, command.pool, command.task)):
         return [] if task.job is None else [task.job]
     return []
@@ -165,7 +168,7 @@ def _administers(machine: Machine, command: Command) -> bool:
         # A task whose schedule is removed also loses its pause.
         return any(
             _timing(machine, command.pool, new.id) is not None
-            and not settings_after(new, None, _task(machine, command.pool, new.id)).schedule
+            and not TASK_SETTINGS.keeps(new.kept, "schedule")
             if new.schedule is None
             else new.paused is not None
             for new in command.tasks

@@ -140,10 +140,12 @@ class Access(Primitive):
         """Create or change a role."""
         roles = self.roles.names
         current = self.roles.view(command.role, 0) if command.role in roles else None
+        if current is None and command.role in BUILT_IN_ROLES:
+            current = RoleView(command.role, BUILT_IN_ROLES[command.role])
         command = command.settings.merge(command, command.kept, current)
         if command.rights is None:
             return InvalidSetting.missing("rights", "role", command.role)
-        if current is None and len(roles) >= ROLES_MAX:
+        if command.role not in roles and len(roles) >= ROLES_MAX:
             return QueueFull("roles", ROLES_MAX)
         role = RoleSet(command.role, command.rights, command.rate, command.memory_limit)
         self.roles.set(role)

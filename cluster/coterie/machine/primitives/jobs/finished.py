@@ -130,6 +130,11 @@ class FinishedJobs:
         # If the pool has shrunk, each further job removes only a few.
         most = max(most, self.bytes - finished.memory)
         self._add(finished)
+        if ceiling := core.accounts.ceilings.of(job.principal):
+            # A principal cannot delete finished jobs, so they must leave room for new ones.
+            own_most = max(ceiling[0] // 2, self._bytes_of[job.principal] - 2 * finished.memory)
+            while self._bytes_of.get(job.principal, 0) > own_most:
+                self._remove(next(iter(self._ids[job.principal])))
         while self.bytes > most:
             _, principal = self._by_size[-1]
             self._remove(next(iter(self._ids[principal])))

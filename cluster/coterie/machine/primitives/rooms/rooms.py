@@ -267,6 +267,16 @@ class Rooms(Primitive):
 
     # Implementation.
 
+    def adds_nothing(self, command: SetRoom) -> bool:
+        """Return whether a room exists, and keeps the settings that determine its memory."""
+        room = self._by_name.get(command.room)
+        after = command.settings.merge(command, command.kept, room)
+        return (
+            room is not None
+            and after.active_windows == room.active_windows
+            and after.window_interval_ms == room.window_interval_ms
+        )
+
     def _refuse_set(self, command: SetRoom) -> Refusal | None:
         room = self._by_name.get(command.room)
         command = command.settings.merge(command, command.kept, room)

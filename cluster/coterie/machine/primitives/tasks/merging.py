@@ -43,6 +43,36 @@ def settings_after(new: NewTask, job: JobTemplate | None, task: Task | None) -> 
     return after
 
 
+def takes_over(new: NewTask) -> bool:
+    """Return whether a put makes its principal the owner of a task: it names the data or the job."""
+    return not (TASK_SETTINGS.keeps(new.kept, "data") and TASK_SETTINGS.keeps(new.kept, "job"))
+
+
+def _is_same(new: NewTask, job: JobTemplate | None, task: Task) -> bool:
+    """Return whether a put repeats all settings of a task, as most do. This is faster than a merge."""
+    return (
+        new.schedule == (task.timing and task.timing.schedule)
+        and job == task.job
+        and (new.data, new.is_text, new.max_failures)
+        == (task.data, task.is_text, task.max_failures)
+    )
+
+
+def adds_nothing(command: PutTasks, pool: TaskPool | None, principal: str) -> bool:
+    """Return whether a put only changes tasks, and gives its principal no further data."""
+    if pool is None:
+        return False
+    jobs = dict(command.jobs or ())
+    return all(
+        (task := pool.tasks.get(new.id)) is not None
+        and (task.principal == principal or not takes_over(new))
+        and len(new.data or b"") <= len(task.data or b"")
+        and (new.schedule is None or task.timing is not None)
+        and (new.id not in jobs or task.job is not None)
+        for new in command.tasks
+    )
+
+
 def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks | InvalidSetting:
     """Return a command that names all settings of its tasks."""
     tasks, jobs = list(command.tasks), dict(command.jobs or ())
@@ -50,15 +80,22 @@ def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks
         task, given = None if pool is None else pool.tasks.get(new.id), jobs.get(new.id)
         if not new.kept or not (task or given or new.schedule):
             continue
+        if task is not None and _is_same(new, given, task):
+            continue
         data, is_text, schedule, max_failures, job = settings_after(new, given, task)
         if conflict := conflict_in(schedule, job):
             return InvalidSetting(f"tasks[{at}].{conflict[0]}", conflict[1])
         # The node that checked the rights for the tubes may not have known this job yet.
         is_foreign = task is not None and principal not in {task.principal, ROOT, ""}
-        if is_foreign and job and not (given and tubes_of(given) == tubes_of(job)):
+        if (
+            is_foreign
+            and job
+            and takes_over(new)
+            and not (given and tubes_of(given) == tubes_of(job))
+        ):
             why = "was set by another principal; name its tube, and its dead_letter if it has one"
             return InvalidSetting(f"tasks[{at}].job", why)
-        tasks[at] = NewTask(new.id, data, is_text, schedule, new.paused, max_failures)
+        tasks[at] = NewTask(new.id, data, is_text, schedule, new.paused, max_failures, new.kept)
         if job is not None:
             jobs[new.id] = job
     return replace(command, tasks=tuple(tasks), jobs=tuple(jobs.items()))

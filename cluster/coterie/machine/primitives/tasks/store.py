@@ -10,6 +10,7 @@ from coterie.api.tasks import DELAYED, FAILED, FREE, HELD, JobTemplate, NewTask,
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
+from coterie.machine.primitives.tasks.merging import takes_over
 from coterie.machine.primitives.tasks.pools import KIND, PoolWorker, Run, Task, TaskPool
 from coterie.machine.primitives.tasks.runs import Runs
 from coterie.machine.primitives.tasks.slots import PutFor, Slots
@@ -72,8 +73,9 @@ class TaskStore:
         if not task.principal and not core.principal:
             return self._update(task, new, job)
         with core.accounts.changing(task):
-            with core.accounts.changing(*task.runs):
-                task.principal = core.principal
+            if task.principal != core.principal and takes_over(new):
+                with core.accounts.changing(*task.runs):
+                    task.principal = core.principal
             return self._update(task, new, job)
 
     def _update(self, task: Task, new: NewTask, job: JobTemplate | None) -> bool:
