@@ -40,7 +40,7 @@ def test_a_bug_is_found(name: str) -> None:
 
 def test_a_bug_of_the_client_is_found_by_its_tests() -> None:
     """Without the bug, they run as usual."""
-    found = hunt.by_tests("lease-repeat", control=False)
+    found = hunt.by_tests("lease-response", control=False)
     assert found.passed, found
 
 

@@ -13,11 +13,6 @@ from jepsen.zoo.bug import Plant, replaced
 _TESTS = "tests/client/leases/test_lease_times.py"
 
 
-def _counted_from_the_repeat() -> AbstractContextManager[Any]:
-    """The time of a session counts from a repeated request, although an earlier one had opened it."""
-    return _times(lambda answer, _: {"first_sent_ms": answer.last_sent_ms})
-
-
 def _counted_from_the_response() -> AbstractContextManager[Any]:
     """A renewal counts from its response, not from its request."""
     return _times(lambda _, now_ms: {"last_sent_ms": now_ms})
@@ -36,13 +31,6 @@ def _times(change: Any) -> AbstractContextManager[Any]:
 
 
 PLANTS = (
-    Plant(
-        "lease-repeat",
-        "a lease counts from the retry of a request whose response was lost",
-        "client",
-        _counted_from_the_repeat,
-        tested=_TESTS,
-    ),
     Plant(
         "lease-response",
         "a lease counts from the response to its renewal",

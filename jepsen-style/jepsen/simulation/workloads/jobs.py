@@ -553,7 +553,7 @@ def _put(client: Client, put: list[int]) -> Part:
             tube=ORDERS,
             group=rng.choice((None, "a", "a", "b")),
             keep_ms=rng.choice((None, 0, 2_000)),
-            key=rng.choice((None, None, "k0")),
+            key=rng.choice((None, "k0", "k0")),
             replace=True,
             dead_letter=rng.choice((None, DeadLetter(DEAD, 1))),
         )
