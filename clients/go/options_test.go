@@ -34,3 +34,10 @@ func TestErrorsNameTheMistake(t *testing.T) {
 		}
 	}
 }
+
+func TestLabelsAddUp(t *testing.T) {
+	o := optionsOf([]Option{Labels(map[string]string{"os": "linux"}), Labels(map[string]string{"site": "b"})})
+	if len(o.labels) != 2 {
+		t.Errorf("got %v", o.labels)
+	}
+}

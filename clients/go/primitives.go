@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"time"
 
@@ -38,8 +39,15 @@ func Priority(priority int64) Option { return func(o *options) { o.priority = pr
 func Note(note string) Option { return func(o *options) { o.note = note } }
 
 // Labels selects the tickets of a claim: they must have all these labels. In [Session.Issue], it sets
-// the labels of the ticket.
-func Labels(labels map[string]string) Option { return func(o *options) { o.labels = labels } }
+// the labels of the ticket. The labels of several such options add up.
+func Labels(labels map[string]string) Option {
+	return func(o *options) {
+		if o.labels == nil && len(labels) > 0 {
+			o.labels = map[string]string{}
+		}
+		maps.Copy(o.labels, labels)
+	}
+}
 
 func optionsOf(opts []Option) (o options) {
 	for _, apply := range opts {

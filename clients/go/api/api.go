@@ -51,6 +51,9 @@ func Batched[R any](op Operation[R]) BatchCommand {
 
 // MarshalJSON implements [json.Marshaler].
 func (c BatchCommand) MarshalJSON() ([]byte, error) {
+	if c.request.IdempotencyKey != "" {
+		return nil, fmt.Errorf("%s: IdempotencyKey has no effect in a batch; set that of the batch", c.request.Path)
+	}
 	body, err := json.Marshal(c.request.Body)
 	if err != nil {
 		return nil, err

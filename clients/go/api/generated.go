@@ -416,6 +416,8 @@ type SetSemaphore struct {
 	IdempotencyKey string `json:"-"`
 	// number of units; 0 closes the semaphore
 	Limit int64 `json:"limit"`
+	// if the semaphore exists, keep its limit
+	OnlyNew bool `json:"only_new,omitzero"`
 }
 
 // Request implements [Operation].

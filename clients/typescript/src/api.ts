@@ -650,6 +650,8 @@ export type HistoryCoverage = {
 export type SetSemaphore = {
   /** number of units; 0 closes the semaphore */
   limit: number;
+  /** if the semaphore exists, keep its limit */
+  only_new?: boolean;
 };
 /** The semaphore has this limit. `held`, `free` and `queue_length` are as of the change. Waiters that fit now are granted in the same step. */
 export type SemaphoreSet = {
@@ -2213,6 +2215,8 @@ export type SetSemaphoreCommand = {
   name: string;
   /** number of units; 0 closes the semaphore */
   limit: number;
+  /** if the semaphore exists, keep its limit */
+  only_new?: boolean;
 };
 /** Delete a semaphore without holders and waiters. */
 export type DeleteSemaphoreCommand = {

@@ -11,7 +11,7 @@ import {
   type ResponseOf,
   toPayload,
 } from "./operations.js";
-import { checkOptions } from "./options.js";
+import { checkOptions, checkType } from "./options.js";
 import type { ConnectionOptions } from "./platform/types.js";
 import { type CallOptions, CLEAN_UP_MS, Connection } from "./rpc/connection.js";
 import { elect, type ElectionOptions, type Leader, observe } from "./services/election.js";
@@ -139,6 +139,8 @@ export class Client implements AsyncDisposable {
   /** Acquire a lock in the client's own session; see {@link Session.lock}. */
   async lock(name: string, options: LockOptions = {}): Promise<Grant> {
     checkOptions("lock", options);
+    checkType("name", name, "string");
+    if (arguments.length > 2) throw new TypeError("lock takes no callback; use `await using`");
     return this.#inOwnSession(options, (session, each) => session.lock(name, each));
   }
 
@@ -186,6 +188,7 @@ export class Client implements AsyncDisposable {
     options: AttemptOptions = {},
   ): Service {
     checkOptions("worker", options);
+    checkType("handler", handler, "function");
     const [names, retries] = [[tubes].flat(), new Retries(options)];
     return this.#start(`the worker of "${names.join('", "')}"`, options, (loop) =>
       work(loop, names, handler, retries),
@@ -211,6 +214,7 @@ export class Client implements AsyncDisposable {
    */
   runner<Data = unknown>(pool: string, handler: Handler<Task<Data>>, options: RunnerOptions = {}): Service {
     checkOptions("runner", options);
+    checkType("handler", handler, "function");
     const retries = new Retries(options);
     return this.#start(`the runner of "${pool}"`, options, (loop) =>
       loop.repeat(() => runInSession(loop, pool, handler, retries, options)),
@@ -223,6 +227,7 @@ export class Client implements AsyncDisposable {
    */
   election(group: string, lead: Handler<Held>, options: ElectionOptions = {}): Service {
     checkOptions("election", options);
+    checkType("lead", lead, "function");
     const { signal, graceMs = 0 } = options;
     return this.#start(`the election of "${group}"`, { signal, graceMs }, (loop) =>
       elect(loop, group, lead, options),
@@ -295,6 +300,7 @@ export class Client implements AsyncDisposable {
             ? isFirst || now() < until
             : error instanceof UnavailableError && now() < until;
         if (!mayRepeat) throw error;
+        if (error instanceof UnavailableError) this.#connection.report("still waiting for a session", error);
       }
     }
   }

@@ -28,6 +28,7 @@ export function operation<Name extends OperationName>(
   name: Name,
   request: RequestOf<Name>,
 ): Operation<ResponseOf<Name>> {
+  if (!Object.hasOwn(routes, name)) throw new TypeError(`unknown operation "${name}"; see /openapi.json`);
   const route: { call: string; query?: string[]; body?: boolean; renews?: boolean } = routes[name];
   const members = new Map<string, unknown>(
     Object.entries(request).filter(([, value]) => value !== undefined),
@@ -35,6 +36,7 @@ export function operation<Name extends OperationName>(
   const take = (member: string) => {
     const value = members.get(member);
     if (!members.delete(member)) throw new TypeError(`${member} is missing in the request of ${name}`);
+    if (typeof value === "object") throw new TypeError(`invalid ${member}; expected a string or a number`);
     return encodeURIComponent(wellFormed(String(value)));
   };
   const path = route.call.replace(/\{(\w+)\}/g, (_, member: string) => take(member));

@@ -62,8 +62,6 @@ const OPTIONS = {
 /** Throw a `TypeError` for an option that would be ignored or misread. */
 export function checkOptions(of: keyof typeof OPTIONS, options: unknown = {}): void {
   const known = Object.keys(OPTIONS[of]);
-  // It is a common short form of `{ signal }`.
-  if (options instanceof AbortController) options = { signal: options.signal };
   if (Object.prototype.toString.call(options) !== "[object Object]")
     throw new TypeError(`invalid options of ${of}; expected an object with any of: ${known.join(", ")}`);
   for (const [name, value] of Object.entries(options as object)) {
@@ -75,6 +73,11 @@ export function checkOptions(of: keyof typeof OPTIONS, options: unknown = {}): v
     if (name.endsWith("Ms") && value !== undefined && typeof value !== "number")
       throw new TypeError(`invalid ${name}: ${String(value)}; expected a number of milliseconds`);
   }
+}
+
+/** Throw a `TypeError` unless an argument has this type. */
+export function checkType(name: string, value: unknown, type: "string" | "function"): void {
+  if (typeof value !== type) throw new TypeError(`invalid ${name}: ${String(value)}; expected a ${type}`);
 }
 
 /** Return the same text for `delay`, `delay_ms` and `delayMs`. */

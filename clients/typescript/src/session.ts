@@ -2,7 +2,7 @@ import type { ClaimedTicket, LockHeldProblem, TicketClaimed } from "./api.js";
 import { isProblem, isRefusal, LostError, messageOf, ProblemError } from "./errors.js";
 import type { Held, Hold } from "./lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "./operations.js";
-import { checkOptions } from "./options.js";
+import { checkOptions, checkType } from "./options.js";
 import { CLEAN_UP_MS } from "./rpc/connection.js";
 import { poll } from "./rpc/waits.js";
 import { type HoldOptions, type SessionState, tokensOf } from "./session-state.js";
@@ -119,6 +119,8 @@ export class Session implements AsyncDisposable {
   /** Acquire a lock. Callers in one session exclude each other too, so it is not reentrant. */
   async lock(name: string, options: LockOptions = {}): Promise<Grant> {
     checkOptions("lock", options);
+    checkType("name", name, "string");
+    if (arguments.length > 2) throw new TypeError("lock takes no callback; use `await using`");
     const { shared = false, priority, note } = options;
     const [session, mode] = [this.id, shared ? "shared" : "exclusive"] as const;
     const kind: Kind<{ token: number }> = {

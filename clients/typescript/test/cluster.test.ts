@@ -83,7 +83,7 @@ test("a ticket is issued once in a session, and withdrawn after a cancel", async
 
   const cancel = new AbortController();
   const { applied: after } = await client.call("getCluster", {});
-  const cancelled = session.issue("issued", "a", null, cancel);
+  const cancelled = session.issue("issued", "a", null, { signal: cancel.signal });
   setImmediate(() => cancel.abort());
   await assert.rejects(cancelled, { name: "AbortError" });
   for await (const { what } of client.watch({ path: "/resources/issued", after }))

@@ -164,6 +164,9 @@ test("the error for an option names the right one", async () => {
   await using client = new Client({ endpoints: "127.0.0.1:1" });
   await assert.rejects(client.put("a", 1, { delay: 60_000 } as never), /"delay" of put; use delayMs/);
   await assert.rejects(client.lock("a", { waitMs: "5s" } as never), /number of milliseconds/);
+  await assert.rejects(client.lock("a", new AbortController()), /expected an object/);
+  await assert.rejects(client.lock(42 as never), /expected a string/);
+  assert.throws(() => client.worker("a", {} as never), /expected a function/);
   await assert.rejects(client.lock("a", 5000 as never), /expected an object/);
   await assert.rejects(client.call("listLocks", { prefx: "a" } as never), /"prefx".*prefix/);
   assert.throws(() => new Client({ endpoint: "a:1" } as never), /use endpoints/);

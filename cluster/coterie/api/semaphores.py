@@ -66,6 +66,7 @@ class SetSemaphore(Command, frozen=True, tag=20):
 
     name: Name
     limit: Limit
+    only_new: Annotated[bool, Meta(description="if the semaphore exists, keep its limit")] = False
 
 
 class DeleteSemaphore(Command, frozen=True, tag=21):

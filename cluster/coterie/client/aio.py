@@ -20,7 +20,7 @@ import threading
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Literal, Self
+from typing import TYPE_CHECKING, Any, Literal, Self
 
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.fifos import AsyncFifo
@@ -127,6 +127,13 @@ class AsyncClient:
 
     async def __aexit__(self, *_: object) -> None:
         await self.close()
+
+    if not TYPE_CHECKING:
+
+        def __enter__(self, *_):
+            raise TypeError("this client is for asyncio; use `async with`, or coterie.Client")
+
+        __exit__ = __enter__
 
     async def close(self) -> None:
         """Stop workers, runners and elections, then close sessions and connections. Can be called again.

@@ -131,9 +131,6 @@ class AsyncFifo(BaseObject):
 class AsyncTurn(Acquirable):
     """A ticket of a FIFO queue, and the turn that follows. The turn ends after `done_timeout`.
 
-    Attributes:
-        ticket: id of the ticket; empty before the client joins the queue.
-
     Examples:
         >>> settings = await client.fifo("checkout").create()
         >>> async with client.fifo("checkout").turn() as turn:
@@ -142,7 +139,6 @@ class AsyncTurn(Acquirable):
     """
 
     kind: ClassVar[str] = "turn"
-    ticket: str
 
     def __init__(
         self,
@@ -158,7 +154,7 @@ class AsyncTurn(Acquirable):
 
     def _clear(self) -> None:
         super()._clear()
-        self.ticket = ""
+        self._ticket = ""
         self._own_renewer: LeaseRenewer | None = None
 
     @property
@@ -166,6 +162,11 @@ class AsyncTurn(Acquirable):
         if self._own_renewer is None:
             raise RuntimeError("the turn is not acquired; use `async with` or `await acquire()`")
         return self._own_renewer
+
+    @property
+    def ticket(self) -> str:
+        """The id of the ticket; empty before the client joins the queue."""
+        return self._own()._ticket
 
     async def status(self) -> FifoTicketView:
         """Return `state`, `position`, `ahead` and `eta_ms` of the ticket.
@@ -184,18 +185,18 @@ class AsyncTurn(Acquirable):
         wait_ms = wait_ms_of("forever" if wait is None else wait)
         request = operations.join_fifo(self.name)
         try:
-            self.ticket = (await self._connection.send(request)).ticket
+            self._ticket = (await self._connection.send(request)).ticket
         except (asyncio.CancelledError, Indefinite):
             # There may be a ticket. When its turn came, it would block the queue.
             self._connection.in_background(self._leave_unknown(request))
             raise
         try:
             # Repeating the request returns the same turn.
-            accept = operations.await_turn(self.name, self.ticket, wait_ms=wait_ms).without_key()
+            accept = operations.await_turn(self.name, self._ticket, wait_ms=wait_ms).without_key()
             token = (await self._connection.send(accept)).token
             lease = await self._lease()
         except BaseException:
-            self._connection.in_background(self._leave_queue(self.ticket))
+            self._connection.in_background(self._leave_queue(self._ticket))
             raise
         self._why_lost = None
         self._grant = Grant(token)
@@ -226,7 +227,7 @@ class AsyncTurn(Acquirable):
         if self._scope is not None:
             self._scope.disarm()
         self._renewer.stop()
-        request = operations.finish_turn(self.name, self.ticket, token=grant.token)
+        request = operations.finish_turn(self.name, self._ticket, token=grant.token)
         limit_ms = max(1_000, self._renewer.lease.ends_ms - self._connection.clock())
         finishing = self._connection.in_background(self._finish(request, limit_ms))
         await asyncio.wait({finishing}, timeout=RELEASE_TIMEOUT_MS / 1_000)
@@ -238,7 +239,8 @@ class AsyncTurn(Acquirable):
     async def _lease(self) -> Lease:
         """Read the remaining time of the turn, which has started while the client waited."""
         sent_ms = self._connection.clock()
-        ends_in_ms = (await self.status()).ends_in_ms
+        request = operations.get_fifo_ticket(self.name, self._ticket)
+        ends_in_ms = (await self._connection.send(request)).ends_in_ms
         return Lease(
             YEAR_MS if ends_in_ms is None else ends_in_ms,
             sent_ms=sent_ms,
@@ -279,7 +281,7 @@ class AsyncTurn(Acquirable):
 def _checking(turn: AsyncTurn) -> Callable[[int], Awaitable[Renewal]]:
     """Return a function that checks a turn instead of renewing it, without a reference to it."""
     connection = turn._connection
-    request = operations.get_fifo_ticket(turn.name, turn.ticket)
+    request = operations.get_fifo_ticket(turn.name, turn._ticket)
 
     async def check(timeout_ms: int) -> Renewal:
         try:

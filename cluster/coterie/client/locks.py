@@ -15,7 +15,7 @@ from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import SessionLease
 from coterie.client.rpc import operations
-from coterie.client.rpc.requests import ApiRequest, Request
+from coterie.client.rpc.requests import ApiRequest, Request, text_of
 from coterie.client.rpc.responses import LocksGranted, LockView
 from coterie.errors import CoterieError, GrantEnded, LockHeld, Refused
 
@@ -148,6 +148,7 @@ class AsyncLocks(HeldBySession):
     ):
         if isinstance(shared, str | bool):
             raise TypeError(f'shared: {shared!r}; pass the names of locks, such as ("rates",)')
+        names, shared = tuple(map(text_of, names)), tuple(map(text_of, shared))
         self._modes = dict.fromkeys(names, "exclusive") | dict.fromkeys(shared, "shared")
         if not self._modes or len(self._modes) < len(names) + len(shared):
             raise ValueError("name at least one lock, and each lock only once")

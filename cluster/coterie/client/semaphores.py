@@ -82,11 +82,11 @@ class AsyncUnits(HeldBySession):
         try:
             limit = (await self._connection.send(operations.get_semaphore(self.name))).limit
         except SemaphoreNotFound:
-            await self._connection.send(operations.set_semaphore(self.name, limit=self._limit))
-            return
+            create = operations.set_semaphore(self.name, limit=self._limit, only_new=True)
+            limit = (await self._connection.send(create)).limit
         if limit != self._limit:
             raise ValueError(
-                f'limit: {self._limit}, but semaphore "{self.name}" has the limit {limit}; omit the '
+                f'limit: {self._limit!r}, but semaphore "{self.name}" has the limit {limit}; omit the '
                 f'argument, or call client.semaphore("{self.name}").set_limit({self._limit})'
             )
 

@@ -21,7 +21,7 @@ from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import Default, Payload, payload_in, payload_of
 from coterie.client.rpc.requests import ApiRequest, Request, setting
 from coterie.client.rpc.responses import ResourceView, TicketClaimed
-from coterie.errors import CoterieError, GrantEnded, Refused
+from coterie.errors import CoterieError, GrantEnded, NotIssuer, Refused
 
 # Prefix of a claimed ticket among the objects that a session holds; offered tickets do not have it.
 CLAIMED = "claimed:"
@@ -316,10 +316,20 @@ class AsyncOffer(Held):
             >>> offer = await session.issue("printers", "floor-1")
             >>> await offer.remove()
         """
-        self._grant = None
-        self._session.offers.pop(self.name, None)
+        offers = self._session.offers
+        if offers.get(self.name) is not self:
+            return  # It was removed, and the name may belong to a newer offer.
+        # First, so that the push of the removal is not taken for a loss.
+        grant, self._grant = self._grant, None
         request = operations.remove_ticket(self.resource, self.ticket, session=self._session.id)
-        await self._session.connection.call(request)
+        try:
+            await self._session.connection.call(request)
+        except NotIssuer:
+            self._grant = grant
+            self._lose("it was taken over")
+            raise
+        if offers.get(self.name) is self:
+            del offers[self.name]
 
     def _lose(self, reason: str) -> None:
         if self._why_lost is None:

@@ -268,5 +268,9 @@ class ClientClosed(RuntimeError):
         super().__init__("the client is closed")
 
 
+class NotReentrant(RuntimeError):
+    """A task or thread would wait for a lock that it holds."""
+
+
 class TooManyFailures(Exception):
     """The handler was not called, because too many attempts have failed."""

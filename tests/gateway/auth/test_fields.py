@@ -53,7 +53,7 @@ FIELDS = {
         "ReleaseSemaphore": "$session @name token units",
     },
     "admin semaphores": {
-        "SetSemaphore": "@name limit",
+        "SetSemaphore": "@name limit only_new",
         "DeleteSemaphore": "@name",
         "RevokeUnits": _REVOKE,
     },

@@ -16,7 +16,7 @@ from coterie.client.leases.local_locks import LocalHold
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
-from coterie.client.rpc.requests import ApiRequest, Request
+from coterie.client.rpc.requests import ApiRequest, Request, text_of
 from coterie.client.rpc.responses import RevokedGrant, SessionHold
 from coterie.errors import (
     ClientClosed,
@@ -36,6 +36,9 @@ NOT_HELD = SESSION_ENDED | {"not_holder", "stale_token", "ticket_not_found"}
 RELEASE_TIMEOUT_MS = 3_000
 RETRY_PAUSE_MS = 100
 
+# Pause between attempts of a waiter to replace its lost session.
+REOPEN_PAUSE_S = 0.1
+
 
 class HeldBySession(Acquirable):
     """Something held under a session.
@@ -53,7 +56,7 @@ class HeldBySession(Acquirable):
         wait: Length,
         on_state: OnState | None,
     ):
-        super().__init__(name, on_state=on_state)
+        super().__init__(text_of(name), on_state=on_state)
         self._managed = session if isinstance(session, ManagedSession) else None
         self._session = session.lease if isinstance(session, ManagedSession) else session
         self._connection = self._session.connection
@@ -139,7 +142,15 @@ class HeldBySession(Acquirable):
             return await self._acquire_until(until_ms)
         is_first = True
         while True:
-            if (session := await self._managed.current()) is not self._session:
+            try:
+                session = await self._managed.current()
+            except CoterieError as error:
+                # The outage that has ended the session may last longer than one request.
+                if is_first or not error.retryable or clock() >= until_ms:
+                    raise
+                await asyncio.sleep(REOPEN_PAUSE_S)
+                continue
+            if session is not self._session:
                 self._session.held.discard(self)
                 self._session = session
             try:

@@ -38,16 +38,12 @@ from coterie.client.leases.renewer import (
 )
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.responses import RevokedGrant
-from coterie.errors import CoterieError, LockLost, Occupied
+from coterie.errors import CoterieError, LockLost, NotReentrant, Occupied
 
 State: TypeAlias = Literal["free"] | LeaseState
 """The state of a lease, or `free`: not acquired, or released."""
 
 A = TypeVar("A", bound="Acquirable")
-
-
-class NotReentrant(RuntimeError):
-    """A task or thread would wait for a lock that it holds."""
 
 
 # The errors for which `acquire(blocking=False)` returns False.
@@ -297,7 +293,7 @@ class Acquirable(Held):
         super().__init__(name, on_state=on_state)
         self._user: weakref.ref[Any] | None = None
         self._uses = 0
-        self._is_acquiring = False
+        self._is_acquiring = self._is_in_sync_block = False
         self._copies: list[Self] = []
 
     async def acquire(self, wait: Length | None = None, *, blocking: bool = True) -> int:
@@ -335,7 +331,7 @@ class Acquirable(Held):
         await self._own()._release()
 
     async def __aenter__(self) -> Self:
-        own = (await Use.acquire(self)).own
+        own = (await Use.acquire(self, is_block=True)).own
         own._enter_scope()
         return own
 
@@ -368,21 +364,25 @@ class Acquirable(Held):
 
     # Copies for several callers.
 
-    def _unused(self) -> Self:
-        """Return this object if it is not in use, or a new copy."""
+    def _unused(self, is_block: bool) -> Self:
+        """Return this object if it is not in use, or a new copy.
+
+        A `with` block always gets a copy: this object may stand for the grant of another caller later.
+        """
         self._copies = [each for each in self._copies if each._is_used]
-        if not self._is_used and not self._copies:
+        if not (is_block or self._is_used or self._copies):
             return self
         own = copy.copy(self)
         own._clear()
-        own._copies = []
+        own._copies, own._is_in_sync_block = [], False
         self._copies.append(own)
         return own
 
     def _own(self) -> Self:
         if not self._copies:
             return self
-        return self._last([each for each in self._all() if each._grant is not None])
+        # Without a grant, the last copy knows why it was lost.
+        return self._last([each for each in self._all() if each._grant is not None] or self._copies)
 
     def _all(self) -> list[Self]:
         return [self, *self._copies]
@@ -396,7 +396,12 @@ class Acquirable(Held):
 
     @property
     def _is_used(self) -> bool:
-        return self._is_acquiring or self._grant is not None or self._scope is not None
+        return (
+            self._is_acquiring
+            or self._is_in_sync_block
+            or self._grant is not None
+            or self._scope is not None
+        )
 
 
 class Attempt(Held):
@@ -515,9 +520,11 @@ class Use(Generic[A]):
         self.own, self.token, self._number = own, token, own._uses
 
     @classmethod
-    async def acquire(cls, shared: A, wait: Length | None = None) -> Use[A]:
+    async def acquire(
+        cls, shared: A, wait: Length | None = None, *, is_block: bool = False
+    ) -> Use[A]:
         """Acquire an object, or a copy of it."""
-        own = shared._unused()
+        own = shared._unused(is_block)
         own._user = weakref.ref(caller())
         own._uses += 1
         own._is_acquiring = True
@@ -526,8 +533,16 @@ class Use(Generic[A]):
         finally:
             own._is_acquiring = False
 
+    @classmethod
+    async def enter(cls, shared: A) -> Use[A]:
+        """Acquire a copy of an object for a `with` block."""
+        use = await cls.acquire(shared, is_block=True)
+        use.own._is_in_sync_block = True
+        return use
+
     async def leave(self, error: BaseException | None) -> None:
         """Release the grant of a `with` block that has ended with this error, unless it was released."""
+        self.own._is_in_sync_block = False
         if self.own._uses == self._number:
             await self.own._leave(error)
 
@@ -538,10 +553,12 @@ class Use(Generic[A]):
 
 
 async def leave_own(shared: Acquirable, error: BaseException | None) -> None:
-    """Do the same as `Use.leave` for the caller's grant."""
-    await shared._own()._leave(error)
+    """Do the same as `Use.leave` for the caller's innermost block."""
+    own = shared._last([each for each in shared._all() if each._is_in_sync_block])
+    own._is_in_sync_block = False
+    await own._leave(error)
 
 
 def loss_of(held: Held) -> LockLost:
     """Return an error with the reason for the loss."""
-    return held._loss()
+    return held._own()._loss()

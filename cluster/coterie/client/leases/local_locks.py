@@ -16,9 +16,10 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Any
 
-from coterie.client.leases.held import Grant, NotReentrant
+from coterie.client.leases.held import Grant
 from coterie.client.leases.renewer import caller
 from coterie.client.rpc.running_attempt import wake
+from coterie.errors import NotReentrant
 
 # How often a reader checks whether the writers ahead have given up. A reader that does not wait has this
 # time too, because the request of another reader may be in progress.

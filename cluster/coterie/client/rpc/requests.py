@@ -214,8 +214,15 @@ class Operation(Generic[R]):
         return self._template.format(*map(_quoted, names))
 
 
+def text_of(name: object) -> str:
+    """Return a name as a plain `str`, or raise TypeError. `str()` would change a member of an Enum."""
+    if not isinstance(name, str):
+        raise TypeError(f"invalid name {name!r}; expected a str")
+    return str.__str__(name)
+
+
 def _quoted(name: str | int) -> str:
-    text = str(name)
+    text = str(name) if type(name) is int else text_of(name)
     # `quote` looks at each character in Python if one of them needs it, as in orders/123.
     return text.replace("/", "%2F") if _PLAIN.fullmatch(text) else quote(text, safe="")
 

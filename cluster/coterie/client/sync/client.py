@@ -1623,7 +1623,7 @@ class Turn(SyncAcquirable):
 
     @property
     def ticket(self) -> str:
-        """Id of the ticket; empty before the client joins the queue."""
+        """The id of the ticket; empty before the client joins the queue."""
         return self._inner.ticket
 
     def status(self) -> FifoTicketView:

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext, suppress
 from functools import partial, wraps
-from typing import Any, ClassVar, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, overload
 
 from coterie.api.schema.durations import Length
 from coterie.client.aio import AsyncClient, connection_of
@@ -57,10 +57,10 @@ class Handle:
         self._inner = inner
 
     def __repr__(self) -> str:
-        return repr(self._inner)
+        return repr(self._inner).replace("<Async", "<", 1)
 
     def __str__(self) -> str:
-        return str(self._inner)
+        return str(self._inner).replace("<Async", "<", 1)
 
 
 class ClientMixin(Closing):
@@ -72,6 +72,13 @@ class ClientMixin(Closing):
         self._inner = inner
         # At the end of the program, there is no time to wait for services.
         self._portal = Portal(connection_of(inner).close)
+
+    if not TYPE_CHECKING:
+
+        def __aenter__(self, *_):
+            raise TypeError("this client is synchronous; use `with`, or coterie.AsyncClient")
+
+        __aexit__ = __aenter__
 
     def close(self) -> None:
         """Stop workers, runners and elections, then close sessions, connections and the background thread.
@@ -151,10 +158,10 @@ class AcquirableMixin(Handle):
     def __enter__(self) -> Self:
         statement = statement_of(self)
         identify_context()
-        use = self._portal.run(Use.acquire(self._inner), undo=Use.undo, statement=statement)
+        use = self._portal.run(Use.enter(self._inner), undo=Use.undo, statement=statement)
         if statement is not None:
             set_exit_arguments(statement, use=use)
-        return self if use.own is self._inner else type(self)(self._portal, use.own)
+        return type(self)(self._portal, use.own)
 
     @leaving
     def __exit__(

@@ -202,6 +202,8 @@ class Semaphores(Primitive):
             core.accounts.add(semaphore)
             previous_limit = None
             core.events.append(Event("made", KIND, name, more=(("limit", command.limit),)))
+        elif command.only_new:
+            previous_limit = semaphore.limit
         else:
             previous_limit, semaphore.limit = semaphore.limit, command.limit
             if command.limit != previous_limit:
@@ -211,7 +213,7 @@ class Semaphores(Primitive):
                     core.mark_dirty(KIND, name)
         return SemaphoreSet(
             name=name,
-            limit=command.limit,
+            limit=semaphore.limit,
             created=previous_limit is None,
             previous_limit=previous_limit,
             held=semaphore.held,
