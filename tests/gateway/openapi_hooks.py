@@ -41,7 +41,8 @@ BEYOND_SCHEMAS = re.compile(
     "|invalid CBOR: tags are not allowed"  # integers of more than 64 bits
     "|expected int.*, got float"  # 1.0 is a valid integer in JSON Schema
     "|name each lock once|[^:] is given twice|must have either every or cron|is not a valid cron"
-    "|is unknown; use \\* or one of|are unknown; expected KIND/PREFIX"
+    "|is unknown; use \\* or one of"
+    "|and a new one requires it"  # schemas do not know whether an object exists
     "|is not a time with a zone|is not a known time zone|requires (?:cron|every);"
     r"|^commands\[\d+\]"  # the rules of a whole batch, and commands with a path
     "|is not the path of an object; use|is not a path of objects; write"
@@ -50,7 +51,7 @@ BEYOND_SCHEMAS = re.compile(
     "|cannot be used together with session|is missing; send the id of a session, or a ttl"
     "|requires (?:an error|a key|a schedule|the token)|cannot be used together with ticket"
     "|must be random in an acquire with ttl"
-    "|is missing, and required with the options of a restore"
+    "|is missing, and required with (?:the options of a restore|replace)"
     "|schedule: .* is not a duration"  # too many digits
 )
 

@@ -660,7 +660,12 @@ PLANTS: Final = (
         "a repeated vote counts twice, and pre-vote is disabled",
         "G6",
         _votes_without_prevote,
-        Simulated(frozenset({"election safety", "leader completeness"}), "repeated-votes", nodes=5),
+        Simulated(
+            frozenset({"election safety", "leader completeness"}),
+            "repeated-votes",
+            nodes=5,
+            budget=60,
+        ),
     ),
     Plant(
         "g6-next",
