@@ -126,7 +126,10 @@ def test_the_wheel_alone_runs_a_node_and_the_sdk(tmp_path: Path) -> None:
         return done.stdout
 
     environ = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-    build = (sys.executable, "-m", "pip", "wheel", "--no-deps", "--no-build-isolation")
+    # An environment that uv has made has no pip.
+    venv.create(tmp_path / "installer", symlinks=True, with_pip=True)
+    pip_for = (tmp_path / "installer" / "bin" / "pip", "--python")
+    build = (*pip_for, sys.executable, "wheel", "--no-deps", "--no-build-isolation")
     run(*build, "--wheel-dir", tmp_path / "dist", ROOT)
     (wheel,) = (tmp_path / "dist").glob("coterie-*.whl")
     with zipfile.ZipFile(wheel) as packed:
@@ -138,7 +141,7 @@ def test_the_wheel_alone_runs_a_node_and_the_sdk(tmp_path: Path) -> None:
     venv.create(tmp_path / "env", symlinks=True)
     python = tmp_path / "env" / "bin" / "python"
     copy_locked(tmp_path / "env" / "lib" / f"python3.{sys.version_info.minor}" / "site-packages")
-    pip = (sys.executable, "-m", "pip", "--python", python)
+    pip = (*pip_for, python)
     run(*pip, "install", "--quiet", "--no-deps", wheel)
     run(*pip, "check")
 

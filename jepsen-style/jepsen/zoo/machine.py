@@ -309,7 +309,7 @@ PLANTS: Final = (
         "ending sessions are not marked in a snapshot",
         "machine",
         _ending_not_in_snapshots,
-        Simulated(_SNAPSHOT, "slow-ends", "mixed"),
+        Simulated(_SNAPSHOT | {"equal events"}, "slow-ends", "mixed", budget=40),
     ),
     Plant(
         "plant-waits",
