@@ -196,7 +196,7 @@ class Driver:
         await self.call(
             next(
                 getattr(held, name)
-                for name in ("release", "revoke", "close")
+                for name in ("release", "remove", "close")
                 if hasattr(held, name)
             )
         )

@@ -9,9 +9,8 @@ from __future__ import annotations
 from contextlib import AbstractContextManager
 from typing import Any, Final
 
-from coterie.client.leases import keepalives, session
+from coterie.client.leases import keepalives
 from coterie.client.leases.lease import Lease
-from coterie.client.rpc.retry import Call
 from coterie.node.proposer import Proposer
 from coterie.storage.journal import Journal
 from coterie.storage.snapshots import SnapshotReceiver, SnapshotStore
@@ -90,22 +89,6 @@ PLANTS: Final = (
         "_remove_old_segments",
         ("segments[0][1] < self._first_kept", "segments[0][1] <= self._first_kept"),
         "a node can restart",
-    ),
-    _slip(
-        "slip-last-sent",
-        "a lease counts from the last attempt to open the session",
-        session,
-        "open_session",
-        ("response.first_sent_ms", "response.last_sent_ms"),
-        TRUSTED,
-    ),
-    _slip(
-        "slip-failed-attempts",
-        "a lease ignores failed attempts, although the first may have opened the session",
-        Call,
-        "_succeeded",
-        (", *self._unknown_ms", ""),
-        TRUSTED,
     ),
     _slip(
         "slip-received",
