@@ -58,7 +58,7 @@ def add(group: Group, name: str) -> None:
 
 def test_members_are_encoded_and_decoded() -> None:
     """Equal members give equal bytes."""
-    members = Members("id", {"n1": Member("h:1", "x"), "n2": Member("h:2", "", False, True, "n3")})
+    members = Members("id", {"n1": Member("h:1", "x"), "n2": Member("h:2", "", False, True, 3)})
     assert decode_members(encode_members(members)) == members
     assert members.voters == ("n1",)
 

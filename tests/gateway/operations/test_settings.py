@@ -93,6 +93,7 @@ CASES = [
 ]
 NOT_SETTINGS = {
     (TASKS, ("replace",)),
+    ("PUT /v1/semaphores/{name}", ("only_new",)),
     # A token is a new credential, which must not inherit the expiry of an old one.
     ("PUT /v1/tokens/{id}", ("ttl",)),
 }
