@@ -89,7 +89,7 @@ def test_a_principal_gets_its_share_however_fast_it_sends(make: Make) -> None:
     for ask in asks:
         nodes["b"].submit(put, ask.take, principal="ann")
     nodes.run(1.0)
-    assert len(nodes["c"].machine.jobs) == 11
+    assert len(nodes["c"].machine.jobs) == 10
     assert isinstance(asks[-1].error, errors.MemoryShareExceeded)
     assert " of 1,048,576 bytes" in asks[-1].error.detail
     with pytest.raises(errors.MemoryShareExceeded):

@@ -200,10 +200,6 @@ class PutTasks(Command, frozen=True, tag=120):
     def work(self) -> int:
         return len(self.tasks) + (WORK_UNKNOWN if self.replace else 0)
 
-    @property
-    def added(self) -> int:
-        return len(self.tasks)
-
     def texts_inside(self) -> Iterable[str]:
         for _, job in self.jobs or ():
             yield from filter(None, (*tubes_of(job), job.key, job.group))

@@ -89,7 +89,7 @@ class Capacity:
             if (
                 principal
                 and command.adds
-                and (refusal := machine.memory_refusal(principal, command, self.pool))
+                and (refusal := accounts.refusal(principal, command, self.pool))
             ):
                 raise MemoryShareExceeded(refusal.detail())
             return

@@ -273,7 +273,7 @@ async def test_a_team_at_its_memory_limit_can_still_work_off_its_jobs(make_api: 
     api.node.memory_pool = 10**9
     ann, bob = await client(root, "ann", "use jobs"), await client(root, "bob", "use jobs")
     await root.call("PUT /v1/roles/of-ann", {"rights": ["use jobs"], "memory_limit": 100_000})
-    put = "POST /v1/tubes/mail/jobs", {"body": "x" * 50_000}
+    put = "POST /v1/tubes/mail/jobs", {"body": "x" * 40_000}
     got = [await ann.call(*put) for _ in range(3)]
     assert [one.status for one in got] == [201, 201, 429]
     assert 'memory_limit of the role "of-ann"' in got[2].body["detail"]

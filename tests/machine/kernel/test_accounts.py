@@ -11,7 +11,7 @@ from itertools import count
 import pytest
 
 from coterie.api import limits
-from coterie.api.access import DeleteToken, SetToken
+from coterie.api.access import DeleteToken, SetRole, SetToken
 from coterie.api.batch import Batch, BatchRefused
 from coterie.api.contract import COMMANDS
 from coterie.api.failures import Failure
@@ -31,7 +31,14 @@ from coterie.api.jobs import (
 from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted, ReleaseLock, RevokeLock
 from coterie.api.revocations import Revoked
 from coterie.api.rooms import DeleteRoom, SetRoom
-from coterie.api.schema.base import Command, MemoryShareUsed, Outcome, QueueFull, Refusal
+from coterie.api.schema.base import (
+    DATA_MEMORY_MAX,
+    Command,
+    MemoryShareUsed,
+    Outcome,
+    QueueFull,
+    Refusal,
+)
 from coterie.api.semaphores import AcquireSemaphore, DeleteSemaphore, SetSemaphore
 from coterie.api.sessions import (
     CloseSession,
@@ -42,7 +49,16 @@ from coterie.api.sessions import (
     SessionRenewed,
     SessionsRevoked,
 )
-from coterie.api.tasks import ALLOW, NewTask, PutTasks, RemovePool, RunTask, Schedule, Work
+from coterie.api.tasks import (
+    ALLOW,
+    JobTemplate,
+    NewTask,
+    PutTasks,
+    RemovePool,
+    RunTask,
+    Schedule,
+    Work,
+)
 from coterie.api.tickets import ClaimTicket, DeleteTicket, IssueTicket
 from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.machine import Machine
@@ -98,6 +114,9 @@ def test_commands_that_a_full_memory_refuses_declare_what_they_add() -> None:
     for kind in COMMANDS:
         if kind is not Batch and (kind.adds or kind.memory_max < 1):
             assert kind.adds in OBJECT_BYTES, kind
+            assert kind.memory_max > DATA_MEMORY_MAX or kind in Machine().core.accounts.growths, (
+                kind
+            )
 
 
 @pytest.mark.parametrize("number", range(scaled(4)))
@@ -166,8 +185,8 @@ def revoked(client: Client, number: int) -> Command:
 
 
 def claimed(client: Client, number: int) -> Command:
-    client.send(IssueTicket(client.session, "r", f"ticket-{number}"))
-    return ClaimTicket(client.session, "r", f"ticket-{number}")
+    client.send(ClaimTicket(client.session, "r", ticket=f"ticket-{number - 1}"))
+    return IssueTicket(client.session, "r", f"ticket-{number}")
 
 
 def joined(client: Client, number: int) -> Command:
@@ -252,11 +271,57 @@ def test_greedy_principals_leave_room_and_root_has_no_share(drive: Drive) -> Non
         assert all(type(client.send(PutJob("t", b"x" * POOL))) is JobPut for _ in range(2))
 
 
-def test_one_request_cannot_add_much_more_than_the_share(drive: Drive) -> None:
-    ann, tasks = Client(drive, "ann"), tuple(NewTask(str(number)) for number in range(1_000))
-    batch = Batch(tuple(PutTasks(pool, tasks) for pool in "abc"), atomic=True)
-    assert isinstance(ann.send(batch), MemoryShareUsed)
-    assert not isinstance(ann.send(batch.commands[0]), Refusal)
+DATA = b"x" * 4_000
+LARGE: dict[str, Callable[[Client, int], Command]] = {
+    "bodies": lambda c, n: PutJob("t", DATA, key=f"{n:200}", group=f"{n:100}"),
+    "tubes": lambda c, n: PutJob(f"{n:200}", b"", group="g"),
+    "tasks": lambda c, n: PutTasks(f"{n:200}", (NewTask("t", DATA), *new_tasks(n))),
+    "schedules": lambda c, n: PutTasks(
+        str(n), (NewTask("t", DATA, schedule=EVERY_HOUR),), jobs=(("t", JobTemplate("t")),)
+    ),
+    "tickets": lambda c, n: IssueTicket(c.session, f"{n:200}", "t", DATA, labels=(("a", "b"),)),
+    "rooms": lambda c, n: SetRoom(str(n), 10, HOUR, 100),
+    "semaphores": lambda c, n: SetSemaphore(f"{n:190}🔒", 1),
+    "fifos": lambda c, n: CreateFifo(f"{n:190}🔒", HOUR, HOUR, HOUR, HOUR),
+}
+"""Commands whose objects need much more than `OBJECT_BYTES`."""
+
+
+def set_ceiling(drive: Drive, principal: str, limit: int) -> None:
+    drive.ask(SetRole("r", (), memory_limit=limit), SetToken("t", "0" * 64, principal, ("r",)))
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+@pytest.mark.parametrize("limit", [200_000, POOL // 2], ids=["ceiling", "share"])
+@pytest.mark.parametrize("kind", LARGE)
+def test_a_batch_is_accepted_only_if_its_data_fits(
+    kind: str, limit: int, atomic: bool, drive: Drive
+) -> None:
+    if limit < POOL // 2:
+        set_ceiling(drive, "ann", limit)
+    ann, numbers = Client(drive, "ann"), count()
+    for size in (512, 256, 128, 64, 32, 16, 8, 4, 2, 1):
+        ann.send(Batch(tuple(LARGE[kind](ann, next(numbers)) for _ in range(size)), atomic))
+        assert ann.used <= limit
+    assert ann.used > 0.9 * limit
+
+
+@pytest.mark.parametrize("kind", [kind for kind in LARGE if kind not in {"bodies", "tubes"}])
+def test_objects_can_be_declared_again_beyond_the_limit(kind: str, drive: Drive) -> None:
+    """Programs do this when they start."""
+    ann = Client(drive, "ann")
+    command = LARGE[kind](ann, 1)
+    ann.send(command)
+    set_ceiling(drive, "ann", 1)
+    assert not isinstance(ann.send(command), Refusal)
+    assert not isinstance(ann.send(Batch((command,), atomic=True)), Refusal)
+    assert isinstance(ann.send(LARGE[kind](ann, 2)), MemoryShareUsed)
+
+
+def test_a_put_of_tasks_needs_room_only_for_the_new_ones(drive: Drive) -> None:
+    ann, tasks = Client(drive, "ann"), tuple(NewTask(str(number)) for number in range(800))
+    for some in (tasks[:-1], tasks):
+        assert not isinstance(ann.send(PutTasks("p", some)), Refusal)
 
 
 def test_a_principal_that_is_full_of_jobs_can_work_on_them(drive: Drive) -> None:

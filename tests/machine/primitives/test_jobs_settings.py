@@ -219,9 +219,8 @@ class TestSchedules:
             SetToken("a", "0" * 64, "ann", ("reader",)),
         )
         drive.principal = "bob"
-        drive.one(
-            SetRole("reader", (), memory_limit=drive.machine.core.accounts.of("ann").total + 500)
-        )
+        used = drive.machine.core.accounts.of("ann").total
+        drive.one(SetRole("reader", (), memory_limit=used + 2_500))  # A tube and one job.
         outcomes = drive.ask(RunTask("p", "a"), RunTask("p", "a"))
         assert outcomes == [TaskRan("p", "a", "started"), TaskRan("p", "a", "skipped")]
         assert drive.machine.core.accounts.of("ann").numbers["jobs"] == 1

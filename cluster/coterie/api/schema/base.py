@@ -379,10 +379,11 @@ class MemoryShareUsed(Refusal, frozen=True, tag=184):
     code: ClassVar[str] = "memory_share_exceeded"
     http_statuses: ClassVar[tuple[int, ...]] = (429,)
     retryable: ClassVar[bool] = True
-    internal: ClassVar[tuple[str, ...]] = ("principal", "used", "limit", "role")
+    internal: ClassVar[tuple[str, ...]] = ("principal", "used", "needed", "limit", "role")
 
     principal: str
     used: int
+    needed: int
     limit: int
     role: str | None = None
 
@@ -394,7 +395,8 @@ class MemoryShareUsed(Refusal, frozen=True, tag=184):
         )
         return (
             f'no room in the memory share of "{self.principal}": it uses {self.used:,} of '
-            f"{self.limit:,} bytes; close its sessions, delete its jobs or other objects, or {hint}"
+            f"{self.limit:,} bytes, and the request needs {self.needed:,}; close its sessions, "
+            f"delete its jobs or other objects, or {hint}"
         )
 
 

@@ -24,7 +24,7 @@ from coterie.api.schema.base import (
     SessionExpired,
     SessionNotFound,
 )
-from coterie.machine.kernel.accounts import Accounts
+from coterie.machine.kernel.accounts import OBJECT_BYTES, Accounts
 from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS, Deadlines
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.kernel.events import PARTS, Event
@@ -103,6 +103,7 @@ class Core:
         """Set the primitives. Call this once, first."""
         self.primitives = {primitive.kind: primitive for primitive in primitives}
         for kind, primitive in self.primitives.items():
+            self.accounts.growths.update(primitive.growths)
             if kind in COLLECTIONS:
                 self.names[COLLECTIONS[kind]] = primitive.names
 
@@ -164,7 +165,8 @@ class Core:
 
     def no_room(self, kind: str, number: int, principal: str) -> Refusal | None:
         """Return the refusal if a principal has no memory for objects that no `Command.adds` declares."""
-        return self.accounts.refusal_to_add(principal, kind, number, self.accounts.pool)
+        more = number * OBJECT_BYTES[kind]
+        return self.accounts.refusal_to_add(principal, kind, more, self.accounts.pool)
 
     # Sessions.
 

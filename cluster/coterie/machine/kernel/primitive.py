@@ -10,6 +10,7 @@ from typing import Any, ClassVar, Generic, NamedTuple, TypeAlias, TypeVar
 import msgspec
 
 from coterie.api.schema.base import Command, Outcome, Refusal
+from coterie.machine.kernel.accounts import Growth
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.names import Sorted
 from coterie.machine.kernel.restoring import Restoring
@@ -180,6 +181,7 @@ class Primitive:
         timers: functions to call for due deadlines, by their kind (`deadlines.py`).
         tables: of its snapshot.
         checks: by type of command, for those that an atomic batch can contain.
+        growths: by type of command, for those that store data.
     """
 
     kind: str
@@ -189,6 +191,7 @@ class Primitive:
     timers: Mapping[int, Callable[[Any], None]] = {}
     tables: tuple[Table, ...]
     checks: Mapping[type[Command], Check] = {}
+    growths: Mapping[type[Command], Growth] = {}
 
     def __len__(self) -> int:
         return len(self.names)

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import ClassVar
@@ -44,6 +44,7 @@ from coterie.api.semaphores import (
     UnitsGranted,
     UnitsReleased,
 )
+from coterie.machine.kernel.accounts import new_bytes
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
@@ -183,6 +184,7 @@ class Semaphores(Primitive):
             AcquireSemaphore: Check(target, self._refuse_acquire),
             ReleaseSemaphore: Check(target, self._refuse_release),
         }
+        self.growths = {SetSemaphore: self._growth}
         self.tables = (
             Table("semaphores", _SemaphoreRecord, self._dump_semaphores, self._load_semaphores),
             Table("semaphore grants", _GrantRecord, self._dump_grants, self._load_grants),
@@ -410,6 +412,9 @@ class Semaphores(Primitive):
         if session is None or _owned(name, token) not in session.owned:
             return None
         return replace(granted, units=self.units(name, token))
+
+    def _growth(self, commands: Sequence[SetSemaphore], _: str) -> int:
+        return new_bytes("semaphores", (one.name for one in commands), self._by_name)
 
     def _refuse_set(self, command: SetSemaphore) -> Refusal | None:
         if command.name in self._by_name:

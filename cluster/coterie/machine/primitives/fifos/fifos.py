@@ -15,7 +15,7 @@ Source: katexochen/sync (FIFO as a service), whose done timeout was often not st
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import islice
 
 from sortedcontainers import SortedDict
@@ -51,6 +51,7 @@ from coterie.api.fifos import (
     TurnReturned,
 )
 from coterie.api.schema.base import Outcome, QueueFull, Refusal, StaleToken
+from coterie.machine.kernel.accounts import new_bytes
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, FIFO_UNUSED
 from coterie.machine.kernel.entry import RequestId
@@ -103,6 +104,7 @@ class Fifos(Primitive):
             FinishTurn: Check(target, self._refuse_finish),
             LeaveFifo: Check(target, self._refuse_leave),
         }
+        self.growths = {CreateFifo: self._growth}
         self.tables = FifoRows(core, self._by_name, self._tickets).tables()
 
     @property
@@ -341,6 +343,9 @@ class Fifos(Primitive):
         return iter(self._by_name.values())
 
     # The refusal of a command; None if it is accepted.
+
+    def _growth(self, commands: Sequence[CreateFifo], _: str) -> int:
+        return new_bytes("fifos", (one.fifo for one in commands), self._by_name)
 
     def _refuse_create(self, command: CreateFifo) -> Refusal | None:
         fifo = self._by_name.get(command.fifo)

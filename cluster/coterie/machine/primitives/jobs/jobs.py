@@ -21,7 +21,7 @@ Source: beanstalkd's protocol.txt; goyaad for cancelling and keys.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from msgspec.structs import replace
 
@@ -67,6 +67,7 @@ from coterie.api.jobs import (
 )
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import Outcome, QueueFull, Refusal, StaleToken
+from coterie.machine.kernel.accounts import OBJECT_BYTES, new_bytes
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
@@ -76,7 +77,15 @@ from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.jobs import compat
 from coterie.machine.primitives.jobs import records as job_records
 from coterie.machine.primitives.jobs.store import JobStore
-from coterie.machine.primitives.jobs.tubes import BURIED, KIND, READY, Job, TubeQueueEntry
+from coterie.machine.primitives.jobs.tubes import (
+    BURIED,
+    GROUPS_BYTES,
+    KIND,
+    READY,
+    Job,
+    TubeQueueEntry,
+    content_bytes,
+)
 from coterie.machine.primitives.jobs.views import JobViews
 
 _NOTHING = Reserved(())
@@ -126,6 +135,7 @@ class Jobs(WallTimePrimitive):
             TouchJob: Check(_job_target, self._check_touch),
             CancelJob: Check(_job_target, self._missing_or_reserved),
         }
+        self.growths = {PutJob: self._growth}
         self.tables = job_records.tables(self.store)
 
     def __len__(self) -> int:
@@ -550,6 +560,14 @@ class Jobs(WallTimePrimitive):
         return (
             None if name in self.store.tubes else self._core.full("tubes", limits.TUBES_MAX, name)
         )
+
+    def _growth(self, commands: Sequence[PutJob], _: str) -> int:
+        tubes = self.store.tubes
+        total = len(commands) * OBJECT_BYTES["jobs"] + sum(map(content_bytes, commands))
+        for name in {one.tube for one in commands if one.group is not None}:
+            if name not in tubes or tubes[name].groups is None:
+                total += GROUPS_BYTES
+        return total + new_bytes("tubes", (one.tube for one in commands), tubes)
 
     def _refuse_put(self, command: PutJob) -> Refusal | None:
         headroom = self._core.headroom

@@ -19,13 +19,16 @@ import msgspec
 from sortedcontainers import SortedList
 
 from coterie.api.failures import LastError
-from coterie.api.jobs import STATES, DeadLetter, Rate
+from coterie.api.jobs import STATES, DeadLetter, PutJob, Rate
 from coterie.machine.kernel.sizes import error_bytes, text_bytes
 from coterie.machine.kernel.waits import QueueEntry
 
 READY, DELAYED, RESERVED, BURIED = range(4)
 
 KIND = "tube"
+
+GROUPS_BYTES = 2_500
+"""Memory of the indexes that a tube has while any of its jobs has a group."""
 
 ID_BITS = 64
 ID_MASK = (1 << ID_BITS) - 1
@@ -90,6 +93,19 @@ class Hold(msgspec.Struct, gc=False, eq=False):
         return text_bytes(self.worker)
 
 
+def content_bytes(job: Job | PutJob) -> int:
+    """Return the memory of the values that a job gets from its put."""
+    size = len(job.body)
+    if job.key is not None:
+        size += 100 + text_bytes(job.key)
+    if job.dead_letter is not None:
+        size += 100 + text_bytes(job.dead_letter.tube)
+    if job.group is not None:
+        # As if it were the only job of its group.
+        size += 600 + text_bytes(job.group)
+    return size
+
+
 class Job(msgspec.Struct, gc=False, eq=False):
     """One job.
 
@@ -145,17 +161,8 @@ class Job(msgspec.Struct, gc=False, eq=False):
 
     @property
     def data_bytes(self) -> int:
-        size = len(self.body)
-        if self.key is not None:
-            size += 100 + text_bytes(self.key)
-        if self.dead_letter is not None:
-            size += 100 + text_bytes(self.dead_letter.tube)
-        if self.history is not None:
-            size += self.history.data_bytes
-        if self.group is not None:
-            # As if it were the only job of its group.
-            size += 600 + text_bytes(self.group)
-        return size
+        size = content_bytes(self)
+        return size if self.history is None else size + self.history.data_bytes
 
     @property
     def has_live_key(self) -> bool:
@@ -449,7 +456,7 @@ class Tube:
     def data_bytes(self) -> int:
         size = text_bytes(self.name)
         if self.groups is not None:
-            size += 2_500
+            size += GROUPS_BYTES
         return size if self.rate is None else size + 4_500
 
     @property

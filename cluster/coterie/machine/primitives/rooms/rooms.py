@@ -18,7 +18,8 @@ In a room with a gate, a step admits `window_size` confirmed places; see `gate.p
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 from sortedcontainers import SortedDict
 
@@ -38,6 +39,7 @@ from coterie.api.rooms import (
     SetRoom,
 )
 from coterie.api.schema.base import InvalidSetting, Outcome, Refusal
+from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, ROOM_OPENS, ROOM_SLIDES
 from coterie.machine.kernel.entry import RequestId
@@ -118,6 +120,7 @@ class Rooms(Primitive):
             DeleteRoom: Check(target, self._refuse),
             JoinRoom: Check(target, self._refuse),
         }
+        self.growths = {SetRoom: self._growth}
         self.tables = (Table("rooms", _RoomRecord, self._dump, self._load),)
 
     # Commands.
@@ -267,15 +270,27 @@ class Rooms(Primitive):
 
     # Implementation.
 
-    def adds_nothing(self, command: SetRoom) -> bool:
-        """Return whether a room exists, and keeps the settings that determine its memory."""
-        room = self._by_name.get(command.room)
-        after = command.settings.merge(command, command.kept, room)
-        return (
-            room is not None
-            and after.active_windows == room.active_windows
-            and after.window_interval_ms == room.window_interval_ms
-        )
+    def _growth(self, commands: Sequence[SetRoom], principal: str) -> int:
+        total = 0
+        for command in commands:
+            room = self._by_name.get(command.room)
+            new = command.settings.merge(command, command.kept, room)
+            if new.window_size is None or new.window_interval_ms is None:
+                continue
+            settings = (new.window_size, new.window_interval_ms, new.active_windows)
+            if room is None:
+                total += OBJECT_BYTES["rooms"] + Room(new.room, 0, *settings, 0).data_bytes
+            elif settings != room.settings and not new.only_new:
+                after = replace(
+                    room,
+                    window_interval_ms=new.window_interval_ms,
+                    active_windows=new.active_windows,
+                )
+                if room.principal == principal:
+                    total += max(0, after.data_bytes - room.data_bytes)
+                else:
+                    total += OBJECT_BYTES["rooms"] + after.data_bytes
+        return total
 
     def _refuse_set(self, command: SetRoom) -> Refusal | None:
         room = self._by_name.get(command.room)

@@ -16,7 +16,9 @@ from coterie.api.tasks import (
     conflict_in,
     tubes_of,
 )
-from coterie.machine.primitives.tasks.pools import Task, TaskPool
+from coterie.machine.kernel.accounts import OBJECT_BYTES
+from coterie.machine.kernel.sizes import text_bytes
+from coterie.machine.primitives.tasks.pools import Task, TaskPool, settings_bytes
 from coterie.shares import ROOT
 
 
@@ -48,7 +50,7 @@ def takes_over(new: NewTask) -> bool:
     return not (TASK_SETTINGS.keeps(new.kept, "data") and TASK_SETTINGS.keeps(new.kept, "job"))
 
 
-def _is_same(new: NewTask, job: JobTemplate | None, task: Task) -> bool:
+def is_same(new: NewTask, job: JobTemplate | None, task: Task) -> bool:
     """Return whether a put repeats all settings of a task, as most do. This is faster than a merge."""
     return (
         new.schedule == (task.timing and task.timing.schedule)
@@ -58,19 +60,26 @@ def _is_same(new: NewTask, job: JobTemplate | None, task: Task) -> bool:
     )
 
 
-def adds_nothing(command: PutTasks, pool: TaskPool | None, principal: str) -> bool:
-    """Return whether a put only changes tasks, and gives its principal no further data."""
-    if pool is None:
-        return False
-    jobs = dict(command.jobs or ())
-    return all(
-        (task := pool.tasks.get(new.id)) is not None
-        and (task.principal == principal or not takes_over(new))
-        and len(new.data or b"") <= len(task.data or b"")
-        and (new.schedule is None or task.timing is not None)
-        and (new.id not in jobs or task.job is not None)
-        for new in command.tasks
-    )
+def growth(command: PutTasks, pool: TaskPool | None, principal: str) -> int:
+    """Return the bytes that the tasks of a put would add to the account of its principal."""
+    total, jobs = 0, dict(command.jobs or ())
+    for new in command.tasks:
+        task, given = None if pool is None else pool.tasks.get(new.id), jobs.get(new.id)
+        if task is not None and task.principal == principal and is_same(new, given, task):
+            continue
+        after = settings_after(new, given, task)
+        size = settings_bytes(after.data, after.job, is_scheduled=after.schedule is not None)
+        if task is None:
+            runs = 0 if after.schedule else 1
+            size += OBJECT_BYTES["tasks"] + runs * OBJECT_BYTES["runs"] + text_bytes(new.id)
+        else:
+            size -= settings_bytes(task.data, task.job, is_scheduled=task.timing is not None)
+            if task.principal != principal and takes_over(new):
+                runs = len(task.runs)
+                size += OBJECT_BYTES["tasks"] + runs * OBJECT_BYTES["runs"] + task.data_bytes
+        # A task that shrinks makes no room for others: the request could name it many times.
+        total += max(0, size)
+    return total
 
 
 def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks | InvalidSetting:
@@ -80,7 +89,7 @@ def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks
         task, given = None if pool is None else pool.tasks.get(new.id), jobs.get(new.id)
         if not new.kept or not (task or given or new.schedule):
             continue
-        if task is not None and _is_same(new, given, task):
+        if task is not None and is_same(new, given, task):
             continue
         data, is_text, schedule, max_failures, job = settings_after(new, given, task)
         if conflict := conflict_in(schedule, job):

@@ -146,6 +146,14 @@ class Run:
         return KIND, self.task.pool.name, f"{self.task.id}#{self.number}"
 
 
+def settings_bytes(data: bytes | None, job: JobTemplate | None, *, is_scheduled: bool) -> int:
+    """Return the memory of the settings of a task."""
+    size = len(data or b"")
+    if job is not None:
+        size += 500 + text_bytes(*tubes_of(job), job.key, job.group)
+    return size + 800 if is_scheduled else size
+
+
 @dataclass(slots=True, eq=False)
 class Task:
     """One task.
@@ -178,10 +186,8 @@ class Task:
 
     @property
     def data_bytes(self) -> int:
-        size = text_bytes(self.id) + len(self.data or b"") + error_bytes(self.last_error)
-        if (job := self.job) is not None:
-            size += 500 + text_bytes(*tubes_of(job), job.key, job.group)
-        return size if self.timing is None else size + 800
+        size = settings_bytes(self.data, self.job, is_scheduled=self.timing is not None)
+        return size + text_bytes(self.id) + error_bytes(self.last_error)
 
     @property
     def wanted(self) -> SlotRequest:

@@ -10,7 +10,7 @@ from coterie.api.tasks import DELAYED, FAILED, FREE, HELD, JobTemplate, NewTask,
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
-from coterie.machine.primitives.tasks.merging import takes_over
+from coterie.machine.primitives.tasks.merging import is_same, takes_over
 from coterie.machine.primitives.tasks.pools import KIND, PoolWorker, Run, Task, TaskPool
 from coterie.machine.primitives.tasks.runs import Runs
 from coterie.machine.primitives.tasks.slots import PutFor, Slots
@@ -70,7 +70,8 @@ class TaskStore:
     def update(self, task: Task, new: NewTask, job: JobTemplate | None) -> bool:
         """Update a task for the current principal. Return False if nothing has changed."""
         core = self._core
-        if not task.principal and not core.principal:
+        # Counting a task again takes longer than the update, and most updates change nothing.
+        if task.principal == core.principal and (not task.principal or is_same(new, job, task)):
             return self._update(task, new, job)
         with core.accounts.changing(task):
             if task.principal != core.principal and takes_over(new):

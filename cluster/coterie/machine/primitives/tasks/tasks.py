@@ -14,7 +14,7 @@ Source: go-session-lock (its `get_work`); Gray & Cheriton (leases).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from coterie.api import limits
 from coterie.api.failures import SESSION_EXPIRED, Failure
@@ -62,6 +62,7 @@ from coterie.api.tasks import (
     Work,
     Worked,
 )
+from coterie.machine.kernel.accounts import new_bytes
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_RETRY, TASK_SLOT
 from coterie.machine.kernel.entry import RequestId
@@ -70,7 +71,7 @@ from coterie.machine.kernel.names import with_prefix
 from coterie.machine.kernel.primitive import Blocker, Check, Grant, WallTimePrimitive, target_in
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
-from coterie.machine.primitives.tasks.merging import merged
+from coterie.machine.primitives.tasks.merging import growth, merged
 from coterie.machine.primitives.tasks.pools import (
     KIND,
     PoolWorker,
@@ -123,6 +124,7 @@ class Tasks(WallTimePrimitive):
             FinishTasks: Check(target, self._refuse_each),
             ReleaseTasks: Check(target, self._refuse_each),
         }
+        self.growths = {PutTasks: self._growth}
         self.tables = tables(store, core)
 
     # Commands that change tasks.
@@ -512,6 +514,10 @@ class Tasks(WallTimePrimitive):
         if pool is None and not self.runs.stopping.of(command.pool, command.session or ""):
             return PoolNotFound(command.pool)
         return pool
+
+    def _growth(self, commands: Sequence[PutTasks], principal: str) -> int:
+        total = sum(growth(one, self.pools.get(one.pool), principal) for one in commands)
+        return total + new_bytes("pools", (one.pool for one in commands), self.pools)
 
     def _refuse_put(self, command: PutTasks) -> Refusal | None:
         complete = merged(command, self.pools.get(command.pool), self._core.principal)

@@ -51,6 +51,11 @@ class Offer(NamedTuple):
     is_text: bool | None
 
 
+def ticket_bytes(data: bytes | None, labels: Labels, previous_issues: tuple[Offer, ...]) -> int:
+    """Return `Ticket.data_bytes` for a ticket with these values."""
+    return size(data) + label_bytes(labels) + sizes(previous_issues) + 100 * len(previous_issues)
+
+
 @dataclass(slots=True, eq=False)
 class Ticket:
     """One ticket.
@@ -90,8 +95,7 @@ class Ticket:
 
     @property
     def data_bytes(self) -> int:
-        previous = self.previous_issues
-        return size(self.data) + sizes(previous) + 100 * len(previous) + label_bytes(self.labels)
+        return ticket_bytes(self.data, self.labels, self.previous_issues)
 
     def has(self, labels: Labels) -> bool:
         """Return whether it has all these labels."""

@@ -21,7 +21,7 @@ Sources: ticketd (turbosquid); Gray & Cheriton (leases); Chubby (sequencers).
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import TypeAlias
 
@@ -49,10 +49,12 @@ from coterie.api.tickets import (
     TicketView,
     WrongKind,
 )
+from coterie.machine.kernel.accounts import OBJECT_BYTES, new_bytes
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Blocker, Check, Grant, Primitive
 from coterie.machine.kernel.sessions import Owned, Session
+from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.tickets.records import tables
 from coterie.machine.primitives.tickets.resources import (
@@ -68,6 +70,7 @@ from coterie.machine.primitives.tickets.resources import (
     is_utf8,
     size,
     sizes,
+    ticket_bytes,
 )
 from coterie.machine.primitives.tickets.store import TicketStore, owned, target
 from coterie.machine.primitives.tickets.ticketd import Ticketd, can_get_ticket_back
@@ -113,6 +116,7 @@ class Tickets(Primitive):
             ClaimTicket: Check(target, self._refuse_claim),
             ReleaseTicket: Check(target, self._refuse_release),
         }
+        self.growths = {IssueTicket: self._growth, IssuePermanentTicket: self._growth}
         self.tables = tables(self.resources, core.deadlines)
 
     # Commands.
@@ -414,6 +418,22 @@ class Tickets(Primitive):
         if ticket is None or ticket.is_orphan or ticket.issuer != issuer:
             return command
         return TICKET_SETTINGS.merge(command, command.kept, ticket)
+
+    def _growth(self, commands: Sequence[AnyIssue], principal: str) -> int:
+        total = new_bytes("resources", (one.name for one in commands), self.resources.names)
+        for command in map(self._merged, commands):
+            resource = self.resources.get(command.name)
+            ticket = None if resource is None else resource.tickets.get(command.ticket)
+            issuer = command.session if isinstance(command, IssueTicket) else PERMANENT
+            previous = () if ticket is None else self._previous_issues(ticket, issuer)
+            after = ticket_bytes(command.data, command.labels or (), previous)
+            if ticket is not None and ticket.principal == principal:
+                total += max(0, after - ticket.data_bytes)
+            else:
+                # The issuer holds the ticket as a grant.
+                grant = OBJECT_BYTES[KIND] + text_bytes(command.name + ISSUED + command.ticket)
+                total += OBJECT_BYTES["tickets"] + after + grant
+        return total
 
     def _refuse_issue(self, command: AnyIssue) -> Refusal | None:
         core, name, session, issuer = self._core, command.name, None, PERMANENT
