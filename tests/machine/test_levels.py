@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 import msgspec
 import pytest
@@ -10,6 +11,7 @@ import pytest
 from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.contract import COMMANDS, OUTCOMES
+from coterie.api.jobs import DeleteJob, PutJob, Reserved, ReserveJobs
 from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome, Undecodable
@@ -17,6 +19,8 @@ from coterie.api.schema.levels import LevelNotSupported, LevelRaised, RaiseLevel
 from coterie.api.semaphores import DeleteSemaphore, ReleaseSemaphore
 from coterie.machine.kernel.entry import LogEntry
 from coterie.machine.machine import Machine
+from coterie.machine.primitives.jobs.finished import FinishedJob
+from coterie.machine.primitives.jobs.tubes import JobCounters
 from coterie.wire import cbor, commands
 from coterie.wire.cbor import WireError
 from jepsen.simulation.next_version import next_version
@@ -76,7 +80,7 @@ def test_a_new_field_without_a_level_is_found(later: None, monkeypatch: pytest.M
     assert record_levels.content(2) != before
     monkeypatch.setattr(ReleaseSemaphore, "newer", {})
     levels._changes.cache_clear()
-    levels._is_changed.cache_clear()
+    levels.is_changed.cache_clear()
     levels.size_at.cache_clear()
     assert record_levels.content(1) != before
 
@@ -99,6 +103,27 @@ def test_fields_that_are_newer_than_the_level_are_not_written() -> None:
     lock = AcquireLock("1-s", "a")
     assert commands.at(1).encode(lock) == commands.at(2).encode(lock)
     assert cbor.decode(commands.at(2).encode(lock), max_bytes=99) == [5, "1-s", "a", False, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("record", "field", "count"), [(FinishedJob, "expires_ms", 1), (JobCounters, "ready_ms", 2)]
+)
+def test_newer_fields_of_records_are_not_in_snapshots(
+    record: type, field: str, count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also those of a record inside another one, which an earlier version would refuse as well."""
+
+    def values_in(value: Any) -> int:
+        return sum(map(values_in, value)) if isinstance(value, list | tuple) else 1
+
+    drive, put = Drive(), PutJob("t", b"", keep_ms=1_000)
+    *_, reserved = drive.ask(put, put, ReserveJobs(("t",), limit=2))
+    assert isinstance(reserved, Reserved)
+    drive.one(DeleteJob(reserved.jobs[0].job, reserved.jobs[0].token))
+    before = values_in([*drive.machine.dump()])
+    monkeypatch.setattr(record, "newer", {field: 2}, raising=False)
+    with next_version():
+        assert values_in([*drive.machine.dump()]) == before - count
 
 
 @pytest.mark.parametrize(

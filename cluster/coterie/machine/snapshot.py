@@ -179,9 +179,8 @@ def dump(core: Core, level: int, index: int, running_digest: bytes) -> Iterator[
     ]
     total = 0
     for kind, record_type, records in _tables(core, level):
-        size = levels.size_at(record_type, level)
-        if size < len(record_type.__struct_fields__):
-            records = ((weight, record[:size]) for weight, record in records)
+        if level < levels.LEVEL and levels.is_changed(record_type):
+            records = _without_newer(records, record_type, level)
         row: list[Any] = []
         weight = 0
         for record_weight, record in records:
@@ -280,8 +279,14 @@ def _receivers(core: Core) -> WeightedRows:
         yield 1, [token, further]
 
 
-def _plain(outcome: Outcome, level: int) -> Any:
-    return msgspec.to_builtins(levels.plain(outcome, level), builtin_types=(bytes,))
+def _without_newer(records: WeightedRows, record_type: type[Record], level: int) -> WeightedRows:
+    for weight, record in records:
+        # Only the types show which values are records too, with newer fields of their own.
+        yield weight, _plain(msgspec.convert(record, record_type, builtin_types=(bytes,)), level)
+
+
+def _plain(value: Outcome | Record, level: int) -> Any:
+    return msgspec.to_builtins(levels.plain(value, level), builtin_types=(bytes,))
 
 
 class _Reader:

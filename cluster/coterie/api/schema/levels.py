@@ -89,7 +89,7 @@ class _Changes(msgspec.Struct, frozen=True):
 @cache
 def _changes(kind: Any) -> _Changes | None:
     """Return the changes of a class; None if the first level has it and everything inside."""
-    if not _is_changed(kind):
+    if not is_changed(kind):
         return None
     fields, newer = msgspec.structs.fields(kind), getattr(kind, "newer", {})
     hints = get_type_hints(kind)
@@ -99,18 +99,18 @@ def _changes(kind: Any) -> _Changes | None:
         size=len(fields) - len(newer),
         newer=tuple(newer[one.name] for one in fields if one.name in newer),
         defaults=tuple(one.default for one in fields if one.name in newer),
-        nested=tuple(at for at, one in enumerate(fields) if _is_changed(hints[one.name])),
+        nested=tuple(at for at, one in enumerate(fields) if is_changed(hints[one.name])),
     )
 
 
 @cache
-def _is_changed(kind: Any) -> bool:
+def is_changed(kind: Any) -> bool:
     """Return whether a value of this type can contain anything that the first level does not have."""
     if not (isinstance(kind, type) and issubclass(kind, msgspec.Struct)):
-        return any(map(_is_changed, get_args(kind)))
+        return any(map(is_changed, get_args(kind)))
     if getattr(kind, "since", 1) > 1 or getattr(kind, "newer", {}):
         return True
-    return any(map(_is_changed, (*kind.__subclasses__(), *get_type_hints(kind).values())))
+    return any(map(is_changed, (*kind.__subclasses__(), *get_type_hints(kind).values())))
 
 
 @cache
