@@ -20,6 +20,7 @@ export interface Grant extends Held, AsyncDisposable {
    * Release it. Further calls do nothing. In an outage, this returns after 3 s, and continues in the background.
    *
    * @throws {LostError} if only the release shows that another process has ended the grant
+   * @throws {TypeError} if a grant of several units or tickets gets an argument: it has no partial release
    */
   release(): Promise<void>;
 }
@@ -165,7 +166,7 @@ export class Session implements AsyncDisposable {
     };
     using scope = new Scope(options.signal, this.signal);
     const { hold } = await this.#acquire(kind, deadlineOf(options), scope.signal);
-    return this.#expose(hold, {}, (token) => kind.release(token));
+    return this.#expose(hold, {}, (token) => kind.release(token), units);
   }
 
   /** Claim a ticket of a resource, or several. The claim is lost when an issuer withdraws its ticket, or ends. */
@@ -193,7 +194,7 @@ export class Session implements AsyncDisposable {
     using scope = new Scope(options.signal, this.signal);
     const { hold, granted } = await this.#acquire(kind, deadlineOf(options), scope.signal);
     const members = { ...ticketOf(granted), tickets: (granted.tickets ?? [granted]).map(ticketOf) };
-    return this.#expose(hold, members, (token) => kind.release(token, granted));
+    return this.#expose(hold, members, (token) => kind.release(token, granted), count);
   }
 
   /** Return the tickets that the cluster has for this session. */
@@ -298,6 +299,7 @@ export class Session implements AsyncDisposable {
     hold: Hold,
     members: Members,
     send: (token: number) => Promise<unknown>,
+    parts = 1,
   ): Grant & Members {
     let released: Promise<void> | undefined;
     const releaseOnce = async () => {
@@ -313,7 +315,12 @@ export class Session implements AsyncDisposable {
         });
       }
     };
-    const release = () => (released ? released.catch(() => {}) : (released = releaseOnce()));
+    const release = async (part?: unknown) => {
+      // With one part, an argument does no harm, and may come from the use as a callback.
+      if (part !== undefined && parts > 1)
+        throw new TypeError(`release takes no arguments; acquire the ${parts} units or tickets separately`);
+      return released ? released.catch(() => {}) : (released = releaseOnce());
+    };
     return hold.expose({ ...members, release, [Symbol.asyncDispose]: release });
   }
 

@@ -154,3 +154,16 @@ test("close ends everything that waits", async () => {
   assert.throws(() => lock.token, LostError);
   await assert.rejects(client.lock("closed"), ClosedError);
 });
+
+test("the release of a part is refused, and releases nothing", async () => {
+  await using client = new Client(patient);
+  await client.call("setSemaphore", { name: "parts", limit: 3 });
+  for (const ticket of "ab") await client.call("issueTicket", { name: "parts", ticket });
+  await using units = await client.semaphore("parts", { units: 3 });
+  await using claim = await client.claim("parts", { count: 2 });
+  for (const grant of [units, claim]) {
+    for (const part of [1, "a", { units: 1 }])
+      await assert.rejects((grant as any).release(part), /release takes no arguments/);
+    assert.ok(!grant.signal.aborted);
+  }
+});
