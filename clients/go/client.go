@@ -81,6 +81,9 @@ func (c *Client) Close() error {
 func (c *Client) acquire(ctx context.Context, w want) (*Grant, error) {
 	for isFirst := true; ; isFirst = false {
 		s, err := c.ownSession(ctx)
+		if errors.Is(err, ErrUnavailable) && ctx.Err() == nil && !w.deadline.IsZero() && w.left() > 0 {
+			continue // An outage may last longer than one call.
+		}
 		if err != nil {
 			return nil, err
 		}

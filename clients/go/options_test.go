@@ -1,7 +1,12 @@
 package coterie
 
 import (
+	"context"
+	"errors"
+	"net/http"
+	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -20,6 +25,7 @@ func TestErrorsNameTheMistake(t *testing.T) {
 		want string
 	}{
 		{errorOf(c.Lock(ctx, "a")), "http://127.0.0.1:1, http://127.0.0.1:2"},
+		{errorOf(c.Lock(ctx, "a", MaxWait(0))), "http://127.0.0.1:1, http://127.0.0.1:2"},
 		{errorOf(c.Lock(ctx, "a", labels)), "option Labels"},
 		{errorOf(c.RLock(ctx, "a", labels)), "option Labels"},
 		{errorOf(c.Acquire(ctx, "a", 1, labels)), "option Labels"},
@@ -39,5 +45,27 @@ func TestLabelsAddUp(t *testing.T) {
 	o := optionsOf([]Option{Labels(map[string]string{"os": "linux"}), Labels(map[string]string{"site": "b"})})
 	if len(o.labels) != 2 {
 		t.Errorf("got %v", o.labels)
+	}
+}
+
+func TestMaxWaitIncludesTheWaitForASession(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	var first atomic.Value
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		// A second key shows that the client continues after the timeout of a call.
+		if key := r.Header.Get("Idempotency-Key"); key != "" && !first.CompareAndSwap(nil, key) && first.Load() != key {
+			cancel()
+		}
+		w.WriteHeader(http.StatusNotFound)
+	}))
+	defer server.Close()
+	c, err := New(Config{Endpoints: []string{server.URL}, Timeout: 100 * time.Millisecond})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if _, err := c.Lock(ctx, "a", MaxWait(time.Hour)); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v", err)
 	}
 }
