@@ -131,7 +131,7 @@ func TestAKeptJobHasItsResultUnlessThatCannotBeStored(t *testing.T) {
 	for at, result := range []any{"ok", make(chan int), strings.Repeat("x", 20_000), make([]byte, 2<<20)} {
 		client, tube := setUp(t)
 		tube += fmt.Sprint(at)
-		put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: "x", Keep: time.Minute}))
+		put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: "x", Keep: new(time.Minute)}))
 		go client.NewWorker(coterie.WorkerConfig{Tubes: []string{tube}}, func(_ context.Context, job *coterie.Job) error {
 			job.Result = result
 			return nil

@@ -29,8 +29,14 @@ INITIALISMS = {"id": "ID", "ids": "IDs", "ttl": "TTL", "ttr": "TTR", "http": "HT
 SCALARS = {"string": "string", "integer": "int64", "number": "float64", "boolean": "bool"}
 # Texts with a Go type of their own, by the start of their pattern: durations, and job ids in paths.
 PATTERNS = {"^(?:[0-9]+(?:": "time.Duration", "^[1-9][0-9]": "int64"}
-# Types whose JSON differs from that of encoding/json, with the type that encodes them, and its argument.
-ENCODERS = {"time.Duration": ("duration", "(o.%s)"), "any": ("payload", "{o.%s}")}
+# Types whose JSON differs from that of encoding/json, with the type that encodes them, and the conversion.
+ENCODERS = {
+    "time.Duration": ("duration", "duration(o.%s)"),
+    "*time.Duration": ("*duration", "(*duration)(o.%s)"),
+    "any": ("payload", "payload{o.%s}"),
+}
+# Durations for which 0 differs from leaving them out. They are pointers, like such numbers.
+ZERO_IS_A_VALUE = {"keep", "jitter"}
 # The client encodes names and creates keys, so the document's descriptions would mislead.
 NOTES = {"path": "", "header": "optional; see [Request]"}
 HANDWRITTEN = {"BatchCommand"}
@@ -88,7 +94,7 @@ def struct(name: str, doc: str, fields: list[Field]) -> str:
     special = [each for each in fields if each.type in ENCODERS and each.tag != "-"]
     has_unset = any(each.name == "Unset" for each in fields)
     if special or has_unset:
-        values = "".join(", " + "".join(ENCODERS[each.type]) % each.name for each in special)
+        values = "".join(", " + ENCODERS[each.type][1] % each.name for each in special)
         encoded = [each._replace(type=ENCODERS[each.type][0]) for each in special]
         marshal = "withNulls(o.Unset, " if has_unset else "json.Marshal("
         lines += [
@@ -156,7 +162,7 @@ class Generator:
         fields = [
             Field(
                 exported(name),
-                self._type(member, is_input=is_input),
+                "*" * (name in ZERO_IS_A_VALUE) + self._type(member, is_input=is_input),
                 name if name in schema.get("required", ()) else f"{name},omitzero",
                 member.get("description") or choices_of(member)[-1].get("description", ""),
             )

@@ -1156,7 +1156,7 @@ type PutJob struct {
 	// such as a tenant or an account; the groups of a tube take turns
 	Group string `json:"group,omitzero"`
 	// how long the job stays after it is done or cancelled; default: as its tube
-	Keep time.Duration `json:"keep,omitzero"`
+	Keep *time.Duration `json:"keep,omitzero"`
 	// cancel the job that has the key; if it is reserved, it continues without the key
 	Replace bool `json:"replace,omitzero"`
 }
@@ -1166,11 +1166,11 @@ func (o PutJob) MarshalJSON() ([]byte, error) {
 	type plain PutJob
 	return json.Marshal(struct {
 		plain
-		Body  payload  `json:"body"`
-		Delay duration `json:"delay,omitzero"`
-		TTR   duration `json:"ttr,omitzero"`
-		Keep  duration `json:"keep,omitzero"`
-	}{plain(o), payload{o.Body}, duration(o.Delay), duration(o.TTR), duration(o.Keep)})
+		Body  payload   `json:"body"`
+		Delay duration  `json:"delay,omitzero"`
+		TTR   duration  `json:"ttr,omitzero"`
+		Keep  *duration `json:"keep,omitzero"`
+	}{plain(o), payload{o.Body}, duration(o.Delay), duration(o.TTR), (*duration)(o.Keep)})
 }
 
 // Request implements [Operation].
@@ -1508,7 +1508,7 @@ type SetTube struct {
 	GroupLimit *int64    `json:"group_limit,omitzero"`
 	Rate       *RateRule `json:"rate,omitzero"`
 	// how long new jobs stay after they are done or cancelled; default: 0s
-	Keep time.Duration `json:"keep,omitzero"`
+	Keep *time.Duration `json:"keep,omitzero"`
 	// settings to remove, or to give their defaults: "group_limit", "rate", "keep"
 	Unset []string `json:"-"`
 }
@@ -1518,8 +1518,8 @@ func (o SetTube) MarshalJSON() ([]byte, error) {
 	type plain SetTube
 	return withNulls(o.Unset, struct {
 		plain
-		Keep duration `json:"keep,omitzero"`
-	}{plain(o), duration(o.Keep)})
+		Keep *duration `json:"keep,omitzero"`
+	}{plain(o), (*duration)(o.Keep)})
 }
 
 // Request implements [Operation].
@@ -3846,7 +3846,7 @@ type TaskJob struct {
 	// such as a tenant or an account; the groups of a tube take turns
 	Group string `json:"group,omitzero"`
 	// how long the job stays after it is done or cancelled; default: as its tube
-	Keep       time.Duration   `json:"keep,omitzero"`
+	Keep       *time.Duration  `json:"keep,omitzero"`
 	DeadLetter *DeadLetterRule `json:"dead_letter,omitzero"`
 	// settings to remove, or to give their defaults: "priority", "ttr", "key", "group", "keep",
 	// "dead_letter"
@@ -3858,9 +3858,9 @@ func (o TaskJob) MarshalJSON() ([]byte, error) {
 	type plain TaskJob
 	return withNulls(o.Unset, struct {
 		plain
-		TTR  duration `json:"ttr,omitzero"`
-		Keep duration `json:"keep,omitzero"`
-	}{plain(o), duration(o.TTR), duration(o.Keep)})
+		TTR  duration  `json:"ttr,omitzero"`
+		Keep *duration `json:"keep,omitzero"`
+	}{plain(o), duration(o.TTR), (*duration)(o.Keep)})
 }
 
 // TaskNotFound is a schema of the API. No such task.
@@ -3913,8 +3913,8 @@ type TaskSchedule struct {
 	// "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds
 	CatchupWindow time.Duration `json:"catchup_window,omitzero"`
 	// "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds
-	Jitter time.Duration `json:"jitter,omitzero"`
-	Paused *bool         `json:"paused,omitzero"`
+	Jitter *time.Duration `json:"jitter,omitzero"`
+	Paused *bool          `json:"paused,omitzero"`
 	// settings to remove, or to give their defaults: "every", "start", "cron", "timezone", "overlap",
 	// "catchup_window", "jitter", "paused"
 	Unset []string `json:"-"`
@@ -3925,10 +3925,10 @@ func (o TaskSchedule) MarshalJSON() ([]byte, error) {
 	type plain TaskSchedule
 	return withNulls(o.Unset, struct {
 		plain
-		Every         duration `json:"every,omitzero"`
-		CatchupWindow duration `json:"catchup_window,omitzero"`
-		Jitter        duration `json:"jitter,omitzero"`
-	}{plain(o), duration(o.Every), duration(o.CatchupWindow), duration(o.Jitter)})
+		Every         duration  `json:"every,omitzero"`
+		CatchupWindow duration  `json:"catchup_window,omitzero"`
+		Jitter        *duration `json:"jitter,omitzero"`
+	}{plain(o), duration(o.Every), duration(o.CatchupWindow), (*duration)(o.Jitter)})
 }
 
 // TaskToPut is a schema of the API. A task to add or update. Without a `schedule`, it runs once.
