@@ -293,7 +293,7 @@ class Acquirable(Held):
         super().__init__(name, on_state=on_state)
         self._user: weakref.ref[Any] | None = None
         self._uses = 0
-        self._is_acquiring = self._is_in_sync_block = False
+        self._is_acquiring = self._is_in_block = False
         self._copies: list[Self] = []
 
     async def acquire(self, wait: Length | None = None, *, blocking: bool = True) -> int:
@@ -333,12 +333,19 @@ class Acquirable(Held):
     async def __aenter__(self) -> Self:
         own = (await Use.acquire(self, is_block=True)).own
         own._enter_scope()
+        own._is_in_block = True
         return own
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        own = self._last([each for each in self._all() if each._scope is not None])
+        own = self._end_block()
         own._exit_scope(error)
         await own._leave(error)
+
+    def _end_block(self) -> Self:
+        """End the caller's innermost `with` block, and return its copy."""
+        own = self._last([each for each in self._all() if each._is_in_block])
+        own._is_in_block = False
+        return own
 
     async def _leave(self, error: BaseException | None) -> None:
         if self._grant is None:
@@ -374,7 +381,7 @@ class Acquirable(Held):
             return self
         own = copy.copy(self)
         own._clear()
-        own._copies, own._is_in_sync_block = [], False
+        own._copies, own._is_in_block = [], False
         self._copies.append(own)
         return own
 
@@ -396,12 +403,7 @@ class Acquirable(Held):
 
     @property
     def _is_used(self) -> bool:
-        return (
-            self._is_acquiring
-            or self._is_in_sync_block
-            or self._grant is not None
-            or self._scope is not None
-        )
+        return self._is_acquiring or self._is_in_block or self._grant is not None
 
 
 class Attempt(Held):
@@ -537,12 +539,13 @@ class Use(Generic[A]):
     async def enter(cls, shared: A) -> Use[A]:
         """Acquire a copy of an object for a `with` block."""
         use = await cls.acquire(shared, is_block=True)
-        use.own._is_in_sync_block = True
+        use.own._is_in_block = True
         return use
 
     async def leave(self, error: BaseException | None) -> None:
         """Release the grant of a `with` block that has ended with this error, unless it was released."""
-        self.own._is_in_sync_block = False
+        self.own._is_in_block = False
+        # Before a late `undo`, another thread may have released the object and acquired it again.
         if self.own._uses == self._number:
             await self.own._leave(error)
 
@@ -554,9 +557,7 @@ class Use(Generic[A]):
 
 async def leave_own(shared: Acquirable, error: BaseException | None) -> None:
     """Do the same as `Use.leave` for the caller's innermost block."""
-    own = shared._last([each for each in shared._all() if each._is_in_sync_block])
-    own._is_in_sync_block = False
-    await own._leave(error)
+    await shared._end_block()._leave(error)
 
 
 def loss_of(held: Held) -> LockLost:
