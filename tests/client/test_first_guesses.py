@@ -81,3 +81,12 @@ async def test_a_waiter_outlasts_the_outage_that_ends_its_session(coterie: Virtu
         await other.close_session((await holder.show()).waiters[0].session)
         await holder.release()
         assert await waiting
+
+
+@pytest.mark.parametrize("ttl_s", [10, 600])
+def test_a_resumed_session_gets_the_given_ttl(coterie: VirtualCluster, ttl_s: int) -> None:
+    with coterie.client() as client:
+        old = client.open_session(ttl_ms=60_000).session
+        with client.session(ttl=ttl_s, resume=old) as session:
+            assert session.id == old
+            assert session.ttl_ms == client.keepalive(old).expires_in_ms == ttl_s * 1_000

@@ -262,7 +262,7 @@ class AsyncClient:
     def session(
         self,
         *,
-        ttl: Length = "10s",
+        ttl: Length | None = None,
         name: str | None = None,
         meta: Mapping[str, object] | None = None,
         owner: asyncio.Task[Any] | threading.Thread | Literal["process"] | None = None,
@@ -272,7 +272,8 @@ class AsyncClient:
         """Return a session, to be opened by `async with` or `open`. It is renewed automatically.
 
         Args:
-            ttl: the cluster ends the session this long after its last renewal.
+            ttl: the cluster ends the session this long after its last renewal. By default 10 s, or the
+                TTL that a resumed session has.
             name: name of the session, which other clients see; by default `program@host:pid`.
             meta: further data about the session; other clients see it.
             owner: the session is renewed until its owner ends: by default the task or thread that opens
@@ -280,7 +281,8 @@ class AsyncClient:
             on_state: called with "grace", "held" or "lost" when the state changes.
             resume: the `id` of a session of a process that has ended. The new session takes over what
                 it holds. If it has expired or has a revoked grant, a new session replaces it. The session of
-                an acquire with `ttl` still ends with its last release.
+                an acquire with `ttl` still ends with its last release. A resumed session keeps its `name`
+                and `meta`.
 
         Examples:
             >>> async with client.session(ttl="30s", name="importer") as session:

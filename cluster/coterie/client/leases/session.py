@@ -24,6 +24,7 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.channel import Push
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.process_name import process_name
+from coterie.client.rpc.requests import new_key
 from coterie.client.rpc.responses import RevokedGrant, SessionHold, SessionOpened, SessionView
 from coterie.errors import (
     ClientClosed,
@@ -87,7 +88,7 @@ class SessionLease:
         connection: Connection,
         keepalives: KeepaliveBatcher,
         *,
-        ttl: Length = "10s",
+        ttl: Length | None = None,
         name: str | None = None,
         meta: Mapping[str, object] | None = None,
         owner: asyncio.Task[Any] | threading.Thread | Literal["process"] | None = None,
@@ -96,7 +97,8 @@ class SessionLease:
     ):
         self.connection = connection
         self._keepalives = keepalives
-        self.ttl_ms: int = ms_of(ttl, "ttl")
+        self.ttl_ms: int = ms_of("10s" if ttl is None else ttl, "ttl")
+        self._has_ttl = ttl is not None
         self._name = name
         self._meta = meta
         if isinstance(owner, str) and owner != "process":
@@ -192,6 +194,10 @@ class SessionLease:
         if self._resume is not None:
             with contextlib.suppress(SessionExpired, SessionNotFound, Revoked):
                 try:
+                    if self._has_ttl:
+                        change = operations.renew_session(self._resume, ttl_ms=self.ttl_ms)
+                        # With a key, a late copy cannot undo a later change.
+                        await self.connection.call(msgspec.structs.replace(change, key=new_key()))
                     renewed = await renew_session(self.connection, self._resume)
                 except Revoked:
                     # Otherwise the new session would wait for the grants of the old one.
