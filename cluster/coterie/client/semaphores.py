@@ -72,18 +72,17 @@ class AsyncUnits(HeldBySession):
         """
         await self._own()._release_units(units)
 
-    async def _acquire(self, wait: Length | None) -> int:
-        if self._limit is not None:
-            await self._ensure_limit()
-        return await super()._acquire(wait)
-
-    async def _ensure_limit(self) -> None:
+    async def _prepare(self, until_ms: int) -> None:
         """Create the semaphore. Never change its limit: programs that disagree would undo each other."""
+        if self._limit is None:
+            return
+        send, timeout_until = self._connection.send, self._connection.timeout_until
         try:
-            limit = (await self._connection.send(operations.get_semaphore(self.name))).limit
+            read = operations.get_semaphore(self.name)
+            limit = (await send(read, timeout_ms=timeout_until(until_ms))).limit
         except SemaphoreNotFound:
             create = operations.set_semaphore(self.name, limit=self._limit, only_new=True)
-            limit = (await self._connection.send(create)).limit
+            limit = (await send(create, timeout_ms=timeout_until(until_ms))).limit
         if limit != self._limit:
             raise ValueError(
                 f'limit: {self._limit!r}, but semaphore "{self.name}" has the limit {limit}; omit the '

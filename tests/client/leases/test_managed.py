@@ -9,11 +9,13 @@ from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from aiohttp import web
 
 from coterie import AsyncClient, Client, LockHeld, LockLost
-from coterie.errors import ClientClosed
+from coterie.errors import ClientClosed, NoLeader
 from coterie.testing.served_node import ServedNode
 from tests.cli.running import clean_environ
+from tests.client.proxied_node import ProxiedNode, problem
 from tests.polling import until
 
 
@@ -145,3 +147,26 @@ async def test_a_lock_whose_object_was_dropped_excludes_other_callers(client: As
     gc.collect()
     with pytest.raises(LockHeld):
         await client.lock("orders", wait=0).acquire()
+
+
+@pytest.mark.parametrize("failing", ["/v1/sessions", "/v1/semaphores/gpus"])
+@pytest.mark.parametrize("wait_s", [30, 90])
+async def test_the_requests_before_an_acquire_have_its_wait(failing: str, wait_s: int) -> None:
+    """The outage lasts 60 s, and a call has 10 s."""
+    now_ms = 0
+
+    async def gate(path: str) -> web.Response | None:
+        nonlocal now_ms
+        if path != failing or now_ms >= 60_000:
+            return None
+        now_ms += 20_000
+        return problem("no_leader")
+
+    async with ProxiedNode() as node, AsyncClient(node.endpoint, clock=lambda: now_ms) as client:
+        node.gate = gate
+        gpus = client.semaphore("gpus", limit=3, ttl="1h", wait=wait_s)
+        if wait_s > 60:
+            assert await gpus.acquire()
+        else:
+            with pytest.raises(NoLeader):
+                await gpus.acquire()

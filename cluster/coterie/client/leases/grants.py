@@ -16,6 +16,7 @@ from coterie.client.leases.local_locks import LocalHold
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
+from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.requests import ApiRequest, Request, text_of
 from coterie.client.rpc.responses import RevokedGrant, SessionHold
 from coterie.errors import (
@@ -35,9 +36,7 @@ NOT_HELD = SESSION_ENDED | {"not_holder", "stale_token", "ticket_not_found"}
 # How long a release may delay the caller; it continues in the background.
 RELEASE_TIMEOUT_MS = 3_000
 RETRY_PAUSE_MS = 100
-
-# Pause between attempts of a waiter to replace its lost session.
-REOPEN_PAUSE_S = 0.1
+RETRY_PAUSE_MS_MAX = 1_000
 
 
 class HeldBySession(Acquirable):
@@ -93,6 +92,9 @@ class HeldBySession(Acquirable):
 
     # What subclasses define.
 
+    async def _prepare(self, until_ms: int) -> None:
+        """Send the requests that must precede an acquire with this deadline."""
+
     def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
         """Return a function that makes the request, given `wait_ms`."""
         raise NotImplementedError
@@ -140,15 +142,16 @@ class HeldBySession(Acquirable):
         until_ms = clock() + (self._wait_ms if wait is None else wait_ms_of(wait))
         if self._managed is None:
             return await self._acquire_until(until_ms)
-        is_first = True
+        is_first, backoff = True, Backoff(RETRY_PAUSE_MS, RETRY_PAUSE_MS_MAX)
         while True:
             try:
                 session = await self._managed.current()
             except CoterieError as error:
-                # The outage that has ended the session may last longer than one request.
-                if is_first or not error.retryable or clock() >= until_ms:
+                # An outage may last longer than one call.
+                repeats = self._connection.needs_more_time(error) if is_first else error.retryable
+                if not repeats or clock() >= until_ms:
                     raise
-                await asyncio.sleep(REOPEN_PAUSE_S)
+                await asyncio.sleep(backoff.next_ms() / 1_000)
                 continue
             if session is not self._session:
                 self._session.held.discard(self)
@@ -168,6 +171,7 @@ class HeldBySession(Acquirable):
             await asyncio.sleep(0)
             renewer.ensure_held()
         with CancelScope(renewer) as scope:
+            await self._prepare(until_ms)
             grant = None
             while grant is None:
                 local_locks = await self._acquire_locally(until_ms)

@@ -130,6 +130,15 @@ class Connection:
 
     # Requests.
 
+    def timeout_until(self, until_ms: int) -> int:
+        """Return the time limit of a call that is part of a wait with this deadline."""
+        return max(self._timeout_ms, until_ms - self.clock())
+
+    def needs_more_time(self, error: CoterieError) -> bool:
+        """Return whether a call with this error would have continued with a longer time limit."""
+        is_unlimited = self._policy.attempts_max >= Policy().attempts_max
+        return is_unlimited and error.retryable and not isinstance(error, Refused | WrongCluster)
+
     async def send(self, request: ApiRequest[R], *, timeout_ms: int | None = None) -> R:
         """Send the request of an operation, with a wait of any length, and return its decoded response."""
         call = self.long_poll if request.wait_ms else self.call
