@@ -553,3 +553,22 @@ class TestEnd:
 
 def _ignore(job: AsyncJob) -> None:
     """Do nothing."""
+
+
+def test_advance_ends_a_wait_behind_another_thread(coterie: VirtualCluster) -> None:
+    with ThreadPoolExecutor() as threads, coterie.client() as client, client.lock("a"):
+        short, long = (threads.submit(client.lock("a").acquire, wait) for wait in ("5m", "10m"))
+        coterie.until_waiting(2)
+        coterie.advance("5m")
+        assert isinstance(short.exception(WITHIN_S), LockHeld)
+        assert coterie.waiting == 1
+        coterie.advance("5m")
+        assert isinstance(long.exception(WITHIN_S), LockHeld)
+
+
+async def test_a_wait_behind_another_task_is_skipped(coterie: VirtualCluster) -> None:
+    async with coterie.async_client() as client, client.lock("a"):
+        waiting = asyncio.create_task(client.lock("a").acquire("5m"))
+        with coterie.skip_waits(), pytest.raises(LockHeld):
+            await asyncio.wait_for(waiting, WITHIN_S)
+        assert coterie.wall == BEGIN + timedelta(minutes=5)

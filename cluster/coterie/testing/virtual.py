@@ -31,6 +31,7 @@ from coterie.api.schema.base import Command
 from coterie.api.schema.durations import Length, ms_of
 from coterie.api.sessions import KeepAlive, SessionRenewed
 from coterie.client.leases.lease import Renewal
+from coterie.client.leases.local_locks import LocalLock
 from coterie.client.leases.renewer import LeaseRenewer, renewers_of
 from coterie.client.leases.session import SessionLease
 from coterie.client.rpc.retry import Policy
@@ -53,6 +54,8 @@ BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 
 BLOCKED_S_MAX = 10.0
 CHECK_MS = 5_000
+# Waits between the users of one session send no request, so they are found by polling.
+POLL_S = 0.005
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)
 
@@ -237,7 +240,7 @@ class VirtualCluster(Closing):
             self._call(self._skip, -1)
 
     def until_waiting(self, count: int = 1, *, within_s: float = 10.0) -> None:
-        """Wait until `count` requests wait in queues of the cluster.
+        """Wait until `count` requests wait; see `waiting`.
 
         Args:
             within_s: time limit in real time.
@@ -278,8 +281,8 @@ class VirtualCluster(Closing):
 
     @property
     def waiting(self) -> int:
-        """Number of requests that wait in queues of the cluster."""
-        return self._node.parked
+        """Number of requests that wait in queues of the cluster, or for a lock of their own session."""
+        return self._node.parked + len(self._local_deadlines())
 
     # Failures.
 
@@ -435,6 +438,8 @@ class VirtualCluster(Closing):
         while self._now_ms < until_ms:
             if changed := self._step(until_ms):
                 return changed
+        for renewer, lock in self._local_locks():
+            renewer.loop.call_soon_threadsafe(lock.wake_due, renewer.clock())
         due = [
             renewer
             for renewer in self._renewers()[0]
@@ -527,21 +532,42 @@ class VirtualCluster(Closing):
                 checking = _check_all(sessions)
                 asyncio.run_coroutine_threadsafe(checking, loop).result(BLOCKED_S_MAX)
 
+    def _local_locks(self) -> list[tuple[LeaseRenewer, LocalLock]]:
+        """Return the locks that have waiters within a session, each with the renewer of the session."""
+        return [
+            (session.renewer, lock)
+            for link in self._all_links()
+            for session in link.sessions()
+            for lock in tuple(session.local_locks.values())
+            if lock.queue and session.renewer.loop.is_running()
+        ]
+
+    def _local_deadlines(self) -> list[int]:
+        return [
+            at for _, lock in self._local_locks() for at in lock.deadlines() if at > self._now_ms
+        ]
+
     # Skipping waits.
 
     def _skip(self, more: int) -> None:
         self._skips += more
-        self._skip_soon()
+        self._poll_waits()
+
+    def _poll_waits(self) -> None:
+        if self._skips:
+            self._skip_soon()
+            asyncio.get_running_loop().call_later(POLL_S, self._poll_waits)
 
     def _skip_soon(self) -> None:
-        if self._skips and self._node.parked and not self._skip_is_due:
+        if self._skips and self.waiting and not self._skip_is_due:
             self._skip_is_due = True
             asyncio.get_running_loop().call_soon(self._skip_once)
 
     def _skip_once(self) -> None:
         self._skip_is_due = False
-        due_ms = self._node.next_due_ms()
-        if not self._skips or not self._node.parked or due_ms is None:
+        moments = (self._node.next_due_ms(), *self._local_deadlines())
+        due_ms = min((at for at in moments if at is not None), default=None)
+        if not self._skips or not self.waiting or due_ms is None:
             return
         for renewer in self._pass(max(due_ms, self._now_ms)):
             renewer.loop.call_soon_threadsafe(self._check, (renewer,))
@@ -575,19 +601,14 @@ class VirtualCluster(Closing):
             await self._gateway.stop(grace_s=0.0)
 
     async def _until_waiting(self, count: int, within_s: float) -> None:
-        moved = asyncio.Event()
-        forget = self._node.on_applied(moved.set)
         try:
             async with asyncio.timeout(within_s):
-                while self._node.parked < count:
-                    moved.clear()
-                    await moved.wait()
+                while self.waiting < count:  # noqa: ASYNC110 - see POLL_S
+                    await asyncio.sleep(POLL_S)
         except TimeoutError:
-            found = self._node.parked
+            found = self.waiting
             message = f"{found} requests wait in queues instead of {count}, after {within_s:g} s"
             raise TimeoutError(message) from None
-        finally:
-            forget()
 
     # Connections.
 

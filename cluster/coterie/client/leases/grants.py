@@ -217,7 +217,7 @@ class HeldBySession(Acquirable):
             for name in self._exclusive_names():
                 lock = LocalHold(session.local_locks, name, subject, is_reader=self._is_reader)
                 acquired.append(lock)
-                if not await lock.acquire(until_ms - self._connection.clock(), self._may_join):
+                if not await lock.acquire(until_ms, self._connection.clock, self._may_join):
                     raise await self._local_refusal()
         except BaseException:
             _release_locally(acquired)

@@ -50,6 +50,7 @@ class _Entry:
 
     user: weakref.ref[Any] | None
     is_reader: bool
+    until_ms: int = 0
     offered: Grant | None = None
     woken: asyncio.Future[None] | None = None
     context: object = field(default_factory=lambda: _CONTEXT.get()[0])
@@ -79,6 +80,21 @@ class LocalLock:
     def first_readers(self) -> Iterator[_Entry]:
         """Iterate over the waiters that are ahead of all writers."""
         return takewhile(lambda entry: entry.is_reader, self.queue)
+
+    def deadlines(self) -> list[int]:
+        """Return the deadlines of the waiters that need a holder to release. Any thread may call this."""
+        holders = [each for each in tuple(self.holders) if each.user is not None]
+        return [
+            entry.until_ms
+            for entry in tuple(self.queue)
+            if any(not (entry.is_reader and holder.is_reader) for holder in holders)
+        ]
+
+    def wake_due(self, now_ms: int) -> None:
+        """Wake the waiters whose deadlines have passed, after a test has advanced the clock."""
+        for entry in self.queue:
+            if entry.until_ms <= now_ms:
+                entry.wake()
 
     def admit(self) -> None:
         """Admit the first waiter if there is no holder."""
@@ -115,16 +131,18 @@ class LocalHold:
         lock.queue.append(self._entry)
         lock.admit()
 
-    async def acquire(self, timeout_ms: int, may_join: Callable[[Grant], Awaitable[bool]]) -> bool:
-        """Wait until it is admitted; return False if that takes too long.
+    async def acquire(
+        self, until_ms: int, clock: Callable[[], int], may_join: Callable[[Grant], Awaitable[bool]]
+    ) -> bool:
+        """Wait until it is admitted; return False if `clock` reaches `until_ms` first.
 
         Args:
             may_join: returns whether the cluster would admit another reader beside this grant.
         """
         lock, entry, loop = self._lock, self._entry, asyncio.get_running_loop()
-        until = loop.time() + timeout_ms / 1_000
+        entry.until_ms, earliest_end = until_ms, loop.time()
         if entry.is_reader and lock.shared is None and all(one.is_reader for one in lock.holders):
-            until = max(until, loop.time() + READER_CHECK_S)
+            earliest_end += READER_CHECK_S
         while entry not in lock.holders:
             entry.woken = loop.create_future()
             if (grant := lock.shared) is not None and entry in lock.first_readers():
@@ -135,7 +153,7 @@ class LocalHold:
                     lock.holders.add(entry)
                     self.joined = grant
                     break
-            left_s = until - loop.time()
+            left_s = max((until_ms - clock()) / 1_000, earliest_end - loop.time())
             if left_s <= 0 and not entry.woken.done():
                 return False
             with contextlib.suppress(TimeoutError):
