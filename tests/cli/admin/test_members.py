@@ -70,11 +70,11 @@ async def test_a_node_is_added() -> None:
         code, out, err = await run(server, "add", "n4", "n4:7201")
         assert (code, out) == (0, "n4 is a voter\n")
         start, how, log, refusal = err.splitlines()
-        assert start.startswith("n4 does not respond at n4:7201, or is refused")
+        assert start.startswith("waiting for n4 to connect at n4:7201")
         assert "access and TLS" in start
-        assert how.endswith("--http n4:7101 --listen n4:7201 --peers n1=n1:7201")
+        assert how.endswith("--http n4:PORT --listen n4:7201 --peers n1=n1:7201")
         assert (log, refusal) == (
-            "n4 receives the log: 60 %",
+            "n4 is receiving the log: 60 %",
             "n4 cannot become a voter: remove n3 first",
         )
 
@@ -84,7 +84,7 @@ async def test_the_command_does_not_wait_forever() -> None:
     async with ProxiedNode() as server:
         shows(server, with_n2("joining"))
         code, _, err = await run(server, "replace", "n2", "--wait", "10ms")
-        assert (code, "n2 is not a voter or learner yet" in err) == (1, True)
+        assert (code, "n2 is not a voter yet" in err) == (1, True)
 
 
 async def test_the_leader_decides_whether_a_replacement_has_begun() -> None:
@@ -129,7 +129,7 @@ async def test_a_learner_must_have_the_log() -> None:
     async with ProxiedNode() as server:
         shows(server, view(nodes=[member("n1"), member("n2", member="learner", applied=1)]))
         code, _, err = await run(server, "add", "n2", "n2:7201", "--learner", "--wait", "10ms")
-        assert (code, "n2 receives the log: 20 %" in err) == (1, True)
+        assert (code, "n2 is receiving the log: 20 %" in err) == (1, True)
 
 
 async def test_the_wait_ends_if_another_command_changes_the_role() -> None:
@@ -175,3 +175,17 @@ async def test_other_changes() -> None:
         assert (code, "has its data" in err) == (1, True)
         expected = ["DELETE /v1/cluster/members/n2", "POST /v1/cluster/members/n2/demote"]
         assert paths(server) == [*expected, "DELETE /v1/cluster/members/n1"]
+
+
+async def test_a_replacement_reports_its_steps() -> None:
+    """The node has its settings, so no command line is suggested."""
+    away = view(nodes=[member("n1"), member("n2", member="joining", connected=False)])
+    async with ProxiedNode() as server:
+        shows(server, with_n2("lost"), away, with_n2("joining"), with_n2("voter"))
+        assert (await run(server, "replace", "n2"))[2].splitlines() == [
+            (
+                "waiting for n2 to connect at n2:7201. If it is stopped, start it with its usual settings "
+                "and an empty data folder. If it runs but does not connect, see its log."
+            ),
+            "n2 has the log; waiting for its promotion to voter",
+        ]

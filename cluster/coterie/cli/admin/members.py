@@ -241,6 +241,7 @@ class _Members:
         """
         deadline_s, shown, polls = time.monotonic() + wait_ms / 1_000, "", 0
         while True:
+            node = None
             if (state := self.current()) is None:
                 progress = "the change is committed; waiting for an endpoint that has received it"
             elif (node := _node(state, name)) is None:
@@ -256,17 +257,20 @@ class _Members:
             elif node.why_not_promoted and state.ready:
                 progress = f"{name} cannot become a voter: {node.why_not_promoted}"
                 if progress == shown and polls >= REFUSED_POLLS_MAX:
-                    exit_with(exits.REFUSED, f"{name} is then promoted without this command")
+                    exit_with(
+                        exits.REFUSED, f"{name} becomes a voter automatically once this is fixed"
+                    )
             else:
-                progress = _progress(state, node)
+                progress = _progress(state, node, is_new=not replace_lost)
             if progress != shown:
                 echo_err(progress)
                 shown, polls = progress, 0
             polls += 1
             if time.monotonic() >= deadline_s:
+                goal = "a voter" if node is not None and node.member == "joining" else "ready"
                 exit_with(
                     exits.DONE if wait_ms == 0 else exits.REFUSED,
-                    f"{name} is not a {' or '.join(wanted)} yet; this continues without this command, "
+                    f"{name} is not {goal} yet; this continues without this command, "
                     "unless coterie status reports the node as lost",
                 )
             time.sleep(POLL_S)
@@ -280,21 +284,29 @@ def _responds(node: NodeView) -> bool:
     return node.connected and node.state != "unreachable"
 
 
-def _progress(state: ClusterView, node: NodeView) -> str:
+def _progress(state: ClusterView, node: NodeView, *, is_new: bool) -> str:
     if not state.ready:
         return f"the progress is unknown, because {state.node} is not ready: {state.why_not_ready}"
     if node.member == "lost":
         return f"{node.id} has lost its data; run coterie members replace {node.id}"
     if not _responds(node):
+        waiting = f"waiting for {node.id} to connect at {node.address}"
+        if not is_new:
+            return (
+                f"{waiting}. If it is stopped, start it with its usual settings and an empty data "
+                "folder. If it runs but does not connect, see its log."
+            )
         peers = ",".join(f"{one.id}={one.address}" for one in state.nodes if one.id != node.id)
         host = (node.address or "").rpartition(":")[0]
         return (
-            f"{node.id} does not respond at {node.address}, or is refused. If it runs, its log and its "
+            f"{waiting}. If it runs but does not connect, its log and its "
             "/readyz show why. Otherwise, start it there with an empty data folder, the secret of the "
             "cluster, and the other nodes' settings for access and TLS:\n  coterie serve "
             f"--cluster {state.cluster} --node {node.id} --data DIR --secret-file FILE "
-            f"--http {host}:7101 --listen {node.address} --peers {peers}"
+            f"--http {host}:PORT --listen {node.address} --peers {peers}"
         )
+    if node.member == "joining" and node.applied >= state.commit:
+        return f"{node.id} has the log; waiting for its promotion to voter"
     # In steps of ten percent.
     done = 10 * (10 * (node.applied or 0) // max(state.commit, 1))
-    return f"{node.id} receives the log: {min(done, 100)} %"
+    return f"{node.id} is receiving the log: {min(done, 100)} %"
