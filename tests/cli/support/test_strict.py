@@ -66,3 +66,8 @@ def test_a_mistake_is_refused(shell: Shell, line: str, why: str) -> None:
 def test_a_verb_is_not_taken_for_a_resource(shell: Shell, command: str) -> None:
     shell.line("coterie resources issue gpus a --permanent")
     assert shell.line(f"coterie {command} show gpus -o name").out == "gpus\n"
+
+
+def test_provide_explains_that_a_name_was_taken_for_a_verb(shell: Shell) -> None:
+    ran = shell.run("provide", "list", "t2")
+    assert (ran.code, ran.err.count('a resource named "list", add "--"')) == (2, 1), ran.err
