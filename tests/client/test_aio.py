@@ -168,6 +168,12 @@ async def test_without_a_cluster_the_error_names_all_endpoints_and_what_to_do() 
             await client.lock("a").acquire()
 
 
+async def test_wrong_endpoints_are_reported_before_the_end_of_the_wait() -> None:
+    async with AsyncClient("127.0.0.1:1", timeout_ms=100) as client:
+        with pytest.raises((Definite, Indefinite)):
+            await client.lock("a").acquire("1h")
+
+
 async def test_the_error_is_definite_if_no_node_can_be_reached() -> None:
     """Nothing was sent."""
     async with AsyncClient(

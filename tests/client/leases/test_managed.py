@@ -163,6 +163,7 @@ async def test_the_requests_before_an_acquire_have_its_wait(failing: str, wait_s
         return problem("no_leader")
 
     async with ProxiedNode() as node, AsyncClient(node.endpoint, clock=lambda: now_ms) as client:
+        await client.open_session(ttl_ms=60_000)
         node.gate = gate
         gpus = client.semaphore("gpus", limit=3, ttl="1h", wait=wait_s)
         if wait_s > 60:

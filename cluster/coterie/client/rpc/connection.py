@@ -135,7 +135,10 @@ class Connection:
         return max(self._timeout_ms, until_ms - self.clock())
 
     def needs_more_time(self, error: CoterieError) -> bool:
-        """Return whether a call with this error would have continued with a longer time limit."""
+        """Return whether a call with this error should be repeated until the end of a wait."""
+        if self._endpoints.cluster.id is None:
+            # No node has ever responded, so a wrong address is more likely than an outage.
+            return False
         is_unlimited = self._policy.attempts_max >= Policy().attempts_max
         return is_unlimited and error.retryable and not isinstance(error, Refused | WrongCluster)
 
