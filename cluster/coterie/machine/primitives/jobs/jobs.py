@@ -564,7 +564,7 @@ class Jobs(WallTimePrimitive):
     def _growth(self, commands: Sequence[PutJob], _: str) -> int:
         tubes = self.store.tubes
         total = len(commands) * OBJECT_BYTES["jobs"] + sum(map(content_bytes, commands))
-        for name in {one.tube for one in commands if one.group is not None}:
+        for name in dict.fromkeys(one.tube for one in commands if one.group is not None):
             if name not in tubes or tubes[name].groups is None:
                 total += GROUPS_BYTES
         return total + new_bytes("tubes", (one.tube for one in commands), tubes)
