@@ -121,6 +121,10 @@ class AsyncUnits(HeldBySession):
             await self._send_release(grant)
         return None
 
+    @property
+    def _is_interchangeable(self) -> bool:
+        return True
+
     def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
         return partial(
             operations.acquire_semaphore,

@@ -12,7 +12,8 @@ client uses `HeldObjects` and the functions of this module.
             await print(page)
 
 The first caller uses the object itself. While it does, other callers get copies, which wait in the
-cluster's queue independently. `token` and `state` are those of the caller.
+cluster's queue independently. A block always ends its own copy (`blocks.py`). `token`, `state` and `release`
+use the copy of the caller, or the only one that has a grant.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from typing import Any, ClassVar, Generic, Literal, Self, TypeAlias, TypeVar
 import msgspec
 
 from coterie.api.schema.durations import Length
+from coterie.client.leases.blocks import leaving, set_exit_arguments, starting_block
 from coterie.client.leases.lease import Lease, LeaseState
 from coterie.client.leases.renewer import (
     CancelScope,
@@ -296,6 +298,10 @@ class Acquirable(Held):
         self._is_acquiring = self._is_in_block = False
         self._copies: list[Self] = []
 
+    def __repr__(self) -> str:
+        states = ", ".join(each._state for each in self._all() if each._grant is not None)
+        return f"<{type(self).__name__} {self.name!r}: {states or 'free'}>"
+
     async def acquire(self, wait: Length | None = None, *, blocking: bool = True) -> int:
         """Acquire it, waiting at most `wait`, and return the fencing token.
 
@@ -331,21 +337,30 @@ class Acquirable(Held):
         await self._own()._release()
 
     async def __aenter__(self) -> Self:
+        block = starting_block(self)
         own = (await Use.acquire(self, is_block=True)).own
         own._enter_scope()
         own._is_in_block = True
+        set_exit_arguments(block, own=own)
         return own
 
-    async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        own = self._end_block()
+    @leaving
+    async def __aexit__(
+        self,
+        kind: object,
+        error: BaseException | None,
+        traceback: object,
+        *,
+        own: Self | None = None,
+    ) -> None:
+        own = own or self._own_block()
+        own._is_in_block = False
         own._exit_scope(error)
         await own._leave(error)
 
-    def _end_block(self) -> Self:
-        """End the caller's innermost `with` block, and return its copy."""
-        own = self._last([each for each in self._all() if each._is_in_block])
-        own._is_in_block = False
-        return own
+    def _own_block(self) -> Self:
+        """Return the copy of the caller's block, for a program that calls the exit method itself."""
+        return self._choose([each for each in self._all() if each._is_in_block])
 
     async def _leave(self, error: BaseException | None) -> None:
         if self._grant is None:
@@ -388,22 +403,48 @@ class Acquirable(Held):
     def _own(self) -> Self:
         if not self._copies:
             return self
-        # Without a grant, the last copy knows why it was lost.
-        return self._last([each for each in self._all() if each._grant is not None] or self._copies)
+        if granted := [each for each in self._all() if each._grant is not None]:
+            return self._choose(granted)
+        # The last copy knows why it was lost.
+        return (_of_caller(self._copies) or self._copies)[-1]
 
     def _all(self) -> list[Self]:
         return [self, *self._copies]
 
-    def _last(self, found: list[Self]) -> Self:
-        """Return the caller's newest object; if the caller has none, the newest one."""
-        if len(found) > 1:
-            user = caller()
-            found = [each for each in found if each._user and each._user() is user] or found
-        return found[-1] if found else self
+    def _choose(self, found: list[Self]) -> Self:
+        """Return the copy that the caller means.
+
+        Raises:
+            RuntimeError: it can mean several, and the wrong choice would take one from its user.
+        """
+        if len(found) < 2:
+            return found[0] if found else self
+        if own := _of_caller(found):
+            # It may have acquired again after a loss.
+            found = [each for each in own[:-1] if each._state != "lost"] + own[-1:]
+        elif self._is_interchangeable:
+            found = [each for each in found if not each._is_in_block] or found
+        if len(found) > 1 and not self._is_interchangeable:
+            raise RuntimeError(
+                f'this object for {self.kind} "{self.name}" has {len(found)} grants, and cannot '
+                "tell which one you mean; use the object after `as`, or one object for each grant"
+            )
+        return found[-1]
+
+    @property
+    def _is_interchangeable(self) -> bool:
+        """Whether only the number of its grants matters, as with a semaphore."""
+        return False
 
     @property
     def _is_used(self) -> bool:
         return self._is_acquiring or self._is_in_block or self._grant is not None
+
+
+def _of_caller(copies: list[A]) -> list[A]:
+    """Return the copies that the current task or thread has acquired."""
+    user = caller()
+    return [each for each in copies if each._user and each._user() is user]
 
 
 class Attempt(Held):
@@ -556,8 +597,10 @@ class Use(Generic[A]):
 
 
 async def leave_own(shared: Acquirable, error: BaseException | None) -> None:
-    """Do the same as `Use.leave` for the caller's innermost block."""
-    await shared._end_block()._leave(error)
+    """Do the same as `Use.leave` for the caller's block."""
+    own = shared._own_block()
+    own._is_in_block = False
+    await own._leave(error)
 
 
 def loss_of(held: Held) -> LockLost:

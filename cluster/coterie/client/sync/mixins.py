@@ -18,17 +18,17 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, overload
 from coterie.api.schema.durations import Length
 from coterie.client.aio import AsyncClient, connection_of
 from coterie.client.jobs import AsyncJob
+from coterie.client.leases.blocks import (
+    Block,
+    as_statement,
+    leaving,
+    set_exit_arguments,
+    starting_block,
+)
 from coterie.client.leases.held import NOT_FREE, Acquirable, Use, leave_own, loss_of, wait_of
 from coterie.client.leases.local_locks import identify_context
 from coterie.client.session import AsyncSession
-from coterie.client.sync.portal import (
-    Closing,
-    Portal,
-    Statement,
-    leaving,
-    set_exit_arguments,
-    statement_of,
-)
+from coterie.client.sync.portal import Closing, Portal
 from coterie.client.workers.runner import AsyncRunner
 from coterie.client.workers.service import (
     Handler,
@@ -105,7 +105,7 @@ class SessionMixin(Handle):
     _inner: AsyncSession
 
     def __enter__(self) -> Self:
-        return self._open(statement_of(self))
+        return self._open(as_statement(starting_block(self)))
 
     @leaving
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -129,7 +129,7 @@ class SessionMixin(Handle):
         """
         return self._open(None)
 
-    def _open(self, statement: Statement | None) -> Self:
+    def _open(self, statement: Block | None) -> Self:
         self._portal.run(
             self._inner.open(owner=threading.current_thread()),
             undo=AsyncSession.close,
@@ -156,11 +156,10 @@ class AcquirableMixin(Handle):
     _inner: Acquirable
 
     def __enter__(self) -> Self:
-        statement = statement_of(self)
+        block = starting_block(self)
         identify_context()
-        use = self._portal.run(Use.enter(self._inner), undo=Use.undo, statement=statement)
-        if statement is not None:
-            set_exit_arguments(statement, use=use)
+        use = self._portal.run(Use.enter(self._inner), undo=Use.undo, statement=as_statement(block))
+        set_exit_arguments(block, use=use)
         return type(self)(self._portal, use.own)
 
     @leaving
@@ -180,7 +179,7 @@ class AcquirableMixin(Handle):
             if not self._portal.is_closed:
                 raise
             # Another thread has closed the client, and with it the session.
-            _raise_loss(loss_of(self._inner), error)
+            _raise_loss(loss_of(self._inner if use is None else use.own), error)
 
     def acquire(self, wait: Length | None = None, *, blocking: bool = True) -> int:
         """Acquire it, waiting at most `wait`, and return the fencing token.
@@ -215,7 +214,7 @@ class JobMixin(Handle):
 
     def __enter__(self) -> Self:
         self._inner.ensure_held()
-        self._keep(threading.current_thread(), statement_of(self))
+        self._keep(threading.current_thread(), as_statement(starting_block(self)))
         return self
 
     @leaving
@@ -246,7 +245,7 @@ class JobMixin(Handle):
         """
         self._keep(owner, None)
 
-    def _keep(self, owner: threading.Thread | None, statement: Statement | None) -> None:
+    def _keep(self, owner: threading.Thread | None, statement: Block | None) -> None:
         async def keep() -> int:
             self._inner.keep(owner)
             return self._inner.token

@@ -25,8 +25,9 @@ from collections import deque
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Generic, Self, TypeAlias, TypeVar, cast
+from typing import Any, Generic, Self, TypeAlias, TypeVar
 
+from coterie.client.leases.blocks import Block
 from coterie.client.leases.renewer import CALLER, caller
 from coterie.client.rpc.clock import now_ms
 
@@ -34,8 +35,6 @@ T = TypeVar("T")
 
 AtEnd: TypeAlias = Callable[[], Coroutine[Any, Any, object]]
 Undo: TypeAlias = Callable[[T], Coroutine[Any, Any, object]]
-Statement: TypeAlias = weakref.ref[Any]
-"""A reference to a `with` statement that is dead when the statement has ended."""
 
 # How long the program waits at its end for portals that were not closed.
 EXIT_S = 1.0
@@ -50,40 +49,6 @@ UNDO_S = 1.0
 
 # Event loops of the parent process of a fork. Collecting them would close shared descriptors.
 _PARENTS: list[object] = []
-# The `__exit__` that each thread has looked up last, while it enters a `with` statement.
-_ENTERING = threading.local()
-
-
-class leaving:  # noqa: N801 - a decorator
-    """Decorator for an `__exit__` that has to take effect even if it does not run.
-
-    An exception may interrupt the thread before the first instruction of `__enter__` or `__exit__`, where no
-    `try` can catch it. But a `with` statement refers to its `__exit__` until it has ended. Each statement
-    therefore gets its own `__exit__` object. When that object is gone, `Portal.run` releases what the
-    `__enter__` of the statement has acquired.
-    """
-
-    def __init__(self, leave: Callable[..., None]):
-        self._leave = leave
-
-    def __get__(self, entered: object | None, kind: type | None = None) -> Callable[..., None]:
-        if entered is None:
-            return self._leave
-        leave = partial(self._leave, entered)
-        _ENTERING.statement = weakref.ref(leave)
-        return leave
-
-
-def statement_of(entered: object) -> Statement | None:
-    """Return the `with` statement that is entering this object, or None."""
-    statement: Statement | None = getattr(_ENTERING, "statement", None)
-    leave = None if statement is None else statement()
-    return statement if leave is not None and leave.args[0] is entered else None
-
-
-def set_exit_arguments(statement: Statement, **known: object) -> None:
-    """Add arguments for the `__exit__` of a statement."""
-    cast(Any, statement()).keywords.update(known)
 
 
 class _Call(Generic[T]):
@@ -104,7 +69,7 @@ class _Call(Generic[T]):
         self,
         coroutine: Coroutine[Any, Any, T],
         undo: Undo[T] | None,
-        statement: Statement | None,
+        statement: Block | None,
     ):
         self._coroutine = coroutine
         self._undo = undo
@@ -420,7 +385,7 @@ class Portal:
         coroutine: Coroutine[Any, Any, T],
         *,
         undo: Undo[T] | None = None,
-        statement: Statement | None = None,
+        statement: Block | None = None,
     ) -> T:
         """Run a coroutine in the loop, and return its result.
 
@@ -428,7 +393,7 @@ class Portal:
 
         Args:
             undo: releases the result if it does not reach the caller.
-            statement: the `with` statement that is being entered, from `statement_of`. `undo` is also called
+            statement: the `with` statement that is being entered, from `as_statement`. `undo` is also called
                 when the statement has ended, so the result may have been released before.
 
         Raises:
