@@ -98,6 +98,25 @@ def test_a_principal_gets_its_share_however_fast_it_sends(make: Make) -> None:
     nodes.answer(ask)
 
 
+@pytest.mark.parametrize("used", [0.1, 0.95], ids=["share", "node"])
+def test_a_repeat_gets_its_first_response_although_the_memory_is_full(
+    make: Make, used: float
+) -> None:
+    nodes = make(access=True, memory_max=10 * MB)
+    nodes.elect()
+
+    def put(node: str, key: str) -> object:
+        command, ask = PutJob("t", b"x" * 600_000), Ask(node)
+        nodes[node].submit(command, ask.take, key=key, fingerprint=b"f", principal="ann")
+        return nodes.answer(ask)
+
+    first = put("b", "first")
+    fill(nodes, "b", errors.MemoryFull, used)
+    assert put("c", "first") == first
+    with pytest.raises(errors.MemoryFull):
+        put("c", "second")
+
+
 def test_shares_shrink_with_the_free_memory_of_the_fullest_voter(make: Make) -> None:
     nodes = make(access=True, memory_max=1_000 * MB)
     nodes.elect()

@@ -62,7 +62,8 @@ class Batches:
             if size > RESPONSE_FULL.limit:
                 outcomes.append(RESPONSE_FULL)
                 continue
-            outcome = self._handlers[type(single)](single, request_id)
+            handler = self._handlers[type(single)]
+            outcome = self._core.no_room_for(single) or handler(single, request_id)
             assert not isinstance(outcome, Parked), "a command of a batch waits"
             outcomes.append(outcome)
             if not command.atomic:

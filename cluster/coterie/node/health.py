@@ -81,7 +81,7 @@ class Health:
         self._reported = (-math.inf, 0)
         self._current_at = -math.inf
 
-    def check(self, command: Command, principal: str) -> None:
+    def check(self, command: Command, principal: str, key: str | None) -> None:
         """Raise ShuttingDown, NotReady, MemoryFull or DiskFull if this node must not accept a command."""
         if self.is_draining:
             raise shutting_down()
@@ -91,7 +91,11 @@ class Health:
             raise errors.NotReady(self._why_not_a_member(self._clock()))
         if self._replica.machine.level < self._replica.first_level:
             raise errors.NotReady(_STARTING)
-        self._capacity.check(command, principal, self._replica.machine)
+        machine = self._replica.machine
+        first = None if key is None else machine.requests.find_key(key, machine.index)
+        # A repeat needs no space, and the first request may have used the last of it.
+        if first is None or first[1] is None:
+            self._capacity.check(command, principal, machine)
 
     def status(self) -> ClusterStatus:
         """Return the state of the cluster as known to this node.

@@ -276,7 +276,7 @@ class Node:
         waits_for_leader: bool = False,
         principal: str = "",
     ) -> int:
-        self.health.check(command, principal)
+        self.health.check(command, principal, key)
         return self.requests.submit(
             command, on_reply, timeout_ms, key, fingerprint, waits_for_leader, principal
         )

@@ -17,14 +17,18 @@ from coterie.api.contract import COMMANDS
 from coterie.api.failures import Failure
 from coterie.api.fifos import CreateFifo, DeleteFifo, JoinFifo
 from coterie.api.jobs import (
+    CancelJob,
     DeadLetter,
     DeleteJob,
+    DuplicateKey,
     JobPut,
     PauseTube,
     PurgeTube,
     PutJob,
+    Rate,
     ReleaseJob,
     Reserved,
+    ReserveJob,
     ReserveJobs,
     SetTube,
 )
@@ -51,6 +55,7 @@ from coterie.api.sessions import (
 )
 from coterie.api.tasks import (
     ALLOW,
+    FinishTasks,
     JobTemplate,
     NewTask,
     PutTasks,
@@ -274,6 +279,7 @@ def test_greedy_principals_leave_room_and_root_has_no_share(drive: Drive) -> Non
 DATA = b"x" * 4_000
 LARGE: dict[str, Callable[[Client, int], Command]] = {
     "bodies": lambda c, n: PutJob("t", DATA, key=f"{n:200}", group=f"{n:100}"),
+    "meta": lambda c, n: OpenSession("s", HOUR, meta=DATA),
     "tubes": lambda c, n: PutJob(f"{n:200}", b"", group="g"),
     "tasks": lambda c, n: PutTasks(f"{n:200}", (NewTask("t", DATA), *new_tasks(n))),
     "schedules": lambda c, n: PutTasks(
@@ -291,9 +297,12 @@ def set_ceiling(drive: Drive, principal: str, limit: int) -> None:
     drive.ask(SetRole("r", (), memory_limit=limit), SetToken("t", "0" * 64, principal, ("r",)))
 
 
-@pytest.mark.parametrize("atomic", [False, True])
 @pytest.mark.parametrize("limit", [200_000, POOL // 2], ids=["ceiling", "share"])
-@pytest.mark.parametrize("kind", LARGE)
+@pytest.mark.parametrize(
+    ("kind", "atomic"),
+    # An atomic batch cannot open sessions.
+    [(kind, False) for kind in LARGE] + [(kind, True) for kind in LARGE if kind != "meta"],
+)
 def test_a_batch_is_accepted_only_if_its_data_fits(
     kind: str, limit: int, atomic: bool, drive: Drive
 ) -> None:
@@ -306,7 +315,9 @@ def test_a_batch_is_accepted_only_if_its_data_fits(
     assert ann.used > 0.9 * limit
 
 
-@pytest.mark.parametrize("kind", [kind for kind in LARGE if kind not in {"bodies", "tubes"}])
+@pytest.mark.parametrize(
+    "kind", [kind for kind in LARGE if kind not in {"bodies", "meta", "tubes"}]
+)
 def test_objects_can_be_declared_again_beyond_the_limit(kind: str, drive: Drive) -> None:
     """Programs do this when they start."""
     ann = Client(drive, "ann")
@@ -316,6 +327,97 @@ def test_objects_can_be_declared_again_beyond_the_limit(kind: str, drive: Drive)
     assert not isinstance(ann.send(command), Refusal)
     assert not isinstance(ann.send(Batch((command,), atomic=True)), Refusal)
     assert isinstance(ann.send(LARGE[kind](ann, 2)), MemoryShareUsed)
+
+
+EXCHANGES: dict[str, Command] = {
+    "replace tasks": PutTasks("p", (NewTask("new", DATA[:3_000]),), replace=True),
+    "shrink a task": PutTasks("p", (NewTask("old", b""), NewTask("new"))),
+    "replace a job": PutJob("t", DATA, key="k", replace=True),
+    "delete and put": Batch((DeleteJob(1), PutJob("t", DATA)), atomic=True),
+    "put and cancel": Batch((PutJob("t", DATA), CancelJob(1)), atomic=True),
+    "finish and put": Batch(
+        (FinishTasks(None, "p", (("old", None),)), PutJob("t", DATA)), atomic=True
+    ),
+}
+"""Requests that remove at least as much as they add."""
+
+
+@pytest.mark.parametrize("sender", ["ann", "bob"])
+@pytest.mark.parametrize("kind", EXCHANGES)
+def test_beyond_the_limit_only_own_objects_make_room(kind: str, sender: str, drive: Drive) -> None:
+    ann, client = Client(drive, "ann"), Client(drive, sender)
+    ann.send(PutJob("t", DATA, key="k"))
+    ann.send(PutTasks("p", (NewTask("old", DATA),)))
+    set_ceiling(drive, sender, 1)
+    before = client.used
+    assert isinstance(client.send(EXCHANGES[kind]), Refusal) == (sender == "bob")
+    assert client.used <= before
+    assert isinstance(client.send(PutJob("t", b"")), MemoryShareUsed)
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        (DeleteJob(1, token=99), PutJob("t", DATA)),
+        (DeleteJob(1), PutJob("t", DATA)) * 9,
+        (ReserveJob(1), PutJob("t", DATA, key="k", replace=True)),
+        (EXCHANGES["replace tasks"], PutTasks("p", (NewTask("old", DATA),))),
+        (PutTasks("p", (NewTask("old", b""),) * 9 + new_tasks(1)),),
+    ],
+)
+def test_a_batch_gets_no_room_for_objects_that_stay(
+    commands: tuple[Command, ...], drive: Drive
+) -> None:
+    ann = Client(drive, "ann")
+    ann.send(PutJob("t", DATA, key="k"))
+    ann.send(PutTasks("p", (NewTask("old", DATA),)))
+    set_ceiling(drive, "ann", limit := ann.used)
+    for atomic in (True, False):
+        ann.send(Batch(commands, atomic))
+        assert ann.used <= limit + OBJECT_BYTES["reservations"]
+
+
+def test_a_duplicate_is_reported_beyond_the_limit(drive: Drive) -> None:
+    """The caller would otherwise believe that the job does not exist."""
+    ann, put = Client(drive, "ann"), PutJob("t", DATA, key="k", group="g")
+    ann.send(put)
+    set_ceiling(drive, "ann", 1)
+    assert isinstance(ann.send(put), DuplicateKey)
+
+
+@pytest.mark.parametrize("tickets", [1, 50])
+def test_a_provider_can_restart_beyond_the_limit(tickets: int, drive: Drive) -> None:
+    """Only within the allowance, the tickets can return to its previous sessions."""
+    drive.memory_pool = 0
+    for _ in range(3):
+        ann = Client(drive, "ann")
+        before = ann.used
+        for number in range(tickets):
+            assert not isinstance(
+                ann.send(IssueTicket(ann.session, "r", str(number), DATA)), Refusal
+            )
+        drive.principal = ""
+        set_ceiling(drive, "ann", 1)
+    assert (ann.used > before) == (tickets == 1)
+
+
+def test_finished_jobs_leave_room_after_the_limit_was_lowered(drive: Drive) -> None:
+    ann = Client(drive, "ann")
+    for job in range(1, 41):
+        if job == 21:
+            set_ceiling(drive, "ann", 20_000)
+        assert isinstance(ann.send(PutJob("t", DATA, keep_ms=HOUR)), JobPut)
+        ann.send(DeleteJob(job))
+    assert ann.used < 20_000
+
+
+def test_rates_of_tubes_need_room(drive: Drive) -> None:
+    set_ceiling(drive, "ann", 200_000)
+    ann = Client(drive, "ann")
+    tubes, _ = ann.fill(lambda number: PutJob(str(number), b""))
+    for number in range(tubes):
+        ann.send(SetTube(str(number), rate=Rate(1, HOUR)))
+    assert ann.used <= 200_000
 
 
 def test_a_put_of_tasks_needs_room_only_for_the_new_ones(drive: Drive) -> None:

@@ -17,6 +17,7 @@ from coterie.api.revocations import Revoked, RevokedGrant
 from coterie.api.schema import levels
 from coterie.api.schema.base import (
     SESSION_OBJECTS,
+    Command,
     Outcome,
     Queued,
     QueueFull,
@@ -162,6 +163,12 @@ class Core:
         """Like `too_many`, for the bytes of their data."""
         own = self.accounts.of(self.limited).data_bytes[kind]
         return _beyond(what, limit, total, more, self.limited, own)
+
+    def no_room_for(self, command: Command) -> Refusal | None:
+        """Return the refusal if the current principal has no memory for the objects that a command `adds`."""
+        if self.limited and command.adds:
+            return self.accounts.refusal(self.limited, command, self.accounts.pool)
+        return None
 
     def no_room(self, kind: str, number: int, principal: str) -> Refusal | None:
         """Return the refusal if a principal has no memory for objects that no `Command.adds` declares."""

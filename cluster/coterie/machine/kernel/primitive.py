@@ -181,7 +181,7 @@ class Primitive:
         timers: functions to call for due deadlines, by their kind (`deadlines.py`).
         tables: of its snapshot.
         checks: by type of command, for those that an atomic batch can contain.
-        growths: by type of command, for those that store data.
+        growths: by type of command, for those that store data or make room for it.
     """
 
     kind: str

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import islice
 from operator import attrgetter
@@ -23,7 +23,7 @@ from coterie.api.revocations import RevokedGrant
 from coterie.api.schema.base import SessionExpired, SessionNotFound
 from coterie.api.sessions import OpenSession, SessionHold, SessionView, SessionWait
 from coterie.machine.kernel import ksuids
-from coterie.machine.kernel.accounts import Accounts
+from coterie.machine.kernel.accounts import OBJECT_BYTES, Accounts
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.tokens import Tokens
 from coterie.machine.kernel.waits import QueueEntry, put_in_order
@@ -355,6 +355,13 @@ def token_of(id: str) -> int:
 def first_sweep(at_ms: int, sweep_ms: int) -> int:
     """Return the first multiple of `sweep_ms` at or after a time."""
     return -(-at_ms // sweep_ms) * sweep_ms
+
+
+def growth_of_sessions(commands: Sequence[OpenSession], _: str) -> int:
+    """Return the memory of the sessions that these commands open."""
+    return sum(
+        [OBJECT_BYTES["sessions"] + text_bytes(one.name) + len(one.meta or b"") for one in commands]
+    )
 
 
 def next_sweep(now_ms: int, sweep_ms: int) -> int:

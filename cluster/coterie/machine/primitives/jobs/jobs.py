@@ -67,7 +67,7 @@ from coterie.api.jobs import (
 )
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import Outcome, QueueFull, Refusal, StaleToken
-from coterie.machine.kernel.accounts import OBJECT_BYTES, new_bytes
+from coterie.machine.kernel.accounts import OBJECT_BYTES, new_bytes, own_bytes
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
@@ -81,12 +81,14 @@ from coterie.machine.primitives.jobs.tubes import (
     BURIED,
     GROUPS_BYTES,
     KIND,
+    RATE_BYTES,
     READY,
     Job,
     TubeQueueEntry,
     content_bytes,
 )
 from coterie.machine.primitives.jobs.views import JobViews
+from coterie.shares import ROOT
 
 _NOTHING = Reserved(())
 
@@ -135,7 +137,7 @@ class Jobs(WallTimePrimitive):
             TouchJob: Check(_job_target, self._check_touch),
             CancelJob: Check(_job_target, self._missing_or_reserved),
         }
-        self.growths = {PutJob: self._growth}
+        self.growths = {PutJob: self._growth, DeleteJob: self._freed, CancelJob: self._freed}
         self.tables = job_records.tables(self.store)
 
     def __len__(self) -> int:
@@ -184,7 +186,7 @@ class Jobs(WallTimePrimitive):
         core = self._core
         before = core.principal, core.limited
         core.principal = core.limited = principal
-        outcome = core.accounts.refusal(principal, command, core.accounts.pool) or self.put(command)
+        outcome = core.no_room_for(command) or self.put(command)
         core.principal, core.limited = before
         return outcome if isinstance(outcome, Refusal) else None
 
@@ -415,6 +417,8 @@ class Jobs(WallTimePrimitive):
         if name in self.store.tubes or command != SetTube(name, kept=command.kept):
             if (refusal := self._refuse_tube(name)) is not None:
                 return refusal
+            if command.rate is not None and (refusal := self._refuse_rate(name)) is not None:
+                return refusal
             self.store.configure(self.store.tube(name, core.principal), command)
             core.events.append(Event("configured", KIND, name))
         return TubeSet(name, command.group_limit, command.rate, command.keep_ms)
@@ -561,13 +565,36 @@ class Jobs(WallTimePrimitive):
             None if name in self.store.tubes else self._core.full("tubes", limits.TUBES_MAX, name)
         )
 
-    def _growth(self, commands: Sequence[PutJob], _: str) -> int:
-        tubes = self.store.tubes
-        total = len(commands) * OBJECT_BYTES["jobs"] + sum(map(content_bytes, commands))
-        for name in dict.fromkeys(one.tube for one in commands if one.group is not None):
-            if name not in tubes or tubes[name].groups is None:
-                total += GROUPS_BYTES
-        return total + new_bytes("tubes", (one.tube for one in commands), tubes)
+    def _refuse_rate(self, name: str) -> Refusal | None:
+        """Return the refusal if the owner of a tube has no memory for its first rate."""
+        core, tube = self._core, self.store.tubes.get(name)
+        if core.limited == ROOT or (tube is not None and tube.rate is not None):
+            return None
+        owner = core.limited if tube is None else tube.principal
+        return core.accounts.refusal_to_add(owner, "tubes", RATE_BYTES, core.accounts.pool)
+
+    def _growth(self, commands: Sequence[PutJob], principal: str) -> int:
+        tubes, total, grouped = self.store.tubes, 0, {}
+        for command in commands:
+            if command.key is not None and (other := self._with_key(command)) is not None:
+                if not command.replace:
+                    continue
+                if other.hold is None:
+                    total -= own_bytes(principal, other)
+            total += OBJECT_BYTES["jobs"] + content_bytes(command)
+            name = command.tube
+            if command.group is not None and (name not in tubes or tubes[name].groups is None):
+                grouped[name] = GROUPS_BYTES
+        return (
+            total
+            + sum(grouped.values())
+            + new_bytes("tubes", (one.tube for one in commands), tubes)
+        )
+
+    def _freed(self, commands: Sequence[DeleteJob | CancelJob], principal: str) -> int:
+        # Also for jobs that are kept: finished jobs have their own limits.
+        jobs = self.store.jobs
+        return -own_bytes(principal, *(jobs[one.job] for one in commands if one.job in jobs))
 
     def _refuse_put(self, command: PutJob) -> Refusal | None:
         headroom = self._core.headroom

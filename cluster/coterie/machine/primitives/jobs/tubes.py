@@ -30,6 +30,9 @@ KIND = "tube"
 GROUPS_BYTES = 2_500
 """Memory of the indexes that a tube has while any of its jobs has a group."""
 
+RATE_BYTES = 4_500
+"""Memory of the recent reservations of a tube with a rate."""
+
 ID_BITS = 64
 ID_MASK = (1 << ID_BITS) - 1
 
@@ -457,7 +460,7 @@ class Tube:
         size = text_bytes(self.name)
         if self.groups is not None:
             size += GROUPS_BYTES
-        return size if self.rate is None else size + 4_500
+        return size if self.rate is None else size + RATE_BYTES
 
     @property
     def is_available(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import islice
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from coterie.api.tasks import (
     conflict_in,
     tubes_of,
 )
-from coterie.machine.kernel.accounts import OBJECT_BYTES
+from coterie.machine.kernel.accounts import OBJECT_BYTES, own_bytes
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.primitives.tasks.pools import Task, TaskPool, settings_bytes
 from coterie.shares import ROOT
@@ -61,9 +62,10 @@ def is_same(new: NewTask, job: JobTemplate | None, task: Task) -> bool:
 
 
 def growth(command: PutTasks, pool: TaskPool | None, principal: str) -> int:
-    """Return the bytes that the tasks of a put would add to the account of its principal."""
+    """Return the bytes that a put would add to the account of its principal, minus those it frees."""
     total, jobs = 0, dict(command.jobs or ())
-    for new in command.tasks:
+    named = {new.id: new for new in command.tasks}
+    for new in named.values():
         task, given = None if pool is None else pool.tasks.get(new.id), jobs.get(new.id)
         if task is not None and task.principal == principal and is_same(new, given, task):
             continue
@@ -74,11 +76,17 @@ def growth(command: PutTasks, pool: TaskPool | None, principal: str) -> int:
             size += OBJECT_BYTES["tasks"] + runs * OBJECT_BYTES["runs"] + text_bytes(new.id)
         else:
             size -= settings_bytes(task.data, task.job, is_scheduled=task.timing is not None)
+            if after.schedule is None and not task.runs:
+                size += OBJECT_BYTES["runs"]
             if task.principal != principal and takes_over(new):
                 runs = len(task.runs)
                 size += OBJECT_BYTES["tasks"] + runs * OBJECT_BYTES["runs"] + task.data_bytes
-        # A task that shrinks makes no room for others: the request could name it many times.
-        total += max(0, size)
+        total += size if task is None or task.principal == principal else max(0, size)
+    if command.replace and pool is not None and total > 0:
+        # So many removed tasks make enough room. A scan of all would let small requests take long.
+        removed = (old for id, old in pool.tasks.items() if id not in named)
+        for old in islice(removed, total // OBJECT_BYTES["tasks"] + 1):
+            total -= own_bytes(principal, old, *old.runs)
     return total
 
 

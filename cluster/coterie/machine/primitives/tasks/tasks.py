@@ -62,7 +62,7 @@ from coterie.api.tasks import (
     Work,
     Worked,
 )
-from coterie.machine.kernel.accounts import new_bytes
+from coterie.machine.kernel.accounts import new_bytes, own_bytes
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_RETRY, TASK_SLOT
 from coterie.machine.kernel.entry import RequestId
@@ -124,7 +124,7 @@ class Tasks(WallTimePrimitive):
             FinishTasks: Check(target, self._refuse_each),
             ReleaseTasks: Check(target, self._refuse_each),
         }
-        self.growths = {PutTasks: self._growth}
+        self.growths = {PutTasks: self._growth, FinishTasks: self._freed}
         self.tables = tables(store, core)
 
     # Commands that change tasks.
@@ -518,6 +518,16 @@ class Tasks(WallTimePrimitive):
     def _growth(self, commands: Sequence[PutTasks], principal: str) -> int:
         total = sum(growth(one, self.pools.get(one.pool), principal) for one in commands)
         return total + new_bytes("pools", (one.pool for one in commands), self.pools)
+
+    def _freed(self, commands: Sequence[FinishTasks], principal: str) -> int:
+        total = 0
+        for command in commands:
+            pool = self.pools.get(command.pool)
+            for id in dict(command.tasks):
+                task = None if pool is None else pool.tasks.get(id)
+                if task and task.timing is None and len(task.runs) == 1 and not task.is_renewed:
+                    total -= own_bytes(principal, task, *task.runs)
+        return total
 
     def _refuse_put(self, command: PutTasks) -> Refusal | None:
         complete = merged(command, self.pools.get(command.pool), self._core.principal)

@@ -145,7 +145,7 @@ class Tickets(Primitive):
             before = ticket.data, ticket.is_text, ticket.labels, ticket.is_leaving
             if ticket.issuer != issuer and not ticket.is_orphan:
                 taken_from = ticket.issuer
-            previous = self._previous_issues(ticket, issuer)
+            previous = self._affordable(self._previous_issues(ticket, issuer), ticket, principal)
             self.resources.change(ticket, data, is_text, previous, principal)
             if taken_from is not None or ticket.is_orphan:
                 self._store.take_over(resource, ticket, session)
@@ -424,8 +424,7 @@ class Tickets(Primitive):
         for command in map(self._merged, commands):
             resource = self.resources.get(command.name)
             ticket = None if resource is None else resource.tickets.get(command.ticket)
-            issuer = command.session if isinstance(command, IssueTicket) else PERMANENT
-            previous = () if ticket is None else self._previous_issues(ticket, issuer)
+            previous = () if ticket is None else ticket.previous_issues
             after = ticket_bytes(command.data, command.labels or (), previous)
             if ticket is not None and ticket.principal == principal:
                 total += max(0, after - ticket.data_bytes)
@@ -562,6 +561,20 @@ class Tickets(Primitive):
             offers = (*offers, Offer(issuer.id, ticket.data, ticket.is_text))
         live = [each for each in offers if each.session != session and sessions.get(each.session)]
         return tuple(live[-limits.TICKET_PREVIOUS_ISSUES_MAX :])
+
+    def _affordable(
+        self, previous: tuple[Offer, ...], ticket: Ticket, principal: str
+    ) -> tuple[Offer, ...]:
+        """Return the newest of a ticket's previous issues for which a principal has memory.
+
+        A refusal would be worse: the claims of a provider that restarts would end.
+        """
+        accounts, before = self._core.accounts, ticket_bytes(None, (), ticket.previous_issues)
+        while (more := ticket_bytes(None, (), previous) - before) > 0:
+            if accounts.refusal_to_add(principal, "tickets", more, accounts.pool) is None:
+                break
+            previous = previous[1:]
+        return previous
 
     def _return(self, resource: Resource, ticket: Ticket) -> bool:
         """Return a ticket to its last previous issuer that still exists, if there is one."""
