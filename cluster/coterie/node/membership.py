@@ -51,10 +51,7 @@ def change(members: Members, request: MembersRequest, starts: Mapping[str, int])
     # The replacement of a learner is a learner.
     votes = member.is_voter or member.promote
     if request.action == "update":
-        for other, known in members.nodes.items():
-            if other != name and known.address == request.address:
-                detail = f'address: "{other}" is at {request.address}; update or remove it first'
-                raise Refused(detail, code="member_exists", status=409, reason={})
+        _check_address(members, request)
         if member.address == request.address:
             return members
         moved = msgspec.structs.replace(member, address=request.address)
@@ -131,8 +128,17 @@ def _added(members: Members, request: MembersRequest, starts: Mapping[str, int])
             return members  # A repeated request.
         detail = f'"{name}" is already a member at {member.address}; {advice}'
         raise Refused(detail, code="member_exists", status=409, reason={})
+    _check_address(members, request)
     fresh = Member(request.address, "", is_voter=False, promote=request.voter)
     return _joined(members, name, fresh, starts)
+
+
+def _check_address(members: Members, request: MembersRequest) -> None:
+    """Refuse the address of another member."""
+    for other, known in members.nodes.items():
+        if request.address and other != request.name and known.address == request.address:
+            detail = f'address: "{other}" is at {request.address}; update or remove it first'
+            raise Refused(detail, code="member_exists", status=409, reason={})
 
 
 def _with(members: Members, name: str, member: Member) -> Members:

@@ -108,6 +108,7 @@ async def test_change_the_members(api: Api) -> None:
     new = {"name": "n2", "address": "host:7201", "voter": False}
     path = "/v1/cluster/members"
     assert (await api.post(path, new)).status == 204
+    assert (await api.post(path, new | {"name": "n3"})).status == 409
     assert api.node.members.nodes["n2"] == Member("host:7201", "", is_voter=False, first_start=1000)
     assert (await api.post(f"{path}/n2/promote")).status == 204
     assert api.node.members.nodes["n2"].promote
