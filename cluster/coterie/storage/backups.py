@@ -161,14 +161,14 @@ class BackupReader:
     """Verifies a backup that is read in pieces of any size.
 
     Args:
-        name: for error messages.
+        name, advice: for error messages.
 
     Attributes:
         info: None until it is received.
     """
 
-    def __init__(self, name: str) -> None:
-        self._name = name
+    def __init__(self, name: str, advice: str = "; use another backup") -> None:
+        self._name, self._advice = name, advice
         self._reader = SnapshotReader(name)
         self.info: BackupInfo | None = None
 
@@ -208,7 +208,7 @@ class BackupReader:
         return self.info
 
     def _invalid(self, reason: str) -> BackupInvalid:
-        return BackupInvalid(f"{self._name}: {reason}; use another backup")
+        return BackupInvalid(f"{self._name}: {reason}{self._advice}")
 
 
 def read_state(file: Path, reader: BackupReader) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""`coterie backup -`."""
+"""`coterie backup` with unusual files and nodes."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ from typing import Any
 import pytest
 
 from coterie.cli.admin import backup
+from coterie.storage import snapshots
+from coterie.version import FORMAT
 from tests.cli.machine import Shell
 
 
@@ -26,3 +28,14 @@ def test_a_partial_write_is_continued(shell: Shell, monkeypatch: pytest.MonkeyPa
     (shell.folder / "piped").write_bytes(pipe.getvalue())
     verified = shell.run("backup", "verify", "piped")
     assert verified.code == 0, verified.err
+
+
+def test_another_format_is_not_requested_again(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert shell.run("backup", "./old").code == 0
+    responses = [[(shell.folder / "old").read_bytes()]]
+    monkeypatch.setattr(backup, "_pieces", lambda _: responses.pop())
+    monkeypatch.setattr(snapshots, "FORMAT", FORMAT + 1)
+    ran = shell.run("backup", "./new")
+    assert (ran.code, "has format" in ran.err, "another backup" in ran.err) == (4, True, False), ran

@@ -266,7 +266,7 @@ def _download(
     while True:
         failures = []
         for url in endpoints:
-            reader = BackupReader(url)
+            reader = BackupReader(url, advice="")
             try:
                 # The node sends the backup while it makes it, so the size is unknown.
                 with progress_bar("backup (bytes)") as progress:
@@ -277,6 +277,9 @@ def _download(
                 return reader.finish(), reader.size
             except (BackupInvalid, _DownloadFailed) as error:
                 failures.append(str(error))
+                if isinstance(error, BackupInvalid) and reader.size and reader.info is None:
+                    # The node writes another format, and would do so again.
+                    until_s = 0
             if reader.size:
                 if not file.seekable():
                     raise _DownloadFailed(failures[-1])
