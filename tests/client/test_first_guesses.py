@@ -90,3 +90,11 @@ def test_a_resumed_session_gets_the_given_ttl(coterie: VirtualCluster, ttl_s: in
         with client.session(ttl=ttl_s, resume=old) as session:
             assert session.id == old
             assert session.ttl_ms == client.keepalive(old).expires_in_ms == ttl_s * 1_000
+
+
+def test_a_resumed_session_takes_no_name_or_meta(coterie: VirtualCluster) -> None:
+    with coterie.client() as client:
+        with pytest.raises(ValueError, match="resume"):
+            client.session(resume="1-a", name="importer")
+        with pytest.raises(ValueError, match="resume"):
+            client.session(resume="1-a", meta={"a": 1})

@@ -99,6 +99,8 @@ class SessionLease:
         self._keepalives = keepalives
         self.ttl_ms: int = ms_of("10s" if ttl is None else ttl, "ttl")
         self._has_ttl = ttl is not None
+        if resume is not None and (name is not None or meta is not None):
+            raise ValueError("resume: a resumed session keeps its name and meta; leave them out")
         self._name = name
         self._meta = meta
         if isinstance(owner, str) and owner != "process":
