@@ -572,3 +572,21 @@ async def test_a_wait_behind_another_task_is_skipped(coterie: VirtualCluster) ->
         with coterie.skip_waits(), pytest.raises(LockHeld):
             await asyncio.wait_for(waiting, WITHIN_S)
         assert coterie.wall == BEGIN + timedelta(minutes=5)
+
+
+@pytest.mark.parametrize("is_local", [True, False])
+@pytest.mark.parametrize("writer_waits", [True, False])
+async def test_readers_behind_a_writer_are_counted(
+    coterie: VirtualCluster, is_local: bool, writer_waits: bool
+) -> None:
+    async with coterie.async_client() as client, coterie.async_client() as other:
+        writer = (client if is_local else other).lock("a")
+        await (client.lock("a", shared=True) if writer_waits else writer).acquire()
+        tasks = [asyncio.create_task(writer.acquire())] if writer_waits else []
+        await coterie.async_until_waiting(len(tasks))
+        tasks += [asyncio.create_task(client.lock("a", shared=True).acquire()) for _ in range(3)]
+        await coterie.async_until_waiting(len(tasks))
+        assert coterie.waiting == len(tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)

@@ -438,7 +438,7 @@ class VirtualCluster(Closing):
         while self._now_ms < until_ms:
             if changed := self._step(until_ms):
                 return changed
-        for renewer, lock in self._local_locks():
+        for renewer, _, lock in self._local_locks():
             renewer.loop.call_soon_threadsafe(lock.wake_due, renewer.clock())
         due = [
             renewer
@@ -532,19 +532,24 @@ class VirtualCluster(Closing):
                 checking = _check_all(sessions)
                 asyncio.run_coroutine_threadsafe(checking, loop).result(BLOCKED_S_MAX)
 
-    def _local_locks(self) -> list[tuple[LeaseRenewer, LocalLock]]:
-        """Return the locks that have waiters within a session, each with the renewer of the session."""
+    def _local_locks(self) -> list[tuple[LeaseRenewer, str, LocalLock]]:
+        """Return the locks that have waiters within a session, each with its renewer and name."""
         return [
-            (session.renewer, lock)
+            (session.renewer, name, lock)
             for link in self._all_links()
             for session in link.sessions()
-            for lock in tuple(session.local_locks.values())
+            for name, lock in session.local_locks.copy().items()
             if lock.queue and session.renewer.loop.is_running()
         ]
 
     def _local_deadlines(self) -> list[int]:
         return [
-            at for _, lock in self._local_locks() for at in lock.deadlines() if at > self._now_ms
+            at
+            for _, name, lock in self._local_locks()
+            for at in lock.deadlines(
+                is_contended=self._node.parked > 0 and self._node.machine.locks.has_waiters(name)
+            )
+            if at > self._now_ms
         ]
 
     # Skipping waits.

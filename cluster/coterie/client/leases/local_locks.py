@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from itertools import takewhile
+from itertools import dropwhile, takewhile
 from typing import Any
 
 from coterie.client.leases.held import Grant
@@ -81,14 +81,18 @@ class LocalLock:
         """Iterate over the waiters that are ahead of all writers."""
         return takewhile(lambda entry: entry.is_reader, self.queue)
 
-    def deadlines(self) -> list[int]:
-        """Return the deadlines of the waiters that need a holder to release. Any thread may call this."""
+    def deadlines(self, *, is_contended: bool) -> list[int]:
+        """Return the deadlines of the waiters that need a holder to release. Any thread may call this.
+
+        Args:
+            is_contended: the lock has waiters in the cluster, so no further reader is admitted.
+        """
         holders = [each for each in tuple(self.holders) if each.user is not None]
-        return [
-            entry.until_ms
-            for entry in tuple(self.queue)
-            if any(not (entry.is_reader and holder.is_reader) for holder in holders)
-        ]
+        may_join = not is_contended and all(holder.is_reader for holder in holders)
+        waiters = dropwhile(
+            lambda entry: entry.is_reader and (may_join or entry.offered), tuple(self.queue)
+        )
+        return [entry.until_ms for entry in waiters] if holders else []
 
     def wake_due(self, now_ms: int) -> None:
         """Wake the waiters whose deadlines have passed, after a test has advanced the clock."""

@@ -292,6 +292,10 @@ class Locks(Primitive):
             return False, None
         return token in lock.holders, newest(lock)
 
+    def has_waiters(self, name: str) -> bool:
+        """Return whether the queue of a lock has an entry."""
+        return (lock := self._by_name.get(name)) is not None and bool(lock.queue)
+
     def view(self, name: str, now_ms: int, most: int | None = None) -> LockView:
         """Return the state of one lock. Without holders and waiters it is free.
 
