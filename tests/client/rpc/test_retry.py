@@ -583,3 +583,25 @@ def test_a_call_with_overlapping_attempts_ends_with_the_right_error(
             assert not (step.error.definite and (is_open or going))
         if isinstance(step, Done | Failed):
             return
+
+
+def test_a_timeout_names_all_silent_nodes() -> None:
+    """The last attempt has only the rest of the time, which says nothing about its node."""
+    step: Step
+    call, step = begun(urls="a:1,b:1", deadline_ms=2_017)
+    now_ms = 0
+    while isinstance(step, Send | Pause):
+        if isinstance(step, Send):
+            now_ms += step.timeout_ms
+            step = call.failed("late", f"silent for {step.timeout_ms}", now_ms)
+        else:
+            now_ms += 10
+            step = call.resumed(now_ms)
+    assert isinstance(error := error_in(step), Timeout)
+    assert error.detail == "http://a:1: silent for 1000; http://b:1: silent for 1000"
+
+
+def test_a_stopped_node_does_not_hide_a_rate_limit() -> None:
+    call, _ = begun(urls="a:1,b:1")
+    call.answered(429, {}, problem("rate_limited"), 1)
+    assert error_in(call.failed("unsent", "refused", 9_999)).code == "rate_limited"

@@ -37,8 +37,10 @@ from coterie.errors import (
     ConnectionLost,
     CoterieError,
     Definite,
+    DiskFull,
     IdempotencyKeyReused,
     Indefinite,
+    MemoryFull,
     Overloaded,
     Refused,
     Timeout,
@@ -319,7 +321,7 @@ class Call:
         self._tried: set[str] = set()
         self._error: CoterieError | None = None
         # The last failure of each endpoint.
-        self._failures: dict[str, str] = {}
+        self._failures: dict[str, CoterieError] = {}
         # Sending times of failed attempts that may have taken effect. After such an attempt, only a
         # response of the cluster to the same key is definite.
         self._unknown_ms: list[int] = []
@@ -478,7 +480,10 @@ class Call:
         self._error = error
         self._endpoints.failed(sent.endpoint)
         self._tried.add(sent.endpoint)
-        self._failures[sent.endpoint] = error.detail.removeprefix(f"{sent.endpoint}: ")
+        # The last attempts have little time, so their timeouts say less than an earlier failure.
+        is_rushed = isinstance(error, Timeout) and sent.timeout_ms < self._policy.attempt_ms
+        if not is_rushed or sent.endpoint not in self._failures:
+            self._failures[sent.endpoint] = error
         if not error.definite:
             self._unknown_ms.append(sent.sent_ms)
             if not self._request.may_repeat:
@@ -509,10 +514,15 @@ class Call:
 
     def _final(self, error: CoterieError) -> CoterieError:
         """Return the error of the whole call for the last failure."""
+        details = {url: one.detail.removeprefix(f"{url}: ") for url, one in self._failures.items()}
+        each = "; ".join(f"{url}: {details.get(url, 'not tried')}" for url in self._endpoints)
         if error.code == "unreachable":
-            each = (f"{url}: {self._failures.get(url, 'not tried')}" for url in self._endpoints)
-            error = Definite("; ".join(each), code=error.code)
+            error = Definite(each, code=error.code)
             error.hint = UNREACHABLE_HINT
+            # A stopped node must not hide that the others refuse the request.
+            error = next(filter(is_refusal, self._failures.values()), error)
+        elif isinstance(error, Timeout) and not error.definite and details:
+            error = Timeout(each)
         if self._request.is_read:
             return error
         if error.definite and (self._unknown_ms or self._in_progress):
@@ -521,6 +531,11 @@ class Call:
             # Such as a leader that was deposed during the request. The class must not claim more.
             return Indefinite(error.detail, code=error.code)
         return error
+
+
+def is_refusal(error: CoterieError) -> bool:
+    """Return whether the cluster has refused a request, also for lack of capacity."""
+    return isinstance(error, Refused | Overloaded | MemoryFull | DiskFull)
 
 
 def error_of(status: int, problem: dict[str, object] | None, endpoint: str) -> CoterieError:
