@@ -85,12 +85,10 @@ class HoldingRun:
     async def _hold(self, session: AsyncSession) -> int:
         try:
             await session.open()
-        except Refused as error:
-            self.log(f"cannot open a session: {exits.message_of(error)}")
-            return exits.NOT_ACQUIRED
         except CoterieError as error:
-            self.log(exits.unreachable(error))
-            return exits.NOT_REACHED
+            code, message = exits.not_acquired(error)
+            self.log(f"cannot open a session: {message}")
+            return code
         holding = self.create(session, self._on_state)
         try:
             is_shown = self.wait_ms and not self.is_quiet
@@ -110,7 +108,7 @@ class HoldingRun:
             return exits.NOT_ACQUIRED
         except CoterieError as error:
             self.log(f'cannot acquire {holding.kind} "{holding.name}": {error.detail}')
-            return exits.NOT_REACHED
+            return exits.not_acquired(error)[0]
         return code
 
     def _on_state(self, state: LeaseState) -> None:

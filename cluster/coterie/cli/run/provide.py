@@ -217,12 +217,10 @@ class Run:
                 signal.signal(number, self._on_signal)
         try:
             self._provider.offer()
-        except Refused as error:
-            _log(exits.message_of(error))
-            return exits.NOT_ACQUIRED
         except CoterieError as error:
-            _log(exits.unreachable(error))
-            return exits.NOT_REACHED
+            code, message = exits.not_acquired(error)
+            _log(message)
+            return code
         if command and self._ends.empty():
             try:
                 self._child = subprocess.Popen(command, env=environ)  # noqa: S603 - the user's own command

@@ -13,6 +13,7 @@ from contextlib import contextmanager
 import click
 
 from coterie.api.hints import hint_of
+from coterie.client.rpc.retry import is_refusal
 from coterie.errors import CoterieError, Refused
 
 DONE = 0
@@ -56,9 +57,11 @@ def code_of(error: CoterieError, *, is_read: bool = False) -> int:
     return UNAVAILABLE if error.definite or is_read else UNKNOWN
 
 
-def unreachable(error: CoterieError) -> str:
-    """Return the message for the exit code NOT_REACHED."""
-    return f"cannot reach the cluster: {message_of(error)}"
+def not_acquired(error: CoterieError) -> tuple[int, str]:
+    """Return the exit code and the message for a request that failed before the start of a command."""
+    if is_refusal(error):
+        return NOT_ACQUIRED, message_of(error)
+    return NOT_REACHED, f"cannot reach the cluster: {message_of(error)}"
 
 
 def message_of(error: CoterieError) -> str:

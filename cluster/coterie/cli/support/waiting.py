@@ -14,7 +14,8 @@ from coterie.cli.support.options import blocking_client, echo_err
 from coterie.cli.support.rendering import cell
 from coterie.cli.support.session_names import id_with_name
 from coterie.client.rpc import operations
-from coterie.errors import CoterieError, Refused
+from coterie.client.rpc.retry import is_refusal
+from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
@@ -69,11 +70,10 @@ def _describe(client: BlockingClient, waiter: Mapping[str, Any]) -> str:
             ticket = client.send(operations.get_fifo_ticket(fifo, waiter["ticket"]))
             return f"waiting at position {ticket.position}"
         client.call(operations.get_cluster())
-    except Refused:
+    except CoterieError as error:
         # The user may not have the right to read it.
-        pass
-    except CoterieError:
-        return "cannot reach the cluster; retrying"
+        if not is_refusal(error):
+            return "cannot reach the cluster; retrying"
     return "waiting"
 
 

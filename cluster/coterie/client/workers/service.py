@@ -20,6 +20,7 @@ from typing import Any, TypeAlias, TypeVar
 from coterie.api.schema.durations import Length, ms_of, spell
 from coterie.client.leases.held import Held, interrupt
 from coterie.client.rpc.connection import LOG, Connection
+from coterie.client.rpc.retry import is_refusal
 from coterie.client.rpc.running_attempt import wake
 from coterie.client.workers.signals import on_signals, on_signals_if_main
 from coterie.errors import CoterieError, LockLost
@@ -189,7 +190,7 @@ class Service:
         self._max_run_ms = (
             None if max_run_time is None else ms_of(max_run_time, "max_run_time", least_ms=1)
         )
-        self._is_unreachable = False
+        self._outage = ""
         self._stopping = asyncio.Event()
         self._has_signal = False
         self._has_stopped = False
@@ -313,15 +314,18 @@ class Service:
             task.result()
 
     def _log_outage(self, error: CoterieError) -> None:
-        """Log that the cluster cannot be reached, once per outage."""
-        if not self._is_unreachable:
-            LOG.warning("%s: cannot reach the cluster, retrying: %s", self._name, error)
-        self._is_unreachable = True
+        """Log that the cluster cannot be reached or refuses requests, once per outage."""
+        outage = (
+            "the cluster refused a request" if is_refusal(error) else "cannot reach the cluster"
+        )
+        if outage != self._outage:
+            LOG.warning("%s: %s, retrying: %s", self._name, outage, error)
+        self._outage = outage
 
     def _log_recovery(self) -> None:
-        if self._is_unreachable:
-            LOG.warning("%s: the cluster responds again", self._name)
-        self._is_unreachable = False
+        if self._outage:
+            LOG.warning("%s: the cluster accepts requests again", self._name)
+        self._outage = ""
 
     async def _call(self, handler: Handler[Any], held: Held) -> Any:
         """Call a handler, and return its result.

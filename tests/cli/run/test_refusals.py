@@ -1,0 +1,44 @@
+"""A cluster that refuses a request is not reported as unreachable."""
+
+from __future__ import annotations
+
+import pytest
+from aiohttp import web
+
+from tests.cli.running import clean_environ, coterie, finish
+from tests.client.proxied_node import Gate, ProxiedNode, problem
+
+
+def refusing(part: str, code: str) -> Gate:
+    async def gate(path: str) -> web.Response | None:
+        return problem(code) if part in path else None
+
+    return gate
+
+
+@pytest.mark.parametrize(
+    ("command", "part", "code"),
+    [
+        ("lock a --reach 900ms -- true", "/sessions", "rate_limited"),
+        ("lock a -- true", "/acquire", "disk_full"),
+        ("provide lab a", "/sessions", "memory_share_exceeded"),
+    ],
+)
+async def test_a_refusal_has_its_exit_code(command: str, part: str, code: str) -> None:
+    async with ProxiedNode() as node:
+        node.gate = refusing(part, code)
+        environ = clean_environ(COTERIE_ENDPOINTS=node.endpoint)
+        status, _, err = await finish(*command.split(), environ=environ)
+    assert (status, code in err, "cannot reach" in err) == (75, True, False), err
+
+
+async def test_a_worker_logs_a_refusal() -> None:
+    async with ProxiedNode() as node:
+        node.gate = refusing("/reserve", "memory_share_exceeded")
+        async with coterie(
+            "jobs", "work", "a", "--endpoints", node.endpoint, "--", "true"
+        ) as worker:
+            assert worker.stderr is not None
+            while b"retrying" not in (line := await worker.stderr.readline()):
+                assert line
+            assert b"the cluster refused" in line
