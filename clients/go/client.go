@@ -80,7 +80,12 @@ func (c *Client) Close() error {
 // acquire acquires a grant in the client's own session.
 func (c *Client) acquire(ctx context.Context, w want) (*Grant, error) {
 	for isFirst := true; ; isFirst = false {
-		s, err := c.ownSession(ctx)
+		timeout := c.config.Timeout
+		if !w.deadline.IsZero() {
+			// A lost session does not restart the timeout, but its replacement gets a short time.
+			timeout = max(timeout/10, timeout+min(0, time.Until(w.deadline)))
+		}
+		s, err := c.ownSession(ctx, timeout)
 		if errors.Is(err, ErrUnavailable) && ctx.Err() == nil && !w.deadline.IsZero() && w.left() > 0 {
 			continue // An outage may last longer than one call.
 		}
@@ -95,18 +100,20 @@ func (c *Client) acquire(ctx context.Context, w want) (*Grant, error) {
 	}
 }
 
-func (c *Client) ownSession(ctx context.Context) (*Session, error) {
+func (c *Client) ownSession(ctx context.Context, timeout time.Duration) (*Session, error) {
+	limited, cancel := context.WithTimeoutCause(ctx, timeout, ErrUnavailable)
+	defer cancel()
 	select {
 	case c.opening <- struct{}{}:
 		defer func() { <-c.opening }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
-	case <-time.After(c.config.Timeout):
+	case <-time.After(timeout):
 		// In an outage, each caller would otherwise wait for the timeouts of all earlier ones.
 		return nil, &Error{Detail: "no session yet; " + c.unreachableHint(), Definite: true, Retryable: true, causes: []error{ErrUnavailable}}
 	}
 	if c.own == nil || c.own.Err() != nil {
-		s, err := c.openSession(ctx, sessionSpec{parent: context.Background(), ttl: c.config.TTL})
+		s, err := c.openSession(limited, sessionSpec{parent: context.Background(), ttl: c.config.TTL})
 		if err != nil {
 			return nil, err
 		}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -68,4 +69,21 @@ func TestMaxWaitIncludesTheWaitForASession(t *testing.T) {
 	if _, err := c.Lock(ctx, "a", MaxWait(time.Hour)); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
+}
+
+func TestCallersWithoutASessionEndAfterOneTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, err := New(Config{Endpoints: []string{"127.0.0.1:1"}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		go c.Lock(t.Context(), "a", MaxWait(0))
+		time.Sleep(time.Second) // The time is simulated.
+		began := time.Now()
+		_, err = c.Lock(t.Context(), "b", MaxWait(0))
+		if took := time.Since(began); !errors.Is(err, ErrUnavailable) || took > c.config.Timeout {
+			t.Errorf("got %v after %v", err, took)
+		}
+	})
 }

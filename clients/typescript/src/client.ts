@@ -90,6 +90,7 @@ export class Client implements AsyncDisposable {
   readonly #closed = new AbortController();
   #closing?: Promise<void>;
   #session?: Promise<Session>;
+  #isOutageReported = false;
 
   constructor(options: ClientOptions = {}) {
     checkOptions("Client", options);
@@ -293,6 +294,7 @@ export class Client implements AsyncDisposable {
       scope.signal.throwIfAborted();
       try {
         const session = await abortable(this.#ownSession(), scope.signal);
+        this.#isOutageReported = false;
         return await acquire(session, { ...options, waitMs: until - now() });
       } catch (error) {
         const mayRepeat =
@@ -300,7 +302,16 @@ export class Client implements AsyncDisposable {
             ? isFirst || now() < until
             : error instanceof UnavailableError && now() < until;
         if (!mayRepeat) throw error;
-        if (error instanceof UnavailableError) this.#connection.report("still waiting for a session", error);
+        if (error instanceof LostError) {
+          // A lost session does not restart the timeout, but its replacement gets a short time.
+          const { timeoutMs } = this.#connection;
+          const late = () =>
+            new UnavailableError("no new session in time", { definite: false, cause: error });
+          scope.abortAfter(Math.max(timeoutMs / 10, until + timeoutMs - now()), late);
+        } else if (!this.#isOutageReported) {
+          this.#isOutageReported = true;
+          this.#connection.report("still waiting for a session", error);
+        }
       }
     }
   }

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { getEventListeners } from "node:events";
 import { Readable } from "node:stream";
 import { test } from "node:test";
-import { Client } from "../src/index.js";
+import { Client, LostError, UnavailableError } from "../src/index.js";
 import { usableMs } from "../src/lease.js";
 import { fromPayload, operation, rawOperation, toPayload } from "../src/operations.js";
 import { parseEndpoints } from "../src/platform/endpoints.js";
@@ -177,4 +177,22 @@ test("the error for an option names the right one", async () => {
 test("without a cluster, the error names all endpoints and what to do", async () => {
   await using client = new Client({ endpoints: "127.0.0.1:1,127.0.0.1:2", timeoutMs: 100 });
   await assert.rejects(client.put("a", 1), /1:1, .*1:2 .*coterie dev/);
+});
+
+test("an outage is reported once for all waiters", async (t) => {
+  const onError = t.mock.fn();
+  await using client = new Client({ endpoints: "127.0.0.1:1", onError });
+  let attempts = 0;
+  t.mock.method(client, "session", async () => {
+    throw ++attempts < 4 ? new UnavailableError("down", { definite: true }) : new Error("enough");
+  });
+  await Promise.all(["a", "b"].map((name) => assert.rejects(client.lock(name), /enough/)));
+  assert.equal(onError.mock.callCount(), 1);
+});
+
+test("a lost session does not restart the timeout", async (t) => {
+  await using client = new Client({ endpoints: "127.0.0.1:1", timeoutMs: 50 });
+  const { mock } = t.mock.method(client, "session", () => new Promise<Session>(() => {}));
+  mock.mockImplementationOnce(() => Promise.reject(new LostError("lost")));
+  await assert.rejects(client.lock("a", { waitMs: 0 }), UnavailableError);
 });

@@ -83,7 +83,7 @@ class SdkConnection(Connection):
             request = msgspec.structs.replace(request, key=self._new_key())
         policy = policy or self._policy
         backoff = Backoff(policy.pause_first_ms, policy.pause_most_ms, self.rng)
-        deadline_ms = self.clock() + (timeout_ms or self._timeout_ms)
+        deadline_ms = self.clock() + (timeout_ms or self.timeout_ms)
         call = retry.Call(request, self._endpoints, policy, backoff, deadline_ms)
         command = _command_of(request, f"{self.rng.getrandbits(64):x}")
         end = await Until(lambda resume: _Calling(self, call, command, request.key, resume).start())

@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 
 from coterie import AsyncClient, Client, LockHeld, LockLost
-from coterie.errors import ClientClosed, NoLeader
+from coterie.errors import ClientClosed, NoLeader, Timeout
 from coterie.testing.served_node import ServedNode
 from tests.cli.running import clean_environ
 from tests.client.proxied_node import ProxiedNode, problem
@@ -171,3 +171,23 @@ async def test_the_requests_before_an_acquire_have_its_wait(failing: str, wait_s
         else:
             with pytest.raises(NoLeader):
                 await gpus.acquire()
+
+
+async def test_a_lost_session_does_not_restart_the_timeout() -> None:
+    now_ms, is_over = 0, asyncio.Event()
+
+    async def gate(path: str) -> None:
+        nonlocal now_ms
+        if path.endswith("/acquire"):
+            now_ms = 9_900
+            node.end(*node.sessions)
+        elif path == "/v1/sessions" and now_ms:
+            await is_over.wait()
+
+    async with ProxiedNode() as node, AsyncClient(node.endpoint, clock=lambda: now_ms) as client:
+        node.gate = gate
+        try:
+            with pytest.raises(Timeout, match="no new session"):
+                await asyncio.wait_for(client.lock("a", ttl="1h", wait=0).acquire(), 9)
+        finally:
+            is_over.set()

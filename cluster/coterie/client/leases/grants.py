@@ -35,6 +35,8 @@ T = TypeVar("T")
 NOT_HELD = SESSION_ENDED | {"not_holder", "stale_token", "ticket_not_found"}
 # How long a release may delay the caller; it continues in the background.
 RELEASE_TIMEOUT_MS = 3_000
+# Time for the replacement of a lost session, even after a pause of the process beyond its deadline.
+REOPEN_MS_MIN = 1_000
 RETRY_PAUSE_MS = 100
 RETRY_PAUSE_MS_MAX = 1_000
 
@@ -148,8 +150,10 @@ class HeldBySession(Acquirable):
             return await self._acquire_until(until_ms)
         is_first, backoff = True, Backoff(RETRY_PAUSE_MS, RETRY_PAUSE_MS_MAX)
         while True:
+            # A lost session does not restart the timeout.
+            left_ms = max(REOPEN_MS_MIN, until_ms + self._connection.timeout_ms - clock())
             try:
-                session = await self._managed.current()
+                session = await self._managed.current(None if is_first else left_ms / 1_000)
             except CoterieError as error:
                 # An outage may last longer than one call.
                 repeats = self._connection.needs_more_time(error) if is_first else error.retryable

@@ -9,6 +9,7 @@ from collections.abc import Callable
 
 from coterie.client.leases.lease import LeaseState
 from coterie.client.leases.session import SessionLease
+from coterie.errors import Timeout
 
 
 class ManagedSession:
@@ -23,7 +24,7 @@ class ManagedSession:
         self.lease = new_lease()
         self._opening: tuple[int, asyncio.Task[None]] | None = None
 
-    async def current(self) -> SessionLease:
+    async def current(self, timeout_s: float | None = None) -> SessionLease:
         """Return an open session. Callers at the same time share the request that opens one."""
         self.lease.connection.ensure_open()
         if self.lease.state in {"free", "lost"}:
@@ -33,7 +34,11 @@ class ManagedSession:
                 task.add_done_callback(lambda _: task.cancelled() or task.exception())
                 self._opening = os.getpid(), task
             opening = self._opening[1]
-            await asyncio.wait({opening})
+            await asyncio.wait({opening}, timeout=timeout_s)
+            if not opening.done():
+                raise Timeout(
+                    "the session was lost, and the cluster has opened no new session in time"
+                )
             if not opening.cancelled():
                 opening.result()
         self.lease.connection.ensure_open()

@@ -91,7 +91,7 @@ class Connection:
         self._endpoints = Endpoints(urls)
         self._token = token
         self._policy = Policy() if policy is None else policy
-        self._timeout_ms = timeout_ms
+        self.timeout_ms = timeout_ms
         self.clock = clock
         self._balancer = balancer.Balancer(random.Random())
         self._pid = os.getpid()
@@ -132,7 +132,7 @@ class Connection:
 
     def timeout_until(self, until_ms: int) -> int:
         """Return the time limit of a call that is part of a wait with this deadline."""
-        return max(self._timeout_ms, until_ms - self.clock())
+        return max(self.timeout_ms, until_ms - self.clock())
 
     def needs_more_time(self, error: CoterieError) -> bool:
         """Return whether a call with this error should be repeated until the end of a wait."""
@@ -157,7 +157,7 @@ class Connection:
         if cluster.needs_comparison and not request.is_read:
             await self._compare_endpoints()
         backoff = Backoff(policy.pause_first_ms, policy.pause_most_ms)
-        limit_ms = self._timeout_ms if timeout_ms is None else timeout_ms
+        limit_ms = self.timeout_ms if timeout_ms is None else timeout_ms
         began_ms = self.clock()
         deadline_ms = began_ms + limit_ms + request.wait_ms + request.later_ms
         if self._balancer.count_call(began_ms) and self._endpoints.others and not self._closing:
@@ -229,7 +229,7 @@ class Connection:
         replacements = cluster.replacements
         while cluster.replacements == replacements:
             try:
-                return await self.call(probe, timeout_ms=self._timeout_ms)
+                return await self.call(probe, timeout_ms=self.timeout_ms)
             except IdempotencyKeyReused:
                 pass
             except GrantEnded:
