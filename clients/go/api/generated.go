@@ -2831,7 +2831,6 @@ type JobReserved struct {
 // JobTemplate is a schema of the API. The job that each slot of a schedule puts. Its body is the data
 // of the task, or else its id.
 type JobTemplate struct {
-	// 1..200 bytes of UTF-8 without control characters
 	Tube string `json:"tube"`
 	// smaller numbers are served first
 	Priority int64 `json:"priority"`
@@ -3300,8 +3299,10 @@ type Rate struct {
 
 // RateRule is a schema of the API. At most `limit` jobs are reserved in any period of the length
 // `per`, by all workers together.
+//
+// A new rate requires `limit`.
 type RateRule struct {
-	Limit int64 `json:"limit"`
+	Limit int64 `json:"limit,omitzero"`
 	// length of the period; default: 1s
 	Per time.Duration `json:"per,omitzero"`
 	// settings to remove, or to give their defaults: "per"
@@ -3833,10 +3834,11 @@ type TaskHistory struct {
 // `overlap` does not apply.
 //
 // The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while
-// the previous job exists. A slot is also skipped if a limit refuses its job.
+// the previous job exists. A slot is also skipped if a limit refuses its job. A task that has no job
+// yet requires `tube`.
 type TaskJob struct {
 	// 1..200 bytes of UTF-8 without control characters
-	Tube string `json:"tube"`
+	Tube string `json:"tube,omitzero"`
 	// smaller numbers are served first
 	Priority *int64 `json:"priority,omitzero"`
 	// how long a reservation lasts; default: 60s

@@ -1430,9 +1430,9 @@ export type SetTubeBody = {
   /** how long new jobs stay after they are done or cancelled; default: 0s */
   keep?: string | null;
 };
-/** At most `limit` jobs are reserved in any period of the length `per`, by all workers together. */
+/** At most `limit` jobs are reserved in any period of the length `per`, by all workers together. A new rate requires `limit`. */
 export type RateRule = {
-  limit: number;
+  limit?: number;
   /** length of the period; default: 1s */
   per?: string | null;
 };
@@ -1547,10 +1547,10 @@ export type TaskSchedule = {
   jitter?: string | null;
   paused?: boolean | null;
 };
-/** Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply. The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while the previous job exists. A slot is also skipped if a limit refuses its job. */
+/** Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply. The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while the previous job exists. A slot is also skipped if a limit refuses its job. A task that has no job yet requires `tube`. */
 export type TaskJob = {
   /** 1..200 bytes of UTF-8 without control characters */
-  tube: string;
+  tube?: string;
   /** smaller numbers are served first */
   priority?: number | null;
   /** how long a reservation lasts; default: 60s */
@@ -1758,7 +1758,6 @@ export type LastRun = {
 };
 /** The job that each slot of a schedule puts. Its body is the data of the task, or else its id. */
 export type JobTemplate = {
-  /** 1..200 bytes of UTF-8 without control characters */
   tube: string;
   /** smaller numbers are served first */
   priority: number;

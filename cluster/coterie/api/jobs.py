@@ -366,7 +366,9 @@ class SetTube(Command, frozen=True, tag=95):
     """Change settings of a tube."""
 
     verb: ClassVar[Verb] = "admin"
-    settings: ClassVar[Settings] = Settings("group_limit", "rate", "rate.per_ms", "keep_ms")
+    settings: ClassVar[Settings] = Settings(
+        "group_limit", "rate", "rate.per_ms", "keep_ms", "rate.limit"
+    )
 
     tube: Name
     group_limit: GroupLimit | None = None
@@ -440,9 +442,12 @@ class PutJobBody(Body, frozen=True):
 
 
 class RateRule(Body, frozen=True):
-    """At most `limit` jobs are reserved in any period of the length `per`, by all workers together."""
+    """At most `limit` jobs are reserved in any period of the length `per`, by all workers together.
 
-    limit: RateLimit
+    A new rate requires `limit`.
+    """
+
+    limit: RateLimit = KEEP
     per: Annotated[Any, length_of("length of the period; default: 1s")] | None = KEEP
 
 

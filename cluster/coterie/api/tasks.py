@@ -115,6 +115,7 @@ TASK_SETTINGS: Final = Settings(
     "schedule.jitter_ms",
     "job",
     *(f"job.{name}" for name in ("priority", "ttr_ms", "key", "group", "keep_ms", "dead_letter")),
+    "job.tube",
 )
 
 
@@ -142,7 +143,8 @@ NewTasks = Annotated[tuple[NewTask, ...], Meta(max_length=limits.TASKS_PER_COMMA
 class JobTemplate(NamedTuple):
     """The job that each slot of a schedule puts. Its body is the data of the task, or else its id."""
 
-    tube: Name
+    # Empty only in a command that keeps the tube.
+    tube: Annotated[str, Meta(max_length=limits.NAME_BYTES_MAX)]
     priority: Priority = 0
     ttr_ms: JobLengthMs = 60_000
     key: Name | None = None
@@ -166,6 +168,8 @@ def conflict_in(schedule: Schedule | None, job: JobTemplate | None) -> tuple[str
         return "schedule.timezone", "requires cron; an interval has no time zone"
     if schedule.cron and schedule.start_ms:
         return "schedule.start", "requires every; a cron expression has no start"
+    if job and not job.tube:
+        return "job.tube", "is missing; a task that has no job yet requires it"
     if job and job.dead_letter and job.dead_letter.tube == job.tube:
         return "job.dead_letter.tube", "is the tube of the job; use another one"
     return None
@@ -410,10 +414,11 @@ class TaskJob(Body, frozen=True):
     """Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply.
 
     The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while
-    the previous job exists. A slot is also skipped if a limit refuses its job.
+    the previous job exists. A slot is also skipped if a limit refuses its job. A task that has no job yet
+    requires `tube`.
     """
 
-    tube: Name
+    tube: Name = KEEP
     priority: Priority | None = KEEP
     ttr: Ttr | None = KEEP
     key: Name | None = KEEP

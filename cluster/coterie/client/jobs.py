@@ -294,14 +294,16 @@ class AsyncTube(BaseObject):
         Examples:
             >>> await client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
         """
-        if per is not KEEP and rate in {KEEP, None}:
+        if per is not KEEP and rate is None:
             raise ValueError("per: needs a rate")
         period = {} if per is KEEP else {"per": f"{ms_of(per, 'per')}ms"}
         await self._connection.call(
             operations.set_tube(
                 self.name,
                 group_limit=setting(group_limit),
-                rate=setting(rate, lambda limit: {"limit": limit, **period}),
+                rate=setting(rate, lambda limit: {"limit": limit, **period})
+                if rate is not KEEP
+                else period or None,
                 keep_ms=setting(keep, lambda length: ms_of(length, "keep")),
             )
         )

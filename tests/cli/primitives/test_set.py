@@ -71,3 +71,28 @@ def test_unset_removes_only_its_setting(
     assert (
         shell.line(f"coterie {command} {first} --unset {second.rsplit(maxsplit=1)[-1]}").code == 2
     )
+
+
+def test_the_period_of_a_rate_is_changed_alone(shell: Shell) -> None:
+    ran = shell.line("coterie jobs set x --per 2s")
+    assert (ran.code, "rate.limit: is missing" in ran.err) == (2, True), ran
+    shell.line("coterie jobs set x --rate 5")
+    tube = json.loads(shell.line("coterie jobs set x --per 2s -o json").out)
+    assert tube["rate"] == {"limit": 5, "per_ms": 2_000}
+
+
+def test_the_job_of_a_schedule_keeps_its_tube(shell: Shell) -> None:
+    schedule = "coterie tasks schedule x t"
+    ran = shell.line(f"{schedule} --every 1h --job-key k")
+    assert (ran.code, "job.tube: is missing" in ran.err) == (2, True), ran
+    for options in ("--every 1h --tube b --job-key k", "--job-keep 1s", "--unset job-key"):
+        assert shell.line(f"{schedule} {options}").code == 0
+    assert shell.line(f"{schedule} --unset tube --job-key k").code == 2
+    job = json.loads(shell.line("coterie tasks task x t -o json").out)["job"]
+    assert (job["tube"], job["keep_ms"], job["key"]) == ("b", 1_000, None)
+
+
+def test_a_size_has_a_unit(shell: Shell) -> None:
+    command = "coterie roles set x 'read *' -o json --memory-limit"
+    assert json.loads(shell.line(f"{command} 200MiB").out)["memory_limit"] == 200 << 20
+    assert shell.line(f"{command} much").code == 2

@@ -114,4 +114,9 @@ async def test_none_removes_a_setting_and_the_others_stay(client: AsyncClient) -
     assert (shown["group_limit"], shown["keep_ms"]) == (5, 0)
     assert shown["rate"] == {"limit": 2, "per_ms": 60_000}
     with pytest.raises(ValueError, match="needs a rate"):
-        await tube.configure(per="1s")
+        await tube.configure(rate=None, per="1s")
+    await tube.configure(rate=3)
+    await tube.configure(per="2s")
+    rate = (await tube.show()).rate
+    assert rate is not None
+    assert (rate.limit, rate.per_ms) == (3, 2_000)

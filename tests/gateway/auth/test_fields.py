@@ -275,3 +275,5 @@ async def test_a_change_of_a_task_needs_the_right_for_the_job_that_it_keeps(
     await root.call(put, {"tasks": [{"id": "t", "schedule": "1h", "job": {"tube": "mail"}}]})
     refused = await ann.call(put, {"tasks": [{"id": "t", "data": "spam"}]})
     assert (refused.status, "jobs/mail" in refused.body["detail"]) == (403, True)
+    refused = await ann.call(put, {"tasks": [{"id": "t", "job": {"key": "k"}}]})
+    assert (refused.status, "jobs/mail" in refused.body["detail"]) == (403, True)

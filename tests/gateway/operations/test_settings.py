@@ -51,7 +51,7 @@ RULES = {
 }
 CRON = {"cron": ("0 1 * * *", "0 2 * * *"), "timezone": ("Asia/Tokyo", "Europe/Rome")}
 JOB = {
-    "tube": "a",
+    "tube": ("a", "d"),
     "priority": (1, 2),
     "ttr": ("1s", "2s"),
     "key": ("a", "b"),
@@ -63,7 +63,11 @@ CASES = [
     Case(
         "PUT /v1/tubes/{tube}",
         "/v1/tubes/x",
-        {"group_limit": (1, 2), "rate": {"limit": 5, "per": ("1m", "2m")}, "keep": ("1h", "2h")},
+        {
+            "group_limit": (1, 2),
+            "rate": {"limit": (5, 6), "per": ("1m", "2m")},
+            "keep": ("1h", "2h"),
+        },
     ),
     Case(
         "PUT /v1/rooms/{room}",

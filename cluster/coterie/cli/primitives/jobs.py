@@ -88,10 +88,8 @@ def with_workers(response: dict[str, Any]) -> list[dict[str, Any]]:
 def with_rate(values: dict[str, Any]) -> dict[str, Any]:
     """Make `--rate` and `--per` the rate of the API."""
     limit, per_ms = values["rate"], values.pop("per")
-    if limit is None and per_ms is not None:
-        raise click.UsageError("--per needs --rate")
     per = {} if per_ms is None else {"per": f"{per_ms}ms"}
-    return values | {"rate": None if limit is None else {"limit": limit, **per}}
+    return values | {"rate": (per or None) if limit is None else {"limit": limit, **per}}
 
 
 def for_all(member: str, client: BlockingClient, request: Request) -> dict[str, Any]:

@@ -112,12 +112,14 @@ def with_schedule(body: dict[str, Any]) -> dict[str, Any]:
         task["data"] = body.pop("data")
     job = {name: body.pop(f"job_{name}") for name in _JOB_FIELDS if f"job_{name}" in body}
     if body.get("tube") is not None:
-        refuse_option("--overlap", "cannot be used together with --tube; see --job-key")
-        task["job"] = job | {"tube": body.pop("tube")}
-    elif job:
-        raise click.UsageError(f"--job-{next(iter(job))} needs --tube")
-    elif "tube" in body:
+        job["tube"] = body.pop("tube")
+    if "tube" in body:
+        if job:
+            raise click.UsageError(f"--job-{next(iter(job))} cannot be used with --unset tube")
         task["job"] = body.pop("tube")
+    elif job:
+        refuse_option("--overlap", "cannot be used together with --tube; see --job-key")
+        task["job"] = job
     if "every" in body and "cron" in body:
         raise click.UsageError("give either --every or --cron")
     return {"tasks": [task | {"schedule": body}]}

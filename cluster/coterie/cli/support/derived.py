@@ -107,15 +107,15 @@ def _option(field: inspect.Field) -> CliParameter:
         name=field.name,
         flag=f"--{field.name.replace('_', '-')}",
         help=f"{meaning[:1].upper()}{meaning[1:]}." if meaning else "",
-        kind="time" if schema.get("pattern") == durations.PATTERN else _kind_of(kind),
+        kind="time" if schema.get("pattern") == durations.PATTERN else _kind_of(kind, meaning),
         is_required=field.required,
         is_many=isinstance(kind, (inspect.ListType, inspect.VarTupleType)),
     )
 
 
-def _kind_of(kind: inspect.Type) -> Kind:
+def _kind_of(kind: inspect.Type, meaning: str) -> Kind:
     if isinstance(kind, inspect.IntType):
-        return "number"
+        return "size" if meaning.startswith("bytes ") else "number"
     if isinstance(kind, inspect.BoolType):
         return "switch"
     if isinstance(kind, inspect.LiteralType):

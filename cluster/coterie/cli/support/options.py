@@ -57,6 +57,21 @@ class Wait(Duration):
         return MS_MAX if value == "forever" else super().convert(value, param, ctx)
 
 
+class Size(click.ParamType):  # type: ignore[type-arg]
+    """A size; the value is an integer of bytes."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Parse `200MiB` or a number of bytes."""
+        from coterie.config.values import parse_bytes
+
+        try:
+            return parse_bytes(value)
+        except ValueError as error:
+            self.fail(f'"{value}" {error}', param, ctx)
+
+
 class Label(click.ParamType):  # type: ignore[type-arg]
     """A label of a ticket; the value is a pair of its name and value."""
 

@@ -28,6 +28,7 @@ from coterie.cli.support.completion import NameSource, completer
 from coterie.cli.support.options import (
     Duration,
     Label,
+    Size,
     Wait,
     blocking_client,
     cluster_options,
@@ -49,7 +50,9 @@ if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
 
 FieldValues: TypeAlias = dict[str, Any]
-Kind: TypeAlias = Literal["text", "number", "time", "switch", "payload", "label"] | tuple[str, ...]
+Kind: TypeAlias = (
+    Literal["text", "number", "size", "time", "switch", "payload", "label"] | tuple[str, ...]
+)
 
 SILENCE_S = 2.0
 """Time without a response after which a message is shown on terminals."""
@@ -305,6 +308,8 @@ def _type_of(kind: Kind) -> Any:
         return click.Choice(kind)
     if kind == "number":
         return click.INT
+    if kind == "size":
+        return Size()
     if kind == "label":
         return Label()
     return Duration() if kind == "time" else click.STRING

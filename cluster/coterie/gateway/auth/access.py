@@ -129,7 +129,7 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> Itera
         # A holder that has lost the right can still release. Otherwise it would hold the grant for ever.
         session = machine.sessions.get(command.session)
         return [need for need in needs if principal.may(*need) or not _holds(session, need)]
-    tubes = (tube for job in _scheduled_jobs(machine, command) for tube in tubes_of(job))
+    tubes = (tube for job in _scheduled_jobs(machine, command) for tube in tubes_of(job) if tube)
     return needs + [Need("use", "jobs", tube) for tube in dict.fromkeys(tubes)]
 
 

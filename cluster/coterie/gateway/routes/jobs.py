@@ -95,7 +95,7 @@ def set_tube(request: ParsedRequest) -> SetTube:
     rate = None
     if body.rate is not None:
         per = "1s" if body.rate.per is None else body.rate.per
-        rate = Rate(body.rate.limit, length_ms(per, "rate.per", 1, limits.LENGTH_MS_MAX))
+        rate = Rate(body.rate.limit or 1, length_ms(per, "rate.per", 1, limits.LENGTH_MS_MAX))
     keep_ms = 0 if body.keep is None else length_ms(body.keep, "keep", 0, limits.LENGTH_MS_MAX)
     return SetTube(name_in(request, "tube"), body.group_limit, rate, keep_ms, kept)
 

@@ -129,7 +129,7 @@ def _new_task(task: TaskToPut, field: str, *, keeps: bool) -> tuple[NewTask, Job
             raise bad_request(f"{field}.schedule", problem.detail.partition(": ")[2]) from None
         paused = named(task.schedule.paused, False)
     if task.job is not None:
-        tube = check_name(task.job.tube, f"{field}.job.tube")
+        tube = check_name(task.job.tube, f"{field}.job.tube") if task.job.tube else ""
         job = JobTemplate(tube, **job_options(task.job, tube, f"{field}.job."))
     kept = kept if keeps else 0
     # With kept settings, the state machine checks this.

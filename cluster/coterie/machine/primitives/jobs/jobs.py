@@ -66,7 +66,7 @@ from coterie.api.jobs import (
     TubeSet,
 )
 from coterie.api.revocations import Revoked
-from coterie.api.schema.base import Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.schema.base import InvalidSetting, Outcome, QueueFull, Refusal, StaleToken
 from coterie.machine.kernel.accounts import OBJECT_BYTES, new_bytes, own_bytes
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
@@ -413,7 +413,10 @@ class Jobs(WallTimePrimitive):
     def set_tube(self, command: SetTube, _: RequestId) -> TubeSet | Refusal:
         """Change settings of a tube. Reservations beyond a new limit continue."""
         core, name = self._core, command.tube
-        command = command.settings.merge(command, command.kept, self.store.tubes.get(name))
+        tube = self.store.tubes.get(name)
+        if command.settings.keeps(command.kept, "rate.limit") and (tube is None or not tube.rate):
+            return InvalidSetting.missing("rate.limit", "rate of tube", name)
+        command = command.settings.merge(command, command.kept, tube)
         if name in self.store.tubes or command != SetTube(name, kept=command.kept):
             if (refusal := self._refuse_tube(name)) is not None:
                 return refusal

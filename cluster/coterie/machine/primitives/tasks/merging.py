@@ -95,7 +95,8 @@ def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks
     tasks, jobs = list(command.tasks), dict(command.jobs or ())
     for at, new in enumerate(tasks):
         task, given = None if pool is None else pool.tasks.get(new.id), jobs.get(new.id)
-        if not new.kept or not (task or given or new.schedule):
+        is_complete = not new.kept and (given is None or given.tube)
+        if is_complete or not (task or given or new.schedule):
             continue
         if task is not None and is_same(new, given, task):
             continue
