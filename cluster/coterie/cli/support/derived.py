@@ -30,6 +30,8 @@ from coterie.cli.support.verbs import (
 )
 
 _QUERY = {"prefix": PREFIX, "search": SEARCH, "limit": LIMIT}
+# Fields in bytes, whose options accept a unit.
+_SIZES = {"memory_limit"}
 
 
 def derived(operations: Iterable[Operation], *verbs: Verb) -> tuple[Verb, ...]:
@@ -107,15 +109,15 @@ def _option(field: inspect.Field) -> CliParameter:
         name=field.name,
         flag=f"--{field.name.replace('_', '-')}",
         help=f"{meaning[:1].upper()}{meaning[1:]}." if meaning else "",
-        kind="time" if schema.get("pattern") == durations.PATTERN else _kind_of(kind, meaning),
+        kind="time" if schema.get("pattern") == durations.PATTERN else _kind_of(kind, field.name),
         is_required=field.required,
         is_many=isinstance(kind, (inspect.ListType, inspect.VarTupleType)),
     )
 
 
-def _kind_of(kind: inspect.Type, meaning: str) -> Kind:
+def _kind_of(kind: inspect.Type, name: str) -> Kind:
     if isinstance(kind, inspect.IntType):
-        return "size" if meaning.startswith("bytes ") else "number"
+        return "size" if name in _SIZES else "number"
     if isinstance(kind, inspect.BoolType):
         return "switch"
     if isinstance(kind, inspect.LiteralType):
