@@ -97,7 +97,9 @@ class Naive(Workload):
     async def _acquire(self, client: Client, kind: str, **fields: Any) -> Repeated:
         acquire = "ticket.claim" if kind == "ticket" else f"{kind}.acquire"
         name = self.unique(client.arena)
-        return await self._twice(client, acquire, name, wait_ms=WAIT_MS, **fields)
+        # On a busy machine, two waits take the whole TTL, so a wrong grant after them is never used.
+        wait_ms = client.rng.choice((0, WAIT_MS, WAIT_MS))
+        return await self._twice(client, acquire, name, wait_ms=wait_ms, **fields)
 
     async def _use_and_release(
         self, client: Client, kind: str, granted: Reply, renewed_ns: int
