@@ -102,6 +102,8 @@ func (c *Client) send(ctx context.Context, request api.Request, timeout time.Dur
 		}
 	}
 	last.causes = []error{context.Cause(ctx)}
+	// An attempt that the end of the call has cut short would only repeat the cause.
+	last.Detail = strings.Replace(last.Detail, ErrUnavailable.Error(), "no response in time", 1)
 	if last.Code == "" && isAny(last.causes[0], ErrUnavailable, context.DeadlineExceeded) && last.Definite {
 		last.Detail += "; " + c.unreachableHint()
 	}

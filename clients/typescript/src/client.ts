@@ -306,7 +306,10 @@ export class Client implements AsyncDisposable {
           // A lost session does not restart the timeout, but its replacement gets a short time.
           const { timeoutMs } = this.#connection;
           const late = () =>
-            new UnavailableError("no new session in time", { definite: false, cause: error });
+            new UnavailableError("no new session in time; check the cluster with: coterie status", {
+              definite: false,
+              cause: error,
+            });
           scope.abortAfter(Math.max(timeoutMs / 10, until + timeoutMs - now()), late);
         } else if (!this.#isOutageReported) {
           this.#isOutageReported = true;

@@ -37,7 +37,8 @@ class ManagedSession:
             await asyncio.wait({opening}, timeout=timeout_s)
             if not opening.done():
                 raise Timeout(
-                    "the session was lost, and the cluster has opened no new session in time"
+                    "the session was lost, and the cluster has opened no new session in time; "
+                    "check it with: coterie status"
                 )
             if not opening.cancelled():
                 opening.result()
