@@ -29,6 +29,7 @@ class AsyncUnits(HeldBySession):
     """
 
     kind: ClassVar[str] = "semaphore"
+    _is_counter: ClassVar[bool] = True
 
     def __init__(
         self,
@@ -70,7 +71,7 @@ class AsyncUnits(HeldBySession):
             ...     gpus.units
             2
         """
-        await self._own()._release_units(units)
+        await self._own(to_release=True)._release_units(units)
 
     async def _prepare(self, until_ms: int) -> None:
         """Create the semaphore. Never change its limit: programs that disagree would undo each other."""
@@ -120,10 +121,6 @@ class AsyncUnits(HeldBySession):
                 return grant
             await self._send_release(grant)
         return None
-
-    @property
-    def _is_interchangeable(self) -> bool:
-        return True
 
     def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
         return partial(

@@ -135,6 +135,7 @@ class AsyncClaim(HeldBySession):
     """
 
     kind: ClassVar[str] = "ticket"
+    _has_distinct_grants: ClassVar[bool] = True
 
     def __init__(
         self,

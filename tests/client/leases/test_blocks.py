@@ -7,10 +7,12 @@ import gc
 from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
+from contextvars import copy_context
 from typing import Any
 
 import pytest
 
+from coterie import LockLost
 from coterie.testing import VirtualCluster
 
 KINDS = pytest.mark.parametrize("kind", ["claim", "semaphore"])
@@ -21,6 +23,12 @@ def phones(coterie: VirtualCluster) -> None:
     with coterie.client() as client:
         for ticket in "ab":
             client.resource("phones").add(ticket)
+
+
+def lose_sessions(coterie: VirtualCluster) -> None:
+    coterie.cut()
+    coterie.advance("1m")
+    coterie.heal()
 
 
 def for_two(client: Any, kind: str) -> Any:
@@ -84,19 +92,93 @@ def test_a_discarded_exit_stack_releases_nothing(coterie: VirtualCluster) -> Non
         assert lock.check()
 
 
+def test_a_third_thread_cannot_use_one_of_two_claims(coterie: VirtualCluster) -> None:
+    with coterie.client() as client, ThreadPoolExecutor(1) as other:
+        phone = client.claim("phones")
+        with phone, phone:
+            for use in (phone.release, lambda: phone.ticket, lambda: phone.token):
+                with pytest.raises(RuntimeError, match="has 2 grants"):
+                    other.submit(use).result()
+            assert "held, held" in repr(phone)
+
+
 @pytest.mark.parametrize("start", ["acquire", "__enter__"])
-def test_a_third_thread_cannot_use_one_of_two_claims(coterie: VirtualCluster, start: str) -> None:
+def test_outside_of_statements_an_object_has_one_claim(coterie: VirtualCluster, start: str) -> None:
+    """So any thread of a pool can release it. The second one is refused before it has a ticket."""
     with coterie.client() as client, ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
         phone = client.claim("phones")
-        for thread in (one, two):
-            thread.submit(getattr(phone, start)).result()
+        one.submit(getattr(phone, start)).result()
+        with pytest.raises(RuntimeError, match="is in use"):
+            two.submit(getattr(phone, start)).result()
         end = phone.release if start == "acquire" else lambda: phone.__exit__(None, None, None)
-        for use in (end, lambda: phone.ticket, lambda: phone.token):
-            with pytest.raises(RuntimeError, match="has 2 grants"):
-                use()
-        assert "held" in repr(phone)
-        one.submit(end).result()
-        assert phone.ticket == "b"
+        with phone as own:
+            two.submit(end).result()
+            assert own.ticket == "b"
+        assert phone.state == "free"
+
+
+@pytest.mark.parametrize("after_as", [False, True])
+def test_a_block_can_release_and_acquire_again(coterie: VirtualCluster, after_as: bool) -> None:
+    with coterie.client() as client, ThreadPoolExecutor(1) as other:
+        shared = client.lock("l")
+        with shared as own:
+            lock = own if after_as else shared
+            lock.release()
+            other.submit(shared.acquire).result()
+            assert lock.state == "free"
+            other.submit(shared.release).result()
+            assert lock.acquire() == own.token
+        assert shared.show().holders == []
+
+
+async def test_a_block_that_has_acquired_again_is_cancelled(coterie: VirtualCluster) -> None:
+    async def work() -> None:
+        async with client.lock("l") as lock:
+            await lock.release()
+            await lock.acquire()
+            coterie.cut(client)
+            coterie.advance("1m")
+            await asyncio.Event().wait()
+
+    async with coterie.async_client() as client:
+        with pytest.raises(LockLost):
+            await asyncio.wait_for(work(), 30)
+
+
+async def test_a_helper_that_outlives_its_block_gets_no_later_token(
+    coterie: VirtualCluster,
+) -> None:
+    """`asyncio.to_thread` runs a function in a copy of the context, and a cancellation does not stop it."""
+    async with coterie.async_client() as client:
+        lock = client.lock("l")
+        async with lock:
+            helper = copy_context()
+        async with lock as own:
+            assert await asyncio.to_thread(lambda: lock.token) == own.token
+            with pytest.raises(LockLost):
+                await asyncio.to_thread(helper.run, lambda: lock.token)
+
+
+def test_the_release_of_lost_units_does_not_free_newer_ones(coterie: VirtualCluster) -> None:
+    with coterie.client() as client, ThreadPoolExecutor(1) as worker:
+        slots = client.semaphore("s", limit=1)
+        slots.acquire()
+        lose_sessions(coterie)
+        slots.acquire()
+        for use in (slots.ensure_held, slots.release):
+            with pytest.raises(LockLost):
+                worker.submit(use).result()
+        assert slots.check()
+
+
+def test_a_lock_can_be_acquired_again_after_its_session(coterie: VirtualCluster) -> None:
+    with coterie.client() as client, ThreadPoolExecutor(1) as other:
+        lock = client.lock("l")
+        lock.acquire()
+        lose_sessions(coterie)
+        assert lock.acquire() == other.submit(lambda: lock.token).result()
+        other.submit(lock.release).result()
+        assert (lock.state, lock.show().holders) == ("free", [])
 
 
 async def test_units_that_another_task_releases_are_not_those_of_a_block(

@@ -133,10 +133,6 @@ class HeldBySession(Acquirable):
         """Whether the tasks of a session can use one grant together."""
         return False
 
-    @property
-    def _is_interchangeable(self) -> bool:
-        return self._is_reader
-
     async def _may_join(self, grant: Grant) -> bool:
         """Return whether the cluster would admit another reader beside this grant."""
         raise NotImplementedError

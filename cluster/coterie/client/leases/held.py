@@ -12,8 +12,8 @@ client uses `HeldObjects` and the functions of this module.
             await print(page)
 
 The first caller uses the object itself. While it does, other callers get copies, which wait in the
-cluster's queue independently. A block always ends its own copy (`blocks.py`). `token`, `state` and `release`
-use the copy of the caller, or the only one that has a grant.
+cluster's queue independently. A `with` statement always ends its own copy (`blocks.py`). All other calls use the
+copy of the calling task or thread; `Acquirable._choose` has the rules for callers without one.
 """
 
 from __future__ import annotations
@@ -23,12 +23,13 @@ import contextlib
 import copy
 import weakref
 from collections.abc import Mapping
+from contextvars import ContextVar
 from typing import Any, ClassVar, Generic, Literal, Self, TypeAlias, TypeVar
 
 import msgspec
 
 from coterie.api.schema.durations import Length
-from coterie.client.leases.blocks import leaving, set_exit_arguments, starting_block
+from coterie.client.leases.blocks import Block, leaving, set_exit_arguments, starting_block
 from coterie.client.leases.lease import Lease, LeaseState
 from coterie.client.leases.renewer import (
     CancelScope,
@@ -47,6 +48,10 @@ State: TypeAlias = Literal["free"] | LeaseState
 
 A = TypeVar("A", bound="Acquirable")
 
+
+# The `async with` blocks around the current code: the key of each copy by that of its object. Tasks and
+# `asyncio.to_thread` inherit it, and keep it after the end of the block.
+_BLOCKS: ContextVar[Mapping[object, object]] = ContextVar("blocks")
 
 # The errors for which `acquire(blocking=False)` returns False.
 NOT_FREE = (Occupied, NotReentrant)
@@ -291,11 +296,18 @@ class Acquirable(Held):
     Inside `async with`, the task is cancelled if it is lost, and `LockLost` is raised at the end.
     """
 
+    # Its simultaneous grants stand for different things, so one must never be taken for another.
+    _has_distinct_grants: ClassVar[bool] = False
+    # One caller often acquires many grants, and passes them to workers that release them.
+    _is_counter: ClassVar[bool] = False
+
     def __init__(self, name: str, *, on_state: OnState | None = None):
         super().__init__(name, on_state=on_state)
         self._user: weakref.ref[Any] | None = None
         self._uses = 0
         self._is_acquiring = self._is_in_block = False
+        # The exit method of its block refers to it.
+        self._has_own_exit = False
         self._copies: list[Self] = []
 
     def __repr__(self) -> str:
@@ -334,14 +346,15 @@ class Acquirable(Held):
             >>> lock.state
             'free'
         """
-        await self._own()._release()
+        await self._own(to_release=True)._release()
 
     async def __aenter__(self) -> Self:
         block = starting_block(self)
-        own = (await Use.acquire(self, is_block=True)).own
+        own = (await Use.acquire(self, is_block=True, block=block)).own
         own._enter_scope()
         own._is_in_block = True
         set_exit_arguments(block, own=own)
+        _BLOCKS.set({**_BLOCKS.get({}), self._key: own._key})
         return own
 
     @leaving
@@ -355,12 +368,15 @@ class Acquirable(Held):
     ) -> None:
         own = own or self._own_block()
         own._is_in_block = False
+        _BLOCKS.set({key: its for key, its in _BLOCKS.get({}).items() if its is not own._key})
         own._exit_scope(error)
         await own._leave(error)
 
     def _own_block(self) -> Self:
         """Return the copy of the caller's block, for a program that calls the exit method itself."""
-        return self._choose([each for each in self._all() if each._is_in_block])
+        return self._choose(
+            [each for each in self._all() if each._is_in_block and not each._has_own_exit]
+        )
 
     async def _leave(self, error: BaseException | None) -> None:
         if self._grant is None:
@@ -386,55 +402,82 @@ class Acquirable(Held):
 
     # Copies for several callers.
 
-    def _unused(self, is_block: bool) -> Self:
-        """Return this object if it is not in use, or a new copy.
+    def _unused(self, is_block: bool, has_own_exit: bool) -> Self:
+        """Return this object if it is not in use, or a copy.
 
         A `with` block always gets a copy: this object may stand for the grant of another caller later.
+
+        Raises:
+            RuntimeError: a release could not tell the new grant from an earlier one.
         """
+        for each in _of_caller(self._all()):
+            if each._is_in_block:
+                if not is_block and each._grant is None and not each._is_acquiring:
+                    # The block has released its grant, and its end must release the new one.
+                    return each
+            elif not self._is_counter and each._grant is not None and each._renewer.state == "lost":
+                each._forget()
         self._copies = [each for each in self._copies if each._is_used]
+        if (
+            self._has_distinct_grants
+            and not has_own_exit
+            and any(each._is_used and not each._has_own_exit for each in self._all())
+        ):
+            raise RuntimeError(
+                f'this object for {self.kind} "{self.name}" is in use; release it first, use it '
+                "directly in `with` statements, or create one object for each grant"
+            )
         if not (is_block or self._is_used or self._copies):
+            self._has_own_exit = False
             return self
-        own = copy.copy(self)
-        own._clear()
-        own._copies, own._is_in_block = [], False
+        own = self._copy()
+        own._has_own_exit = has_own_exit
         self._copies.append(own)
         return own
 
-    def _own(self) -> Self:
-        if not self._copies:
+    def _copy(self) -> Self:
+        own = copy.copy(self)
+        own._clear()
+        own._copies, own._is_in_block = [], False
+        return own
+
+    def _own(self, *, to_release: bool = False) -> Self:
+        inherited = _BLOCKS.get({}).get(self._key)
+        if not self._copies and inherited is None:
             return self
-        if granted := [each for each in self._all() if each._grant is not None]:
-            return self._choose(granted)
-        # The last copy knows why it was lost.
-        return (_of_caller(self._copies) or self._copies)[-1]
+        granted = [each for each in self._all() if each._grant is not None]
+        blocks = [each for each in self._all() if each._is_in_block]
+        # A block that has released its grant must not see that of the next holder.
+        own = _of_caller(granted) or _of_caller(blocks)[-1:]
+        found = own or granted
+        if to_release and (plain := [each for each in found if not each._is_in_block]):
+            found = plain
+        elif not own and inherited is not None:
+            # Nor must its helpers, which can outlive it.
+            found = [each for each in self._copies if each._key is inherited] or [self._copy()]
+        # Without a grant, the last copy knows why it was lost.
+        return self._choose(found) if found else (_of_caller(self._copies) or self._copies)[-1]
 
     def _all(self) -> list[Self]:
         return [self, *self._copies]
 
     def _choose(self, found: list[Self]) -> Self:
-        """Return the copy that the caller means.
+        """Return the caller's newest copy. If it has none, prefer a lost one.
+
+        Such a caller works for one of the holders. If that holder has lost its grant, the caller must not
+        use or release the grant of its successor.
 
         Raises:
-            RuntimeError: it can mean several, and the wrong choice would take one from its user.
+            RuntimeError: the choice is between distinct grants.
         """
         if len(found) < 2:
             return found[0] if found else self
-        if own := _of_caller(found):
-            # It may have acquired again after a loss.
-            found = [each for each in own[:-1] if each._state != "lost"] + own[-1:]
-        elif self._is_interchangeable:
-            found = [each for each in found if not each._is_in_block] or found
-        if len(found) > 1 and not self._is_interchangeable:
+        if self._has_distinct_grants:
             raise RuntimeError(
                 f'this object for {self.kind} "{self.name}" has {len(found)} grants, and cannot '
                 "tell which one you mean; use the object after `as`, or one object for each grant"
             )
-        return found[-1]
-
-    @property
-    def _is_interchangeable(self) -> bool:
-        """Whether only the number of its grants matters, as with a semaphore."""
-        return False
+        return (_of_caller(found) or [each for each in found if each._state == "lost"] or found)[-1]
 
     @property
     def _is_used(self) -> bool:
@@ -559,33 +602,46 @@ class Use(Generic[A]):
         own: the object or copy that has the grant.
     """
 
-    def __init__(self, own: A, token: int):
+    def __init__(self, own: A, token: int, is_block: bool):
         self.own, self.token, self._number = own, token, own._uses
+        self._is_open_block = is_block
 
     @classmethod
     async def acquire(
-        cls, shared: A, wait: Length | None = None, *, is_block: bool = False
+        cls,
+        shared: A,
+        wait: Length | None = None,
+        *,
+        is_block: bool = False,
+        block: Block | None = None,
     ) -> Use[A]:
         """Acquire an object, or a copy of it."""
-        own = shared._unused(is_block)
+        own = shared._unused(is_block, has_own_exit=block is not None)
         own._user = weakref.ref(caller())
         own._uses += 1
         own._is_acquiring = True
         try:
-            return cls(own, await own._acquire(wait))
+            token = await own._acquire(wait)
         finally:
             own._is_acquiring = False
+        if own._scope is not None:
+            # An `async with` block has acquired it again.
+            own._scope.disarm()
+            own._enter_scope()
+        return cls(own, token, is_block)
 
     @classmethod
-    async def enter(cls, shared: A) -> Use[A]:
+    async def enter(cls, shared: A, block: Block | None) -> Use[A]:
         """Acquire a copy of an object for a `with` block."""
-        use = await cls.acquire(shared, is_block=True)
+        use = await cls.acquire(shared, is_block=True, block=block)
         use.own._is_in_block = True
         return use
 
     async def leave(self, error: BaseException | None) -> None:
         """Release the grant of a `with` block that has ended with this error, unless it was released."""
-        self.own._is_in_block = False
+        if self._is_open_block:
+            self._is_open_block = self.own._is_in_block = False
+            self._number = self.own._uses
         # Before a late `undo`, another thread may have released the object and acquired it again.
         if self.own._uses == self._number:
             await self.own._leave(error)

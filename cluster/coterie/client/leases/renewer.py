@@ -444,8 +444,9 @@ class CancelScope:
 
     def disarm(self) -> None:
         """Do not cancel the task any more, because it does not use the lease any more."""
-        self._renewer.unlisten(self)
-        self._unbind()
+        if self._task is not None:
+            self._renewer.unlisten(self)
+            self._unbind()
 
     def exit(self, error: BaseException | None) -> None:
         """Release the task.

@@ -158,7 +158,9 @@ class AcquirableMixin(Handle):
     def __enter__(self) -> Self:
         block = starting_block(self)
         identify_context()
-        use = self._portal.run(Use.enter(self._inner), undo=Use.undo, statement=as_statement(block))
+        use = self._portal.run(
+            Use.enter(self._inner, block), undo=Use.undo, statement=as_statement(block)
+        )
         set_exit_arguments(block, use=use)
         return type(self)(self._portal, use.own)
 
