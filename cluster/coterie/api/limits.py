@@ -236,6 +236,9 @@ reservations, and so on."""
 CEILING_ALLOWANCE_BYTES_MIN = 128 * 1024
 """The same minimum for a principal that has reached the `memory_limit` of a role."""
 
+EXCHANGE_PART = 4
+"""A request that also frees memory may exceed the limit of its principal by this part of it."""
+
 SHORT_ERROR_TYPE_LENGTH = 40
 """Characters that are stored of an error while the principal of the job or task has its share."""
 

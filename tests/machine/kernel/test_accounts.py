@@ -334,12 +334,13 @@ EXCHANGES: dict[str, Command] = {
     "shrink a task": PutTasks("p", (NewTask("old", b""), NewTask("new"))),
     "replace a job": PutJob("t", DATA, key="k", replace=True),
     "delete and put": Batch((DeleteJob(1), PutJob("t", DATA)), atomic=True),
+    "put into a new tube": Batch((DeleteJob(1), PutJob("next", DATA)), atomic=True),
     "put and cancel": Batch((PutJob("t", DATA), CancelJob(1)), atomic=True),
     "finish and put": Batch(
         (FinishTasks(None, "p", (("old", None),)), PutJob("t", DATA)), atomic=True
     ),
 }
-"""Requests that remove at least as much as they add."""
+"""Requests that remove about as much as they add."""
 
 
 @pytest.mark.parametrize("sender", ["ann", "bob"])
@@ -351,30 +352,46 @@ def test_beyond_the_limit_only_own_objects_make_room(kind: str, sender: str, dri
     set_ceiling(drive, sender, 1)
     before = client.used
     assert isinstance(client.send(EXCHANGES[kind]), Refusal) == (sender == "bob")
-    assert client.used <= before
+    assert client.used <= before + OBJECT_BYTES["tubes"]
     assert isinstance(client.send(PutJob("t", b"")), MemoryShareUsed)
 
 
-@pytest.mark.parametrize(
-    "commands",
-    [
-        (DeleteJob(1, token=99), PutJob("t", DATA)),
-        (DeleteJob(1), PutJob("t", DATA)) * 9,
-        (ReserveJob(1), PutJob("t", DATA, key="k", replace=True)),
-        (EXCHANGES["replace tasks"], PutTasks("p", (NewTask("old", DATA),))),
-        (PutTasks("p", (NewTask("old", b""),) * 9 + new_tasks(1)),),
-    ],
-)
-def test_a_batch_gets_no_room_for_objects_that_stay(
-    commands: tuple[Command, ...], drive: Drive
+def fail_and_grow(client: Client, number: int) -> Command:
+    taken = client.send(ReserveJobs(("t",)))
+    assert isinstance(taken, Reserved)
+    for job in taken.jobs:
+        client.send(ReleaseJob(job.job, job.token, error=Failure("🔒" * 40)))
+    return PutJob("t", b"x" * 300 * number, key="k", replace=True)
+
+
+def replace_held_tasks(client: Client, number: int) -> Command:
+    client.send(Work(client.session, "p", confirm=True))
+    return PutTasks("p", new_tasks(number), replace=True)
+
+
+FALSE_EXCHANGES: dict[str, Callable[[Client, int], Command]] = {
+    "errors": fail_and_grow,
+    "held tasks": replace_held_tasks,
+    "failing deletes": lambda c, n: Batch((DeleteJob(1, token=99), PutJob("t", DATA)) * 9),
+    "reserved jobs": lambda c, n: Batch((ReserveJob(n + 1), EXCHANGES["replace a job"])),
+}
+"""Requests that seem to free memory, but let the state grow."""
+
+
+@pytest.mark.parametrize("kind", FALSE_EXCHANGES)
+@pytest.mark.parametrize("limit", [40_000, 80_000], ids=["ceiling", "share"])
+def test_exchanges_end_a_quarter_above_the_limit(
+    kind: str, limit: int, drive: Drive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(limits, "CEILING_ALLOWANCE_BYTES_MIN", POOL // 128)
+    drive.memory_pool = 160_000
+    if limit < drive.memory_pool // 2:
+        set_ceiling(drive, "ann", limit)
     ann = Client(drive, "ann")
-    ann.send(PutJob("t", DATA, key="k"))
-    ann.send(PutTasks("p", (NewTask("old", DATA),)))
-    set_ceiling(drive, "ann", limit := ann.used)
-    for atomic in (True, False):
-        ann.send(Batch(commands, atomic))
-        assert ann.used <= limit + OBJECT_BYTES["reservations"]
+    ann.send(EXCHANGES["replace a job"])
+    for number in range(500):
+        ann.send(FALSE_EXCHANGES[kind](ann, number))
+    assert 0.9 * limit < ann.used < 1.25 * limit + len(DATA) * 2
 
 
 def test_a_duplicate_is_reported_beyond_the_limit(drive: Drive) -> None:
@@ -401,6 +418,13 @@ def test_a_provider_can_restart_beyond_the_limit(tickets: int, drive: Drive) -> 
     assert (ann.used > before) == (tickets == 1)
 
 
+def test_a_provider_at_the_limit_can_restart_with_a_longer_address(drive: Drive) -> None:
+    old, new = Client(drive, "ann"), Client(drive, "ann")
+    old.send(IssueTicket(old.session, "r", "t", b"host:9999"))
+    set_ceiling(drive, "ann", old.used)
+    assert not isinstance(new.send(IssueTicket(new.session, "r", "t", b"host:10000")), Refusal)
+
+
 def test_finished_jobs_leave_room_after_the_limit_was_lowered(drive: Drive) -> None:
     ann = Client(drive, "ann")
     for job in range(1, 41):
@@ -418,6 +442,7 @@ def test_rates_of_tubes_need_room(drive: Drive) -> None:
     for number in range(tubes):
         ann.send(SetTube(str(number), rate=Rate(1, HOUR)))
     assert ann.used <= 200_000
+    assert not isinstance(Client(drive, "admin").send(SetTube("9", rate=Rate(1, HOUR))), Refusal)
 
 
 def test_a_put_of_tasks_needs_room_only_for_the_new_ones(drive: Drive) -> None:

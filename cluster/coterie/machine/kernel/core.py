@@ -105,6 +105,7 @@ class Core:
         self.primitives = {primitive.kind: primitive for primitive in primitives}
         for kind, primitive in self.primitives.items():
             self.accounts.growths.update(primitive.growths)
+            self.accounts.savings.update(primitive.savings)
             if kind in COLLECTIONS:
                 self.names[COLLECTIONS[kind]] = primitive.names
 

@@ -181,7 +181,8 @@ class Primitive:
         timers: functions to call for due deadlines, by their kind (`deadlines.py`).
         tables: of its snapshot.
         checks: by type of command, for those that an atomic batch can contain.
-        growths: by type of command, for those that store data or make room for it.
+        growths: by type of command, for those that store data.
+        savings: by type of command, for those that remove data to make room for other data.
     """
 
     kind: str
@@ -192,6 +193,7 @@ class Primitive:
     tables: tuple[Table, ...]
     checks: Mapping[type[Command], Check] = {}
     growths: Mapping[type[Command], Growth] = {}
+    savings: Mapping[type[Command], Growth] = {}
 
     def __len__(self) -> int:
         return len(self.names)

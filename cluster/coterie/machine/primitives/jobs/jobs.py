@@ -88,7 +88,6 @@ from coterie.machine.primitives.jobs.tubes import (
     content_bytes,
 )
 from coterie.machine.primitives.jobs.views import JobViews
-from coterie.shares import ROOT
 
 _NOTHING = Reserved(())
 
@@ -137,7 +136,8 @@ class Jobs(WallTimePrimitive):
             TouchJob: Check(_job_target, self._check_touch),
             CancelJob: Check(_job_target, self._missing_or_reserved),
         }
-        self.growths = {PutJob: self._growth, DeleteJob: self._freed, CancelJob: self._freed}
+        self.growths = {PutJob: self._growth}
+        self.savings = {PutJob: self._replaced, DeleteJob: self._deleted, CancelJob: self._deleted}
         self.tables = job_records.tables(self.store)
 
     def __len__(self) -> int:
@@ -569,21 +569,17 @@ class Jobs(WallTimePrimitive):
         )
 
     def _refuse_rate(self, name: str) -> Refusal | None:
-        """Return the refusal if the owner of a tube has no memory for its first rate."""
+        """Return the refusal if a principal has no memory for the first rate of its own tube."""
         core, tube = self._core, self.store.tubes.get(name)
-        if core.limited == ROOT or (tube is not None and tube.rate is not None):
+        if tube is not None and (tube.rate is not None or tube.principal != core.limited):
             return None
-        owner = core.limited if tube is None else tube.principal
-        return core.accounts.refusal_to_add(owner, "tubes", RATE_BYTES, core.accounts.pool)
+        return core.accounts.refusal_to_add(core.limited, "tubes", RATE_BYTES, core.accounts.pool)
 
-    def _growth(self, commands: Sequence[PutJob], principal: str) -> int:
+    def _growth(self, commands: Sequence[PutJob], _: str) -> int:
         tubes, total, grouped = self.store.tubes, 0, {}
         for command in commands:
-            if command.key is not None and (other := self._with_key(command)) is not None:
-                if not command.replace:
-                    continue
-                if other.hold is None:
-                    total -= own_bytes(principal, other)
+            if command.key is not None and not command.replace and self._with_key(command):
+                continue
             total += OBJECT_BYTES["jobs"] + content_bytes(command)
             name = command.tube
             if command.group is not None and (name not in tubes or tubes[name].groups is None):
@@ -594,10 +590,14 @@ class Jobs(WallTimePrimitive):
             + new_bytes("tubes", (one.tube for one in commands), tubes)
         )
 
-    def _freed(self, commands: Sequence[DeleteJob | CancelJob], principal: str) -> int:
+    def _replaced(self, commands: Sequence[PutJob], principal: str) -> int:
+        jobs = [self._with_key(one) for one in commands if one.replace]
+        return own_bytes(principal, *(job for job in jobs if job and job.hold is None))
+
+    def _deleted(self, commands: Sequence[DeleteJob | CancelJob], principal: str) -> int:
         # Also for jobs that are kept: finished jobs have their own limits.
         jobs = self.store.jobs
-        return -own_bytes(principal, *(jobs[one.job] for one in commands if one.job in jobs))
+        return own_bytes(principal, *(jobs[one.job] for one in commands if one.job in jobs))
 
     def _refuse_put(self, command: PutJob) -> Refusal | None:
         headroom = self._core.headroom

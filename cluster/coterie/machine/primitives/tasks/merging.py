@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from itertools import islice
 from typing import NamedTuple
 
@@ -62,9 +63,26 @@ def is_same(new: NewTask, job: JobTemplate | None, task: Task) -> bool:
 
 
 def growth(command: PutTasks, pool: TaskPool | None, principal: str) -> int:
-    """Return the bytes that a put would add to the account of its principal, minus those it frees."""
-    total, jobs = 0, dict(command.jobs or ())
-    named = {new.id: new for new in command.tasks}
+    """Return the bytes that the tasks of a put would add to the account of its principal."""
+    return sum(size for size in _changes(command, pool, principal) if size > 0)
+
+
+def saving(command: PutTasks, pool: TaskPool | None, principal: str) -> int:
+    """Return the bytes that a put would free at least, by tasks that shrink or are removed."""
+    total = -sum(size for size in _changes(command, pool, principal) if size < 0)
+    if command.replace and pool is not None:
+        named = {new.id: new for new in command.tasks}
+        # So many removed tasks make enough room. A scan of all would let small requests take long.
+        enough = sum(2 + len(new.data or b"") // OBJECT_BYTES["tasks"] for new in command.tasks)
+        removed = (old for id, old in pool.tasks.items() if id not in named)
+        for old in islice(removed, enough):
+            total += own_bytes(principal, old, *old.runs[:1])
+    return total
+
+
+def _changes(command: PutTasks, pool: TaskPool | None, principal: str) -> Iterator[int]:
+    """Yield by how many bytes each named task would change the account of a principal."""
+    jobs, named = dict(command.jobs or ()), {new.id: new for new in command.tasks}
     for new in named.values():
         task, given = None if pool is None else pool.tasks.get(new.id), jobs.get(new.id)
         if task is not None and task.principal == principal and is_same(new, given, task):
@@ -81,13 +99,7 @@ def growth(command: PutTasks, pool: TaskPool | None, principal: str) -> int:
             if task.principal != principal and takes_over(new):
                 runs = len(task.runs)
                 size += OBJECT_BYTES["tasks"] + runs * OBJECT_BYTES["runs"] + task.data_bytes
-        total += size if task is None or task.principal == principal else max(0, size)
-    if command.replace and pool is not None and total > 0:
-        # So many removed tasks make enough room. A scan of all would let small requests take long.
-        removed = (old for id, old in pool.tasks.items() if id not in named)
-        for old in islice(removed, total // OBJECT_BYTES["tasks"] + 1):
-            total -= own_bytes(principal, old, *old.runs)
-    return total
+        yield size if task is None or task.principal == principal else max(0, size)
 
 
 def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks | InvalidSetting:

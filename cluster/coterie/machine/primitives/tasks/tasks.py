@@ -71,7 +71,7 @@ from coterie.machine.kernel.names import with_prefix
 from coterie.machine.kernel.primitive import Blocker, Check, Grant, WallTimePrimitive, target_in
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
-from coterie.machine.primitives.tasks.merging import growth, merged
+from coterie.machine.primitives.tasks.merging import growth, merged, saving
 from coterie.machine.primitives.tasks.pools import (
     KIND,
     PoolWorker,
@@ -124,7 +124,8 @@ class Tasks(WallTimePrimitive):
             FinishTasks: Check(target, self._refuse_each),
             ReleaseTasks: Check(target, self._refuse_each),
         }
-        self.growths = {PutTasks: self._growth, FinishTasks: self._freed}
+        self.growths = {PutTasks: self._growth}
+        self.savings = {PutTasks: self._replaced, FinishTasks: self._finished}
         self.tables = tables(store, core)
 
     # Commands that change tasks.
@@ -519,14 +520,17 @@ class Tasks(WallTimePrimitive):
         total = sum(growth(one, self.pools.get(one.pool), principal) for one in commands)
         return total + new_bytes("pools", (one.pool for one in commands), self.pools)
 
-    def _freed(self, commands: Sequence[FinishTasks], principal: str) -> int:
+    def _replaced(self, commands: Sequence[PutTasks], principal: str) -> int:
+        return sum(saving(one, self.pools.get(one.pool), principal) for one in commands)
+
+    def _finished(self, commands: Sequence[FinishTasks], principal: str) -> int:
         total = 0
         for command in commands:
             pool = self.pools.get(command.pool)
             for id in dict(command.tasks):
                 task = None if pool is None else pool.tasks.get(id)
                 if task and task.timing is None and len(task.runs) == 1 and not task.is_renewed:
-                    total -= own_bytes(principal, task, *task.runs)
+                    total += own_bytes(principal, task, *task.runs)
         return total
 
     def _refuse_put(self, command: PutTasks) -> Refusal | None:
