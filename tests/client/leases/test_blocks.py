@@ -132,17 +132,21 @@ def test_a_block_can_release_and_acquire_again(coterie: VirtualCluster, after_as
 
 
 async def test_a_block_that_has_acquired_again_is_cancelled(coterie: VirtualCluster) -> None:
+    has_it_again = asyncio.Event()
+
     async def work() -> None:
         async with client.lock("l") as lock:
             await lock.release()
             await lock.acquire()
-            coterie.cut(client)
-            coterie.advance("1m")
+            has_it_again.set()
             await asyncio.Event().wait()
 
     async with coterie.async_client() as client:
-        with pytest.raises(LockLost):
-            await asyncio.wait_for(work(), 30)
+        working = asyncio.create_task(work())
+        await has_it_again.wait()
+        lose_sessions(coterie)
+        await asyncio.wait([working], timeout=30)
+        assert isinstance(working.exception(), LockLost)
 
 
 async def test_a_helper_that_outlives_its_block_gets_no_later_token(

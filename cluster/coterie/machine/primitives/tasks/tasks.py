@@ -521,7 +521,9 @@ class Tasks(WallTimePrimitive):
         return total + new_bytes("pools", (one.pool for one in commands), self.pools)
 
     def _replaced(self, commands: Sequence[PutTasks], principal: str) -> int:
-        return sum(saving(one, self.pools.get(one.pool), principal) for one in commands)
+        # The tasks of a pool can be removed only once.
+        last = {one.pool: one for one in commands}
+        return sum(saving(one, self.pools.get(name), principal) for name, one in last.items())
 
     def _finished(self, commands: Sequence[FinishTasks], principal: str) -> int:
         total = 0
