@@ -586,7 +586,7 @@ def test_a_call_with_overlapping_attempts_ends_with_the_right_error(
 
 
 def test_a_timeout_names_all_silent_nodes() -> None:
-    """The last attempt has only the rest of the time, which says nothing about its node."""
+    """The error leaves out the last attempt, which had only the rest of the time."""
     step: Step
     call, step = begun(urls="a:1,b:1", deadline_ms=2_017)
     now_ms = 0

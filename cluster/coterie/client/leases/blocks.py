@@ -1,7 +1,7 @@
 """Connect the end of a `with` block to its start.
 
-Python passes nothing from `__enter__` to `__exit__`, so an object that is in several blocks cannot tell which one
-ends. The current task or thread does not tell it either: asyncio closes an abandoned generator in a new task.
+Python passes nothing from `__enter__` to `__exit__`, but one object can be in several blocks at once. The current
+task or thread does not identify the block that ends: asyncio closes an abandoned generator in a new task.
 But `with`, `async with` and `ExitStack` all look up the exit method just before they enter, and keep it until the
 end of the block. So each lookup returns a new object, to which the start of the block can add arguments.
 """
@@ -73,7 +73,7 @@ def as_statement(block: Block | None) -> Block | None:
 
     An exception may interrupt a thread before the first instruction of `__exit__`, where no `try` can catch it.
     So `Portal.run` releases the grant when the statement is gone. That would be wrong for an `ExitStack`:
-    programs discard the result of `pop_all` to keep what they have acquired.
+    programs discard the result of `pop_all` to keep their grants.
     """
     leave = None if block is None else block()
     return block if leave is not None and leave.args else None

@@ -13,7 +13,7 @@ client uses `HeldObjects` and the functions of this module.
 
 The first caller uses the object itself. While it does, other callers get copies, which wait in the
 cluster's queue independently. A `with` statement always ends its own copy (`blocks.py`). All other calls use the
-copy of the calling task or thread; `Acquirable._choose` has the rules for callers without one.
+copy of the calling task or thread; `Acquirable._own` and `_choose` have the rules for callers without one.
 """
 
 from __future__ import annotations
@@ -408,7 +408,7 @@ class Acquirable(Held):
         A `with` block always gets a copy: this object may stand for the grant of another caller later.
 
         Raises:
-            RuntimeError: a release could not tell the new grant from an earlier one.
+            RuntimeError: with a further grant, a release would be ambiguous.
         """
         for each in _of_caller(self._all()):
             if each._is_in_block:
@@ -474,8 +474,8 @@ class Acquirable(Held):
             return found[0] if found else self
         if self._has_distinct_grants:
             raise RuntimeError(
-                f'this object for {self.kind} "{self.name}" has {len(found)} grants, and cannot '
-                "tell which one you mean; use the object after `as`, or one object for each grant"
+                f'this object for {self.kind} "{self.name}" has {len(found)} grants, so the call '
+                "is ambiguous; use the object after `as`, or one object for each grant"
             )
         return (_of_caller(found) or [each for each in found if each._state == "lost"] or found)[-1]
 

@@ -480,7 +480,7 @@ class Call:
         self._error = error
         self._endpoints.failed(sent.endpoint)
         self._tried.add(sent.endpoint)
-        # The last attempts have little time, so their timeouts say less than an earlier failure.
+        # Keep the earlier failure: the last attempts are so short that a healthy node can time out.
         is_rushed = isinstance(error, Timeout) and sent.timeout_ms < self._policy.attempt_ms
         if not is_rushed or sent.endpoint not in self._failures:
             self._failures[sent.endpoint] = error

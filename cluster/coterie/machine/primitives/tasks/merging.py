@@ -72,7 +72,7 @@ def saving(command: PutTasks, pool: TaskPool | None, principal: str) -> int:
     total = -sum(size for size in _changes(command, pool, principal) if size < 0)
     if command.replace and pool is not None:
         named = {new.id: new for new in command.tasks}
-        # So many removed tasks make enough room. A scan of all would let small requests take long.
+        # Examine tasks in proportion to the request, so that a small request cannot take long.
         enough = sum(2 + len(new.data or b"") // OBJECT_BYTES["tasks"] for new in command.tasks)
         removed = (old for id, old in pool.tasks.items() if id not in named)
         for old in islice(removed, enough):
