@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar
 
 import msgspec
 
-from coterie.api import limits, revocations
+from coterie.api import holds, limits, revocations
 from coterie.api.jobs import ReserveJob, ReserveJobs
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.schema import base
@@ -27,7 +27,7 @@ SINGLE_COMMANDS = declared(Command, *PRIMITIVES)
 # A command of a batch never has the outcomes Queued and Void.
 SINGLE_OUTCOMES = tuple(
     outcome
-    for outcome in declared(Outcome, base, revocations, *PRIMITIVES)
+    for outcome in declared(Outcome, base, holds, revocations, *PRIMITIVES)
     if outcome not in {Queued, Void}
 )
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from coterie.api import batch, cluster, explain, indirect, overview, revocations, watch
+from coterie.api import batch, cluster, explain, holds, indirect, overview, revocations, watch
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.schema import base, levels
 from coterie.api.schema.base import Command, Outcome, declared
 
 COMMANDS: Final = declared(Command, base, *PRIMITIVES, batch, indirect, levels)
-OUTCOMES: Final = declared(Outcome, base, revocations, *PRIMITIVES, batch, levels)
+OUTCOMES: Final = declared(Outcome, base, holds, revocations, *PRIMITIVES, batch, levels)
 OPERATIONS: Final = (
     *(
         operation

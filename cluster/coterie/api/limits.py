@@ -178,11 +178,13 @@ exceeds it, the remaining commands are refused."""
 PARKED_MAX = 1_000_000
 """Waiting requests in all queues of the cluster."""
 
-POSITION_KEPT_MS = 10_000
-"""Time for which a client can return to its position after a wait without a grant."""
+HOLD_WAIT_MS_MAX = 365 * 86_400_000
+"""Wait of a numbered hold, which needs no open request."""
 
-KEPT_POSITIONS_MAX = 100_000
-POSITIONS_FORGOTTEN_PER_ENTRY_MAX = 1_000
+HOLD_RANGES_MAX = 256
+"""Ranges of used numbers that a session remembers. Gaps are requests that others have overtaken."""
+
+REVOKED_PER_KEEPALIVE_MAX = 10_000
 
 EVENTS_KEPT_MAX = 50_000
 """Events stored for watchers. They are not part of the state, so nodes may have different limits."""

@@ -5,6 +5,8 @@ Commands have the numbers 5, 6, 30 and 31, outcomes 7, 9, 10 and 30 to 32.
 
 from __future__ import annotations
 
+from coterie.api.schema.fields import TTL_MS_MAX
+from coterie.api.holds import HoldNumber, Poll
 import re
 from collections.abc import Iterable
 from typing import Annotated, ClassVar, Final, Literal, TypeAlias
@@ -58,6 +60,15 @@ Mode = Annotated[
     Literal["exclusive", "shared"],
     Meta(description="exclusive, or shared with other readers; default: exclusive"),
 ]
+AfterMs = Annotated[
+    int,
+    Meta(
+        ge=0,
+        le=limits.LENGTH_MS_MAX,
+        description="keep other clients out for this long, even if the session ends; default: 0",
+        extra={"http_ms": (0, TTL_MS_MAX)},
+    ),
+]
 _Several = Meta(min_length=1, max_length=limits.LOCKS_PER_COMMAND_MAX)
 
 
@@ -69,6 +80,7 @@ def mode_of(shared: bool) -> Mode:
 class AcquireLock(Command, frozen=True, tag=5):
     """Acquire a lock, waiting at most `wait`."""
 
+    kind: ClassVar[str] = "lock"
     adds: ClassVar[str] = "lock"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
     may_open_session: ClassVar[bool] = True
@@ -80,6 +92,12 @@ class AcquireLock(Command, frozen=True, tag=5):
     wait_ms: WaitMs = 0
     note: Note | None = None
     ttl_ms: OwnTtlMs | None = None
+    hold: HoldNumber | None = None
+
+    @property
+    def wanted(self) -> object:
+        """The values, beside the name, that all acquires of a hold must have in common."""
+        return self.shared
 
 
 class AcquireLockBody(Body, frozen=True):
@@ -91,6 +109,8 @@ class AcquireLockBody(Body, frozen=True):
     priority: Priority = 0
     note: Note | None = None
     ttl: OwnTtl | None = None
+    hold: HoldNumber | None = None
+    poll: Poll | None = None
 
     @property
     def shared(self) -> bool:
@@ -98,13 +118,16 @@ class AcquireLockBody(Body, frozen=True):
 
 
 class ReleaseLock(Command, frozen=True, tag=6):
-    """Release a lock, if `token` is still valid."""
+    """Release a lock: end a `hold` in any state, or the grant with `token`."""
 
+    kind: ClassVar[str] = "lock"
     is_urgent: ClassVar[bool] = True
 
     session: SessionId
     name: Name
-    token: Token
+    token: Token | None = None
+    hold: HoldNumber | None = None
+    after_ms: AfterMs = 0
 
 
 class AcquireLocks(Command, frozen=True, tag=30):
@@ -113,6 +136,7 @@ class AcquireLocks(Command, frozen=True, tag=30):
     `locks`: (name, shared). A name that is repeated is acquired in its stronger mode.
     """
 
+    kind: ClassVar[str] = "lock"
     adds: ClassVar[str] = "lock"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
 
@@ -120,6 +144,12 @@ class AcquireLocks(Command, frozen=True, tag=30):
     locks: Annotated[tuple[tuple[Name, bool], ...], _Several]
     priority: Priority = 0
     wait_ms: WaitMs = 0
+    hold: HoldNumber | None = None
+
+    @property
+    def wanted(self) -> object:
+        """The values that all acquires of a hold must have in common."""
+        return self.locks
 
     @property
     def work(self) -> int:
@@ -147,22 +177,26 @@ class AcquireLocksBody(Body, frozen=True):
     locks: Annotated[list[WantedLock], _Several]
     wait: Wait | None = None
     priority: Priority = 0
+    hold: HoldNumber | None = None
+    poll: Poll | None = None
 
 
 class ReleaseLocks(Command, frozen=True, tag=31):
-    """Release several locks, all or none.
+    """Release several locks: end a `hold` in any state, or all or none of `locks`.
 
     `locks`: (name, token).
     """
 
+    kind: ClassVar[str] = "lock"
     is_urgent: ClassVar[bool] = True
 
     session: SessionId
-    locks: Annotated[tuple[tuple[Name, Token], ...], _Several]
+    locks: Annotated[tuple[tuple[Name, Token], ...], Meta(max_length=limits.LOCKS_PER_COMMAND_MAX)] = ()
+    hold: HoldNumber | None = None
 
     @property
     def work(self) -> int:
-        return len(self.locks)
+        return len(self.locks) or limits.LOCKS_PER_COMMAND_MAX
 
     def texts_inside(self) -> Iterable[str]:
         return (name for name, _ in self.locks)
@@ -176,16 +210,17 @@ class HeldLock(Body, frozen=True):
 
 
 class ReleaseLocksBody(Body, frozen=True):
-    """Release several locks, all or none."""
+    """Release several locks: end a `hold` in any state, or all or none of `locks`."""
 
     session: SessionId
-    locks: Annotated[list[HeldLock], _Several]
+    locks: Annotated[list[HeldLock], _Several] | None = None
+    hold: HoldNumber | None = None
 
 
 class RevokeLock(Revoke, frozen=True, tag=180):
     """Take a lock away from its holders, without two holders at a time.
 
-    The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
+    The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The
     response comes when the grant has ended, or after `wait`.
     """
 
@@ -201,6 +236,7 @@ class LockGranted(Outcome, frozen=True, tag=7):
     session: str
     token: Token
     shared: bool
+    hold: int | None = None
 
     @property
     def mode(self) -> Mode:
@@ -270,6 +306,7 @@ class LocksGranted(Outcome, frozen=True, tag=30):
 
     locks: tuple[GrantedLock, ...]
     session: str
+    hold: int | None = None
 
     def granted(self) -> tuple[GrantId, ...]:
         return tuple(GrantId("lock", lock.name, lock.token) for lock in self.locks)
@@ -313,7 +350,7 @@ class LockHolder(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class LockWaiter(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One request in the queue. It ends after `expires_in_ms`; its client may then send the next one.
+    """One request in the queue. It ends after `expires_in_ms`.
 
     `advice`, with `explain=true`: what must happen before it is granted.
     """
@@ -351,13 +388,13 @@ class LockPage(msgspec.Struct, frozen=True, omit_defaults=True):
     next: str | None = None
 
 
-GrantEnd: TypeAlias = Literal["released", "upgraded", "expired", "closed", "revoked"]
+GrantEnd: TypeAlias = Literal["released", "expired", "closed", "revoked"]
 
 
 class GrantPeriod(msgspec.Struct, frozen=True):
     """A session held a lock. Times are milliseconds since 1970, by the clock of the leader.
 
-    `end`: the lock was `released`, or `upgraded` to exclusive mode, or the session `expired` or was
+    `end`: the lock was `released`, or the session `expired` or was
     `closed`, or it was `revoked` by force; null while it is held. `session_name` needs the right to read
     sessions.
     """
@@ -466,7 +503,7 @@ OPERATIONS = (
         QueueFull,
         body=AcquireLockBody,
     ),
-    write("POST /v1/locks/{name}/release", ReleaseLock, LockReleased, StaleToken, NotHolder),
+    write("POST /v1/locks/{name}/release", ReleaseLock, LockReleased, StaleToken, NotHolder, QueueFull),
     revoke("POST /v1/locks/{name}/revoke", RevokeLock),
     read(
         "POST /v1/locks/{name}/check",

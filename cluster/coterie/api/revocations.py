@@ -1,9 +1,9 @@
 """Revocations: taking a grant or a session away from its holder, without two holders.
 
-A revoked grant stays with its holder, whose session cannot be renewed until it has released the grant. So
-the grant ends when the holder has stopped, or when its lease is over.
+A revoked grant stays with its holder until the release, or until the deadline that its session had. Renewals
+fail unless they name it, so a holder cannot overlook the revocation.
 
-Each primitive declares its own command. Commands have the numbers 180 to 189, outcomes 181 to 189.
+Each primitive declares its own command. Commands have the numbers 180 to 189, outcomes 181 to 185.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class RevokedGrant(NamedTuple):
     """A grant that its holder must release. `part` is its ticket or task; else it is empty.
 
     `force`: it was taken already, so another session may hold it. If `kind` is `session`, the whole
-    session is revoked, and must be closed.
+    session is revoked, and must be closed. `hold`: the number of its hold; without one, minus its token.
     """
 
     kind: str
@@ -65,6 +65,7 @@ class RevokedGrant(NamedTuple):
     reason: str | None
     part: str
     force: bool
+    hold: int
 
 
 class Holder(NamedTuple):
@@ -87,10 +88,10 @@ class RevokeStatus(Outcome, frozen=True, tag=181):
 
 
 class Revoked(Refusal, frozen=True, tag=182):
-    """The session was not renewed, because it has not released a revoked grant.
+    """The session, or one of its grants, is revoked.
 
-    Stop using `grants`, release them, and renew again. The release of a grant that was taken by force is
-    refused, but it counts.
+    Stop using `grants`, and release them. Until then, a renewal must have the `hold` of each in `revoked`. The
+    release by token of a grant that was taken already is refused, but it counts.
     """
 
     code: ClassVar[str] = "revoked"
@@ -103,7 +104,7 @@ class Revoked(Refusal, frozen=True, tag=182):
         return {"session": self.session, "grants": [grant._asdict() for grant in self.grants]}
 
     def detail(self) -> str:
-        kind, name, token, reason, part, _ = self.grants[0]
+        kind, name, token, reason, part, *_ = self.grants[0]
         why = "" if reason is None else f" ({reason})"
         if kind == "session":
             return f'session "{name}" was revoked{why}; stop its work, and close it'

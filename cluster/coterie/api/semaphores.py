@@ -5,6 +5,7 @@ Commands and outcomes have the numbers 20 to 29.
 
 from __future__ import annotations
 
+from coterie.api.holds import HoldNumber, Poll
 from typing import Annotated, ClassVar
 
 import msgspec
@@ -83,6 +84,7 @@ class AcquireSemaphore(Command, frozen=True, tag=22):
     Each request is a separate grant, beside those that the session already has.
     """
 
+    kind: ClassVar[str] = "semaphore"
     adds: ClassVar[str] = "semaphore"
     memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
     may_open_session: ClassVar[bool] = True
@@ -94,26 +96,34 @@ class AcquireSemaphore(Command, frozen=True, tag=22):
     wait_ms: WaitMs = 0
     note: Note | None = None
     ttl_ms: OwnTtlMs | None = None
+    hold: HoldNumber | None = None
+
+    @property
+    def wanted(self) -> object:
+        """The values, beside the name, that all acquires of a hold must have in common."""
+        return self.units
 
 
 class ReleaseSemaphore(Command, frozen=True, tag=23):
-    """Release units of a grant, by default all, if `token` is still valid.
+    """Release units: end a `hold` in any state, or the grant with `token`.
 
-    The grant keeps the other units.
+    With `token` and `units`, the grant keeps its other units.
     """
 
+    kind: ClassVar[str] = "semaphore"
     is_urgent: ClassVar[bool] = True
 
     session: SessionId
     name: Name
-    token: Token
+    token: Token | None = None
     units: UnitsOrAll | None = None
+    hold: HoldNumber | None = None
 
 
 class RevokeUnits(Revoke, frozen=True, tag=181):
     """Take units away from their holders, without exceeding the limit.
 
-    The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
+    The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The
     response comes when the grant has ended, or after `wait`.
     """
 
@@ -162,6 +172,7 @@ class UnitsGranted(Outcome, frozen=True, tag=22):
     session: str
     token: Token
     units: int
+    hold: int | None = None
 
     def granted(self) -> tuple[GrantId, ...]:
         return (GrantId("semaphore", self.name, self.token),)

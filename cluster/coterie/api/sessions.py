@@ -23,6 +23,8 @@ from coterie.api.schema.base import (
     Verb,
 )
 from coterie.api.schema.fields import (
+    TTL_MS_MAX,
+    TTL_MS_MIN,
     Duration,
     LengthMs,
     Ms,
@@ -34,6 +36,7 @@ from coterie.api.schema.fields import (
 )
 from coterie.api.schema.operations import (
     AFTER,
+    BODY_BYTES_MAX,
     ENTRIES,
     LIMIT,
     PRINCIPAL,
@@ -48,6 +51,23 @@ KEEPALIVES_MAX = 2_000
 """Sessions in one request to renew several."""
 
 Nonce = Annotated[str, Meta(min_length=1, max_length=64)]
+LongerTtlMs = Annotated[
+    int,
+    Meta(
+        ge=1,
+        le=limits.LENGTH_MS_MAX,
+        description="renew it for this long, if that is more than its TTL; the TTL does not change",
+        extra={"http_ms": (TTL_MS_MIN, TTL_MS_MAX)},
+    ),
+]
+RevokedHolds = Annotated[
+    tuple[Annotated[int, Meta(ge=-(2**62), le=2**62)], ...],
+    Meta(
+        max_length=limits.REVOKED_PER_KEEPALIVE_MAX,
+        description="the `hold` of each revoked grant that the client treats as lost, and has yet to "
+        "release",
+    ),
+]
 HoldsRevision = Annotated[
     int,
     Meta(
@@ -97,33 +117,18 @@ class OpenSessionBody(Body, frozen=True):
 
 
 class KeepAlive(Command, frozen=True, tag=2):
-    """Renew a session for its whole TTL."""
+    """Renew a session for its whole TTL. Its deadline never becomes earlier."""
 
     renews: ClassVar[bool] = True
     is_urgent: ClassVar[bool] = True
 
     session: SessionId
+    ttl_ms: LongerTtlMs | None = None
+    revoked: RevokedHolds | None = None
 
-
-class ChangeTtl(Command, frozen=True, tag=187):
-    """Renew a session for a new TTL, which may end it sooner.
-
-    It does not declare `renews`, so that its Idempotency-Key counts: a late copy must not undo a later
-    change. A repeat is a `KeepAlive`.
-    """
-
-    is_urgent: ClassVar[bool] = True
-
-    session: SessionId
-    ttl_ms: Annotated[int, Meta(ge=1, le=limits.LENGTH_MS_MAX)]
-
-
-class KeepAliveBody(Body, frozen=True):
-    """Renew a session for its whole TTL."""
-
-    ttl: (
-        Annotated[Any, length_of("the TTL from now on; a shorter one takes effect at once")] | None
-    ) = None
+    @property
+    def work(self) -> int:
+        return 1 + len(self.revoked or ()) // 20
 
 
 class KeepAliveMany(Command, frozen=True, tag=3):
@@ -201,8 +206,6 @@ class SessionOpened(Outcome, frozen=True, tag=1):
     def location(self) -> str:
         return f"/v1/sessions/{self.session}"
 
-    def granted(self) -> tuple[GrantId, ...]:
-        return (GrantId("session", self.session, self.token),)
 
 
 class SessionRenewed(Outcome, frozen=True, tag=2):
@@ -277,7 +280,7 @@ class SessionView(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to
     `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages.
-    `revoked`: the grants that the session must release before it can be renewed; only the first ones if
+    `revoked`: the grants that the session must release, or name in its renewals; only the first ones if
     there are more than a page has. `principal`: that has opened it; absent if access control was off.
     """
 
@@ -314,7 +317,7 @@ IDS = Query(
 
 OPERATIONS = (
     write(
-        "POST /v1/sessions", OpenSession, SessionOpened, QueueFull, Revoked, body=OpenSessionBody
+        "POST /v1/sessions", OpenSession, SessionOpened, QueueFull, body=OpenSessionBody
     ),
     write("POST /v1/sessions/keepalive", KeepAliveMany, SessionsRenewed, body=KeepAliveManyBody),
     write(
@@ -322,7 +325,7 @@ OPERATIONS = (
         KeepAlive,
         SessionRenewed,
         Revoked,
-        body=KeepAliveBody,
+        body_bytes_max=4 * BODY_BYTES_MAX,
     ),
     write("POST /v1/sessions/{session}/revoke", RevokeSession, RevokeStatus),
     write("POST /v1/sessions/revoke", RevokeSessions, SessionsRevoked),

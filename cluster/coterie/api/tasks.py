@@ -504,7 +504,7 @@ class ReleaseTasksBody(FinishTasksBody, frozen=True):
 class RevokeTasks(Revoke, frozen=True, tag=184):
     """Take tasks of a pool away from their workers, without two workers at a time.
 
-    The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
+    The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The
     response comes when the grant has ended, or after `wait`.
     """
 

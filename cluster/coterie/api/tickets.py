@@ -5,6 +5,7 @@ Commands and outcomes have the numbers 40 to 49, and one is among those of `revo
 
 from __future__ import annotations
 
+from coterie.api.holds import HoldNumber, Poll
 from collections.abc import Sequence
 from typing import Annotated, Any, ClassVar, Final
 from urllib.parse import quote
@@ -63,7 +64,6 @@ from coterie.api.schema.settings import KEEP, Settings
 
 TicketData = Annotated[bytes, Meta(max_length=limits.TICKET_DATA_BYTES_MAX)]
 OneTicket = Annotated[Name, Meta(description="only this ticket")]
-Another = Annotated[bool, Meta(description="claim one more if the session already has one")]
 
 Labels = Annotated[tuple[tuple[Name, Name], ...], Meta(max_length=limits.LABELS_PER_TICKET_MAX)]
 """Pairs of name and value, in order of name."""
@@ -176,6 +176,7 @@ class ResumeTicket(Command, frozen=True, tag=49):
 class ClaimTicket(Command, frozen=True, tag=42):
     """Claim a ticket, or several, waiting at most `wait`; see `ClaimBody`."""
 
+    kind: ClassVar[str] = "ticket"
     adds: ClassVar[str] = "ticket"
     may_open_session: ClassVar[bool] = True
 
@@ -183,12 +184,17 @@ class ClaimTicket(Command, frozen=True, tag=42):
     name: Name
     wait_ms: WaitMs = 0
     ticket: OneTicket | None = None
-    another: Another = False
     ttl_ms: OwnTtlMs | None = None
     labels: Labels | None = None
     count: HowMany | None = None
     priority: Priority | None = None
     note: Note | None = None
+    hold: HoldNumber | None = None
+
+    @property
+    def wanted(self) -> object:
+        """The values, beside the name, that all acquires of a hold must have in common."""
+        return self.ticket, self.labels, self.count
 
     @property
     def added(self) -> int:
@@ -202,14 +208,13 @@ class ClaimTicket(Command, frozen=True, tag=42):
 class ClaimBody(Body, frozen=True):
     """Claim a ticket, or several, waiting at most `wait`.
 
-    Free tickets are granted in turns: the one whose last claim is the oldest. A session that already has a
-    ticket gets the same one again, unless it asks for `another`, or has `labels` or a `count`.
+    Free tickets are granted in turns: the one whose last claim is the oldest. Each claim gets its own
+    tickets, beside those that the session already has.
     """
 
     session: SessionId | None = None
     wait: Wait | None = None
     ticket: OneTicket | None = None
-    another: Another = False
     ttl: OwnTtl | None = None
     labels: Annotated[dict[Name, Name], _label_map("only tickets with all these labels")] | None = (
         None
@@ -217,27 +222,31 @@ class ClaimBody(Body, frozen=True):
     count: HowMany | None = None
     priority: Priority = 0
     note: Note | None = None
+    hold: HoldNumber | None = None
+    poll: Poll | None = None
 
 
 class ReleaseTicket(Command, frozen=True, tag=43):
-    """Release a ticket, if `token` is still valid.
+    """Release tickets: end a `hold` in any state, or the claim of `ticket` with `token`.
 
     Attributes:
-        token: None only from clients of ticketd: whatever the token is.
+        token: without `hold`, None only from clients of ticketd: whatever the token is.
     """
 
+    kind: ClassVar[str] = "ticket"
     is_urgent: ClassVar[bool] = True
 
     session: SessionId
     name: Name
-    ticket: Name
+    ticket: Name | None = None
     token: Count | None = None
+    hold: HoldNumber | None = None
 
 
 class RevokeClaim(Revoke, frozen=True, tag=182):
     """Take tickets away from their claimants, without two holders at a time.
 
-    The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
+    The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The
     response comes when the grant has ended, or after `wait`.
     """
 
@@ -319,7 +328,7 @@ class TicketDrained(Outcome, frozen=True, tag=49):
 
 
 class ClaimedTicket(msgspec.Struct, frozen=True, array_like=True):
-    """One of several tickets. Release each with its own token."""
+    """One of several tickets. Each has its own token."""
 
     internal: ClassVar[tuple[str, ...]] = ("pairs",)
 
@@ -353,6 +362,7 @@ class TicketClaimed(Outcome, frozen=True, tag=42):
     is_text: bool | None
     pairs: Labels = ()
     tickets: tuple[ClaimedTicket, ...] | None = None
+    hold: int | None = None
 
     @property
     def labels(self) -> dict[str, str]:
@@ -565,11 +575,12 @@ class Issue(Body, frozen=True):
 
 
 class ReleaseClaim(Body, frozen=True):
-    """Release a ticket. `token` is the one that the claim returned."""
+    """Release tickets: end a `hold` in any state, or the claim of `ticket` with `token`."""
 
     session: SessionId
-    ticket: Name
-    token: Token
+    ticket: Name | None = None
+    token: Token | None = None
+    hold: HoldNumber | None = None
 
 
 ISSUER: Final = Query(

@@ -77,7 +77,7 @@ class Batches:
         touched: dict[tuple[str, ...], int] = {}
         for at, single in enumerate(command.commands):
             check = self._checks.get(type(single))
-            if check is None or single.opens_session:
+            if check is None or single.opens_session or getattr(single, "hold", None):
                 return BatchUnfit(at, None)
             target = check.target(single)
             if target and (other := touched.setdefault(target, at)) != at:

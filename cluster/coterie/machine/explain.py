@@ -224,10 +224,7 @@ def _want(
         # After the last waiter, which may not be among those shown.
         last = deque(chain(found, blockers), maxlen=1)
         position = 1 + (last[0].position or 0 if last else 0)
-    if kind == "lock":
-        holds = (kind, name, "") in session.owned
-    else:
-        holds = any(owned_key[:2] == (kind, name) for owned_key in islice(session.owned, STEPS_MAX))
+    holds = any(owned_key[:2] == (kind, name) for owned_key in islice(session.owned, STEPS_MAX))
     return WantedObject(
         kind=kind,
         name=name,
@@ -366,13 +363,13 @@ class _Graph:
         before: list[tuple[str, str | None]] = []
         for name in names if kind in HELD_KINDS else ():
             _, blockers = _refusal_and_blockers(self._core, kind, name, session_id, entry)
-            for blocker in blockers:
-                self._steps -= 1
-                if self._steps <= 0:
-                    break
-                if blocker.session != session_id:
-                    side = holders if blocker.position is None else before
-                    side.append((name, blocker.session))
+            found = list(islice(blockers, max(0, self._steps)))
+            self._steps -= len(found)
+            others = [one for one in found if one.session != session_id]
+            holders += [(name, one.session) for one in others if one.position is None]
+            # Behind another hold of its own session, the waiters between the two are an ordinary queue.
+            if len(others) == len(found):
+                before += [(name, one.session) for one in others if one.position is not None]
         # Without blockers, a wait does not count as stuck.
         return _Wait(kind, kind in BLOCKED_BY_ALL, tuple(holders), tuple(before))
 

@@ -29,14 +29,14 @@ Rules: TypeAlias = Iterator[tuple[str, dict[str, bool]]]
 
 
 def broken_rules(machine: Machine) -> Iterator[str]:
-    """Describe each rule that a state breaks, as in `lock "a": expected that no holder waits for it`.
+    """Describe each rule that a state breaks, as in `lock "a": expected that no waiter could be granted it`.
 
     This visits every object, so do not call it in a round. Grants and queue entries that their sessions do
     not list are found only in a state that was loaded from a snapshot.
     """
     parts = (
-        _sessions, _waits, _requests, _locks, _semaphores, _tickets, _fifos, _rooms, _tubes, _jobs,
-        _pools,
+        _sessions, _holds, _waits, _requests, _locks, _semaphores, _tickets, _fifos, _rooms, _tubes,
+        _jobs, _pools,
     )  # fmt: skip
     for part in parts:
         try:
@@ -85,13 +85,31 @@ def _sessions(machine: Machine) -> Rules:
         yield f"session {session.id}", rules
 
 
+def _holds(machine: Machine) -> Rules:
+    for session in machine.sessions:
+        if (holds := session.holds) is None:
+            continue
+        are_ranges = _increase(holds.used) and len(holds.used) % 2 == 0
+        yield f"session {session.id}", {"its used numbers are ranges": are_ranges}
+        unreleased = {*session.owned.values(), *(session.revoked or ())}
+        for number, hold in holds.by_number.items():
+            rules = {
+                "its number is used": holds.is_used(number),
+                "it either waits or is granted": (hold.wait is None)
+                == (hold.grant is not None)
+                == bool(hold.tokens),
+                "its session has its grants": unreleased.issuperset(hold.tokens),
+            }
+            yield f"hold {number} of session {session.id}", rules
+
+
 def _waits(machine: Machine) -> Rules:
     core = machine.core
     entries = [entry for primitive in machine.primitives for entry in primitive.entries()]
-    arrivals = [one.arrival for one in entries] + [one.arrival for one in core.kept_positions]
+    arrivals = [one.arrival for one in entries]
     orders = [order for entry in entries for order in entry.parked]
     rules = {
-        "queue entries and kept positions have different arrivals": _differ(arrivals),
+        "queue entries have different arrivals": _differ(arrivals),
         "each wait is in a queue": len(orders) == core.parked,
         "waits have different arrivals": _differ(orders),
         "all arrivals were counted": all(0 < one <= core.arrivals for one in arrivals + orders),
@@ -104,7 +122,7 @@ def _waits(machine: Machine) -> Rules:
         waits = entry.parked.values()
         stored = (core.requests.keys.get(wait.key or "") for wait in waits)
         rules = {
-            "requests wait in it": bool(waits) and all(wait.requests for wait in waits),
+            "requests or a hold wait in it": bool(waits) and all(bool(wait.requests) != bool(wait.hold) for wait in waits),
             "its waits have deadlines": all(wait.deadline_ms >= 0 for wait in waits),
             "its requests have no other outcome": all(
                 core.requests.answer(one) is wait for wait in waits for one in wait.requests
@@ -132,25 +150,13 @@ def _requests(machine: Machine) -> Rules:
 
 def _locks(machine: Machine) -> Rules:
     for name, lock in machine.locks:
-        grants = {grant.session: grant for grant in lock.holders.values()}
         entries = [entry for _, _, entry in lock.queue]
-        singles = [entry for entry in entries if isinstance(entry, LockQueueEntry)]
         rules = {
-            "an exclusive holder is the only one": len(grants) < 2
-            or all(one.shared for one in grants.values()),
-            "no session holds it twice": len(grants) == len(lock.holders),
+            "an exclusive holder is the only one": len(lock.holders) < 2
+            or all(one.shared for one in lock.holders.values()),
             "its grants are in order of their tokens": _increase(lock.holders),
-            "no session waits for the same locks twice": _differ(
-                (one.session, None if isinstance(one, LockQueueEntry) else one.wants)
-                for one in entries
-            ),
             "its waiters name their locks in order": all(_increase(one.names) for one in entries),
-            "no holder waits for it": not any(
-                is_enough(grants.get(one.session), one.shared) for one in singles
-            ),
-            "no waiter could be granted it": not any(
-                machine.locks.is_grantable(lock, one) for one in entries if one.name == name
-            ),
+            "no waiter could be granted it": not any(map(machine.locks.is_grantable, entries[:1])),
         }
         yield f'lock "{name}"', rules
 
@@ -184,9 +190,6 @@ def _tickets(machine: Machine) -> Rules:
             ),
             "tickets without an issuer are claimed or will be swept": resource.is_swept
             or all(one.claim for one in resource.orphans.values()),
-            "no session waits for a ticket twice": _differ(
-                (one.session, one.ticket) for one in resource.queue if not one.another
-            ),
             "no claim waits for a free ticket": all(
                 resource.free_for(one) is None for one in resource.queue
             ),

@@ -64,9 +64,7 @@ class Repeats:
             return self._revocations.wait(first.holders, command.wait_ms)
         if type(first) is Batched and type(command) is Batch:
             return self._answer_batch(command, request_id, first, age_ms)
-        if type(first) is SessionRenewed:
-            command = KeepAlive(first.session)  # The TTL is changed only once.
-        if command.renews:
+        if command.is_idempotent:
             renewed = self._handlers[type(command)](command, request_id)
             self._core.settle()
             return renewed
@@ -74,12 +72,6 @@ class Repeats:
             current = self._refreshers[type(first)](first)
             if current is None:
                 return GrantEnded(*grants[0])
-            if type(command) is OpenSession or command.opens_session:
-                # Its client counts the whole TTL from now.
-                session = self._core.holder(cast(SessionOpened | TemporaryGrant, current).session)
-                if session.revoked:
-                    return self._core.refusal_to_renew(session)
-                session.renew(self._core.now_ms)
             for grant in current.granted():
                 self._core.granted_again(grant.token)
             return current
@@ -94,8 +86,8 @@ class Repeats:
         outcomes: list[Outcome] = []
         size = 0
         for command, stored in zip(batch.commands, first.outcomes, strict=False):
-            # Only renewals are executed again, so only they can still be refused.
-            if command.renews and size > RESPONSE_FULL.limit:
+            # Only these are executed again, so only they can still be refused.
+            if command.is_idempotent and size > RESPONSE_FULL.limit:
                 outcomes.append(RESPONSE_FULL)
             else:
                 outcomes.append(cast(Outcome, self.answer(command, request_id, stored, age_ms)))

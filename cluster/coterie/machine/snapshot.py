@@ -5,7 +5,7 @@ again. Rows contain integers, booleans, text, bytes, None and lists; `wire/snaps
 
     ["machine", version, level, index, now_ms, last_token, arrivals, running digest, wall_ms]
     [kind, records] for "sessions", then the tables of each primitive, then
-    "ending sessions", "waits", "left places", "asked", "origins", "answers", "keys", "receivers"
+    "ending sessions", "waits", "asked", "origins", "answers", "keys", "receivers"
     ["end", number of records]
 
 Fields that are newer than the level of the cluster are not written (see `api/schema/levels.py`).
@@ -75,6 +75,7 @@ class _SessionRecord(Record):
     holds_revision: int
     principal: str = ""
     is_temporary: bool = False
+    is_opening: bool = False
 
 
 class _EndingRecord(Record):
@@ -90,16 +91,9 @@ class _WaitRecord(Record):
     key: str | None
     fingerprint: bytes | None
     principal: str = ""
+    hold: int = 0
 
 
-class _KeptPositionRecord(Record):
-    owner: str
-    kind: str
-    name: str
-    arrival: int
-    since_ms: int
-    until_ms: int
-    principal: str = ""
 
 
 class _WaitingRequestRecord(Record):
@@ -150,11 +144,11 @@ _SESSION = Layout(
         "owned",
         "entries",
         "revoked",
+        "holds",
         "accounts",
     ),
 )
 _WAIT = Layout(_WaitRecord, Parked, derived=("entry", "requests"))
-_KEPT = Layout(_KeptPositionRecord, KeptPosition)
 _ORIGIN = Layout(_OriginRecord, OriginOutcomes, derived=("by_seq", "undelivered"))
 _KEY = Layout(_KeyRecord, Key, derived=("size",))
 
@@ -203,7 +197,6 @@ def _tables(core: Core, level: int) -> Iterator[tuple[str, type[Record], Weighte
             yield table.kind, table.record, table.dump()
     yield "ending sessions", _EndingRecord, _ending(core)
     yield "waits", _WaitRecord, _waits(core)
-    yield "left places", _KeptPositionRecord, _kept_positions(core)
     yield "asked", _WaitingRequestRecord, _waiting_requests(core)
     yield "origins", _OriginRecord, _origins(core)
     yield "answers", _AnswerRecord, _answers(core, level)
@@ -231,13 +224,12 @@ def _parked(core: Core) -> Iterator[Parked]:
 
 def _waits(core: Core) -> WeightedRows:
     for parked in _parked(core):
+        if parked.hold and (session := core.sessions.owner(parked.entry.session or "")) is not None:
+            exists = session.holds is not None and parked.hold in session.holds.by_number
+            check_reference(exists, "the hold of a wait")
         yield 1, _WAIT.dump(parked, arrival=parked.entry.arrival)
 
 
-def _kept_positions(core: Core) -> WeightedRows:
-    for kept in core.kept_positions:
-        owner, kind, name = kept.owner
-        yield weight_of(len(name)), _KEPT.dump(kept, owner=owner, kind=kind, name=name)
 
 
 def _waiting_requests(core: Core) -> WeightedRows:
@@ -370,7 +362,6 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> tuple[Head, list
         restoring.finish()
         _load_ending(core, reader, restoring)
         waits = _load_waits(core, reader, restoring)
-        _load_kept_positions(core, reader)
         _load_requests(core, reader, waits)
         _load_receivers(core, reader)
     except LookupError as error:
@@ -405,6 +396,8 @@ def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, 
         parked = _WAIT.load(record, entry=entry)
         entry.parked[record.order] = parked
         waits[record.order] = parked
+        if parked.hold and (session := core.sessions.owner(entry.session or "")) is not None:
+            session.ensure_holds().by_number[parked.hold].wait = parked
         core.requests.hold_key(parked)
         core.accounts.add(parked)
         core.deadlines.arm(WAIT_ENDS, parked.order, parked)
@@ -412,10 +405,6 @@ def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, 
     return waits
 
 
-def _load_kept_positions(core: Core, reader: _Reader) -> None:
-    for record in reader.records("left places", _KeptPositionRecord):
-        owner = record.owner, record.kind, record.name
-        core.kept_positions.add(_KEPT.load(record, owner=owner))
 
 
 def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> None:

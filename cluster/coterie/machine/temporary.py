@@ -22,7 +22,7 @@ from coterie.machine.kernel.primitive import Handler, Primitive
 from coterie.machine.kernel.waits import Parked
 
 Acquire: TypeAlias = AcquireLock | AcquireSemaphore | ClaimTicket
-TemporaryGrant: TypeAlias = LockGranted | UnitsGranted | TicketClaimed
+
 
 
 class TemporarySessions(Primitive):
@@ -59,11 +59,12 @@ class TemporarySessions(Primitive):
         session = core.sessions.open(opening, core.now_ms, core.principal)
         session.is_temporary = True
         first_event = len(core.events)
-        outcome = handler(replace(command, session=session.id), request)
+        outcome = handler(replace(command, session=session.id, hold=None), request)
         if isinstance(outcome, Refusal):
             core.sessions.remove(session)
             return outcome
         if isinstance(outcome, Parked):
+            session.is_opening = True
             session.renew(outcome.deadline_ms)
         core.events.insert(first_event, core.start(session))
         return outcome

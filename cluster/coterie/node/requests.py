@@ -168,7 +168,7 @@ class Requests:
         principal: str,
     ) -> int:
         """Accept a command, and return its number; see `NodeApi.submit`."""
-        if type(command) is KeepAlive and self._new and command.session.isascii():
+        if type(command) is KeepAlive and self._new and _can_combine(command):
             self._renewals.add(command, on_reply, (timeout_ms, waits_for_leader, principal))
             return 0
         return self._accept(
@@ -540,6 +540,10 @@ class Requests:
         has_key = request.encoded.key is not None
         for command in undo(outcome, has_key=has_key):
             self.issue(command, principal=request.encoded.principal)
+
+
+def _can_combine(command: KeepAlive) -> bool:
+    return command.ttl_ms is None and not command.revoked and command.session.isascii()
 
 
 def _timeout(request: PendingRequest, leader: str | None) -> errors.CoterieError:

@@ -96,6 +96,11 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
         """Whether it opens a temporary session."""
         return self.may_open_session and getattr(self, "ttl_ms", None) is not None
 
+    @property
+    def is_idempotent(self) -> bool:
+        """Whether it needs no Idempotency-Key, and ignores one: it renews, or has the number of a hold."""
+        return self.renews or getattr(self, "hold", None) is not None
+
     def texts_inside(self) -> Iterable[str]:
         """Return the names inside lists and other nested fields. They have the limits of `texts`."""
         return ()

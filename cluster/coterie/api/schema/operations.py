@@ -17,6 +17,7 @@ than that, the operation declares its body, and the gateway has a function that 
 
 from __future__ import annotations
 
+from coterie.api.holds import HoldEnded, HoldMismatch, Poll
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from types import NoneType, UnionType
@@ -126,6 +127,10 @@ def write(
         refusals = (*refusals, GrantEnded)
     if command.may_open_session:
         refusals = (*refusals, QueueFull, Revoked)
+    if "hold" in command.__struct_fields__:
+        refusals = (*refusals, HoldMismatch)
+    if _acquires_hold(command):
+        refusals = (*refusals, HoldEnded, Revoked)
     if "wait_ms" in command.__struct_fields__:
         query, refusals = (WAIT, *query), (*refusals, Withdrawn)
     return Operation(
@@ -181,6 +186,8 @@ def _body_of(command: type[Command], path: str) -> type[Body]:
             fields.append((name, kind | None, None))
         else:
             fields.append((name, kind) if field.required else (name, kind, field.default))
+    if _acquires_hold(command):
+        fields.append(("poll", Poll | None, None))
     if not fields:
         return Nothing
     namespace = {"__doc__": command.__doc__, "__module__": command.__module__}
@@ -188,6 +195,10 @@ def _body_of(command: type[Command], path: str) -> type[Body]:
         command.__name__, fields, bases=(Body,), namespace=namespace, frozen=True, kw_only=True
     )
     return made
+
+
+def _acquires_hold(command: type[Command]) -> bool:
+    return {"hold", "wait_ms"}.issubset(command.__struct_fields__)
 
 
 def without_none(kind: Any) -> Any:

@@ -11,7 +11,6 @@ const LANES_MAX = 12;
 const ENDS = {
   held: ["still held", "good"],
   released: ["released", "info"],
-  upgraded: ["upgraded", "info"],
   closed: ["session closed", "warning"],
   revoked: ["revoked by force", "bad"],
   expired: ["session expired", "bad"],

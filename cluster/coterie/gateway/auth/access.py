@@ -125,8 +125,10 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> Itera
     if (job := getattr(command, "job", None)) is not None:
         return _needs_of_job(machine, principal, verb, job)
     needs = [Need(verb, kind, name) for name in command.object_names() or [""]]
-    if isinstance(command, _RELEASES):
+    if isinstance(command, _RELEASES) and not getattr(command, "after_ms", 0):
         # A holder that has lost the right can still release. Otherwise it would hold the grant for ever.
+        if command.is_idempotent:
+            return [need for need in needs if principal.may(*need)]
         session = machine.sessions.get(command.session)
         return [need for need in needs if principal.may(*need) or not _holds(session, need)]
     tubes = (tube for job in _scheduled_jobs(machine, command) for tube in tubes_of(job) if tube)
@@ -155,7 +157,7 @@ def _holds(session: Session | None, need: Need) -> bool:
     """Return whether a session holds a part of an object, or has yet to release one that was taken."""
     if session is None:
         return False
-    revoked = ((grant.kind, grant.name) for grant, _ in (session.revoked or {}).values())
+    revoked = (one.owned_key[:2] for one in (session.revoked or {}).values())
     held = chain((key[:2] for key in session.owned), revoked)
     return any(name == need.name and KIND_OF.get(kind) == need.kind for kind, name in held)
 

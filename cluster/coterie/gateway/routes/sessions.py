@@ -51,12 +51,6 @@ def with_nonce(command: Command, mark: str) -> Command:
     return replace(command, nonce=new_nonce(mark))
 
 
-def keep_alive(request: ParsedRequest) -> KeepAlive | ChangeTtl:
-    """Return the command."""
-    session, ttl = check_session(request.path["session"]), request.body.ttl
-    if ttl is None:
-        return KeepAlive(session)
-    return ChangeTtl(session, length_ms(ttl, "ttl", TTL_MS_MIN, TTL_MS_MAX))
 
 
 def keep_alive_many(request: ParsedRequest) -> KeepAliveMany:
@@ -125,7 +119,6 @@ ROUTES = routes(
     makers={
         "POST /v1/sessions": open_session,
         "POST /v1/sessions/keepalive": keep_alive_many,
-        "POST /v1/sessions/{session}/keepalive": keep_alive,
     },
     more={
         "POST /v1/sessions": {"seal": with_nonce},

@@ -5,6 +5,9 @@ The core does not refer to any primitive by name. It calls them through `primiti
 
 from __future__ import annotations
 
+from coterie.machine.kernel.holds import Decision, Decisions
+from coterie.machine.kernel.deadlines import DISARMED, REVOKED_GRANT_ENDS
+from coterie.api.primitives import HELD_KINDS
 import math
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -54,12 +57,11 @@ class Core:
         level: feature level of the cluster in the current entry; see `api/schema/levels.py`.
         now_ms: cluster time of the current entry; it never decreases.
         wall_ms: wall clock of the leader in the current entry; it may decrease.
-        expiries: timers of sessions. They are due before others of the same time.
+        expiries: timers of sessions and of their revoked grants. They are due before others of the same time.
         wall_deadlines: timers in ms since 1970, compared with `wall_ms`. They are due after all others.
         arrivals: number of waits that ever began.
         parked: number of current waits.
-        kept_positions: positions in queues to which their owners may return.
-        key: Idempotency-Key of the current request.
+        decisions: the latest ends of the waits of holds.
         principal: of the current request. The objects that it creates count for it; see `accounts.py`.
         limited: the principal whose shares are checked. It is empty while an atomic batch is executed,
             which was checked before.
@@ -78,7 +80,6 @@ class Core:
         self.wall_ms = 0
         self.arrivals = 0
         self.parked = 0
-        self.key: str | None = None
         self.principal = self.limited = ""
         self.headroom = 1
         self.end_budget = math.inf
@@ -89,7 +90,7 @@ class Core:
         self.requests = RequestMemory()
         self.receivers = Receivers()
         self.accounts = Accounts(self.requests)
-        self.kept_positions = KeptPositions(self.accounts.change)
+        self.decisions = Decisions()
         self.sessions = Sessions(self.tokens, self.accounts, self.position)
         self.answers: list[RequestOutcome] = []
         self.events: list[Event] = []
@@ -167,9 +168,15 @@ class Core:
 
     def no_room_for(self, command: Command) -> Refusal | None:
         """Return the refusal if the current principal has no memory for the objects that a command `adds`."""
-        if self.limited and command.adds:
+        if self.limited and command.adds and not self.is_repeat(command):
             return self.accounts.refusal(self.limited, command, self.accounts.pool)
         return None
+
+    def is_repeat(self, command: Command) -> bool:
+        """Return whether a command is for a hold that exists or has ended, so that it adds nothing."""
+        number = getattr(command, "hold", None)
+        session = None if number is None else self.sessions.get(getattr(command, "session", ""))
+        return number is not None and session is not None and session.has_used(number)
 
     def no_room(self, kind: str, number: int, principal: str) -> Refusal | None:
         """Return the refusal if a principal has no memory for objects that no `Command.adds` declares."""
@@ -185,6 +192,8 @@ class Core:
         """
         session = self._owner(entry)
         if not session.is_ending:
+            if session.is_revoked and self.refuse_revoked(session, entry):
+                return None
             if session.deadline_ms > self.now_ms:
                 return session
             self.end(session, "expired")
@@ -192,6 +201,14 @@ class Core:
             session.remove_wait(entry)
             self._dismiss(session, entry)
         return None
+
+    def refuse_revoked(self, session: Session, entry: QueueEntry) -> bool:
+        """End the wait of a revoked session if it is for a lock, units or tickets. Return whether it is."""
+        if entry.kind not in HELD_KINDS:
+            return False
+        [parked] = entry.parked.values()
+        self.end_wait(parked, self.refusal_to_renew(session))
+        return True
 
     def holder(self, session_id: str) -> Session:
         """Return the session of a grant or a queue entry, which is live or ending."""
@@ -204,10 +221,6 @@ class Core:
         self.expiries.arm(SESSION_ENDS, session.token, session)
         return Event("opened", "session", session.id, session.id, session.token)
 
-    def shorten(self, session: Session) -> None:
-        """Let a live session expire at most one TTL from now."""
-        deadline_ms = session.deadline_from(self.now_ms)
-        self.expiries.advance(SESSION_ENDS, session.token, session, deadline_ms)
 
     def session_refusal(self, session_id: str) -> SessionExpired | SessionNotFound:
         """Return the refusal for a session that does not exist."""
@@ -217,9 +230,16 @@ class Core:
         """Return the refusal of a renewal, for a session with a revocation."""
         return Revoked(session.id, session.revoked_grants(limits.REVOKED_GRANTS_MAX))
 
+    def acquiring_session(self, session_id: str) -> Session | Refusal:
+        """Return the session of an acquire, or the refusal if it has ended or is revoked."""
+        session = self.sessions.get(session_id)
+        if session is None:
+            return self.session_refusal(session_id)
+        return self.refusal_to_renew(session) if session.is_revoked else session
+
     def refusal_to_open(self) -> QueueFull | None:
         """Return the refusal if there are as many sessions as there may be."""
-        return self.too_many("sessions", "sessions", limits.SESSIONS_MAX, len(self.sessions), 1)
+        return self.too_many("sessions", "sessions", limits.SESSIONS_MAX, len(self.sessions), self.headroom)
 
     def check_session_limit(self, session: Session, more: int = 1) -> QueueFull | None:
         """Return the refusal if a session has no room for more objects, which it holds or waits for."""
@@ -231,13 +251,20 @@ class Core:
         return None
 
     def revoke(self, grant: Grant, reason: str | None, *, force: bool = False) -> None:
-        """Refuse the renewals of a session until it has released a grant. With `force`, take it now."""
+        """Let a grant end at the current deadline of its session; with `force`, now.
+
+        Until the session has released it, each renewal must name it.
+        """
         session, owned_key, token, part = grant
         kind, name, _ = owned_key
-        if token in (session.revoked or ()) and not force:
+        revocation = (session.revoked or {}).get(token)
+        if revocation is None:
+            revoked = RevokedGrant(kind, name, token, reason, part, False, session.number_of(token))
+            deadline_ms = DISARMED if kind == "session" else session.deadline_ms
+            revocation = Revocation(session.id, revoked, owned_key, deadline_ms)
+            self.add_revocation(session, revocation)
+        elif not force:
             return
-        revoked = RevokedGrant(kind, name, token, reason, part, force)
-        session.add_revocation(Revocation(revoked, owned_key))
         more = ((PARTS[kind], part),) if part else ()
         self.events.append(
             Event(
@@ -250,9 +277,24 @@ class Core:
             )
         )
         if force:
-            self.primitives[kind].free(session, owned_key, token)
+            self.take_away(revocation)
+
+    def add_revocation(self, session: Session, revocation: Revocation) -> None:
+        """Store a revocation, and arm its timer."""
+        session.add_revocation(revocation)
+        if revocation.deadline_ms != DISARMED:
+            self.expiries.arm(REVOKED_GRANT_ENDS, revocation.grant.token, revocation)
+
+    def take_away(self, revocation: Revocation) -> None:
+        """Free a revoked grant. The revocation stays: only a release shows that the holder knows of it."""
+        session, owned_key = self.holder(revocation.session), revocation.owned_key
+        grant = revocation.grant = revocation.grant._replace(force=True)
+        self.expiries.disarm(revocation)
+        self.end_budget -= 1
+        if session.owned.get(owned_key) == grant.token:
+            self.primitives[grant.kind].free(session, owned_key, grant.token)
             session.remove_grant(owned_key)
-            self.mark_dirty(REVOCATION, session.id)
+        self.mark_dirty(REVOCATION, session.id)
 
     def end(self, session: Session, why: str) -> None:
         """End a live session, or begin to if this is too much work for the current entry.
@@ -327,6 +369,8 @@ class Core:
             for entry in entries.values():
                 self._dismiss(session, entry)
         if session.revoked:
+            for revocation in session.revoked.values():
+                self.expiries.disarm(revocation)
             self.mark_dirty(REVOCATION, session.id)
 
     def _dismiss(self, session: Session, entry: QueueEntry) -> None:
@@ -350,24 +394,7 @@ class Core:
         """Return the arrival of a new queue entry."""
         return self.arrivals + 1
 
-    def arrival(self, session: str | None, kind: str, *names: str) -> tuple[int, int]:
-        """Return the arrival of a new queue entry, and since when its owner waits.
 
-        They are those of an earlier entry if the owner left it recently, and waited for the same
-        objects. If the request is granted without a wait, call `kept_positions.forget`.
-        """
-        owner = self._position_owner(session, self.key)
-        kept = None
-        if owner is not None:
-            kept = self.kept_positions.find((owner, kind, "\n".join(names)), self.now_ms)
-        if kept is None:
-            return self.next_arrival(), self.now_ms
-        return kept.arrival, kept.since_ms
-
-    def _position_owner(self, session_id: str | None, key: str | None) -> str | None:
-        """Return who can return to a position. A temporary session ends with its wait, so it cannot."""
-        session = self.sessions.owner(session_id or "")
-        return key if session_id is None or (session and session.is_temporary) else session_id
 
     def park(self, entry: QueueEntry, wait_ms: int) -> Parked:
         """Let the current request wait in a queue entry, for at most `wait_ms`.
@@ -380,7 +407,6 @@ class Core:
         self.accounts.add(parked)
         if not entry.parked and entry.session is not None:
             self._owner(entry).add_wait(entry)
-        self.kept_positions.forget(entry.arrival)
         entry.parked[parked.order] = parked
         self.deadlines.arm(WAIT_ENDS, parked.order, parked)
         return parked
@@ -398,8 +424,10 @@ class Core:
         if entry.session is not None:
             session = self._owner(entry)
             session.remove_wait(entry)
-            if session.is_temporary:
-                self.shorten(session)  # Its deadline has allowed for the whole wait.
+            if session.is_opening:
+                # Its deadline has allowed for the whole wait. The TTL counts from the grant.
+                session.is_opening, deadline_ms = False, self.now_ms + session.ttl_ms
+                self.expiries.advance(SESSION_ENDS, session.token, session, deadline_ms)
         self.tallies.waited[entry.kind].add(self.now_ms - entry.since_ms)
         further = -1
         for parked in entry.parked.values():
@@ -414,8 +442,12 @@ class Core:
         self.receivers.add(token, number, limits.REPEATED_GRANTS_MAX)
 
     def wait_ended(self, parked: Parked) -> None:
-        """Resolve a wait that timed out. If it was the last one of its entry, remove the entry."""
-        self._resolve(parked, self.primitives[parked.entry.kind].on_timeout(parked.entry))
+        """End a wait that timed out."""
+        self.end_wait(parked, self.primitives[parked.entry.kind].on_timeout(parked.entry))
+
+    def end_wait(self, parked: Parked, outcome: Outcome) -> None:
+        """End a wait without a grant. If it was the last one of its entry, remove the entry."""
+        self._resolve(parked, outcome)
         self._leave(parked)
 
     def withdraw(self, request_id: RequestId, parked: Parked) -> None:
@@ -434,13 +466,6 @@ class Core:
         entry = parked.entry
         del entry.parked[parked.order]
         if not entry.parked:
-            owner, principal = self._position_owner(entry.session, parked.key), parked.principal
-            if entry.keeps_position and owner and not self.no_room("positions", 1, principal):
-                until_ms = self.now_ms + limits.POSITION_KEPT_MS
-                key = owner, entry.kind, "\n".join(entry.names)
-                self.kept_positions.add(
-                    KeptPosition(key, entry.arrival, entry.since_ms, until_ms, principal)
-                )
             if entry.session is not None:
                 session = self._owner(entry)
                 session.remove_wait(entry)
@@ -449,8 +474,10 @@ class Core:
             self.primitives[entry.kind].leave(entry)
 
     def _resolve(self, parked: Parked, outcome: Outcome) -> None:
-        """Store the outcome for all requests that share a wait."""
+        """Store the outcome for the hold of a wait, or for all requests that share it."""
         self._unpark(parked)
+        if parked.hold:
+            self._decide(parked.entry.session or "", parked.hold, outcome)
         for request_id in parked.requests:
             self.requests.store(request_id, outcome, self.tokens.index)
             self.answers.append(RequestOutcome(request_id, outcome))
@@ -463,6 +490,13 @@ class Core:
                 self.tokens.index,
                 pool=self.accounts.pool,
             )
+
+    def _decide(self, session_id: str, number: int, outcome: Outcome) -> None:
+        session = self.sessions.owner(session_id)
+        if session is not None and session.holds is not None:
+            session.holds.decide(session.holds.by_number[number], outcome)
+        refusal = outcome if isinstance(outcome, Refusal) else None
+        self.decisions.add(Decision(session_id, number, refusal))
 
     def _unpark(self, parked: Parked) -> None:
         self.parked -= 1

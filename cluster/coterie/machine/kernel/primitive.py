@@ -215,9 +215,6 @@ class Primitive:
         """Iterate over the current grants of an object, for a revocation."""
         raise NotImplementedError
 
-    def is_in_use(self, session: Session, owned_key: Owned, token: int) -> bool:
-        """Return whether a session still holds a grant, and has not released it."""
-        return session.owned.get(owned_key) == token
 
     def leave(self, entry: Any) -> None:
         """Remove an entry from its queue without a grant.

@@ -6,6 +6,9 @@ Source: Gray & Cheriton (leases); Chubby (sessions and keepalives).
 
 from __future__ import annotations
 
+from coterie.machine.kernel.holds import SessionHolds
+from functools import partial
+from collections.abc import Iterable
 import re
 from bisect import bisect_right
 from collections import deque
@@ -29,17 +32,28 @@ from coterie.machine.kernel.tokens import Tokens
 from coterie.machine.kernel.waits import QueueEntry, put_in_order
 
 Owned = tuple[str, str, str]
-"""An object that a session holds: kind, name, part. An example is ("lock", "orders", "")."""
+"""An object that a session holds: kind, name, part. 
+
+If a session can have several grants of an object, the part is the token: ("lock", "orders", "812").
+"""
 
 # Without leading zeros and capitals, an id has only one spelling.
 _ID = re.compile(r"([1-9a-f][0-9a-f]{0,15})-.+", re.DOTALL)
 
 
-class Revocation(NamedTuple):
-    """A grant that a session must release, and its key in `Session.owned` while it holds it."""
+@dataclass(slots=True, eq=False)
+class Revocation:
+    """A grant that a session must release.
 
+    Attributes:
+        owned_key: its key in `Session.owned`, while the session has it.
+        deadline_ms: when it is taken away; DISARMED after that, or if it ends only with the session.
+    """
+
+    session: str
     grant: RevokedGrant
     owned_key: Owned
+    deadline_ms: int
 
 
 @dataclass(slots=True, eq=False)
@@ -56,13 +70,15 @@ class Session:
             been lost, or something was taken away.
         entries: queue entries of the session by arrival; None if there are none.
         revoked: its revocations by token; None or empty if there are none. Its own token means that the
-            whole session is revoked. It cannot be renewed while there is any.
+            whole session is revoked. 
+        holds: its numbered holds; None until it has used a number.
         sweep_ms: for clients of ticketd: the session expires only at multiples of this; 0: at its
             deadline.
         remains_until_ms: for clients of ticketd: when the tickets of the closed session end; 0: they
             ended with it.
         principal: that has opened it. Its grants count for this principal, too.
         is_temporary: an acquire has opened it, and it is closed when it holds and waits for nothing.
+        is_opening: that acquire still waits, so no client knows the session or its deadline.
         accounts: None without a principal.
     """
 
@@ -77,6 +93,7 @@ class Session:
     sweep_ms: int = 0
     principal: str = ""
     is_temporary: bool = False
+    is_opening: bool = False
     accounts: Accounts | None = None
     is_ending: bool = False
     has_expired: bool = False
@@ -85,28 +102,49 @@ class Session:
     holds_revision: int = 0
     entries: dict[int, QueueEntry] | None = None
     revoked: dict[int, Revocation] | None = None
+    holds: SessionHolds | None = None
+
+    @property
+    def is_revoked(self) -> bool:
+        """Whether the whole session is revoked."""
+        return self.revoked is not None and self.token in self.revoked
 
     def renew(self, now_ms: int) -> None:
         """Let the session live for at least a whole TTL from now, unless it has a revocation."""
-        if not self.revoked and (deadline_ms := self.deadline_from(now_ms)) > self.deadline_ms:
-            self.deadline_ms = deadline_ms
+        if not self.revoked:
+            self.extend(now_ms + self.ttl_ms)
 
-    def left_ms(self, now_ms: int) -> int:
-        """Return the time that a renewal can promise. A grant shortens a temporary session to its TTL."""
-        left_ms = self.deadline_ms - now_ms
-        return min(left_ms, self.ttl_ms) if self.is_temporary else left_ms
+    def extend(self, deadline_ms: int) -> None:
+        """Let the session live at least until this time."""
+        if deadline_ms > self.deadline_ms:
+            sweep_ms = self.sweep_ms
+            self.deadline_ms = first_sweep(deadline_ms, sweep_ms) if sweep_ms else deadline_ms
 
-    def deadline_from(self, now_ms: int) -> int:
-        """Return the end of a TTL that begins now."""
-        deadline_ms = now_ms + self.ttl_ms
-        return first_sweep(deadline_ms, self.sweep_ms) if self.sweep_ms else deadline_ms
-
-    def revoked_grants(self, most: int) -> tuple[RevokedGrant, ...]:
-        """Return the oldest revoked grants; only the session itself if it is revoked."""
-        revoked = self.revoked or {}
+    def revoked_grants(self, most: int, named: Iterable[int] = ()) -> tuple[RevokedGrant, ...]:
+        """Return the oldest revoked grants whose holds are not named; only the session if it is revoked."""
+        revoked, known = self.revoked or {}, frozenset(named)
         if self.token in revoked:
             return (revoked[self.token].grant,)
-        return tuple(one.grant for one in islice(revoked.values(), most))
+        unknown = (one.grant for one in revoked.values() if one.grant.hold not in known)
+        return tuple(islice(unknown, most))
+
+    def ensure_holds(self, used: Iterable[int] = ()) -> SessionHolds:
+        """Return its holds; create them with these used numbers if it has none."""
+        if self.holds is None:
+            count = None
+            if self.accounts is not None:
+                count = partial(self.accounts.change, self.principal, self.counts_as, 0)
+            self.holds = SessionHolds(count, used)
+        return self.holds
+
+    def has_used(self, number: int) -> bool:
+        """Return whether the hold with this number exists, or has ended."""
+        return self.holds is not None and self.holds.is_used(number)
+
+    def number_of(self, token: int) -> int:
+        """Return the number of the hold with a token. Grants without one have minus their token."""
+        hold = None if self.holds is None else self.holds.by_token.get(token)
+        return -token if hold is None else hold.number
 
     @property
     def size(self) -> int:
@@ -115,7 +153,8 @@ class Session:
 
     @property
     def data_bytes(self) -> int:
-        return text_bytes(self.name) + len(self.meta or b"")
+        holds = 0 if self.holds is None else self.holds.bytes
+        return text_bytes(self.name) + len(self.meta or b"") + holds
 
     def count_note(self, kind: str, note: str, sign: int) -> None:
         """Count the note of a grant (sign 1), or stop counting it (-1)."""
@@ -125,7 +164,7 @@ class Session:
     def count_revocation(self, revocation: Revocation, sign: int) -> None:
         """Count a revocation as a further grant, because it can outlast the revoked one."""
         if self.accounts is not None:
-            kind, name, _, reason, part, _ = revocation.grant
+            kind, name, _, reason, part, *_ = revocation.grant
             self.accounts.change(self.principal, kind, sign, sign * text_bytes(name, reason, part))
 
     def matches(self, text: str) -> bool:
@@ -137,7 +176,7 @@ class Session:
         """Add a queue entry."""
         if self.entries is None:
             self.entries = {}
-        put_in_order(self.entries, entry)
+        self.entries[entry.arrival] = entry
 
     def remove_wait(self, entry: QueueEntry) -> None:
         """Remove a queue entry."""
@@ -156,25 +195,27 @@ class Session:
 
     def remove_grant(self, owned_key: Owned) -> None:
         """Remove a grant."""
-        del self.owned[owned_key]
+        token = self.owned.pop(owned_key)
+        if self.holds is not None and token not in (self.revoked or ()):
+            self.holds.on_released(token)
         self.holds_revision += 1
         if self.accounts is not None:
             self.accounts.count_grant(self.principal, owned_key, -1)
 
     def add_revocation(self, revocation: Revocation) -> None:
-        """Add or replace a revocation."""
+        """Add a revocation."""
         grant = revocation.grant
         if self.revoked is None:
             self.revoked = {}
-        if (earlier := self.revoked.get(grant.token)) is not None:
-            self.count_revocation(earlier, -1)
         self.revoked[grant.token] = revocation
         self.count_revocation(revocation, 1)
 
     def remove_revocation(self, token: int) -> None:
-        """Remove a revocation."""
+        """Remove the revocation of a grant that the session has released."""
         assert self.revoked is not None
         self.count_revocation(self.revoked.pop(token), -1)
+        if self.holds is not None:
+            self.holds.on_released(token)
 
 
 class Sessions:
@@ -312,7 +353,7 @@ class Sessions:
         owned, entries = session.owned, session.entries or {}
         first = bisect_right([*owned.values()], token) if token else 0
         holds = [
-            SessionHold(kind, name, own, part)
+            SessionHold(kind, name, own, "" if part == str(own) else part)
             for (kind, name, part), own in islice(owned.items(), first, first + room)
         ]
         start = bisect_right([*entries], arrival) if arrival else 0

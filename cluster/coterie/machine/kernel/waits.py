@@ -1,12 +1,9 @@
 """Queue entries and waits.
 
-A `QueueEntry` is a position in a queue. A `Parked` is a wait with its deadline. Several waits share an
-entry if a session requests the same object repeatedly. Several requests share a wait if they have
-the same Idempotency-Key.
-
-When the last wait of an entry ends without a grant, the entry leaves its queue, because its client
-may be gone. The client may also have lost only its connection, or wait in several short requests. If
-it returns soon, it gets its old position (`KeptPositions`).
+A `QueueEntry` is a position in a queue, and a `Parked` is a wait with its deadline. A wait belongs either to a
+numbered hold, or to a request and its repeats with the same Idempotency-Key. In the second case, it ends when
+their clients have disconnected. An entry has several waits only for a worker of a pool, or a ticket of a FIFO
+queue. It leaves its queue with the last one.
 """
 
 from __future__ import annotations
@@ -59,10 +56,6 @@ class QueueEntry:
         names = self.names
         return 100 * len(names) + text_bytes(*names)
 
-    @property
-    def keeps_position(self) -> bool:
-        """Whether its owner gets the position back if it returns soon."""
-        return True
 
     @property
     def has_effect(self) -> bool:
@@ -82,18 +75,6 @@ class QueueEntry:
         return max(0, max(wait.deadline_ms for wait in self.parked.values()) - now_ms)
 
 
-P = TypeVar("P", bound=QueueEntry)
-
-
-def put_in_order(entries: dict[int, P], entry: P) -> None:
-    """Add an entry in order of arrival. It is the last one unless its owner has returned."""
-    is_last = not entries or next(reversed(entries)) < entry.arrival
-    entries[entry.arrival] = entry
-    if not is_last:
-        for arrival in sorted(entries):
-            entries[arrival] = entries.pop(arrival)
-
-
 @final
 @dataclass(slots=True, eq=False)
 class Parked:
@@ -105,6 +86,7 @@ class Parked:
         requests: in order of arrival.
         key: Idempotency-Key of the requests.
         fingerprint: of the first request with the key.
+        hold: the number of its hold in the session of the entry; 0 if it belongs to requests.
     """
 
     counts_as: ClassVar[str] = "waits"
@@ -115,79 +97,9 @@ class Parked:
     principal: str = ""
     key: str | None = None
     fingerprint: bytes | None = None
+    hold: int = 0
     requests: dict[RequestId, None] = field(default_factory=dict)
 
     @property
     def data_bytes(self) -> int:
         return self.entry.data_bytes
-
-
-Owner: TypeAlias = tuple[str, str, str]
-"""Session (or Idempotency-Key without one), kind, and the names of the objects, one per line."""
-
-
-class KeptPosition(NamedTuple):
-    """The position of an entry that left its queue. Its owner may return to it until `until_ms`."""
-
-    owner: Owner
-    arrival: int
-    since_ms: int
-    until_ms: int
-    principal: str = ""
-
-
-class KeptPositions:
-    """Positions of entries that recently left their queues without a grant, oldest first."""
-
-    __slots__ = ("_by_arrival", "_by_owner", "_count")
-
-    def __init__(self, count: Callable[[str, str, int, int], None]) -> None:
-        """Args: count is `Accounts.change`."""
-        self._count = count
-        self._by_arrival: OrderedDict[int, KeptPosition] = OrderedDict()
-        # Their arrivals. A session can have several entries in the queue of a semaphore.
-        self._by_owner: dict[Owner, list[int]] = {}
-
-    def __iter__(self) -> Iterator[KeptPosition]:
-        return iter(self._by_arrival.values())
-
-    def add(self, kept: KeptPosition) -> None:
-        """Add a position. If there are too many, drop the oldest one."""
-        if len(self._by_arrival) >= limits.KEPT_POSITIONS_MAX:
-            self.forget(next(iter(self._by_arrival)))
-        self._by_arrival[kept.arrival] = kept
-        self._count(kept.principal, "positions", 1, text_bytes(*kept.owner))
-        insort(self._by_owner.setdefault(kept.owner, []), kept.arrival)
-
-    def find(self, owner: Owner, now_ms: int) -> KeptPosition | None:
-        """Return the first position to which this owner can still return."""
-        for arrival in self._by_owner.get(owner, ()):
-            kept = self._by_arrival[arrival]
-            if kept.until_ms > now_ms:
-                return kept
-        return None
-
-    def forget(self, arrival: int) -> None:
-        """Drop a position, if it is kept: its owner has returned, or was granted the object."""
-        kept = self._by_arrival.pop(arrival, None)
-        if kept is not None:
-            self._count(kept.principal, "positions", -1, -text_bytes(*kept.owner))
-            arrivals = self._by_owner[kept.owner]
-            arrivals.remove(arrival)
-            if not arrivals:
-                del self._by_owner[kept.owner]
-
-    def forget_first(self, owner: Owner, now_ms: int) -> None:
-        """Drop the position that `find` returns, if there is one."""
-        if owner in self._by_owner and (kept := self.find(owner, now_ms)) is not None:
-            self.forget(kept.arrival)
-
-    def forget_old(self, now_ms: int) -> None:
-        """Drop expired positions, at most a fixed number per log entry."""
-        if not self._by_arrival:
-            return
-        for _ in range(limits.POSITIONS_FORGOTTEN_PER_ENTRY_MAX):
-            oldest = next(iter(self._by_arrival.values()), None)
-            if oldest is None or oldest.until_ms > now_ms:
-                return
-            self.forget(oldest.arrival)

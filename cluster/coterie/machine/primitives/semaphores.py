@@ -239,16 +239,14 @@ class Semaphores(Primitive):
             return refusal
         core, name, units = self._core, command.name, command.units
         session, semaphore = core.holder(command.session), self._by_name[name]
-        arrival, since_ms = core.arrival(session.id, KIND, name)
         if refusal is None:
-            core.kept_positions.forget(arrival)
             return self._grant(semaphore, session, name, units, command.note)
         if (no_room := core.refusal_to_wait()) is not None:
             return no_room
         if len(semaphore.queue) >= limits.WAITERS_PER_SEMAPHORE_MAX:
             return QueueFull("waiters of a semaphore", limits.WAITERS_PER_SEMAPHORE_MAX)
         entry = SemaphoreQueueEntry(
-            name, session.id, arrival, since_ms, units, command.priority, command.note
+            name, session.id, core.next_arrival(), core.now_ms, units, command.priority, command.note
         )
         self._enter(semaphore, entry)
         return core.park(entry, command.wait_ms)
@@ -257,7 +255,7 @@ class Semaphores(Primitive):
         """Release units of a grant, if the session holds it under this token."""
         if (refusal := self._refuse_release(command)) is not None:
             return refusal
-        core, name, token = self._core, command.name, command.token
+        core, name, token = self._core, command.name, command.token or 0
         session = core.sessions.get(command.session)
         assert session is not None
         held = self.units(name, token)
@@ -345,7 +343,7 @@ class Semaphores(Primitive):
         semaphore = self._by_name.get(name)
         if semaphore is None:
             return
-        rank = (0, self._core.arrival(session, KIND, name)[0])
+        rank = (0, self._core.next_arrival())
         for token, grant in semaphore.holders.items():
             yield Blocker(grant.session, token, grant.since_ms, None, grant.note)
         for position, (priority, arrival, other) in enumerate(semaphore.queue, 1):
@@ -441,9 +439,9 @@ class Semaphores(Primitive):
     def _refuse_acquire(self, command: AcquireSemaphore) -> Refusal | None:
         """Return why the units cannot be granted now. A request can wait only after `SemaphoreFull`."""
         core, name = self._core, command.name
-        session = core.sessions.get(command.session)
-        if session is None:
-            return core.session_refusal(command.session)
+        session = core.acquiring_session(command.session)
+        if not isinstance(session, Session):
+            return session
         semaphore = self._by_name.get(name)
         if semaphore is None:
             return SemaphoreNotFound(name)
@@ -453,13 +451,13 @@ class Semaphores(Primitive):
             return refusal
         if len(semaphore.holders) >= limits.GRANTS_PER_SEMAPHORE_MAX:
             return QueueFull("grants of a semaphore", limits.GRANTS_PER_SEMAPHORE_MAX)
-        rank = semaphore.rank(command.priority, core.arrival(session.id, KIND, name)[0])
+        rank = semaphore.rank(command.priority, core.next_arrival())
         if rank == 0 and semaphore.fits(command.units):
             return None
         return self._full(semaphore, name, command.units, rank, len(semaphore.queue))
 
     def _refuse_release(self, command: ReleaseSemaphore) -> Refusal | None:
-        name, token = command.name, command.token
+        name, token = command.name, command.token or 0
         session = self._core.sessions.get(command.session)
         if session is None:
             return self._core.session_refusal(command.session)

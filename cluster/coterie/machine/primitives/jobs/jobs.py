@@ -213,7 +213,7 @@ class Jobs(WallTimePrimitive):
         if (refusal := core.full("tubes", limits.TUBES_MAX, *absent)) is not None:
             return refusal
         tubes = tuple(store.tube(name, core.principal) for name in names)
-        arrival, since_ms = core.arrival(command.session, KIND, *names)
+        arrival, since_ms = core.next_arrival(), core.now_ms
         entry = TubeQueueEntry(
             names[0],
             command.session,
@@ -546,7 +546,7 @@ class Jobs(WallTimePrimitive):
         session = self._core.sessions.get(session_id)
         if session is None:
             return self._core.session_refusal(session_id)
-        if session.token in (session.revoked or ()):
+        if session.is_revoked:
             return self._core.refusal_to_renew(session)
         return self._core.check_session_limit(session) or session
 

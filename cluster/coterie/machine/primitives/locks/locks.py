@@ -4,17 +4,21 @@ Waiters are in order of priority, then arrival. A request is granted at once onl
 with the holders, and no waiter is ahead of it. When the first waiter is granted the lock, compatible
 ones directly after it are, too.
 
-A session that holds the lock in shared mode can upgrade to exclusive mode, under a new token, if there
-are no other holders and waiters. Otherwise the request is refused even if it would wait: two upgrades
-would wait for each other forever. (A session that already waited for exclusive mode when it was
-granted shared mode continues to wait.)
+Each acquire is a contender of its own, also in a session that holds the lock or waits for it.
 
-`multilocks.py` has the requests for several locks. Because of these, a free lock can have waiters.
-Source: Gray & Cheriton (leases); Chubby (sequencers); Courtois et al. (readers and writers).
+An acquire of several locks gets all in one step, and holds none before. It is in the queue of each, with the
+same priority and arrival. No later one overtakes it, so a free lock can have waiters. Because all queues have
+the same order, two waiters cannot block each other.
+Source: Chubby (sequencers); Courtois et al. (readers and writers); Havender (1968): no hold and wait.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import TypeAlias
+from coterie.api.sessions import OpenSession
+from coterie.api.locks import AcquireLocks, GrantedLock, LocksReleased, ReleaseLocks
+from coterie.machine.primitives.locks.records import is_open, owned
 from collections.abc import Iterable, Iterator
 from itertools import chain, islice
 
@@ -69,6 +73,10 @@ from coterie.machine.primitives.locks.records import (
 )
 
 
+Wanted: TypeAlias = Sequence[tuple[str, bool]]
+"""(name, shared), sorted by name, each name once."""
+
+
 class _GrantRecord(Record):
     name: str
     session: str
@@ -79,9 +87,9 @@ class _GrantRecord(Record):
 
 
 class _EntryRecord(Record):
-    name: str
     session: str
-    shared: bool
+    locks: list[tuple[str, bool]]
+    is_several: bool
     priority: int
     arrival: int
     since_ms: int
@@ -89,7 +97,7 @@ class _EntryRecord(Record):
 
 
 _GRANT = Layout(_GrantRecord, LockGrant, derived=("wall_ms",))
-_ENTRY = Layout(_EntryRecord, LockQueueEntry, derived=("parked",))
+_ENTRY = Layout(_EntryRecord, LockQueueEntry, derived=("name", "principal", "parked"))
 
 
 class Locks(Primitive):
@@ -103,11 +111,11 @@ class Locks(Primitive):
         self._by_name = self._table.by_name
         self.names = self._table.names
         self.queries = LockQueries(core, self._table)
-        self._multi = MultiLocks(core, self._table)
         self.handlers = {
             AcquireLock: self.acquire,
             ReleaseLock: self.release,
-            **self._multi.handlers,
+            AcquireLocks: self.acquire_several,
+            ReleaseLocks: self.release_several,
         }
         self.refreshers = {LockGranted: self._refresh, LocksGranted: self._refresh}
         target = target_in(KIND, "name")
@@ -117,7 +125,6 @@ class Locks(Primitive):
         }
         self.tables = (
             Table("lock grants", _GrantRecord, self._dump_grants, self._load_grants),
-            self._multi.snapshot_table,
             Table("lock places", _EntryRecord, self._dump_entries, self._load_entries),
         )
 
@@ -129,52 +136,58 @@ class Locks(Primitive):
     # Commands.
 
     def acquire(self, command: AcquireLock, _: RequestId) -> Outcome | Parked:
-        """Grant the lock, let the request wait, or refuse it.
-
-        A session that holds the lock in this mode or a stronger one gets the same grant. If it waits
-        already, the earlier mode, priority and note remain.
-        """
+        """Grant the lock, let the acquire wait, or refuse it."""
         refusal = self._refuse_acquire(command)
-        if refusal is not None and type(refusal) is not LockHeld:
-            return refusal
-        core, table, name, shared = self._core, self._table, command.name, command.shared
-        session, lock = core.holder(command.session), self._by_name.get(name)
-        if lock is None:
-            core.kept_positions.forget_first((session.id, KIND, name), core.now_ms)
-            return table.grant(table.new(name), session, name, shared, command.note)
-        own = table.own(session, name)
-        if own is not None and is_enough(own, shared):
-            core.granted_again(own.token)
-            return LockGranted(name, session.id, own.token, own.shared)
-        arrival, since_ms = core.arrival(session.id, KIND, name)
-        if own is not None:
-            if refusal is None:
-                return table.upgrade(lock, session, own.token, command.note)
-            # An upgrade never waits, so its position is not that of an entry of the session.
-            return table.refusal(lock, name, session.id, rank_of(lock, command.priority, arrival))
         if refusal is None:
-            core.kept_positions.forget(arrival)
-            return table.grant(lock, session, name, shared, command.note)
-        if command.wait_ms <= 0:
+            lock, session = self._table.ensure(command.name), self._core.holder(command.session)
+            return self._table.grant(lock, session, command.shared, command.note)
+        if command.wait_ms and type(refusal) is LockHeld:
+            return self._wait(command, [(command.name, command.shared)], command.note)
+        return refusal
+
+    def acquire_several(self, command: AcquireLocks, _: RequestId) -> Outcome | Parked:
+        """Grant all locks, let the acquire wait, or refuse it."""
+        core, table, wanted = self._core, self._table, _merged(command.locks)
+        session = core.acquiring_session(command.session)
+        if not isinstance(session, Session):
+            return session
+        new = [name for name, _ in wanted if name not in self._by_name]
+        if refusal := self._exceeded_limit(session, len(wanted), new):
             return refusal
-        if (no_room := core.refusal_to_wait()) is not None:
-            return no_room
-        entry = None if lock.entries is None else lock.entries.get(session.id)
-        if entry is None:
-            if len(lock.queue) >= limits.WAITERS_PER_LOCK_MAX:
-                return QueueFull("waiters of a lock", limits.WAITERS_PER_LOCK_MAX)
-            entry = LockQueueEntry(
-                name, session.id, arrival, since_ms, shared, command.priority, command.note
-            )
-            table.enter(lock, entry)
-        return core.park(entry, command.wait_ms)
+        known = [(self._by_name[name], shared) for name, shared in wanted if name in self._by_name]
+        held = self._refuse_several(known, command.priority, core.next_arrival())
+        if held is None:
+            return self._grant_several(session, self._locks_of(wanted))
+        if not command.wait_ms:
+            return held
+        most = limits.MULTI_WAITS_PER_SESSION_MAX
+        if table.several.get(session.id, 0) >= most:
+            return QueueFull("waits for several locks of a session", most)
+        return self._wait(command, wanted, None)
 
     def release(self, command: ReleaseLock, _: RequestId) -> LockReleased | Refusal:
         """Release the lock, if the session holds it under this token."""
         if (refusal := self._refuse_release(command)) is not None:
             return refusal
-        self._table.release(command.name, command.token, self._core.holder(command.session))
-        return LockReleased(command.name)
+        session, name, token = self._core.holder(command.session), command.name, command.token or 0
+        grant = self._by_name[name].holders[token]
+        self._table.release(name, token, session)
+        if _keeps(command, session):
+            self._keep(name, grant, session, command.after_ms)
+        return LockReleased(name)
+
+    def release_several(self, command: ReleaseLocks, _: RequestId) -> LocksReleased | Refusal:
+        """Release all locks, if the session holds each under its token."""
+        session = self._core.sessions.get(command.session)
+        if session is None:
+            return self._core.session_refusal(command.session)
+        tokens = sorted(set(command.locks))
+        for name, token in tokens:
+            if (refusal := self._table.refuse_release(name, token, session)) is not None:
+                return refusal
+        for name, token in tokens:
+            self._table.release(name, token, session)
+        return LocksReleased(tuple(name for name, _ in tokens))
 
     # The interface of primitives.
 
@@ -191,62 +204,43 @@ class Locks(Primitive):
         """Iterate over the grants of a lock."""
         lock = self._by_name.get(name)
         for token, grant in () if lock is None else lock.holders.items():
-            yield Grant(self._core.holder(grant.session), (KIND, name, ""), token)
+            yield Grant(self._core.holder(grant.session), owned(name, token), token)
 
-    def is_in_use(self, session: Session, owned_key: Owned, token: int) -> bool:
-        """Return whether a session holds a revoked lock, perhaps with the token of an upgrade."""
-        return session.owned.get(owned_key) in (session.revoked or ())
 
-    def leave(self, entry: LockEntry) -> None:
-        """Remove an entry from its queue, or from all its queues."""
-        if isinstance(entry, MultiLockWait):
-            self._multi.leave(entry)
-            return
-        self._table.remove(self._by_name[entry.name], entry)
-        self._core.mark_dirty(KIND, entry.name)
+    def leave(self, entry: LockQueueEntry) -> None:
+        """Remove an entry from its queues."""
+        self._table.remove(entry)
 
     def settle(self, name: str) -> None:
         """Grant the lock to the first waiter, and to compatible ones directly after it."""
         core, table, lock = self._core, self._table, self._by_name.get(name)
-        while lock is not None and lock.queue:
-            entry = lock.queue[0][2]
-            if not self.is_grantable(lock, entry):
-                break
+        while lock is not None and lock.queue and self.is_grantable(entry := lock.queue[0][2]):
             session = core.grantable_session(entry)
             if session is None:
-                continue  # Its end removed the entry.
-            if isinstance(entry, MultiLockWait):
-                self._multi.serve(entry, session)
+                continue  # The entry is gone.
+            table.remove(entry)
+            if entry.is_several:
+                core.grant(entry, self._grant_several(session, entry.locks))
             else:
-                table.serve(lock, entry, session)
-        if table.candidates:
-            self._multi.serve_candidates()
+                core.grant(entry, table.grant(lock, session, entry.is_shared(lock), entry.note))
         if lock is not None and not lock.holders and not lock.queue and name in self._by_name:
             table.forget(name)
 
-    def position(self, entry: LockEntry) -> int:
+    def position(self, entry: LockQueueEntry) -> int:
         """Return the position in the queue, from 1; for several queues, the last one."""
-        if isinstance(entry, MultiLockWait):
-            return self._multi.position(entry)
-        return rank_of(self._by_name[entry.name], entry.priority, entry.arrival) + 1
+        return 1 + max([rank_of(lock, entry.priority, entry.arrival) for lock, _ in entry.locks])
 
-    def on_timeout(self, entry: LockEntry) -> LockHeld | LocksHeld:
+    def on_timeout(self, entry: LockQueueEntry) -> LockHeld | LocksHeld:
         """Return the refusal of a wait that timed out."""
-        if isinstance(entry, MultiLockWait):
-            return self._multi.on_timeout(entry)
-        lock = self._by_name[entry.name]
-        rank = rank_of(lock, entry.priority, entry.arrival)
-        return self._table.refusal(lock, entry.name, entry.session, rank)
+        place = entry.priority, entry.arrival
+        first = self._table.refusal(entry.locks[0][0], *place)
+        if not entry.is_several:
+            return first
+        return self._refuse_several(entry.locks, *place) or LocksHeld(first, (entry.name,))
 
-    def entries(self) -> Iterator[QueueEntry]:
-        """Iterate over the entries of each queue, then those for several locks."""
-        singles = (
-            entry
-            for _, lock in self
-            for _, _, entry in lock.queue
-            if isinstance(entry, LockQueueEntry)
-        )
-        return chain(singles, self._multi.entries())
+    def entries(self) -> Iterator[LockQueueEntry]:
+        """Iterate over the entries, by their first lock and in the order of its queue."""
+        return (entry for name, lock in self for _, _, entry in lock.queue if entry.name == name)
 
     def refusal(self, name: str, session: str) -> Refusal | None:
         """Return the refusal for exclusive mode and the default priority."""
@@ -255,35 +249,27 @@ class Locks(Primitive):
     def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Return the holders and waiters that block a session.
 
-        Without an entry, this is for exclusive mode and the default priority. All waiters block an
-        upgrade.
+        Without an entry, this is for exclusive mode and the default priority.
         """
-        lock, owner = self._by_name.get(name), self._core.sessions.get(session)
-        if lock is None or owner is None:
+        lock = self._by_name.get(name)
+        if lock is None:
             return
-        shared = isinstance(entry, LockQueueEntry | MultiLockWait) and _is_shared(entry, name)
-        own = self._table.own(owner, name)
-        if is_enough(own, shared):
-            return
-        is_new = entry is None and own is None
-        rank = (0, self._core.arrival(session, KIND, name)[0])
-        for grant in lock.holders.values():
-            if grant.session != session and not (shared and grant.shared):
+        shared, place = False, (0, self._core.next_arrival())
+        if isinstance(entry, LockQueueEntry):
+            shared, place = entry.is_shared(lock), (entry.priority, entry.arrival)
+        if not is_compatible(lock, shared):
+            for grant in lock.holders.values():
                 yield Blocker(grant.session, grant.token, grant.since_ms, None, grant.note)
-        for position, (priority, arrival, other) in enumerate(lock.queue, 1):
-            if other is entry or (is_new and (priority, arrival) > rank):
-                return
-            if other.session != session:
-                yield Blocker(other.session, None, other.since_ms, position)
+        for position, (_, _, other) in enumerate(islice(lock.queue, rank_of(lock, *place)), 1):
+            yield Blocker(other.session, None, other.since_ms, position)
 
     # Reading.
 
-    def is_grantable(self, lock: Lock, entry: LockEntry) -> bool:
-        """Return whether an entry in the queue of a lock can be granted now."""
-        if isinstance(entry, MultiLockWait):
-            return self._multi.is_grantable(entry)
-        is_first = lock.queue[0][2] is entry
-        return is_first and (is_compatible(lock, entry.shared) or is_alone(lock, entry.session))
+    def is_grantable(self, entry: LockQueueEntry) -> bool:
+        """Return whether all locks of an entry can be granted now."""
+        return all(
+            lock.queue[0][2] is entry and is_compatible(lock, shared) for lock, shared in entry.locks
+        )
 
     def check(self, name: str, token: int) -> tuple[bool, int | None]:
         """Return whether a current grant has this token, and the token of the newest grant."""
@@ -318,12 +304,12 @@ class Locks(Primitive):
         waiters = [
             LockWaiter(
                 session=entry.session,
-                mode=mode_of(_is_shared(entry, name)),
+                mode=mode_of(entry.is_shared(lock)),
                 priority=entry.priority,
                 position=position,
                 waited_ms=max(0, now_ms - entry.since_ms),
                 expires_in_ms=entry.expires_in_ms(now_ms),
-                note=entry.note if isinstance(entry, LockQueueEntry) else None,
+                note=entry.note,
             )
             for position, (_, _, entry) in enumerate(lock.queue[:most], 1)
         ]
@@ -350,35 +336,82 @@ class Locks(Primitive):
 
     def _refuse_acquire(self, command: AcquireLock) -> Refusal | None:
         """Return why the lock cannot be granted now. A request can wait only after `LockHeld`."""
-        core, name = self._core, command.name
-        session = core.sessions.get(command.session)
-        if session is None:
-            return core.session_refusal(command.session)
-        lock = self._by_name.get(name)
+        core = self._core
+        session = core.acquiring_session(command.session)
+        if not isinstance(session, Session):
+            return session
+        lock = self._by_name.get(command.name)
         if lock is None:
-            return core.check_session_limit(session) or core.full(
-                "locks", limits.LOCKS_MAX, name, kind=KIND
-            )
-        own = self._table.own(session, name)
-        can_upgrade = own is not None and len(lock.holders) == 1 and not lock.queue
-        if can_upgrade or is_enough(own, command.shared):
+            return self._exceeded_limit(session, 1, [command.name])
+        place = command.priority, core.next_arrival()
+        held = None if is_open(lock, command.shared, *place) else self._table.refusal(lock, *place)
+        return core.check_session_limit(session) or held
+
+    def _refuse_several(
+        self, locks: Iterable[tuple[Lock, bool]], priority: int, arrival: int
+    ) -> LocksHeld | None:
+        blocked = [lock for lock, shared in locks if not is_open(lock, shared, priority, arrival)]
+        if not blocked:
             return None
-        if lock.entries is not None and (entry := lock.entries.get(session.id)) is not None:
-            rank = rank_of(lock, entry.priority, entry.arrival)
-            return self._table.refusal(lock, name, session.id, rank)
-        rank = rank_of(lock, command.priority, core.arrival(session.id, KIND, name)[0])
-        if own is None:
-            if (refusal := core.check_session_limit(session)) is not None:
-                return refusal
-            if rank == 0 and is_compatible(lock, command.shared):
-                return None
-        return self._table.refusal(lock, name, session.id, rank)
+        first = self._table.refusal(blocked[0], priority, arrival)
+        return LocksHeld(first, tuple(lock.name for lock in blocked))
+
+    def _exceeded_limit(self, session: Session, number: int, new: list[str]) -> Refusal | None:
+        """Return the refusal if there is no room for a number of grants, or for new locks."""
+        core = self._core
+        return core.check_session_limit(session, number) or core.full(
+            "locks", limits.LOCKS_MAX, *new, kind=KIND
+        )
 
     def _refuse_release(self, command: ReleaseLock) -> Refusal | None:
-        session = self._core.sessions.get(command.session)
+        core, session = self._core, self._core.sessions.get(command.session)
         if session is None:
-            return self._core.session_refusal(command.session)
-        return self._table.refuse_release(command.name, command.token, session)
+            return core.session_refusal(command.session)
+        refusal = self._table.refuse_release(command.name, command.token or 0, session)
+        return refusal or (core.refusal_to_open() if _keeps(command, session) else None)
+
+    def _locks_of(self, wanted: Wanted) -> tuple[tuple[Lock, bool], ...]:
+        return tuple([(self._table.ensure(name), shared) for name, shared in wanted])
+
+    def _wait(
+        self, command: AcquireLock | AcquireLocks, wanted: Wanted, note: str | None
+    ) -> Parked | Refusal:
+        core = self._core
+        if (no_room := core.refusal_to_wait()) is not None:
+            return no_room
+        for name, _ in wanted:
+            lock = self._by_name.get(name)
+            if lock is not None and len(lock.queue) >= limits.WAITERS_PER_LOCK_MAX:
+                return QueueFull("waiters of a lock", limits.WAITERS_PER_LOCK_MAX)
+        session = core.holder(command.session)
+        entry = LockQueueEntry(
+            name=wanted[0][0],
+            session=session.id,
+            arrival=core.next_arrival(),
+            since_ms=core.now_ms,
+            priority=command.priority,
+            note=note,
+            locks=self._locks_of(wanted),
+            is_several=type(command) is AcquireLocks,
+            principal=session.principal,
+        )
+        self._table.enter(entry)
+        return core.park(entry, command.wait_ms)
+
+    def _grant_several(self, session: Session, locks: Iterable[tuple[Lock, bool]]) -> LocksGranted:
+        granted = [
+            GrantedLock(lock.name, self._table.grant(lock, session, shared).token, shared)
+            for lock, shared in locks
+        ]
+        return LocksGranted(tuple(granted), session.id)
+
+    def _keep(self, name: str, grant: LockGrant, releaser: Session, for_ms: int) -> None:
+        """Grant a lock that was just released to a new session, which no client can renew or close."""
+        core = self._core
+        opening = OpenSession("released", for_ms, releaser.name)
+        keeper = core.sessions.open(opening, core.now_ms, releaser.principal)
+        core.events.append(core.start(keeper))
+        self._table.grant(self._table.ensure(name), keeper, grant.shared, grant.note)
 
     # Snapshots.
 
@@ -391,25 +424,35 @@ class Locks(Primitive):
         self._table.history.start_ms = self._core.wall_ms
         for record in records:
             lock = self._table.ensure(record.name)
-            restoring.own(record.session, (KIND, record.name, ""), record.token)
+            restoring.own(record.session, owned(record.name, record.token), record.token)
             lock.holders[record.token] = _GRANT.load(record)
             if record.note is not None:
                 restoring.session(record.session).count_note(KIND, record.note, 1)
 
     def _dump_entries(self) -> WeightedRows:
-        for _, lock in self:
-            for _, _, entry in lock.queue:
-                if isinstance(entry, LockQueueEntry):
-                    yield 1, _ENTRY.dump(entry)
+        for entry in self.entries():
+            wanted = [[lock.name, shared] for lock, shared in entry.locks]
+            yield len(wanted), _ENTRY.dump(entry, locks=wanted)
 
     def _load_entries(self, records: Iterable[_EntryRecord], restoring: Restoring) -> None:
         for record in records:
-            entry = _ENTRY.load(record)
-            self._table.enter(self._table.ensure(record.name), entry)
+            locks, session = self._locks_of(record.locks), restoring.session(record.session)
+            name = record.locks[0][0]
+            entry = _ENTRY.load(record, name=name, locks=locks, principal=session.principal)
+            self._table.enter(entry)
             restoring.add_wait(entry)
 
 
-def _is_shared(entry: LockEntry, name: str) -> bool:
-    if isinstance(entry, LockQueueEntry):
-        return entry.shared
-    return next(shared for own, shared, _ in entry.locks if own == name)
+def _keeps(command: ReleaseLock, session: Session) -> bool:
+    """Return whether a release has `after`, and may use it: it must not outlast a revocation."""
+    return command.after_ms > 0 and not (
+        session.is_revoked or command.token in (session.revoked or ())
+    )
+
+
+def _merged(locks: Iterable[tuple[str, bool]]) -> Wanted:
+    """Return each name once, in its stronger mode, sorted."""
+    wanted: dict[str, bool] = {}
+    for name, shared in locks:
+        wanted[name] = shared and wanted.get(name, True)
+    return sorted(wanted.items())

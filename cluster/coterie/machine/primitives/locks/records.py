@@ -1,7 +1,8 @@
-"""Holders and queues of all locks. `locks.py` and `multilocks.py` decide about grants."""
+"""Holders and queues of all locks. `locks.py` decides about grants."""
 
 from __future__ import annotations
 
+from coterie.machine.kernel.sessions import Owned
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -37,53 +38,36 @@ class LockGrant(msgspec.Struct, eq=False, gc=False):
 
 @dataclass(slots=True, eq=False)
 class LockQueueEntry(QueueEntry):
-    """A request for one lock."""
-
-    kind: ClassVar[str] = KIND
-
-    session: str
-    shared: bool
-    priority: int
-    note: str | None = None
-
-
-@dataclass(slots=True, eq=False)
-class MultiLockWait(QueueEntry):
-    """A request for several locks, which is in the queue of each.
+    """An acquire that waits, in the queue of each of its locks.
 
     Attributes:
-        locks: (name, shared, lock), by name. `name` is the first one.
+        locks: the lock and whether it is wanted in shared mode, in order of name. `name` is the first one.
+        is_several: it is for several locks, even if it names only one, and has their kind of outcome.
         principal: of its session.
-        is_queued: it is in the queues.
     """
 
     kind: ClassVar[str] = KIND
 
     session: str
     priority: int
-    locks: tuple[tuple[str, bool, Lock], ...]
+    note: str | None
+    locks: tuple[tuple[Lock, bool], ...]
+    is_several: bool
     principal: str
-    is_queued: bool = False
-
-    @property
-    def wants(self) -> Wants:
-        """The requested locks and modes."""
-        return tuple((name, shared) for name, shared, _ in self.locks)
 
     @property
     def names(self) -> tuple[str, ...]:
         """Names of the requested locks."""
-        return tuple(name for name, _, _ in self.locks)
+        return tuple([lock.name for lock, _ in self.locks])
+
+    def is_shared(self, lock: Lock) -> bool:
+        """Return whether it wants one of its locks in shared mode."""
+        return next(shared for own, shared in self.locks if own is lock)
 
     def positions(self, position: Callable[[QueueEntry], int]) -> Iterator[tuple[str, int]]:
         """Return (name, position) for each lock."""
-        for name, _, lock in self.locks:
-            yield name, rank_of(lock, self.priority, self.arrival) + 1
-
-
-LockEntry: TypeAlias = LockQueueEntry | MultiLockWait
-Wants: TypeAlias = tuple[tuple[str, bool], ...]
-"""(name, shared), sorted by name, each name once."""
+        for lock, _ in self.locks:
+            yield lock.name, rank_of(lock, self.priority, self.arrival) + 1
 
 
 class Lock(msgspec.Struct, eq=False):
@@ -93,15 +77,11 @@ class Lock(msgspec.Struct, eq=False):
         holders: by token, in order of grant; more than one only if all are shared.
         queue: (priority, arrival, entry), sorted. If the lock is free, the first entry also waits for
             other locks.
-        entries: entries for this lock only, by session; None until there was one.
-        multis: entries for several locks, by session and arrival; None if there are none.
     """
 
     name: str
     holders: dict[int, LockGrant]
-    queue: list[tuple[int, int, LockEntry]]
-    entries: dict[str, LockQueueEntry] | None = None
-    multis: dict[str, dict[int, MultiLockWait]] | None = None
+    queue: list[tuple[int, int, LockQueueEntry]]
 
 
 class LockTable:
@@ -109,7 +89,7 @@ class LockTable:
 
     Attributes:
         waiters: number of entries in all queues; one for several locks counts in each queue.
-        candidates: entries for several locks whose session was granted one of these by another request.
+        several: the number of entries for several locks, by session.
         contended: (negative length of the queue, name) of the locks with waiters, sorted.
         history: grants that have ended.
     """
@@ -119,7 +99,7 @@ class LockTable:
         self.by_name: dict[str, Lock] = {}
         self.names = Names()
         self.waiters = 0
-        self.candidates: dict[int, MultiLockWait] = {}
+        self.several: dict[str, int] = {}
         self.contended = SortedList()
         self.history = GrantHistory()
 
@@ -142,54 +122,21 @@ class LockTable:
         del self.by_name[name]
         self.names.remove(name)
 
-    def own(self, session: Session, name: str) -> LockGrant | None:
-        """Return the grant of a session; None if it does not hold the lock."""
-        token = session.owned.get((KIND, name, ""))
-        return None if token is None else self.by_name[name].holders[token]
 
     def grant(
-        self, lock: Lock, session: Session, name: str, shared: bool, note: str | None = None
+        self, lock: Lock, session: Session, shared: bool, note: str | None = None
     ) -> LockGranted:
         """Add a grant. The caller has checked that it is compatible."""
-        core = self._core
+        core, name = self._core, lock.name
         token = core.tokens.next()
         lock.holders[token] = LockGrant(session.id, token, shared, core.now_ms, note, core.wall_ms)
-        session.add_grant((KIND, name, ""), token)
+        session.add_grant(owned(name, token), token)
         if note is not None:
             session.count_note(KIND, note, 1)
         core.events.append(Event("granted", KIND, name, session.id, token))
-        if lock.multis is not None and session.id in lock.multis:
-            # These requests may be complete now, even if they are not the first in this queue.
-            self.candidates.update(lock.multis[session.id])
-            core.mark_dirty(KIND, name)
         return LockGranted(name, session.id, token, shared)
 
-    def upgrade(
-        self, lock: Lock, session: Session, token: int, note: str | None = None
-    ) -> LockGranted:
-        """Replace the shared grant with this token by an exclusive one."""
-        self.end(lock, token, session, "upgraded")
-        granted = self.grant(lock, session, lock.name, False, note)
-        # The client relies on the shared grant, so a cancel must not release the lock.
-        self._core.granted_again(granted.token)
-        if session.revoked and token in session.revoked:
-            revoked, owned_key = session.revoked[token]
-            self._core.revoke(Grant(session, owned_key, granted.token), revoked.reason)
-        return granted
 
-    def serve(self, lock: Lock, entry: LockQueueEntry, session: Session) -> None:
-        """Remove an entry from its queue, and grant the lock. The caller has checked that it is compatible."""
-        self.remove(lock, entry)
-        own = self.own(session, lock.name)
-        if own is None:
-            granted = self.grant(lock, session, lock.name, entry.shared, entry.note)
-        elif is_enough(own, entry.shared):
-            self._core.granted_again(own.token)
-            granted = LockGranted(lock.name, session.id, own.token, own.shared)
-        else:
-            # It has waited for exclusive mode since before it was granted shared mode.
-            granted = self.upgrade(lock, session, own.token, entry.note)
-        self._core.grant(entry, granted)
 
     def end(self, lock: Lock, token: int, session: Session, why: GrantEnd) -> None:
         """Move a grant to the history."""
@@ -222,7 +169,7 @@ class LockTable:
 
     def refuse_release(self, name: str, token: int, session: Session) -> Refusal | None:
         """Return the refusal unless the session holds the lock under this token."""
-        if session.owned.get((KIND, name, "")) == token:
+        if owned(name, token) in session.owned:
             return None
         lock = self.by_name.get(name)
         if lock is None or not lock.holders or token in lock.holders:
@@ -231,7 +178,7 @@ class LockTable:
 
     def release(self, name: str, token: int, session: Session) -> None:
         """Release a grant at the request of its session."""
-        session.remove_grant((KIND, name, ""))
+        session.remove_grant(owned(name, token))
         self.take(name, token, session, "released")
         self._core.events.append(Event("released", KIND, name, session.id, token))
 
@@ -244,34 +191,29 @@ class LockTable:
         elif not lock.holders:
             self.forget(name)
 
-    def enter(self, lock: Lock, entry: LockEntry) -> None:
-        """Add an entry to the queue of a lock."""
-        if isinstance(entry, LockQueueEntry):
-            if lock.entries is None:
-                lock.entries = {}
-            lock.entries[entry.session] = entry
-        else:
-            if lock.multis is None:
-                lock.multis = {}
-            put_in_order(lock.multis.setdefault(entry.session, {}), entry)
-        rank = rank_of(lock, entry.priority, entry.arrival)
-        lock.queue.insert(rank, (entry.priority, entry.arrival, entry))
-        self._count(lock, 1)
+    def enter(self, entry: LockQueueEntry) -> None:
+        """Add an entry to its queues."""
+        for lock, _ in entry.locks:
+            rank = rank_of(lock, entry.priority, entry.arrival)
+            lock.queue.insert(rank, (entry.priority, entry.arrival, entry))
+            self._count(lock, 1)
+        if entry.is_several:
+            self._count_several(entry, 1)
 
-    def remove(self, lock: Lock, entry: LockEntry) -> None:
-        """Remove an entry from the queue of a lock. The caller grants what this makes possible."""
-        if isinstance(entry, LockQueueEntry):
-            assert lock.entries is not None
-            del lock.entries[entry.session]
-        else:
-            assert lock.multis is not None
-            del lock.multis[entry.session][entry.arrival]
-            if not lock.multis[entry.session]:
-                del lock.multis[entry.session]
-            if not lock.multis:
-                lock.multis = None
-        del lock.queue[rank_of(lock, entry.priority, entry.arrival)]
-        self._count(lock, -1)
+    def remove(self, entry: LockQueueEntry) -> None:
+        """Remove an entry from its queues, whose next entries are examined before the next step."""
+        for lock, _ in entry.locks:
+            del lock.queue[rank_of(lock, entry.priority, entry.arrival)]
+            self._count(lock, -1)
+            self._core.mark_dirty(KIND, lock.name)
+        if entry.is_several:
+            self._count_several(entry, -1)
+
+    def _count_several(self, entry: LockQueueEntry, sign: int) -> None:
+        # It keeps its locks in the table, even those that are free.
+        self._core.accounts.change(entry.principal, KIND, sign * len(entry.locks), 0)
+        if number := self.several.pop(entry.session, 0) + sign:
+            self.several[entry.session] = number
 
     def _count(self, lock: Lock, added: int) -> None:
         """Update `waiters` and `contended` after a change of a queue."""
@@ -282,27 +224,31 @@ class LockTable:
         if length:
             self.contended.add((-length, lock.name))
 
-    def refusal(self, lock: Lock, name: str, session: str, rank: int) -> LockHeld:
-        """Return the refusal for a session that would be at this rank of the queue, from 0."""
-        others = (grant for grant in lock.holders.values() if grant.session != session)
-        holder = next(others, None)
-        own = int(lock.entries is not None and session in lock.entries)
-        if lock.multis is not None:
-            own += len(lock.multis.get(session, ()))
+    def refusal(self, lock: Lock, priority: int, arrival: int) -> LockHeld:
+        """Return the refusal for an acquire that has this place in the queue, or would have it."""
+        holder, rank = next(iter(lock.holders.values()), None), rank_of(lock, priority, arrival)
+        is_queued = rank < len(lock.queue) and lock.queue[rank][1] == arrival
         return LockHeld(
-            name=name,
+            name=lock.name,
             holder=None if holder is None else holder.session,
             held_for_ms=0 if holder is None else self._core.now_ms - holder.since_ms,
             holder_token=None if holder is None else holder.token,
-            queue_length=len(lock.queue) - own,
+            queue_length=len(lock.queue) - is_queued,
             position=rank + 1,
             holder_note=None if holder is None else holder.note,
         )
 
 
-def is_enough(own: LockGrant | None, shared: bool) -> bool:
-    """Return whether a grant covers a request for this mode."""
-    return own is not None and (shared or not own.shared)
+
+
+def owned(name: str, token: int) -> Owned:
+    """Return the key of a grant in `Session.owned`."""
+    return KIND, name, str(token)
+
+
+def is_open(lock: Lock, shared: bool, priority: int, arrival: int) -> bool:
+    """Return whether the lock could be granted to an acquire with this place in the queue."""
+    return rank_of(lock, priority, arrival) == 0 and is_compatible(lock, shared)
 
 
 def is_compatible(lock: Lock, shared: bool) -> bool:
@@ -310,9 +256,6 @@ def is_compatible(lock: Lock, shared: bool) -> bool:
     return not lock.holders or (shared and next(iter(lock.holders.values())).shared)
 
 
-def is_alone(lock: Lock, session: str) -> bool:
-    """Return whether a session is the only holder."""
-    return len(lock.holders) == 1 and next(iter(lock.holders.values())).session == session
 
 
 def newest(lock: Lock) -> int:

@@ -236,7 +236,7 @@ class Tasks(WallTimePrimitive):
         session.renew(core.now_ms)
         if parks:
             if entry is None:
-                arrival, since_ms = core.arrival(session.id, KIND, pool.name)
+                arrival, since_ms = core.next_arrival(), core.now_ms
                 entry = WorkerQueueEntry(pool.name, session.id, arrival, since_ms)
                 pool.enter(entry)
             return core.park(entry, command.wait_ms)

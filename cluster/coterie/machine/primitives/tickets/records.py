@@ -64,7 +64,6 @@ class _EntryRecord(Record):
     name: str
     session: str
     ticket: str | None
-    another: bool
     arrival: int
     since_ms: int
     labels: Labels = ()
@@ -87,7 +86,6 @@ _RESOURCE = Layout(
         "queue",
         "by_ticket",
         "groups",
-        "shared",
     ),
 )
 _TICKET = Layout(_TicketRecord, Ticket, derived=("claim",))

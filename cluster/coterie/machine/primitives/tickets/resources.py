@@ -108,7 +108,6 @@ class ClaimQueueEntry(QueueEntry):
 
     Attributes:
         ticket: the requested one; None for any.
-        another: has an entry of its own; other repeated claims of a session share one.
         labels, count: as in the command.
     """
 
@@ -116,7 +115,6 @@ class ClaimQueueEntry(QueueEntry):
 
     session: str
     ticket: str | None
-    another: bool
     labels: Labels = ()
     count: int | None = None
     priority: int = 0
@@ -191,7 +189,6 @@ class Resource:
         queue: all waiting claims.
         by_ticket: those for one ticket without labels, by requested ticket.
         groups: all others.
-        shared: entries that repeated claims share, by session and requested ticket.
     """
 
     counts_as: ClassVar[str] = "resources"
@@ -211,7 +208,6 @@ class Resource:
     queue: Queue = field(default_factory=list)
     by_ticket: dict[str | None, Queue] = field(default_factory=dict)
     groups: dict[tuple[Labels, int], Group] = field(default_factory=dict)
-    shared: dict[tuple[str, str | None], ClaimQueueEntry] = field(default_factory=dict)
 
     @property
     def data_bytes(self) -> int:
@@ -319,8 +315,6 @@ class Resource:
             queue = self.groups[key].queue
         insort(queue, entry, key=_place)
         insort(self.queue, entry, key=_place)
-        if not entry.another:
-            self.shared[entry.session, entry.ticket] = entry
 
     def exit(self, entry: ClaimQueueEntry) -> None:
         """Remove an entry from the queue."""
@@ -335,8 +329,6 @@ class Resource:
             if len(queue) == 1:
                 del self.groups[key]
         del queue[_rank(queue, entry)]
-        if not entry.another:
-            del self.shared[entry.session, entry.ticket]
 
 
 class Resources:

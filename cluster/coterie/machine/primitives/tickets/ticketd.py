@@ -14,6 +14,7 @@ from __future__ import annotations
 from coterie.api import limits
 from coterie.api.schema.base import Command, Outcome, Refusal
 from coterie.api.tickets import (
+    ClaimTicket,
     LockResource,
     NoTicketFree,
     NotIssuer,
@@ -107,6 +108,14 @@ class Ticketd:
         if ticket.issuer != session.id:
             return NotIssuer(name, name, session.id, ticket.issuer)
         return None
+
+    def own_ticket(self, command: ClaimTicket) -> Ticket | None:
+        """Return the ticket that such a session already has: its next claim gets the same one."""
+        session = self._core.sessions.get(command.session)
+        if session is None or not session.sweep_ms or command.hold is not None:
+            return None
+        resource = self._store.resources.get(command.name)
+        return None if resource is None else resource.own(session.id)
 
     def orphan(self, resource: Resource, ticket: Ticket, issuer: Session) -> bool:
         """Keep the ticket of such a session until the next sweep; return False for other sessions."""

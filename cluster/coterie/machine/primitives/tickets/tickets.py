@@ -192,37 +192,33 @@ class Tickets(Primitive):
         return TicketDrained(resource.name, ticket.name, is_drained, claimant)
 
     def claim(self, command: ClaimTicket, _: RequestId) -> Outcome | Parked:
-        """Grant tickets, let the request wait for them, or refuse.
-
-        A session that already holds a ticket gets it again, unless it asks for another. A session
-        that already waits keeps its position, priority and note.
-        """
+        """Grant tickets, let the request wait for them, or refuse."""
         core, name, entry = self._core, command.name, self._entry_of(command)
+        if (own := self._ticketd.own_ticket(command)) is not None:
+            again = _claimed(name, [own], is_list=False)
+            core.granted_again(again.token)
+            return again
         found = self._find(entry)
-        if isinstance(found, TicketClaimed):
-            core.granted_again(found.token)
         if isinstance(found, Outcome):
             return found
         resource = self.resources.get(name)
         if found is not None:
             assert resource is not None
-            core.kept_positions.forget(entry.arrival)
             return self._grant(resource, self._core.holder(entry.session), entry, found)
         if command.wait_ms <= 0:
             return self.on_timeout(entry)
         if (no_room := core.refusal_to_wait()) is not None:
             return no_room
-        if not entry.parked:
-            if resource is None:
-                if (refusal := core.full("resources", limits.RESOURCES_MAX, name)) is not None:
-                    return refusal
-                resource = self.resources.ensure(name, core.principal)
-            if len(resource.queue) >= limits.WAITERS_PER_RESOURCE_MAX:
-                return QueueFull("waiters of a resource", limits.WAITERS_PER_RESOURCE_MAX)
-            most = limits.CLAIM_GROUPS_PER_RESOURCE_MAX
-            if len(resource.groups) >= most and entry.group not in (None, *resource.groups):
-                return QueueFull("different labels and counts that wait for a resource", most)
-            self.resources.enter(resource, entry)
+        if resource is None:
+            if (refusal := core.full("resources", limits.RESOURCES_MAX, name)) is not None:
+                return refusal
+            resource = self.resources.ensure(name, core.principal)
+        if len(resource.queue) >= limits.WAITERS_PER_RESOURCE_MAX:
+            return QueueFull("waiters of a resource", limits.WAITERS_PER_RESOURCE_MAX)
+        most = limits.CLAIM_GROUPS_PER_RESOURCE_MAX
+        if len(resource.groups) >= most and entry.group not in (None, *resource.groups):
+            return QueueFull("different labels and counts that wait for a resource", most)
+        self.resources.enter(resource, entry)
         return core.park(entry, command.wait_ms)
 
     def release(self, command: ReleaseTicket, _: RequestId) -> Outcome:
@@ -231,7 +227,7 @@ class Tickets(Primitive):
             return refusal
         name, session = command.name, self._core.holder(command.session)
         resource = self.resources[name]
-        ticket = resource.tickets[command.ticket]
+        ticket = resource.tickets[command.ticket or ""]
         claim = ticket.claim
         assert claim is not None
         session.remove_grant(owned(resource, CLAIMED, ticket))
@@ -359,7 +355,7 @@ class Tickets(Primitive):
         if resource is None:
             return
         if not isinstance(entry, ClaimQueueEntry):
-            entry = self._entry_of(ClaimTicket(session, name, another=True))
+            entry = self._entry_of(ClaimTicket(session, name))
         for claim in _claims_against(resource, entry):
             yield Blocker(claim.session, claim.token, claim.since_ms, None, claim.note)
         ahead = takewhile(lambda other: other.place < entry.place, resource.queue)
@@ -506,7 +502,7 @@ class Tickets(Primitive):
         session = self._core.sessions.get(command.session)
         if session is None:
             return self._core.session_refusal(command.session)
-        ticket = self._store.ticket_of(name, command.ticket)
+        ticket = self._store.ticket_of(name, command.ticket or "")
         if isinstance(ticket, Refusal):
             return ticket
         claim, label = ticket.claim, f"{name}/{ticket.name}"
@@ -517,39 +513,28 @@ class Tickets(Primitive):
         return StaleToken(label, token, claim.token, KIND)
 
     def _entry_of(self, command: ClaimTicket) -> ClaimQueueEntry:
-        """Return the queue entry of an earlier claim that this one repeats; else a new one."""
-        session, name, labels = command.session, command.name, command.labels or ()
-        another = bool(command.another or labels or command.count)
-        resource = None if another else self.resources.get(name)
-        if resource is not None and (shared := resource.shared.get((session, command.ticket))):
-            return shared
-        arrival, since_ms = self._core.arrival(session, KIND, name)
-        wanted = command.ticket, another, labels, command.count, command.priority or 0, command.note
-        return ClaimQueueEntry(name, session, arrival, since_ms, *wanted)
+        """Return the queue entry that a claim would have."""
+        core, labels = self._core, command.labels or ()
+        wanted = command.ticket, labels, command.count, command.priority or 0, command.note
+        return ClaimQueueEntry(
+            command.name, command.session, core.next_arrival(), core.now_ms, *wanted
+        )
 
-    def _find(self, entry: ClaimQueueEntry) -> list[Ticket] | TicketClaimed | Refusal | None:
-        """Return free tickets, the outcome of an existing claim, or the reason not to wait.
+    def _find(self, entry: ClaimQueueEntry) -> list[Ticket] | Refusal | None:
+        """Return free tickets, or the reason not to wait.
 
         None: the claim can wait.
         """
-        core, name, wanted = self._core, entry.name, entry.ticket
-        session = core.sessions.get(entry.session)
-        if session is None:
-            return core.session_refusal(entry.session)
+        core, name = self._core, entry.name
+        session = core.acquiring_session(entry.session)
+        if not isinstance(session, Session):
+            return session
         resource = self.resources.get(name)
         if resource is None:
             return core.check_session_limit(session, entry.needed)
         if resource.is_lock:
             return WrongKind(name, True)
-        if entry.another:
-            held = None
-        else:
-            held = resource.own(session.id) if wanted is None else resource.tickets.get(wanted)
-        if held is not None and held.claim is not None and held.claim.session == session.id:
-            return _claimed(name, [held], is_list=False)
-        if not entry.parked and (refusal := core.check_session_limit(session, entry.needed)):
-            return refusal
-        return resource.free_for(entry)
+        return core.check_session_limit(session, entry.needed) or resource.free_for(entry)
 
     def _refresh(self, outcome: TicketIssued | TicketClaimed) -> Outcome | None:
         session = self._core.sessions.get(outcome.session)
