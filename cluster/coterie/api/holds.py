@@ -22,6 +22,9 @@ HoldNumber = Annotated[
         "so on. Requests with a number can be repeated at any time",
     ),
 ]
+WasRevoked = Annotated[
+    bool, Meta(description="with hold: it had been revoked. Only the first response shows this")
+]
 Poll = Annotated[
     Any,
     length_of(

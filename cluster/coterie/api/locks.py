@@ -5,8 +5,6 @@ Commands have the numbers 5, 6, 30 and 31, outcomes 7, 9, 10 and 30 to 32.
 
 from __future__ import annotations
 
-from coterie.api.schema.fields import TTL_MS_MAX
-from coterie.api.holds import HoldNumber, Poll
 import re
 from collections.abc import Iterable
 from typing import Annotated, ClassVar, Final, Literal, TypeAlias
@@ -15,6 +13,7 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
+from coterie.api.holds import HoldNumber, Poll, WasRevoked
 from coterie.api.revocations import Revoke
 from coterie.api.schema.base import (
     OBJECT_MEMORY_MAX,
@@ -29,6 +28,7 @@ from coterie.api.schema.base import (
 )
 from coterie.api.schema.durations import roughly
 from coterie.api.schema.fields import (
+    TTL_MS_MAX,
     Ms,
     Name,
     Note,
@@ -191,7 +191,9 @@ class ReleaseLocks(Command, frozen=True, tag=31):
     is_urgent: ClassVar[bool] = True
 
     session: SessionId
-    locks: Annotated[tuple[tuple[Name, Token], ...], Meta(max_length=limits.LOCKS_PER_COMMAND_MAX)] = ()
+    locks: Annotated[
+        tuple[tuple[Name, Token], ...], Meta(max_length=limits.LOCKS_PER_COMMAND_MAX)
+    ] = ()
     hold: HoldNumber | None = None
 
     @property
@@ -285,6 +287,7 @@ class LockReleased(Outcome, frozen=True, tag=10):
     released: ClassVar[bool] = True
 
     name: str
+    revoked: WasRevoked = False
 
 
 class GrantedLock(msgspec.Struct, frozen=True, array_like=True):
@@ -337,6 +340,7 @@ class LocksReleased(Outcome, frozen=True, tag=32):
     released: ClassVar[bool] = True
 
     names: tuple[str, ...]
+    revoked: WasRevoked = False
 
 
 class LockHolder(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -503,7 +507,9 @@ OPERATIONS = (
         QueueFull,
         body=AcquireLockBody,
     ),
-    write("POST /v1/locks/{name}/release", ReleaseLock, LockReleased, StaleToken, NotHolder, QueueFull),
+    write(
+        "POST /v1/locks/{name}/release", ReleaseLock, LockReleased, StaleToken, NotHolder, QueueFull
+    ),
     revoke("POST /v1/locks/{name}/revoke", RevokeLock),
     read(
         "POST /v1/locks/{name}/check",

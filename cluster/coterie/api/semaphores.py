@@ -5,13 +5,13 @@ Commands and outcomes have the numbers 20 to 29.
 
 from __future__ import annotations
 
-from coterie.api.holds import HoldNumber, Poll
 from typing import Annotated, ClassVar
 
 import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
+from coterie.api.holds import HoldNumber, WasRevoked
 from coterie.api.revocations import Revoke
 from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
@@ -186,6 +186,7 @@ class UnitsReleased(Outcome, frozen=True, tag=23):
 
     name: str
     units: int
+    revoked: WasRevoked = False
 
 
 class SemaphoreNotFound(NotFound, frozen=True, tag=24):

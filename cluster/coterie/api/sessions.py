@@ -17,7 +17,6 @@ from coterie.api.schema.base import (
     SESSION_GONE,
     WORK_UNKNOWN,
     Command,
-    GrantId,
     Outcome,
     QueueFull,
     Verb,
@@ -32,7 +31,6 @@ from coterie.api.schema.fields import (
     SessionId,
     Token,
     WaitMs,
-    length_of,
 )
 from coterie.api.schema.operations import (
     AFTER,
@@ -207,7 +205,6 @@ class SessionOpened(Outcome, frozen=True, tag=1):
         return f"/v1/sessions/{self.session}"
 
 
-
 class SessionRenewed(Outcome, frozen=True, tag=2):
     """The session expires after `expires_in_ms` unless it is renewed again."""
 
@@ -316,9 +313,7 @@ IDS = Query(
 )
 
 OPERATIONS = (
-    write(
-        "POST /v1/sessions", OpenSession, SessionOpened, QueueFull, body=OpenSessionBody
-    ),
+    write("POST /v1/sessions", OpenSession, SessionOpened, QueueFull, body=OpenSessionBody),
     write("POST /v1/sessions/keepalive", KeepAliveMany, SessionsRenewed, body=KeepAliveManyBody),
     write(
         "POST /v1/sessions/{session}/keepalive",

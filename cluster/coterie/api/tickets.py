@@ -5,7 +5,6 @@ Commands and outcomes have the numbers 40 to 49, and one is among those of `revo
 
 from __future__ import annotations
 
-from coterie.api.holds import HoldNumber, Poll
 from collections.abc import Sequence
 from typing import Annotated, Any, ClassVar, Final
 from urllib.parse import quote
@@ -14,6 +13,7 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api import limits
+from coterie.api.holds import HoldNumber, Poll, WasRevoked
 from coterie.api.revocations import Revoke
 from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
@@ -384,6 +384,7 @@ class TicketReleased(Outcome, frozen=True, tag=43):
 
     name: str
     ticket: str
+    revoked: WasRevoked = False
 
 
 class ResourceNotFound(NotFound, frozen=True, tag=44):

@@ -20,6 +20,7 @@ from coterie.gateway.operations.route import Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.scheduler import Scheduler
 from coterie.gateway.operations.usage import Usage
+from coterie.gateway.polls import Polls
 from coterie.gateway.replies import Problem
 from coterie.gateway.trends import TrendStore
 from coterie.net import browsers
@@ -54,6 +55,7 @@ class Context:
         passes: signs and checks the passes of waiting rooms.
         gatekeeper: decides about the visitors at their gates.
         hub: the streams of events.
+        polls: the requests that wait for numbered holds.
         principals: finds out who sends a request.
         waits: ends the waits of clients that lose their rights.
         workers: retires the workers of such clients.
@@ -81,6 +83,7 @@ class Context:
     gatekeeper: Gatekeeper
     waiting_page: WaitingPage
     hub: Hub
+    polls: Polls
     principals: Principals
     waits: WaitChecker
     workers: WorkerChecker

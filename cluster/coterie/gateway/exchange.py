@@ -29,7 +29,7 @@ from coterie.gateway.context import Context, Credentials
 from coterie.gateway.credentials.principals import ANYBODY, NotYetKnown, Principal
 from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_LEADER_MS, Watcher
 from coterie.gateway.lanes import refusal
-from coterie.gateway.operations.parsing import ParsedRequest, check_key
+from coterie.gateway.operations.parsing import ParsedRequest, check_key, poll_ms
 from coterie.gateway.operations.payloads import has_large_payloads
 from coterie.gateway.operations.route import (
     Lane,
@@ -40,7 +40,9 @@ from coterie.gateway.operations.route import (
     Stream,
     Write,
 )
+from coterie.gateway.polls import Poll
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
+from coterie.machine.holds import Acquire, release_by_number
 from coterie.machine.undo import undo
 from coterie.net.http import HttpConnection, RequestHead
 from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
@@ -81,6 +83,7 @@ class Exchange(ABC):
         "_may_have_effect",
         "_names",
         "_needs",
+        "_poll",
         "_principal",
         "_read_request",
         "_reply",
@@ -122,6 +125,7 @@ class Exchange(ABC):
         self._task: asyncio.Task[None] | None = None
         # Of a write.
         self._handle: int | None = None
+        self._poll: Poll | None = None
         self._reply: Reply | None = None
         # Of a read: the request, and the age of the local state if the client accepts it.
         self._read_request: ParsedRequest | None = None
@@ -229,8 +233,8 @@ class Exchange(ABC):
         if key is not None:
             check_key(key, identifies_holder=_opens_session(command))
             fingerprint = fingerprint_of(route, command)
-            # A renewal is always executed, so its key would only take space in the log.
-            key = None if command.renews else request.principal.scoped_key(key)
+            # Such a command is always executed, so its key would only take space in the log.
+            key = None if command.is_idempotent else request.principal.scoped_key(key)
         if route.seal is not None:
             command = route.seal(command, request.principal.mark)
         if self._is_guarded:
@@ -243,7 +247,11 @@ class Exchange(ABC):
             self._enter(Lane.KEEPALIVE if command.is_urgent else route.lane)
         if type(command) is Work and self._command is not None:
             self._context.workers.check(command.pool, self._started)
-        self._submit(command, key, fingerprint)
+        if self.waits and isinstance(command, Acquire) and command.hold is not None:
+            self._poll = Poll(command, poll_ms(request.body) / 1000, self._on_reply, self.owner)
+            self._context.polls.start(self._poll)
+        else:
+            self._submit(command, key, fingerprint)
         if self.waits and self._command is not None:
             self._context.waits.add(self._check_wait, self._principal)
 
@@ -419,6 +427,9 @@ class Exchange(ABC):
             self._withdraw(is_cancelled=True)
             if type(command := self._command) is Work:
                 self._context.workers.retire(command.session, command.pool, self.owner)
+            if self._poll is not None:
+                release = release_by_number(self._poll.command)
+                self._context.node.issue(release, principal=self.owner)
             # What the command did before its wait remains, such as a revocation.
             problem.definite = False
             self._finish(problem.response(self._is_cbor))
@@ -447,6 +458,8 @@ class Exchange(ABC):
             context.admission.bytes.add(owner, -size)
         if self.waits:
             context.waits.discard(self._check_wait)
+        if self._poll is not None:
+            context.polls.discard(self._poll)
         seconds = context.clock() - self._started
         context.route_metrics[route.method, route.path].done(status, seconds)
         if seconds >= context.slow_s and index is not None and not self.waits:

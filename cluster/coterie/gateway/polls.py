@@ -7,14 +7,14 @@ merely watches it. So the end of a poll, of its connection or of this node chang
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import dataclass
 
 from coterie.api.holds import HoldWaiting
 from coterie.api.schema.base import Outcome, Refusal
+from coterie.errors import ShuttingDown
 from coterie.machine.holds import Acquire
 from coterie.node.api import NodeApi
-from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed, shutting_down
+from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
 
 
 @dataclass(slots=True, eq=False)
@@ -29,6 +29,7 @@ class Poll:
     command: Acquire
     length_s: float
     on_reply: OnReply
+    principal: str
     timer: asyncio.TimerHandle | None = None
     refusal: Refusal | None = None
 
@@ -42,7 +43,7 @@ class Polls:
     """All polls of a gateway.
 
     Args:
-        timeout_ms: time limit for a read.
+        timeout_ms: time limit for the acquire, or for a read.
     """
 
     def __init__(self, node: NodeApi, loop: asyncio.AbstractEventLoop, timeout_ms: int) -> None:
@@ -55,13 +56,13 @@ class Polls:
         self._is_draining = False
         self._unsubscribe = node.on_applied(self._on_applied)
 
-    def start(self, poll: Poll, submit: Callable[[OnReply], None]) -> None:
+    def start(self, poll: Poll) -> None:
         """Reply once with the state of the hold, as soon as it does not wait or the poll is over.
 
         The caller must call `discard` in the end, also after an exception.
 
-        Args:
-            submit: writes the acquire to the log.
+        Raises:
+            CoterieError: see `NodeApi.submit`.
         """
 
         def on_current(reply: Reply) -> None:
@@ -73,7 +74,9 @@ class Polls:
             # A node that is cut off must not keep a client waiting for a hold that is granted.
             self._node.read(on_current, timeout_ms=self._timeout_ms)
         else:
-            submit(on_current)
+            self._node.submit(
+                poll.command, on_current, timeout_ms=self._timeout_ms, principal=poll.principal
+            )
 
     def discard(self, poll: Poll) -> None:
         """End a poll without a reply, unless it has ended."""
@@ -120,11 +123,15 @@ class Polls:
         if poll.timer is None:
             return
         node = self._node
-        state: Outcome | None = poll.refusal or node.machine.holds.state(poll.command, node.now_ms())
+        state: Outcome | None = poll.refusal or node.machine.holds.state(
+            poll.command, node.now_ms()
+        )
         if is_over or type(state) is not HoldWaiting:
             self._reply(poll, RequestAnswered(state, node.machine.index))
         elif self._is_draining:
-            detail = "this node is shutting down; the hold still waits, so repeat the request at another"
+            detail = (
+                "this node is shutting down; the hold still waits, so repeat the request at another"
+            )
             self._reply(poll, RequestFailed(ShuttingDown(detail, definite=False)))
 
     def _reply(self, poll: Poll, reply: Reply) -> None:

@@ -30,6 +30,7 @@ from coterie.gateway.operations.route import Lane, Route
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.scheduler import Scheduler
 from coterie.gateway.operations.usage import ANONYMOUS, Usage
+from coterie.gateway.polls import Polls
 from coterie.gateway.routes import batch, cluster, dashboard, explain, overview, watch
 from coterie.gateway.routes import metrics as metric_values
 from coterie.gateway.trends import TrendStore
@@ -237,6 +238,7 @@ class Gateway:
             request_timeout_ms=settings.request_timeout_ms,
             slow_s=settings.slow_ms / 1000,
             hub=Hub(self._node, loop, watchers_max=settings.watchers_max),
+            polls=Polls(self._node, loop, settings.request_timeout_ms),
             heartbeat_s=settings.heartbeat_ms / 1000,
             hosts=settings.hosts,
             principals=settings.principals,
@@ -296,6 +298,7 @@ class Gateway:
             self._context.is_draining = True
             self._channels.drain()
             self._context.hub.close()
+            self._context.polls.drain()
 
     async def stop(self, grace_s: float = 5.0) -> None:
         """Wait at most `grace_s` for requests in progress, then close all connections."""

@@ -34,7 +34,7 @@ from coterie.api.locks import (
     ReleaseLocks,
 )
 from coterie.api.revocations import Revoked
-from coterie.api.schema.base import Command, Outcome, Refusal
+from coterie.api.schema.base import Command, Outcome
 from coterie.api.semaphores import AcquireSemaphore, ReleaseSemaphore, UnitsGranted, UnitsReleased
 from coterie.api.tickets import ClaimTicket, ReleaseTicket, TicketClaimed, TicketReleased
 from coterie.machine.kernel.core import Core
@@ -163,7 +163,6 @@ class Holds(Primitive):
             return core.session_refusal(command.session)
         holds = session.ensure_holds()
         hold = holds.by_number.get(number)
-        outcomes: list[Outcome | Parked] = []
         if hold is None:
             holds.use(number)
         elif not _is_for(hold, command):
@@ -171,12 +170,18 @@ class Holds(Primitive):
         elif hold.wait is not None:
             core.end_wait(hold.wait, HoldEnded(number))
         else:
-            after_ms = command.after_ms if type(command) is ReleaseLock else 0
-            for release in releases_by_token(hold.grant, after_ms):
-                outcomes.append(self._releases[type(release)](release, request))
-            if hold.tokens:
-                return outcomes[0]  # A limit does not allow `after`.
-        return _released(command, outcomes)
+            return self._release_grants(command, request, session, hold)
+        return _released(command, [], revoked=False)
+
+    def _release_grants(
+        self, command: Release, request: RequestId, session: Session, hold: Hold
+    ) -> Outcome | Parked:
+        revoked = any(token in (session.revoked or ()) for token in hold.tokens)
+        after_ms = command.after_ms if type(command) is ReleaseLock else 0
+        releases = releases_by_token(hold.grant, after_ms)
+        outcomes = [self._releases[type(one)](one, request) for one in releases]
+        # Only `after` can be refused, at the limit of sessions.
+        return outcomes[0] if hold.tokens else _released(command, outcomes, revoked=revoked)
 
     # Snapshots.
 
@@ -230,18 +235,19 @@ def releases_by_token(
     return []
 
 
-def _released(command: Release, outcomes: list[Outcome | Parked]) -> Outcome:
+def _released(command: Release, outcomes: list[Outcome | Parked], *, revoked: bool) -> Outcome:
     """Return the outcome of a release by number, given those for its tokens."""
     match command:
         case ReleaseLock():
-            return LockReleased(command.name)
+            return LockReleased(command.name, revoked)
         case ReleaseLocks():
-            return LocksReleased(tuple(one.name for one in outcomes if type(one) is LockReleased))
+            names = tuple(one.name for one in outcomes if type(one) is LockReleased)
+            return LocksReleased(names, revoked)
         case ReleaseSemaphore():
             units = sum(one.units for one in outcomes if type(one) is UnitsReleased)
-            return UnitsReleased(command.name, units)
+            return UnitsReleased(command.name, units, revoked)
         case ReleaseTicket():
-            return TicketReleased(command.name, "")
+            return TicketReleased(command.name, "", revoked)
 
 
 def _name_in(command: Acquire | Release) -> str:

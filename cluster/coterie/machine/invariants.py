@@ -19,7 +19,6 @@ from coterie.machine.kernel.waits import Parked
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.fifos.turns import Fifo
 from coterie.machine.primitives.jobs import tubes
-from coterie.machine.primitives.locks.records import LockQueueEntry, is_enough
 from coterie.machine.primitives.rooms.room import Room
 from coterie.machine.primitives.semaphores import Semaphore
 from coterie.machine.primitives.tasks.pools import TaskPool
@@ -122,7 +121,8 @@ def _waits(machine: Machine) -> Rules:
         waits = entry.parked.values()
         stored = (core.requests.keys.get(wait.key or "") for wait in waits)
         rules = {
-            "requests or a hold wait in it": bool(waits) and all(bool(wait.requests) != bool(wait.hold) for wait in waits),
+            "requests or a hold wait in it": bool(waits)
+            and all(bool(wait.requests) != bool(wait.hold) for wait in waits),
             "its waits have deadlines": all(wait.deadline_ms >= 0 for wait in waits),
             "its requests have no other outcome": all(
                 core.requests.answer(one) is wait for wait in waits for one in wait.requests

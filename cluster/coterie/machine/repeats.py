@@ -15,11 +15,7 @@ from coterie.api.batch import Batch, Batched
 from coterie.api.revocations import Revoke, RevokeStatus
 from coterie.api.schema.base import Command, GrantEnded, Outcome
 from coterie.api.sessions import (
-    KeepAlive,
-    OpenSession,
     RevokeSession,
-    SessionOpened,
-    SessionRenewed,
 )
 from coterie.machine.batch import RESPONSE_FULL
 from coterie.machine.kernel.core import Core
@@ -28,7 +24,6 @@ from coterie.machine.kernel.outcomes import size_of
 from coterie.machine.kernel.primitive import Handler, Refresh
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.revocations import Revocations
-from coterie.machine.temporary import TemporaryGrant
 
 
 class Repeats:

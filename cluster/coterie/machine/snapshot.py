@@ -39,7 +39,7 @@ from coterie.machine.kernel.outcomes import Key, OriginOutcomes, size_of
 from coterie.machine.kernel.primitive import Layout, Record, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.kernel.sessions import Session
-from coterie.machine.kernel.waits import KeptPosition, Parked
+from coterie.machine.kernel.waits import Parked
 
 VERSION = 4
 
@@ -92,8 +92,6 @@ class _WaitRecord(Record):
     fingerprint: bytes | None
     principal: str = ""
     hold: int = 0
-
-
 
 
 class _WaitingRequestRecord(Record):
@@ -228,8 +226,6 @@ def _waits(core: Core) -> WeightedRows:
             exists = session.holds is not None and parked.hold in session.holds.by_number
             check_reference(exists, "the hold of a wait")
         yield 1, _WAIT.dump(parked, arrival=parked.entry.arrival)
-
-
 
 
 def _waiting_requests(core: Core) -> WeightedRows:
@@ -403,8 +399,6 @@ def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, 
         core.deadlines.arm(WAIT_ENDS, parked.order, parked)
     core.parked = len(waits)
     return waits
-
-
 
 
 def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> None:

@@ -11,18 +11,17 @@ from typing import TypeAlias, get_args
 
 from msgspec.structs import replace
 
-from coterie.api.locks import AcquireLock, LockGranted
+from coterie.api.locks import AcquireLock
 from coterie.api.schema.base import Command, Outcome, Refusal
-from coterie.api.semaphores import AcquireSemaphore, UnitsGranted
+from coterie.api.semaphores import AcquireSemaphore
 from coterie.api.sessions import OpenSession
-from coterie.api.tickets import ClaimTicket, TicketClaimed
+from coterie.api.tickets import ClaimTicket
 from coterie.machine.kernel.core import TEMPORARY, Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Handler, Primitive
 from coterie.machine.kernel.waits import Parked
 
 Acquire: TypeAlias = AcquireLock | AcquireSemaphore | ClaimTicket
-
 
 
 class TemporarySessions(Primitive):

@@ -17,7 +17,6 @@ than that, the operation declares its body, and the gateway has a function that 
 
 from __future__ import annotations
 
-from coterie.api.holds import HoldEnded, HoldMismatch, Poll
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from types import NoneType, UnionType
@@ -26,6 +25,7 @@ from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origi
 import msgspec
 
 from coterie.api import limits
+from coterie.api.holds import HoldEnded, HoldMismatch, Poll
 from coterie.api.revocations import Revoke, Revoked, RevokeStatus, TooManyGrants
 from coterie.api.schema import durations
 from coterie.api.schema.base import (

@@ -32,7 +32,7 @@ from coterie.gateway.exchange import LARGE_BYTES, Exchange
 from coterie.gateway.operations.parsing import bad_request
 from coterie.gateway.operations.route import Route, Stream
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
-from coterie.machine.temporary import TemporaryGrant
+from coterie.machine.holds import Granted
 from coterie.net import websocket
 from coterie.net.http import UNREAD_BYTES_MAX, HttpConnection, RequestHead
 from coterie.node.pending import Reply, RequestAnswered
@@ -390,7 +390,7 @@ class ChannelExchange(Exchange):
         elif type(outcome) is SessionsRenewed:
             self._subscribe([session for session, _, _ in outcome.renewed])
         elif self._opens_session and outcome is not None and outcome.granted():
-            self._subscribe([cast(TemporaryGrant, outcome).session])
+            self._subscribe([cast(Granted, outcome).session])
 
     def _subscribe(self, sessions: list[str]) -> None:
         channel, principal = self.channel, self._principal.name

@@ -8,7 +8,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from functools import partial
+from functools import partial, wraps
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeAlias, get_args, get_type_hints
 
@@ -24,6 +24,7 @@ from coterie.gateway.operations.parsing import (
     check_name,
     check_session,
     length_ms,
+    poll_ms,
     wait_ms,
 )
 from coterie.gateway.operations.route import Read, Route, View, Write
@@ -76,6 +77,8 @@ def _write(tag: str, operation: Operation, make: Make | None) -> Write:
     assert outcome is not None
     assert issubclass(outcome, Outcome)
     make = command_maker(command, operation.path) if make is None else make
+    if "hold" in command.__struct_fields__:
+        make = _checking_hold(make, operation.body.__struct_fields__)
     status, *also = outcome.http_statuses
     answer = None if status == 204 else struct_of(outcome)
     return Write(
@@ -102,6 +105,34 @@ def _with_nonce(command: Command, mark: str) -> Command:
     if command.opens_session:
         return msgspec.structs.replace(command, session=new_nonce(mark))
     return command
+
+
+def _checking_hold(make: Make, members: tuple[str, ...]) -> Make:
+    """Return `make` for an acquire or a release, with the checks of the members that depend on `hold`."""
+    is_acquire = "poll" in members
+    # A release without a number needs these.
+    needed = [] if is_acquire else [one for one in members if one in {"ticket", "token", "locks"}]
+    excluded = ["ttl"] if is_acquire else [*needed, "units"]
+
+    @wraps(make)
+    def checked(request: ParsedRequest) -> Command:
+        body = request.body
+        if body.hold is not None:
+            for member in excluded:
+                if getattr(body, member, None) is not None:
+                    problem = "cannot be used together with hold; leave one of them out"
+                    raise bad_request(member, problem)
+            if is_acquire:
+                poll_ms(body)
+        elif is_acquire and body.poll is not None:
+            raise bad_request("poll", "needs hold; give each acquire of the session a new number")
+        else:
+            for member in needed:
+                if getattr(body, member) is None:
+                    raise bad_request(member, "is missing; send it, or the number of the hold")
+        return make(request)
+
+    return checked
 
 
 def route_fields(tag: str, operation: Operation) -> dict[str, Any]:
@@ -155,9 +186,7 @@ def session_or_ttl(body: Any) -> tuple[str, int | None]:
             raise bad_request("session", problem)
         return check_session(body.session), None
     if body.session is not None:
-        problem = (
-            "cannot be used together with session; a keepalive can change the TTL of a session"
-        )
+        problem = "cannot be used together with session; a keepalive with ttl can extend a session"
         raise bad_request("ttl", problem)
     return "", length_ms(body.ttl, "ttl", TTL_MS_MIN, TTL_MS_MAX)
 

@@ -14,7 +14,13 @@ from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
 
-from coterie.api.limits import NAME_BYTES_MAX, SESSION_ID_LENGTH_MAX, WAIT_MS_MAX, WALL_MS_MAX
+from coterie.api.limits import (
+    HOLD_WAIT_MS_MAX,
+    NAME_BYTES_MAX,
+    SESSION_ID_LENGTH_MAX,
+    WAIT_MS_MAX,
+    WALL_MS_MAX,
+)
 from coterie.api.schema import durations
 from coterie.api.schema.operations import Body, Query
 from coterie.gateway.credentials.principals import ANYBODY, Principal
@@ -301,14 +307,20 @@ def wait_ms(request: ParsedRequest) -> int:
     """Return `wait` of the body or the query in milliseconds; by default 0.
 
     Raises:
-        Problem: it is in both, is not a duration, or is over an hour.
+        Problem: it is in both, is not a duration, or is over an hour (with `hold`, a year).
     """
     in_body, in_query = request.body.wait, request.query["wait"]
     if in_body is None:
         return in_query or 0
     if in_query is not None:
         raise bad_request("wait", "is in the body and in the query; give it once")
-    return length_ms(in_body, "wait", 0, WAIT_MS_MAX)
+    is_numbered = getattr(request.body, "hold", None) is not None
+    return length_ms(in_body, "wait", 0, HOLD_WAIT_MS_MAX if is_numbered else WAIT_MS_MAX)
+
+
+def poll_ms(body: Any) -> int:
+    """Return `poll` of an acquire in milliseconds; by default an hour."""
+    return WAIT_MS_MAX if body.poll is None else length_ms(body.poll, "poll", 0, WAIT_MS_MAX)
 
 
 def meta_json(meta: Mapping[str, Any] | None) -> bytes | None:

@@ -133,6 +133,11 @@ class _Calls:
                 raise bad_request(
                     f"commands[{at}].ttl", "is not allowed in an atomic batch; open a session first"
                 )
+            if body.atomic and getattr(command, "hold", None):
+                # If the batch is refused, the number would remain open for a late copy.
+                raise bad_request(
+                    f"commands[{at}].hold", "is not allowed in an atomic batch; leave it out"
+                )
             if getattr(command, "wait_ms", 0) > 0:
                 raise bad_request(
                     f"commands[{at}].wait",

@@ -49,16 +49,19 @@ def acquire_several(request: ParsedRequest) -> AcquireLocks:
         locks=tuple(sorted(zip(_names(body.locks), shared, strict=True))),
         priority=body.priority,
         wait_ms=wait_ms(request),
+        hold=body.hold,
     )
 
 
 def release_several(request: ParsedRequest) -> ReleaseLocks:
     """Return the command, with the locks in order of name."""
     body = request.body
-    tokens = [lock.token for lock in body.locks]
+    locks = body.locks or ()
+    tokens = [lock.token for lock in locks]
     return ReleaseLocks(
         session=check_session(body.session),
-        locks=tuple(sorted(zip(_names(body.locks), tokens, strict=True))),
+        locks=tuple(sorted(zip(_names(locks), tokens, strict=True))),
+        hold=body.hold,
     )
 
 

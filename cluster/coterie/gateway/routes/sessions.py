@@ -11,8 +11,6 @@ from coterie.api.schema.base import Command
 from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN
 from coterie.api.sessions import (
     OPERATIONS,
-    ChangeTtl,
-    KeepAlive,
     KeepAliveMany,
     OpenSession,
     SessionPage,
@@ -49,8 +47,6 @@ def open_session(request: ParsedRequest) -> OpenSession:
 def with_nonce(command: Command, mark: str) -> Command:
     """Add the nonce."""
     return replace(command, nonce=new_nonce(mark))
-
-
 
 
 def keep_alive_many(request: ParsedRequest) -> KeepAliveMany:

@@ -67,7 +67,7 @@ def claim(request: ParsedRequest) -> ClaimTicket:
         name=name_in(request, "name"),
         wait_ms=wait_ms(request),
         ticket=None if body.ticket is None else check_name(body.ticket, "ticket"),
-        another=body.another,
+        hold=body.hold,
         ttl_ms=ttl_ms,
         labels=_labels(body.labels),
         count=body.count,

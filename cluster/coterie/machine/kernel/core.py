@@ -5,9 +5,6 @@ The core does not refer to any primitive by name. It calls them through `primiti
 
 from __future__ import annotations
 
-from coterie.machine.kernel.holds import Decision, Decisions
-from coterie.machine.kernel.deadlines import DISARMED, REVOKED_GRANT_ENDS
-from coterie.api.primitives import HELD_KINDS
 import math
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -15,7 +12,7 @@ from itertools import islice
 from typing import TypeVar
 
 from coterie.api import limits
-from coterie.api.primitives import COLLECTIONS
+from coterie.api.primitives import COLLECTIONS, HELD_KINDS
 from coterie.api.revocations import Revoked, RevokedGrant
 from coterie.api.schema import levels
 from coterie.api.schema.base import (
@@ -29,16 +26,23 @@ from coterie.api.schema.base import (
     SessionNotFound,
 )
 from coterie.machine.kernel.accounts import OBJECT_BYTES, Accounts
-from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS, Deadlines
+from coterie.machine.kernel.deadlines import (
+    DISARMED,
+    REVOKED_GRANT_ENDS,
+    SESSION_ENDS,
+    WAIT_ENDS,
+    Deadlines,
+)
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.kernel.events import PARTS, Event
+from coterie.machine.kernel.holds import Decision, Decisions
 from coterie.machine.kernel.names import Sorted
 from coterie.machine.kernel.outcomes import Receivers, RequestMemory
 from coterie.machine.kernel.primitive import Grant, Primitive
 from coterie.machine.kernel.sessions import Revocation, Session, Sessions
 from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.kernel.tokens import Tokens
-from coterie.machine.kernel.waits import KeptPosition, KeptPositions, Parked, QueueEntry
+from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.shares import EVERYBODY, ROOT, share
 
 T = TypeVar("T")
@@ -221,7 +225,6 @@ class Core:
         self.expiries.arm(SESSION_ENDS, session.token, session)
         return Event("opened", "session", session.id, session.id, session.token)
 
-
     def session_refusal(self, session_id: str) -> SessionExpired | SessionNotFound:
         """Return the refusal for a session that does not exist."""
         return self.sessions.refusal(session_id)
@@ -239,7 +242,9 @@ class Core:
 
     def refusal_to_open(self) -> QueueFull | None:
         """Return the refusal if there are as many sessions as there may be."""
-        return self.too_many("sessions", "sessions", limits.SESSIONS_MAX, len(self.sessions), self.headroom)
+        return self.too_many(
+            "sessions", "sessions", limits.SESSIONS_MAX, len(self.sessions), self.headroom
+        )
 
     def check_session_limit(self, session: Session, more: int = 1) -> QueueFull | None:
         """Return the refusal if a session has no room for more objects, which it holds or waits for."""
@@ -393,8 +398,6 @@ class Core:
     def next_arrival(self) -> int:
         """Return the arrival of a new queue entry."""
         return self.arrivals + 1
-
-
 
     def park(self, entry: QueueEntry, wait_ms: int) -> Parked:
         """Let the current request wait in a queue entry, for at most `wait_ms`.

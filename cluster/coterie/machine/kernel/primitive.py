@@ -215,7 +215,6 @@ class Primitive:
         """Iterate over the current grants of an object, for a revocation."""
         raise NotImplementedError
 
-
     def leave(self, entry: Any) -> None:
         """Remove an entry from its queue without a grant.
 

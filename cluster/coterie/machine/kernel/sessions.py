@@ -6,17 +6,15 @@ Source: Gray & Cheriton (leases); Chubby (sessions and keepalives).
 
 from __future__ import annotations
 
-from coterie.machine.kernel.holds import SessionHolds
-from functools import partial
-from collections.abc import Iterable
 import re
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from itertools import islice
 from operator import attrgetter
-from typing import ClassVar, NamedTuple
+from typing import ClassVar
 
 import msgspec
 from sortedcontainers import SortedKeyList
@@ -27,12 +25,13 @@ from coterie.api.schema.base import SessionExpired, SessionNotFound
 from coterie.api.sessions import OpenSession, SessionHold, SessionView, SessionWait
 from coterie.machine.kernel import ksuids
 from coterie.machine.kernel.accounts import OBJECT_BYTES, Accounts
+from coterie.machine.kernel.holds import SessionHolds
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.tokens import Tokens
-from coterie.machine.kernel.waits import QueueEntry, put_in_order
+from coterie.machine.kernel.waits import QueueEntry
 
 Owned = tuple[str, str, str]
-"""An object that a session holds: kind, name, part. 
+"""An object that a session holds: kind, name, part.
 
 If a session can have several grants of an object, the part is the token: ("lock", "orders", "812").
 """
@@ -70,7 +69,7 @@ class Session:
             been lost, or something was taken away.
         entries: queue entries of the session by arrival; None if there are none.
         revoked: its revocations by token; None or empty if there are none. Its own token means that the
-            whole session is revoked. 
+            whole session is revoked.
         holds: its numbered holds; None until it has used a number.
         sweep_ms: for clients of ticketd: the session expires only at multiples of this; 0: at its
             deadline.

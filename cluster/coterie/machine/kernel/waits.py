@@ -8,13 +8,10 @@ queue. It leaves its queue with the last one.
 
 from __future__ import annotations
 
-from bisect import insort
-from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import ClassVar, NamedTuple, TypeAlias, TypeVar, final
+from typing import ClassVar, final
 
-from coterie.api import limits
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.sizes import text_bytes
 
@@ -55,7 +52,6 @@ class QueueEntry:
         """Memory of its names, and of its places in their queues."""
         names = self.names
         return 100 * len(names) + text_bytes(*names)
-
 
     @property
     def has_effect(self) -> bool:

@@ -246,7 +246,13 @@ class Semaphores(Primitive):
         if len(semaphore.queue) >= limits.WAITERS_PER_SEMAPHORE_MAX:
             return QueueFull("waiters of a semaphore", limits.WAITERS_PER_SEMAPHORE_MAX)
         entry = SemaphoreQueueEntry(
-            name, session.id, core.next_arrival(), core.now_ms, units, command.priority, command.note
+            name,
+            session.id,
+            core.next_arrival(),
+            core.now_ms,
+            units,
+            command.priority,
+            command.note,
         )
         self._enter(semaphore, entry)
         return core.park(entry, command.wait_ms)

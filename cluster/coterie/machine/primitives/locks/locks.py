@@ -14,17 +14,15 @@ Source: Chubby (sequencers); Courtois et al. (readers and writers); Havender (19
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from typing import TypeAlias
-from coterie.api.sessions import OpenSession
-from coterie.api.locks import AcquireLocks, GrantedLock, LocksReleased, ReleaseLocks
-from coterie.machine.primitives.locks.records import is_open, owned
-from collections.abc import Iterable, Iterator
-from itertools import chain, islice
 
 from coterie.api import limits
 from coterie.api.locks import (
     AcquireLock,
+    AcquireLocks,
+    GrantedLock,
     GrantEnd,
     LockGranted,
     LockHeld,
@@ -32,12 +30,15 @@ from coterie.api.locks import (
     LockReleased,
     LocksGranted,
     LocksHeld,
+    LocksReleased,
     LockView,
     LockWaiter,
     ReleaseLock,
+    ReleaseLocks,
     mode_of,
 )
 from coterie.api.schema.base import Outcome, QueueFull, Refusal
+from coterie.api.sessions import OpenSession
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
@@ -55,23 +56,19 @@ from coterie.machine.kernel.primitive import (
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
-from coterie.machine.primitives.locks.multilocks import MultiLocks
 from coterie.machine.primitives.locks.queries import LockQueries
 from coterie.machine.primitives.locks.records import (
     KIND,
     Lock,
-    LockEntry,
     LockGrant,
     LockQueueEntry,
     LockTable,
-    MultiLockWait,
-    is_alone,
     is_compatible,
-    is_enough,
+    is_open,
     newest,
+    owned,
     rank_of,
 )
-
 
 Wanted: TypeAlias = Sequence[tuple[str, bool]]
 """(name, shared), sorted by name, each name once."""
@@ -206,7 +203,6 @@ class Locks(Primitive):
         for token, grant in () if lock is None else lock.holders.items():
             yield Grant(self._core.holder(grant.session), owned(name, token), token)
 
-
     def leave(self, entry: LockQueueEntry) -> None:
         """Remove an entry from its queues."""
         self._table.remove(entry)
@@ -268,7 +264,8 @@ class Locks(Primitive):
     def is_grantable(self, entry: LockQueueEntry) -> bool:
         """Return whether all locks of an entry can be granted now."""
         return all(
-            lock.queue[0][2] is entry and is_compatible(lock, shared) for lock, shared in entry.locks
+            lock.queue[0][2] is entry and is_compatible(lock, shared)
+            for lock, shared in entry.locks
         )
 
     def check(self, name: str, token: int) -> tuple[bool, int | None]:

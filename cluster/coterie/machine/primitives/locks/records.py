@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from coterie.machine.kernel.sessions import Owned
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import ClassVar, TypeAlias
+from typing import ClassVar
 
 import msgspec
 from sortedcontainers import SortedList
@@ -16,10 +15,9 @@ from coterie.api.schema.base import NotHolder, Refusal, StaleToken
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.names import Names
-from coterie.machine.kernel.primitive import Grant
-from coterie.machine.kernel.sessions import Session
+from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.sizes import text_bytes
-from coterie.machine.kernel.waits import QueueEntry, put_in_order
+from coterie.machine.kernel.waits import QueueEntry
 from coterie.machine.primitives.locks.history import GrantHistory, Row
 
 KIND = "lock"
@@ -122,7 +120,6 @@ class LockTable:
         del self.by_name[name]
         self.names.remove(name)
 
-
     def grant(
         self, lock: Lock, session: Session, shared: bool, note: str | None = None
     ) -> LockGranted:
@@ -135,8 +132,6 @@ class LockTable:
             session.count_note(KIND, note, 1)
         core.events.append(Event("granted", KIND, name, session.id, token))
         return LockGranted(name, session.id, token, shared)
-
-
 
     def end(self, lock: Lock, token: int, session: Session, why: GrantEnd) -> None:
         """Move a grant to the history."""
@@ -239,8 +234,6 @@ class LockTable:
         )
 
 
-
-
 def owned(name: str, token: int) -> Owned:
     """Return the key of a grant in `Session.owned`."""
     return KIND, name, str(token)
@@ -254,8 +247,6 @@ def is_open(lock: Lock, shared: bool, priority: int, arrival: int) -> bool:
 def is_compatible(lock: Lock, shared: bool) -> bool:
     """Return whether the lock can have another holder in this mode."""
     return not lock.holders or (shared and next(iter(lock.holders.values())).shared)
-
-
 
 
 def newest(lock: Lock) -> int:
