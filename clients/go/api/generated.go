@@ -72,13 +72,15 @@ func (o RenewSessions) Request() (Request, *SessionsRenewed) {
 }
 
 // RenewSession is the operation POST /v1/sessions/{session}/keepalive. Renew a session for its whole
-// TTL.
+// TTL. Its deadline never becomes earlier.
 type RenewSession struct {
 	Session string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// the TTL from now on; a shorter one takes effect at once
+	// renew it for this long, if that is more than its TTL; the TTL does not change
 	TTL time.Duration `json:"ttl,omitzero"`
+	// the `hold` of each revoked grant that the client treats as lost, and has yet to release
+	Revoked []int64 `json:"revoked,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -191,6 +193,11 @@ type AcquireLocks struct {
 	Wait time.Duration `json:"wait,omitzero"`
 	// smaller numbers are served first
 	Priority int64 `json:"priority,omitzero"`
+	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
+	// a number can be repeated at any time
+	Hold *int64 `json:"hold,omitzero"`
+	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
+	Poll time.Duration `json:"poll,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -199,7 +206,8 @@ func (o AcquireLocks) MarshalJSON() ([]byte, error) {
 	return json.Marshal(struct {
 		plain
 		Wait duration `json:"wait,omitzero"`
-	}{plain(o), duration(o.Wait)})
+		Poll duration `json:"poll,omitzero"`
+	}{plain(o), duration(o.Wait), duration(o.Poll)})
 }
 
 // Request implements [Operation].
@@ -207,13 +215,17 @@ func (o AcquireLocks) Request() (Request, *LocksGranted) {
 	return Request{Method: "POST", Path: "/v1/locks/acquire", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(LocksGranted)
 }
 
-// ReleaseLocks is the operation POST /v1/locks/release. Release several locks, all or none.
+// ReleaseLocks is the operation POST /v1/locks/release. Release several locks: end a `hold` in any
+// state, or all or none of `locks`.
 type ReleaseLocks struct {
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// id of a session
 	Session string     `json:"session"`
-	Locks   []HeldLock `json:"locks"`
+	Locks   []HeldLock `json:"locks,omitzero"`
+	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
+	// a number can be repeated at any time
+	Hold *int64 `json:"hold,omitzero"`
 }
 
 // Request implements [Operation].
@@ -238,6 +250,11 @@ type AcquireLock struct {
 	Note string `json:"note,omitzero"`
 	// instead of a session: open one with this TTL, which counts from the grant; it ends with the release
 	TTL time.Duration `json:"ttl,omitzero"`
+	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
+	// a number can be repeated at any time
+	Hold *int64 `json:"hold,omitzero"`
+	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
+	Poll time.Duration `json:"poll,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -247,7 +264,8 @@ func (o AcquireLock) MarshalJSON() ([]byte, error) {
 		plain
 		Wait duration `json:"wait,omitzero"`
 		TTL  duration `json:"ttl,omitzero"`
-	}{plain(o), duration(o.Wait), duration(o.TTL)})
+		Poll duration `json:"poll,omitzero"`
+	}{plain(o), duration(o.Wait), duration(o.TTL), duration(o.Poll)})
 }
 
 // Request implements [Operation].
@@ -255,8 +273,8 @@ func (o AcquireLock) Request() (Request, *LockGranted) {
 	return Request{Method: "POST", Path: "/v1/locks/" + escape(o.Name) + "/acquire", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(LockGranted)
 }
 
-// ReleaseLock is the operation POST /v1/locks/{name}/release. Release a lock, if `token` is still
-// valid.
+// ReleaseLock is the operation POST /v1/locks/{name}/release. Release a lock: end a `hold` in any
+// state, or the grant with `token`.
 type ReleaseLock struct {
 	Name string `json:"-"`
 	// optional; see [Request]
@@ -264,7 +282,21 @@ type ReleaseLock struct {
 	// id of a session
 	Session string `json:"session"`
 	// fencing token of the grant
-	Token int64 `json:"token"`
+	Token *int64 `json:"token,omitzero"`
+	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
+	// a number can be repeated at any time
+	Hold *int64 `json:"hold,omitzero"`
+	// keep other clients out for this long, even if the session ends; default: 0
+	After time.Duration `json:"after,omitzero"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o ReleaseLock) MarshalJSON() ([]byte, error) {
+	type plain ReleaseLock
+	return json.Marshal(struct {
+		plain
+		After duration `json:"after,omitzero"`
+	}{plain(o), duration(o.After)})
 }
 
 // Request implements [Operation].
@@ -275,8 +307,8 @@ func (o ReleaseLock) Request() (Request, *LockReleased) {
 // RevokeLock is the operation POST /v1/locks/{name}/revoke. Take a lock away from its holders, without
 // two holders at a time.
 //
-// The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
-// response comes when the grant has ended, or after `wait`.
+// The holder is asked to stop. The grant ends with its release, or at the current deadline of its
+// session. The response comes when the grant has ended, or after `wait`.
 type RevokeLock struct {
 	Name string `json:"-"`
 	// optional; see [Request]
@@ -471,6 +503,11 @@ type AcquireSemaphore struct {
 	Note string `json:"note,omitzero"`
 	// instead of a session: open one with this TTL, which counts from the grant; it ends with the release
 	TTL time.Duration `json:"ttl,omitzero"`
+	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
+	// a number can be repeated at any time
+	Hold *int64 `json:"hold,omitzero"`
+	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
+	Poll time.Duration `json:"poll,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -480,7 +517,8 @@ func (o AcquireSemaphore) MarshalJSON() ([]byte, error) {
 		plain
 		Wait duration `json:"wait,omitzero"`
 		TTL  duration `json:"ttl,omitzero"`
-	}{plain(o), duration(o.Wait), duration(o.TTL)})
+		Poll duration `json:"poll,omitzero"`
+	}{plain(o), duration(o.Wait), duration(o.TTL), duration(o.Poll)})
 }
 
 // Request implements [Operation].
@@ -488,10 +526,10 @@ func (o AcquireSemaphore) Request() (Request, *UnitsGranted) {
 	return Request{Method: "POST", Path: "/v1/semaphores/" + escape(o.Name) + "/acquire", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(UnitsGranted)
 }
 
-// ReleaseSemaphore is the operation POST /v1/semaphores/{name}/release. Release units of a grant, by
-// default all, if `token` is still valid.
+// ReleaseSemaphore is the operation POST /v1/semaphores/{name}/release. Release units: end a `hold` in
+// any state, or the grant with `token`.
 //
-// The grant keeps the other units.
+// With `token` and `units`, the grant keeps its other units.
 type ReleaseSemaphore struct {
 	Name string `json:"-"`
 	// optional; see [Request]
@@ -499,9 +537,12 @@ type ReleaseSemaphore struct {
 	// id of a session
 	Session string `json:"session"`
 	// fencing token of the grant
-	Token int64 `json:"token"`
+	Token *int64 `json:"token,omitzero"`
 	// number of units; default: all
 	Units *int64 `json:"units,omitzero"`
+	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
+	// a number can be repeated at any time
+	Hold *int64 `json:"hold,omitzero"`
 }
 
 // Request implements [Operation].
@@ -512,8 +553,8 @@ func (o ReleaseSemaphore) Request() (Request, *UnitsReleased) {
 // RevokeSemaphore is the operation POST /v1/semaphores/{name}/revoke. Take units away from their
 // holders, without exceeding the limit.
 //
-// The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
-// response comes when the grant has ended, or after `wait`.
+// The holder is asked to stop. The grant ends with its release, or at the current deadline of its
+// session. The response comes when the grant has ended, or after `wait`.
 type RevokeSemaphore struct {
 	Name string `json:"-"`
 	// optional; see [Request]
@@ -646,8 +687,8 @@ func (o GetTicket) Request() (Request, *TicketView) {
 // ClaimTicket is the operation POST /v1/resources/{name}/claim. Claim a ticket, or several, waiting at
 // most `wait`.
 //
-// Free tickets are granted in turns: the one whose last claim is the oldest. A session that already
-// has a ticket gets the same one again, unless it asks for `another`, or has `labels` or a `count`.
+// Free tickets are granted in turns: the one whose last claim is the oldest. Each claim gets its own
+// tickets, beside those that the session already has.
 type ClaimTicket struct {
 	Name string `json:"-"`
 	// optional; see [Request]
@@ -658,8 +699,6 @@ type ClaimTicket struct {
 	Wait time.Duration `json:"wait,omitzero"`
 	// only this ticket
 	Ticket string `json:"ticket,omitzero"`
-	// claim one more if the session already has one
-	Another bool `json:"another,omitzero"`
 	// instead of a session: open one with this TTL, which counts from the grant; it ends with the release
 	TTL time.Duration `json:"ttl,omitzero"`
 	// only tickets with all these labels
@@ -670,6 +709,11 @@ type ClaimTicket struct {
 	Priority int64 `json:"priority,omitzero"`
 	// what it is held for, such as "deploy 812"; others see it
 	Note string `json:"note,omitzero"`
+	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
+	// a number can be repeated at any time
+	Hold *int64 `json:"hold,omitzero"`
+	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
+	Poll time.Duration `json:"poll,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -679,7 +723,8 @@ func (o ClaimTicket) MarshalJSON() ([]byte, error) {
 		plain
 		Wait duration `json:"wait,omitzero"`
 		TTL  duration `json:"ttl,omitzero"`
-	}{plain(o), duration(o.Wait), duration(o.TTL)})
+		Poll duration `json:"poll,omitzero"`
+	}{plain(o), duration(o.Wait), duration(o.TTL), duration(o.Poll)})
 }
 
 // Request implements [Operation].
@@ -687,8 +732,8 @@ func (o ClaimTicket) Request() (Request, *TicketClaimed) {
 	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/claim", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(TicketClaimed)
 }
 
-// ReleaseTicket is the operation POST /v1/resources/{name}/release. Release a ticket, if `token` is
-// still valid.
+// ReleaseTicket is the operation POST /v1/resources/{name}/release. Release tickets: end a `hold` in
+// any state, or the claim of `ticket` with `token`.
 type ReleaseTicket struct {
 	Name string `json:"-"`
 	// optional; see [Request]
@@ -696,9 +741,12 @@ type ReleaseTicket struct {
 	// id of a session
 	Session string `json:"session"`
 	// 1..200 bytes of UTF-8 without control characters
-	Ticket string `json:"ticket"`
+	Ticket string `json:"ticket,omitzero"`
 	// fencing token of the grant
-	Token int64 `json:"token"`
+	Token *int64 `json:"token,omitzero"`
+	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
+	// a number can be repeated at any time
+	Hold *int64 `json:"hold,omitzero"`
 }
 
 // Request implements [Operation].
@@ -741,8 +789,8 @@ func (o ResumeTicket) Request() (Request, *TicketDrained) {
 // RevokeClaim is the operation POST /v1/resources/{name}/revoke. Take tickets away from their
 // claimants, without two holders at a time.
 //
-// The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
-// response comes when the grant has ended, or after `wait`.
+// The holder is asked to stop. The grant ends with its release, or at the current deadline of its
+// session. The response comes when the grant has ended, or after `wait`.
 type RevokeClaim struct {
 	Name string `json:"-"`
 	// optional; see [Request]
@@ -1759,8 +1807,8 @@ func (o ReleaseTasks) Request() (Request, *TasksReleased) {
 // RevokeTasks is the operation POST /v1/pools/{name}/revoke. Take tasks of a pool away from their
 // workers, without two workers at a time.
 //
-// The holder is asked to stop, and its session cannot be renewed until it has released the grant. The
-// response comes when the grant has ended, or after `wait`.
+// The holder is asked to stop. The grant ends with its release, or at the current deadline of its
+// session. The response comes when the grant has ended, or after `wait`.
 type RevokeTasks struct {
 	Name string `json:"-"`
 	// optional; see [Request]
@@ -2396,7 +2444,7 @@ type ClaimWaiter struct {
 	Note        string            `json:"note,omitzero"`
 }
 
-// ClaimedTicket is a schema of the API. One of several tickets. Release each with its own token.
+// ClaimedTicket is a schema of the API. One of several tickets. Each has its own token.
 type ClaimedTicket struct {
 	Ticket string `json:"ticket"`
 	// fencing token of the grant
@@ -2694,9 +2742,8 @@ type GrantEnded struct {
 // GrantPeriod is a schema of the API. A session held a lock. Times are milliseconds since 1970, by the
 // clock of the leader.
 //
-// `end`: the lock was `released`, or `upgraded` to exclusive mode, or the session `expired` or was
-// `closed`, or it was `revoked` by force; null while it is held. `session_name` needs the right to
-// read sessions.
+// `end`: the lock was `released`, or the session `expired` or was `closed`, or it was `revoked` by
+// force; null while it is held. `session_name` needs the right to read sessions.
 type GrantPeriod struct {
 	Name string `json:"name"`
 	// fencing token of the grant
@@ -2745,6 +2792,16 @@ type HistoryCoverage struct {
 	HeldForMs int64 `json:"held_for_ms"`
 	// milliseconds
 	SinceMs int64 `json:"since_ms"`
+}
+
+// HoldEnded is a schema of the API. The hold has ended.
+type HoldEnded struct {
+	Hold int64 `json:"hold"`
+}
+
+// HoldMismatch is a schema of the API. The number belongs to another hold of the session.
+type HoldMismatch struct {
+	Hold int64 `json:"hold"`
 }
 
 // HoldTimes is a schema of the API. How long turns last from acceptance to end; null before the first.
@@ -2960,7 +3017,8 @@ type LockGranted struct {
 	Name    string `json:"name"`
 	Session string `json:"session"`
 	// fencing token of the grant
-	Token int64 `json:"token"`
+	Token int64  `json:"token"`
+	Hold  *int64 `json:"hold"`
 	// exclusive, or shared with other readers; default: exclusive
 	Mode string `json:"mode"`
 }
@@ -3015,6 +3073,8 @@ type LockPage struct {
 
 // LockReleased is a schema of the API. The lock was released.
 type LockReleased struct {
+	// with hold: it had been revoked. Only the first response shows this
+	Revoked  bool `json:"revoked"`
 	Released bool `json:"released"`
 }
 
@@ -3035,8 +3095,7 @@ type LockView struct {
 	MoreHolders  int64  `json:"more_holders,omitzero"`
 }
 
-// LockWaiter is a schema of the API. One request in the queue. It ends after `expires_in_ms`; its
-// client may then send the next one.
+// LockWaiter is a schema of the API. One request in the queue. It ends after `expires_in_ms`.
 //
 // `advice`, with `explain=true`: what must happen before it is granted.
 type LockWaiter struct {
@@ -3057,12 +3116,15 @@ type LockWaiter struct {
 type LocksGranted struct {
 	Locks   []GrantedLock `json:"locks"`
 	Session string        `json:"session"`
+	Hold    *int64        `json:"hold"`
 }
 
 // LocksReleased is a schema of the API. All of the locks were released, listed by name.
 type LocksReleased struct {
-	Names    []string `json:"names"`
-	Released bool     `json:"released"`
+	Names []string `json:"names"`
+	// with hold: it had been revoked. Only the first response shows this
+	Revoked  bool `json:"revoked"`
+	Released bool `json:"released"`
 }
 
 // NoTicketFree is a schema of the API. No ticket is free.
@@ -3395,11 +3457,10 @@ type RevokeStatus struct {
 	Holders      []Holder `json:"holders"`
 }
 
-// Revoked is a schema of the API. The session was not renewed, because it has not released a revoked
-// grant.
+// Revoked is a schema of the API. The session, or one of its grants, is revoked.
 //
-// Stop using `grants`, release them, and renew again. The release of a grant that was taken by force
-// is refused, but it counts.
+// Stop using `grants`, and release them. Until then, a renewal must have the `hold` of each in
+// `revoked`. The release by token of a grant that was taken already is refused, but it counts.
 type Revoked struct {
 	Session string         `json:"session"`
 	Grants  []RevokedGrant `json:"grants"`
@@ -3409,7 +3470,8 @@ type Revoked struct {
 // task; else it is empty.
 //
 // `force`: it was taken already, so another session may hold it. If `kind` is `session`, the whole
-// session is revoked, and must be closed.
+// session is revoked, and must be closed. `hold`: the number of its hold; without one, minus its
+// token.
 type RevokedGrant struct {
 	Kind string `json:"kind"`
 	Name string `json:"name"`
@@ -3418,6 +3480,7 @@ type RevokedGrant struct {
 	Reason string `json:"reason"`
 	Part   string `json:"part"`
 	Force  bool   `json:"force"`
+	Hold   int64  `json:"hold"`
 }
 
 // RoleNotFound is a schema of the API. No such role.
@@ -3733,7 +3796,7 @@ type SessionRenewed struct {
 //
 // Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to `GET
 // /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages. `revoked`: the
-// grants that the session must release before it can be renewed; only the first ones if there are more
+// grants that the session must release, or name in its renewals; only the first ones if there are more
 // than a page has. `principal`: that has opened it; absent if access control was off.
 type SessionView struct {
 	Session string  `json:"session"`
@@ -4041,6 +4104,7 @@ type TicketClaimed struct {
 	// as a payload, or null
 	Data    Payload           `json:"data"`
 	Tickets []ClaimedTicket   `json:"tickets"`
+	Hold    *int64            `json:"hold"`
 	Labels  map[string]string `json:"labels"`
 }
 
@@ -4076,6 +4140,8 @@ type TicketNotFound struct {
 
 // TicketReleased is a schema of the API. The ticket was released.
 type TicketReleased struct {
+	// with hold: it had been revoked. Only the first response shows this
+	Revoked  bool `json:"revoked"`
 	Released bool `json:"released"`
 }
 
@@ -4283,14 +4349,17 @@ type UnitsGranted struct {
 	Name    string `json:"name"`
 	Session string `json:"session"`
 	// fencing token of the grant
-	Token int64 `json:"token"`
-	Units int64 `json:"units"`
+	Token int64  `json:"token"`
+	Units int64  `json:"units"`
+	Hold  *int64 `json:"hold"`
 }
 
 // UnitsReleased is a schema of the API. These units of the grant were released.
 type UnitsReleased struct {
-	Units    int64 `json:"units"`
-	Released bool  `json:"released"`
+	Units int64 `json:"units"`
+	// with hold: it had been revoked. Only the first response shows this
+	Revoked  bool `json:"revoked"`
+	Released bool `json:"released"`
 }
 
 // UsageView is a schema of the API. The shares at one node; only the pool `memory-bytes` is the same
@@ -4597,6 +4666,12 @@ const ErrWithdrawn Code = "withdrawn"
 
 // ErrIdempotencyKeyReused is the code of a problem document.
 const ErrIdempotencyKeyReused Code = "idempotency_key_reused"
+
+// ErrHoldEnded is the code of a problem document. Its details are a [HoldEnded].
+const ErrHoldEnded Code = "hold_ended"
+
+// ErrHoldMismatch is the code of a problem document. Its details are a [HoldMismatch].
+const ErrHoldMismatch Code = "hold_mismatch"
 
 // ErrRevoked is the code of a problem document. Its details are a [Revoked].
 const ErrRevoked Code = "revoked"

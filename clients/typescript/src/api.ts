@@ -59,12 +59,20 @@ export type QueueFull = {
 export type Withdrawn = {};
 /** The idempotency key belongs to another request. */
 export type KeyReused = {};
-/** The session was not renewed, because it has not released a revoked grant. Stop using `grants`, release them, and renew again. The release of a grant that was taken by force is refused, but it counts. */
+/** The hold has ended. */
+export type HoldEnded = {
+  hold: number;
+};
+/** The number belongs to another hold of the session. */
+export type HoldMismatch = {
+  hold: number;
+};
+/** The session, or one of its grants, is revoked. Stop using `grants`, and release them. Until then, a renewal must have the `hold` of each in `revoked`. The release by token of a grant that was taken already is refused, but it counts. */
 export type Revoked = {
   session: string;
   grants: Array<RevokedGrant>;
 };
-/** A grant that its holder must release. `part` is its ticket or task; else it is empty. `force`: it was taken already, so another session may hold it. If `kind` is `session`, the whole session is revoked, and must be closed. */
+/** A grant that its holder must release. `part` is its ticket or task; else it is empty. `force`: it was taken already, so another session may hold it. If `kind` is `session`, the whole session is revoked, and must be closed. `hold`: the number of its hold; without one, minus its token. */
 export type RevokedGrant = {
   kind: string;
   name: string;
@@ -73,6 +81,7 @@ export type RevokedGrant = {
   reason: string | null;
   part: string;
   force: boolean;
+  hold: number;
 };
 /** The object has too many grants for one revocation. */
 export type TooManyGrants = {
@@ -348,6 +357,13 @@ export type SessionExpiring = {
 export type NodeDraining = {
   nodes: Array<string>;
 };
+/** The hold waits at this position, from 1, for at most `ends_in_ms`. Repeat the request. */
+export type HoldWaiting = {
+  hold: number;
+  position: number;
+  /** milliseconds */
+  ends_in_ms: number;
+};
 /** Open a session; it expires `ttl` after its last keepalive. `name` and `meta` are shown to people who look for the holder of something. */
 export type OpenSessionBody = {
   /** "250ms", "30s", "1h30m", "2d" or "PT30S"; without a unit, seconds */
@@ -377,10 +393,12 @@ export type SessionsRenewed = {
   alive: Record<string, number>;
   holds_revisions: Record<string, number>;
 };
-/** Renew a session for its whole TTL. */
-export type KeepAliveBody = {
-  /** the TTL from now on; a shorter one takes effect at once */
+/** Renew a session for its whole TTL. Its deadline never becomes earlier. */
+export type KeepAlive = {
+  /** renew it for this long, if that is more than its TTL; the TTL does not change */
   ttl?: string | null;
+  /** the `hold` of each revoked grant that the client treats as lost, and has yet to release */
+  revoked?: Array<number> | null;
 };
 /** The session expires after `expires_in_ms` unless it is renewed again. */
 export type SessionRenewed = {
@@ -428,7 +446,7 @@ export type SessionsRevoked = {
 };
 /** An empty body, or `{}`. */
 export type Nothing = {};
-/** One session: what it holds in order of grant, and what it waits for in order of arrival. Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages. `revoked`: the grants that the session must release before it can be renewed; only the first ones if there are more than a page has. `principal`: that has opened it; absent if access control was off. */
+/** One session: what it holds in order of grant, and what it waits for in order of arrival. Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages. `revoked`: the grants that the session must release, or name in its renewals; only the first ones if there are more than a page has. `principal`: that has opened it; absent if access control was off. */
 export type SessionView = {
   session: string;
   name: string | null;
@@ -478,6 +496,10 @@ export type AcquireLocksBody = {
   wait?: string | null;
   /** smaller numbers are served first */
   priority?: number;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
+  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  poll?: string | null;
 };
 /** One of several locks to acquire. */
 export type WantedLock = {
@@ -490,6 +512,7 @@ export type WantedLock = {
 export type LocksGranted = {
   locks: Array<GrantedLock>;
   session: string;
+  hold: number | null;
 };
 /** One of several locks. */
 export type GrantedLock = {
@@ -499,11 +522,13 @@ export type GrantedLock = {
   /** exclusive, or shared with other readers; default: exclusive */
   mode: "exclusive" | "shared";
 };
-/** Release several locks, all or none. */
+/** Release several locks: end a `hold` in any state, or all or none of `locks`. */
 export type ReleaseLocksBody = {
   /** id of a session */
   session: string;
-  locks: Array<HeldLock>;
+  locks?: Array<HeldLock> | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
 };
 /** One of several locks to release. */
 export type HeldLock = {
@@ -515,6 +540,8 @@ export type HeldLock = {
 /** All of the locks were released, listed by name. */
 export type LocksReleased = {
   names: Array<string>;
+  /** with hold: it had been revoked. Only the first response shows this */
+  revoked: boolean;
   released: boolean;
 };
 /** Acquire a lock, waiting at most `wait`. */
@@ -531,6 +558,10 @@ export type AcquireLockBody = {
   note?: string | null;
   /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
   ttl?: string | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
+  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  poll?: string | null;
 };
 /** The session holds the lock under this fencing token. */
 export type LockGranted = {
@@ -538,21 +569,28 @@ export type LockGranted = {
   session: string;
   /** fencing token of the grant */
   token: number;
+  hold: number | null;
   /** exclusive, or shared with other readers; default: exclusive */
   mode: "exclusive" | "shared";
 };
-/** Release a lock, if `token` is still valid. */
+/** Release a lock: end a `hold` in any state, or the grant with `token`. */
 export type ReleaseLock = {
   /** id of a session */
   session: string;
   /** fencing token of the grant */
-  token: number;
+  token?: number | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
+  /** keep other clients out for this long, even if the session ends; default: 0 */
+  after?: string | null;
 };
 /** The lock was released. */
 export type LockReleased = {
+  /** with hold: it had been revoked. Only the first response shows this */
+  revoked: boolean;
   released: boolean;
 };
-/** Take a lock away from its holders, without two holders at a time. The holder is asked to stop, and its session cannot be renewed until it has released the grant. The response comes when the grant has ended, or after `wait`. */
+/** Take a lock away from its holders, without two holders at a time. The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The response comes when the grant has ended, or after `wait`. */
 export type RevokeLock = {
   /** only the grant with this token; default: all */
   token?: number | null;
@@ -597,7 +635,7 @@ export type LockHolder = {
   held_for_ms: number;
   note?: string | null;
 };
-/** One request in the queue. It ends after `expires_in_ms`; its client may then send the next one. `advice`, with `explain=true`: what must happen before it is granted. */
+/** One request in the queue. It ends after `expires_in_ms`. `advice`, with `explain=true`: what must happen before it is granted. */
 export type LockWaiter = {
   session: string;
   /** exclusive, or shared with other readers; default: exclusive */
@@ -623,7 +661,7 @@ export type LockHistory = {
   next?: string | null;
   more_held?: boolean;
 };
-/** A session held a lock. Times are milliseconds since 1970, by the clock of the leader. `end`: the lock was `released`, or `upgraded` to exclusive mode, or the session `expired` or was `closed`, or it was `revoked` by force; null while it is held. `session_name` needs the right to read sessions. */
+/** A session held a lock. Times are milliseconds since 1970, by the clock of the leader. `end`: the lock was `released`, or the session `expired` or was `closed`, or it was `revoked` by force; null while it is held. `session_name` needs the right to read sessions. */
 export type GrantPeriod = {
   name: string;
   /** fencing token of the grant */
@@ -637,7 +675,7 @@ export type GrantPeriod = {
   granted_at_ms: number;
   /** milliseconds */
   ended_at_ms: number | null;
-  end: "closed" | "expired" | "released" | "revoked" | "upgraded" | null;
+  end: "closed" | "expired" | "released" | "revoked" | null;
 };
 /** The node has all grants of at least `held_for_ms` that ended after `since_ms` (since 1970). */
 export type HistoryCoverage = {
@@ -683,6 +721,10 @@ export type AcquireSemaphore = {
   note?: string | null;
   /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
   ttl?: string | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
+  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  poll?: string | null;
 };
 /** The session holds these units under a fencing token of their own. */
 export type UnitsGranted = {
@@ -691,22 +733,27 @@ export type UnitsGranted = {
   /** fencing token of the grant */
   token: number;
   units: number;
+  hold: number | null;
 };
-/** Release units of a grant, by default all, if `token` is still valid. The grant keeps the other units. */
+/** Release units: end a `hold` in any state, or the grant with `token`. With `token` and `units`, the grant keeps its other units. */
 export type ReleaseSemaphore = {
   /** id of a session */
   session: string;
   /** fencing token of the grant */
-  token: number;
+  token?: number | null;
   /** number of units; default: all */
   units?: number | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
 };
 /** These units of the grant were released. */
 export type UnitsReleased = {
   units: number;
+  /** with hold: it had been revoked. Only the first response shows this */
+  revoked: boolean;
   released: boolean;
 };
-/** Take units away from their holders, without exceeding the limit. The holder is asked to stop, and its session cannot be renewed until it has released the grant. The response comes when the grant has ended, or after `wait`. */
+/** Take units away from their holders, without exceeding the limit. The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The response comes when the grant has ended, or after `wait`. */
 export type RevokeUnits = {
   /** only the grant with this token; default: all */
   token?: number | null;
@@ -784,7 +831,7 @@ export type TicketRemoved = {
   claimant: string | null;
   removed: boolean;
 };
-/** Claim a ticket, or several, waiting at most `wait`. Free tickets are granted in turns: the one whose last claim is the oldest. A session that already has a ticket gets the same one again, unless it asks for `another`, or has `labels` or a `count`. */
+/** Claim a ticket, or several, waiting at most `wait`. Free tickets are granted in turns: the one whose last claim is the oldest. Each claim gets its own tickets, beside those that the session already has. */
 export type ClaimBody = {
   /** id of a session */
   session?: string | null;
@@ -792,8 +839,6 @@ export type ClaimBody = {
   wait?: string | null;
   /** only this ticket */
   ticket?: string | null;
-  /** claim one more if the session already has one */
-  another?: boolean;
   /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
   ttl?: string | null;
   /** only tickets with all these labels */
@@ -804,6 +849,10 @@ export type ClaimBody = {
   priority?: number;
   /** what it is held for, such as "deploy 812"; others see it */
   note?: string | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
+  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  poll?: string | null;
 };
 /** The session holds the ticket under `token`; `data` and `labels` are from its issuer. `issuer` is empty for a permanent ticket. If the claim has a `count`, `tickets` lists all of them, and the other members are those of the first. */
 export type TicketClaimed = {
@@ -816,9 +865,10 @@ export type TicketClaimed = {
   /** as a payload, or null */
   data: unknown;
   tickets: Array<ClaimedTicket> | null;
+  hold: number | null;
   labels: Record<string, string>;
 };
-/** One of several tickets. Release each with its own token. */
+/** One of several tickets. Each has its own token. */
 export type ClaimedTicket = {
   ticket: string;
   /** fencing token of the grant */
@@ -828,17 +878,21 @@ export type ClaimedTicket = {
   data: unknown;
   labels: Record<string, string>;
 };
-/** Release a ticket. `token` is the one that the claim returned. */
+/** Release tickets: end a `hold` in any state, or the claim of `ticket` with `token`. */
 export type ReleaseClaim = {
   /** id of a session */
   session: string;
   /** 1..200 bytes of UTF-8 without control characters */
-  ticket: string;
+  ticket?: string | null;
   /** fencing token of the grant */
-  token: number;
+  token?: number | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
 };
 /** The ticket was released. */
 export type TicketReleased = {
+  /** with hold: it had been revoked. Only the first response shows this */
+  revoked: boolean;
   released: boolean;
 };
 /** Let the holder of a ticket finish, and grant it to no other claim. It stays drained until it is resumed or ends, even if another session takes it over. */
@@ -853,7 +907,7 @@ export type TicketDrained = {
   drained: boolean;
   claimant: string | null;
 };
-/** Take tickets away from their claimants, without two holders at a time. The holder is asked to stop, and its session cannot be renewed until it has released the grant. The response comes when the grant has ended, or after `wait`. */
+/** Take tickets away from their claimants, without two holders at a time. The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The response comes when the grant has ended, or after `wait`. */
 export type RevokeClaim = {
   /** only the grant with this token; default: all */
   token?: number | null;
@@ -1661,7 +1715,7 @@ export type TasksReleased = {
   released: Array<string>;
   refused: Array<RefusedTask>;
 };
-/** Take tasks of a pool away from their workers, without two workers at a time. The holder is asked to stop, and its session cannot be renewed until it has released the grant. The response comes when the grant has ended, or after `wait`. */
+/** Take tasks of a pool away from their workers, without two workers at a time. The holder is asked to stop. The grant ends with its release, or at the current deadline of its session. The response comes when the grant has ended, or after `wait`. */
 export type RevokeTasks = {
   /** only the grant with this token; default: all */
   token?: number | null;
@@ -2126,12 +2180,14 @@ export type RenewSessionsCommand = {
   call: "renewSessions";
   sessions: Array<string>;
 };
-/** Renew a session for its whole TTL. */
+/** Renew a session for its whole TTL. Its deadline never becomes earlier. */
 export type RenewSessionCommand = {
   call: "renewSession";
   session: string;
-  /** the TTL from now on; a shorter one takes effect at once */
+  /** renew it for this long, if that is more than its TTL; the TTL does not change */
   ttl?: string | null;
+  /** the `hold` of each revoked grant that the client treats as lost, and has yet to release */
+  revoked?: Array<number> | null;
 };
 /** End a session of another client, without two holders of its grants. */
 export type RevokeSessionCommand = {
@@ -2165,13 +2221,19 @@ export type AcquireLocksCommand = {
   locks: Array<WantedLock>;
   /** smaller numbers are served first */
   priority?: number;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
+  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  poll?: string | null;
 };
-/** Release several locks, all or none. */
+/** Release several locks: end a `hold` in any state, or all or none of `locks`. */
 export type ReleaseLocksCommand = {
   call: "releaseLocks";
   /** id of a session */
   session: string;
-  locks: Array<HeldLock>;
+  locks?: Array<HeldLock> | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
 };
 /** Acquire a lock, waiting at most `wait`. */
 export type AcquireLockCommand = {
@@ -2187,15 +2249,23 @@ export type AcquireLockCommand = {
   note?: string | null;
   /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
   ttl?: string | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
+  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  poll?: string | null;
 };
-/** Release a lock, if `token` is still valid. */
+/** Release a lock: end a `hold` in any state, or the grant with `token`. */
 export type ReleaseLockCommand = {
   call: "releaseLock";
   name: string;
   /** id of a session */
   session: string;
   /** fencing token of the grant */
-  token: number;
+  token?: number | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
+  /** keep other clients out for this long, even if the session ends; default: 0 */
+  after?: string | null;
 };
 /** Take a lock away from its holders, without two holders at a time. */
 export type RevokeLockCommand = {
@@ -2236,17 +2306,23 @@ export type AcquireSemaphoreCommand = {
   note?: string | null;
   /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
   ttl?: string | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
+  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  poll?: string | null;
 };
-/** Release units of a grant, by default all, if `token` is still valid. */
+/** Release units: end a `hold` in any state, or the grant with `token`. */
 export type ReleaseSemaphoreCommand = {
   call: "releaseSemaphore";
   name: string;
   /** id of a session */
   session: string;
   /** fencing token of the grant */
-  token: number;
+  token?: number | null;
   /** number of units; default: all */
   units?: number | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
 };
 /** Take units away from their holders, without exceeding the limit. */
 export type RevokeSemaphoreCommand = {
@@ -2287,8 +2363,6 @@ export type ClaimTicketCommand = {
   session?: string | null;
   /** only this ticket */
   ticket?: string | null;
-  /** claim one more if the session already has one */
-  another?: boolean;
   /** instead of a session: open one with this TTL, which counts from the grant; it ends with the release */
   ttl?: string | null;
   /** only tickets with all these labels */
@@ -2299,17 +2373,23 @@ export type ClaimTicketCommand = {
   priority?: number;
   /** what it is held for, such as "deploy 812"; others see it */
   note?: string | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
+  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  poll?: string | null;
 };
-/** Release a ticket, if `token` is still valid. */
+/** Release tickets: end a `hold` in any state, or the claim of `ticket` with `token`. */
 export type ReleaseTicketCommand = {
   call: "releaseTicket";
   name: string;
   /** id of a session */
   session: string;
   /** 1..200 bytes of UTF-8 without control characters */
-  ticket: string;
+  ticket?: string | null;
   /** fencing token of the grant */
-  token: number;
+  token?: number | null;
+  /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
+  hold?: number | null;
 };
 /** Let the holder of a ticket finish, and grant it to no other claim. */
 export type DrainTicketCommand = {
@@ -2855,6 +2935,12 @@ export type WithdrawnProblem = ProblemDocument & Withdrawn & {
 export type IdempotencyKeyReusedProblem = ProblemDocument & KeyReused & {
   code?: "idempotency_key_reused";
 };
+export type HoldEndedProblem = ProblemDocument & HoldEnded & {
+  code?: "hold_ended";
+};
+export type HoldMismatchProblem = ProblemDocument & HoldMismatch & {
+  code?: "hold_mismatch";
+};
 export type RevokedProblem = ProblemDocument & Revoked & {
   code?: "revoked";
 };
@@ -2999,6 +3085,8 @@ export interface Problems {
   "queue_full": QueueFullProblem;
   "withdrawn": WithdrawnProblem;
   "idempotency_key_reused": IdempotencyKeyReusedProblem;
+  "hold_ended": HoldEndedProblem;
+  "hold_mismatch": HoldMismatchProblem;
   "revoked": RevokedProblem;
   "too_many_grants": TooManyGrantsProblem;
   "lock_held": LockHeldProblem;
@@ -3064,13 +3152,13 @@ export interface Operations {
     request: {} & KeepAliveManyBody;
     response: SessionsRenewed;
   };
-  /** Renew a session for its whole TTL. */
+  /** Renew a session for its whole TTL. Its deadline never becomes earlier. */
   renewSession: {
     call: "POST /v1/sessions/{session}/keepalive";
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
       session: string;
-    } & KeepAliveBody;
+    } & KeepAlive;
     response: SessionRenewed;
   };
   /** End a session of another client, without two holders of its grants. */
@@ -3118,7 +3206,7 @@ export interface Operations {
     request: {} & AcquireLocksBody;
     response: LocksGranted;
   };
-  /** Release several locks, all or none. */
+  /** Release several locks: end a `hold` in any state, or all or none of `locks`. */
   releaseLocks: {
     call: "POST /v1/locks/release";
     request: {} & ReleaseLocksBody;
@@ -3133,7 +3221,7 @@ export interface Operations {
     } & AcquireLockBody;
     response: LockGranted;
   };
-  /** Release a lock, if `token` is still valid. */
+  /** Release a lock: end a `hold` in any state, or the grant with `token`. */
   releaseLock: {
     call: "POST /v1/locks/{name}/release";
     request: {
@@ -3276,7 +3364,7 @@ export interface Operations {
     } & AcquireSemaphore;
     response: UnitsGranted;
   };
-  /** Release units of a grant, by default all, if `token` is still valid. */
+  /** Release units: end a `hold` in any state, or the grant with `token`. */
   releaseSemaphore: {
     call: "POST /v1/semaphores/{name}/release";
     request: {
@@ -3366,7 +3454,7 @@ export interface Operations {
     } & ClaimBody;
     response: TicketClaimed;
   };
-  /** Release a ticket, if `token` is still valid. */
+  /** Release tickets: end a `hold` in any state, or the claim of `ticket` with `token`. */
   releaseTicket: {
     call: "POST /v1/resources/{name}/release";
     request: {

@@ -339,11 +339,27 @@ class IdempotencyKeyReused(KnownRefusal):
     code = "idempotency_key_reused"
 
 
-class Revoked(KnownRefusal):
-    """The session was not renewed, because it has not released a revoked grant.
+class HoldEnded(KnownRefusal):
+    """The hold has ended."""
 
-    Stop using `grants`, release them, and renew again. The release of a grant that was taken by force is
-    refused, but it counts.
+    code = "hold_ended"
+    member_names = ("hold",)
+    hold: int
+
+
+class HoldMismatch(KnownRefusal):
+    """The number belongs to another hold of the session."""
+
+    code = "hold_mismatch"
+    member_names = ("hold",)
+    hold: int
+
+
+class Revoked(KnownRefusal):
+    """The session, or one of its grants, is revoked.
+
+    Stop using `grants`, and release them. Until then, a renewal must have the `hold` of each in `revoked`. The
+    release by token of a grant that was taken already is refused, but it counts.
     """
 
     code = "revoked"
@@ -802,6 +818,8 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         QueueFull,
         Withdrawn,
         IdempotencyKeyReused,
+        HoldEnded,
+        HoldMismatch,
         Revoked,
         TooManyGrants,
         LockHeld,

@@ -84,7 +84,7 @@ class RevokedGrant(Result, frozen=True, kw_only=True):
     """A grant that its holder must release. `part` is its ticket or task; else it is empty.
 
     `force`: it was taken already, so another session may hold it. If `kind` is `session`, the whole
-    session is revoked, and must be closed.
+    session is revoked, and must be closed. `hold`: the number of its hold; without one, minus its token.
     """
 
     kind: str
@@ -93,6 +93,7 @@ class RevokedGrant(Result, frozen=True, kw_only=True):
     reason: str | None = None
     part: str
     force: bool
+    hold: int
 
 
 class SessionView(Result, frozen=True, kw_only=True):
@@ -100,7 +101,7 @@ class SessionView(Result, frozen=True, kw_only=True):
 
     Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to
     `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages.
-    `revoked`: the grants that the session must release before it can be renewed; only the first ones if
+    `revoked`: the grants that the session must release, or name in its renewals; only the first ones if
     there are more than a page has. `principal`: that has opened it; absent if access control was off.
     """
 
@@ -133,6 +134,7 @@ class LocksGranted(Result, frozen=True, kw_only=True):
 
     locks: list[GrantedLock]
     session: str
+    hold: int | None = None
 
 
 class LockGranted(Result, frozen=True, kw_only=True):
@@ -141,6 +143,7 @@ class LockGranted(Result, frozen=True, kw_only=True):
     name: str
     session: str
     token: int
+    hold: int | None = None
     mode: str
 
 
@@ -162,7 +165,7 @@ class LockHolder(Result, frozen=True, kw_only=True):
 
 
 class LockWaiter(Result, frozen=True, kw_only=True):
-    """One request in the queue. It ends after `expires_in_ms`; its client may then send the next one.
+    """One request in the queue. It ends after `expires_in_ms`.
 
     `advice`, with `explain=true`: what must happen before it is granted.
     """
@@ -218,6 +221,7 @@ class UnitsGranted(Result, frozen=True, kw_only=True):
     session: str
     token: int
     units: int
+    hold: int | None = None
 
 
 class SemaphoreHolder(Result, frozen=True, kw_only=True):
@@ -276,7 +280,7 @@ class TicketIssued(Result, frozen=True, kw_only=True):
 
 
 class ClaimedTicket(Result, frozen=True, kw_only=True):
-    """One of several tickets. Release each with its own token."""
+    """One of several tickets. Each has its own token."""
 
     ticket: str
     token: int
@@ -299,6 +303,7 @@ class TicketClaimed(Result, frozen=True, kw_only=True):
     issuer: str
     data: Any
     tickets: list[ClaimedTicket] | None = []
+    hold: int | None = None
     labels: dict[str, str]
 
 
