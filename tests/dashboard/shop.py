@@ -120,7 +120,7 @@ class Shop:
         await self._call("POST locks/migration/acquire", "deploy")
         await self._hold("billing-1", "stock", 2)
         await self._hold("billing-2", "stock", 4)
-        await self.api.delete(f"/v1/sessions/{self.sessions.pop('deploy')}")
+        await self.api.close_session(self.sessions.pop("deploy"))
 
     async def _jobs(self) -> None:
         for user in ("ada", "bob", "eve", "kim"):

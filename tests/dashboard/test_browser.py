@@ -201,7 +201,7 @@ async def test_revoke_shows_what_it_waits_for(shop: Shop, page: Page) -> None:
     await page.keyboard.press("Escape")
     await _act(main, "Revoke session", waiting)
     await expect(main.get_by_role("row", name=f"session {holder}")).to_be_visible()
-    await api.delete(f"/v1/sessions/{holder}")
+    await api.close_session(holder)
     await visit(page, "locks", "Locks")
     await expect(_row(page, "nightly-report")).not_to_contain_text("Revoked")
 

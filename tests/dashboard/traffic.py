@@ -35,7 +35,7 @@ async def work(api: Api, minutes: int) -> None:
         _send_mails(node, rng, 9 if is_outage else 26, 0.8 if is_outage else 0.02)
         for _ in range(round(rng.gauss(25 if 0.55 < progress < 0.8 else 12 + 3 * progress, 1.5))):
             node.carry_out(JoinRoom("winter-sale"))
-        await api.post(f"/v1/sessions/{session}/keepalive")
+        await api.renew(session)
         runs = (await api.post("/v1/pools/reports/work", {"session": session})).body["tasks"]
         pass_time(api)
         held = [{"id": run["id"], "token": run["token"]} for run in runs]

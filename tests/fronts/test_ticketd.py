@@ -12,6 +12,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from coterie.api.sessions import OpenSession
 from coterie.api.tickets import DrainTicket, IssuePermanentTicket, IssueTicket
 from coterie.errors import NoLeader
 from coterie.fronts.ticketd.server import TicketdFront
@@ -635,3 +636,17 @@ async def test_a_permanent_ticket_can_be_claimed_but_not_changed(ticketd: Ticket
     for method in ("POST", "DELETE"):
         status, text = await ticketd.refused(method, f"/tickets/r?sessid={session}&name=b")
         assert (status, "is permanent" in text) == (500, True)
+
+
+async def test_the_id_of_a_native_session_cannot_act_for_it(ticketd: Ticketd) -> None:
+    """Its id is public, and only its secret acts for it."""
+    node = ticketd.node
+    node.issue(OpenSession("0123456789abcdef", 30_000))
+    await ticketd.issue(await ticketd.open(), "r", "t")
+    id, taken = next(iter(node.machine.sessions)).id, len(node.taken)
+    calls = [("PUT", f"/sessions/{id}"), ("DELETE", f"/sessions/{id}")]
+    for kind in ("tickets", "claims", "locks"):
+        calls += [(method, f"/{kind}/r?sessid={id}&name=t") for method in ("POST", "DELETE")]
+    for call in calls:
+        assert (await ticketd.refused(*call))[0] == 404
+    assert len(node.taken) == taken

@@ -11,6 +11,7 @@ import msgspec
 from coterie.api.channel import CBOR, JSON, PATH
 from coterie.wire import cbor
 from tests.gateway.conftest import Api, ApiResponse
+from tests.sessions import Session, with_secrets
 
 
 class ChannelClient:
@@ -27,6 +28,7 @@ class ChannelClient:
         return cls(await api.session.ws_connect(url, protocols=[protocol], **options))
 
     async def send(self, *items: Any) -> None:
+        items = with_secrets(items)
         if self.socket.protocol == CBOR:
             await self.socket.send_bytes(cbor.encode(items))
         else:
@@ -51,8 +53,8 @@ class ChannelClient:
         status, body, _, fields = await self.next(id)
         return ApiResponse(status, fields, b"", body)
 
-    async def session(self) -> str:
-        return str((await self.call("POST /v1/sessions", {"ttl": "30s"})).body["session"])
+    async def session(self) -> Session:
+        return Session.of((await self.call("POST /v1/sessions", {"ttl": "30s"})).body["session"])
 
     async def pushes(self) -> list[tuple[str, Any]]:
         """Return the pushes that the node has sent until now."""

@@ -20,6 +20,7 @@ from coterie.testing.local_node import LocalNode
 from coterie.wire import cbor
 from tests.gateway.solo_node import SoloNode
 from tests.polling import until
+from tests.sessions import Session, with_secrets
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +72,7 @@ class Api:
     ) -> ApiResponse:
         head = dict(headers or {})
         if body is not None:
+            body = with_secrets(body)
             data = cbor.encode(body) if as_cbor else _json(body)
             head.setdefault("Content-Type", "application/cbor" if as_cbor else "application/json")
         url = yarl.URL(f"http://{self.host}:{self.port}{path}", encoded=True)
@@ -89,11 +91,16 @@ class Api:
     async def delete(self, path: str, **options: Any) -> ApiResponse:
         return await self.call("DELETE", path, **options)
 
-    async def open(self, ttl: str | int = "30s", **more: Any) -> str:
-        """Open a session and return its id."""
+    async def open(self, ttl: str | int = "30s", **more: Any) -> Session:
         got = await self.post("/v1/sessions", {"ttl": ttl, **more})
         assert got.status == 201, got.body
-        return str(got.body["session"])
+        return Session.of(got.body["session"])
+
+    async def renew(self, session: str, **more: Any) -> ApiResponse:
+        return await self.post(f"/v1/sessions/{session}/keepalive", {"session": session, **more})
+
+    async def close_session(self, session: str, **options: Any) -> ApiResponse:
+        return await self.post(f"/v1/sessions/{session}/close", {"session": session}, **options)
 
     async def acquire(self, name: str, session: str, **more: Any) -> ApiResponse:
         return await self.post(f"/v1/locks/{name}/acquire", {"session": session, **more})

@@ -16,22 +16,28 @@ _SESSIONS: Final = (
         "POST /v1/sessions",
         {"ttl": "60s", "name": "worker 1", "meta": {"host": "a7"}},
         201,
-        {"worker": "session"},
+        {"worker": "session", "worker_id": "id"},
     ),
     ExampleRequest(
         "open a session with a TTL only",
         "POST /v1/sessions",
         {"ttl": "60s"},
         201,
-        {"other": "session"},
+        {"other": "session", "other_id": "id"},
     ),
     ExampleRequest(
         "renew two sessions",
         "POST /v1/sessions/keepalive",
         {"sessions": ["<worker>", "<other>"]},
     ),
-    ExampleRequest("renew a session", "POST /v1/sessions/<worker>/keepalive"),
-    ExampleRequest("change its TTL", "POST /v1/sessions/<worker>/keepalive", {"ttl": "2m"}),
+    ExampleRequest(
+        "renew a session", "POST /v1/sessions/<worker_id>/keepalive", {"session": "<worker>"}
+    ),
+    ExampleRequest(
+        "change its TTL",
+        "POST /v1/sessions/<worker_id>/keepalive",
+        {"session": "<worker>", "ttl": "2m"},
+    ),
 )
 
 _LOCKS: Final = (
@@ -49,12 +55,12 @@ _LOCKS: Final = (
     ),
     ExampleRequest(
         "why is the lock not granted?",
-        "GET /v1/explain?session=<other>&want=/locks/orders",
+        "GET /v1/explain?session=<other_id>&want=/locks/orders",
     ),
     ExampleRequest("check a token", "POST /v1/locks/orders/check", {"token": "<lock>"}),
     ExampleRequest("list deadlocks", "GET /v1/deadlocks"),
     ExampleRequest("show a lock", "GET /v1/locks/orders"),
-    ExampleRequest("show a session", "GET /v1/sessions/<worker>"),
+    ExampleRequest("show a session", "GET /v1/sessions/<worker_id>"),
     ExampleRequest("list sessions", "GET /v1/sessions?limit=10"),
     ExampleRequest("list locks by prefix", "GET /v1/locks?prefix=ord&limit=10"),
     ExampleRequest(
@@ -62,7 +68,12 @@ _LOCKS: Final = (
         "POST /v1/locks/orders/revoke",
         {"reason": "deploy 812"},
     ),
-    ExampleRequest("the holder cannot renew", "POST /v1/sessions/<worker>/keepalive", status=409),
+    ExampleRequest(
+        "the holder cannot renew",
+        "POST /v1/sessions/<worker_id>/keepalive",
+        {"session": "<worker>"},
+        409,
+    ),
     ExampleRequest(
         "release the lock",
         "POST /v1/locks/orders/release",
@@ -162,7 +173,18 @@ _TICKETS: Final = (
         "POST /v1/resources/gpus/release",
         {"session": "<other>", "ticket": "gpu-1", "token": "<claim>"},
     ),
-    ExampleRequest("revoke the ticket", "DELETE /v1/resources/gpus/tickets/gpu-1?session=<worker>"),
+    ExampleRequest(
+        "remove the ticket", "POST /v1/resources/gpus/tickets/gpu-1/remove", {"session": "<worker>"}
+    ),
+    ExampleRequest(
+        "issue a ticket without a session",
+        "POST /v1/resources/gpus/tickets",
+        {"ticket": "gpu-2"},
+        201,
+    ),
+    ExampleRequest(
+        "remove a ticket as an administrator", "DELETE /v1/resources/gpus/tickets/gpu-2"
+    ),
     *(
         ExampleRequest(
             f"issue the permanent ticket {ticket}",
@@ -395,13 +417,13 @@ _BATCHES: Final = (
 
 _ERRORS: Final = (
     ExampleRequest(
-        "revoke a session", "POST /v1/sessions/<other>/revoke", {"reason": "host is retired"}
+        "revoke a session", "POST /v1/sessions/<other_id>/revoke", {"reason": "host is retired"}
     ),
-    ExampleRequest("close a session", "DELETE /v1/sessions/<other>", status=204),
-    ExampleRequest("the session has ended", "GET /v1/sessions/<other>", status=410),
     ExampleRequest(
-        "the session does not exist", "POST /v1/sessions/0-unknown/keepalive", status=404
+        "close a session", "POST /v1/sessions/<other_id>/close", {"session": "<other>"}, 204
     ),
+    ExampleRequest("the session has ended", "GET /v1/sessions/<other_id>", status=410),
+    ExampleRequest("the session does not exist", "GET /v1/sessions/0-unknown", status=404),
     ExampleRequest("an unknown field", "POST /v1/sessions", {"tll": "60s"}, 400),
 )
 

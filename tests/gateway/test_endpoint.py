@@ -208,9 +208,9 @@ async def test_requests_above_a_limit_are_refused(make_api: MakeApi) -> None:
     assert (await api.get("/v1/locks/orders")).status == 503
     assert (await api.get("/readyz")).status == 200
     assert (await api.get("/metrics")).status == 200
-    calls.append(api.start(api.post(f"/v1/sessions/{session}/keepalive")))
+    calls.append(api.start(api.renew(session)))
     await until_taken(api, 4)
-    assert (await api.post(f"/v1/sessions/{session}/keepalive")).status == 503
+    assert (await api.renew(session)).status == 503
     calls.append(api.start(api.acquire("orders", session, wait="1s")))
     await until_taken(api, 5)
     assert isinstance(api.node.taken[-1], AcquireLock)

@@ -25,6 +25,7 @@ from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode
 from tests.gateway.test_server import Wire
 from tests.polling import until
+from tests.sessions import Session
 
 RESERVE = "POST /v1/tubes/t/reserve"
 
@@ -49,7 +50,7 @@ async def test_idle_workers_leave_room_for_the_waits_of_others(make_api: MakeApi
     status, problem, _, fields = await workers.next(5)
     assert (status, problem["code"], fields) == (429, "share_exceeded", {"retry-after": "1"})
     assert problem["detail"].startswith('"ann" has 4 waiting requests at this node')
-    session = (await bob.call("POST /v1/sessions", {"ttl": 30})).body["session"]
+    session = Session.of((await bob.call("POST /v1/sessions", {"ttl": 30})).body["session"])
     got = await bob.call("POST /v1/locks/l/acquire", {"session": session, "wait": "1h"})
     assert got.status == 200
     assert (await shares_of(ann))["waits", "ann"] == (4, 4)
@@ -132,12 +133,14 @@ async def test_a_role_limits_the_rate_but_not_the_leases(make_api: MakeApi) -> N
     token = {"digest": hashlib.sha256(b"s").hexdigest(), "roles": ["fast", "slow", "reader"]}
     await root.call("PUT /v1/tokens/eve", token | {"principal": "eve"})
     eve = Caller(api, "ct_eve_s")
-    session = (await eve.call("POST /v1/sessions", {"ttl": 30})).body["session"]
+    session = Session.of((await eve.call("POST /v1/sessions", {"ttl": 30})).body["session"])
     grant = (await eve.call("POST /v1/locks/l/acquire", {"session": session})).body
     assert (await eve.call("GET /v1/usage")).body["rate"] == 3
     got = await eve.call("GET /v1/locks")
     assert (got.status, got.code, got.headers["Retry-After"]) == (429, "rate_limited", "1")
-    assert (await eve.call(f"POST /v1/sessions/{session}/keepalive")).status == 200
+    assert (
+        await eve.call(f"POST /v1/sessions/{session}/keepalive", {"session": session})
+    ).status == 200
     release = {"session": session, "token": grant["token"]}
     assert (await eve.call("POST /v1/locks/l/release", release)).status == 200
     assert (await bob.call("GET /v1/locks")).status == 200

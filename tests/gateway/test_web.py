@@ -26,7 +26,7 @@ async def test_the_fields_of_a_response(api: Api) -> None:
 
 
 async def test_an_empty_response_has_neither_type_nor_length(api: Api) -> None:
-    got = await api.delete(f"/v1/sessions/{await api.open()}")
+    got = await api.close_session(await api.open())
     assert (got.status, [name for name in got.headers if name.startswith("Content-")]) == (204, [])
 
 

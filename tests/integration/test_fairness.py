@@ -63,7 +63,7 @@ async def test_reads_and_end_of_a_large_session(cluster: Cluster) -> None:
             names = [f"POST /v1/locks/{part}-{at}/acquire" for at in range(1_000)]
             await batch(cluster, [{"call": name, "session": session} for name in names])
         await flood(cluster, *[request("GET", f"/v1/sessions/{session}")] * 9)
-        await cluster.ask("n1", "DELETE", f"/v1/sessions/{session}")
+        await cluster.ask("n1", "POST", f"/v1/sessions/{session}/close", {"session": session})
         await asyncio.sleep(TTL_S)
 
     await check_leases(cluster, use)
@@ -146,7 +146,9 @@ async def leases(cluster: Cluster) -> AsyncIterator[list[Reply]]:
     async def renew(node: str, session: str) -> None:
         while not lost:
             await asyncio.sleep(TTL_S / 4)
-            reply = await cluster.ask(node, "POST", f"/v1/sessions/{session}/keepalive")
+            reply = await cluster.ask(
+                node, "POST", f"/v1/sessions/{session}/keepalive", {"session": session}
+            )
             if reply.status != 200:
                 lost.append(reply)
 

@@ -70,7 +70,7 @@ class Tenant:
             await self.call("POST /v1/locks/mine/acquire", {"session": session})
             job = await self.call("POST /v1/tubes/mine/jobs", {"body": "x" * 1_000})
             await self.call(f"DELETE /v1/jobs/{job.get('job')}")
-            await self.call(f"DELETE /v1/sessions/{session}")
+            await self.call(f"POST /v1/sessions/{session}/close", {"session": session})
 
 
 @pytest.mark.floods

@@ -34,6 +34,7 @@ from tests.gateway.examples import ExampleRequest
 from tests.integration.cluster import NAMES, Cluster, started
 from tests.integration.flooder import Flood, Run, flooder
 from tests.integration.test_memory_shares import MEMORY_MAX, peak_bytes
+from tests.sessions import Session
 
 pytestmark = [pytest.mark.floods, pytest.mark.asyncio(loop_scope="module")]
 
@@ -132,7 +133,7 @@ class Arena:
         must = partial(self.must, VICTIM, node=node)
         while not is_over.is_set():
             began = time.monotonic()
-            session = (await must("POST /v1/sessions", {"ttl": "30s"}))["session"]
+            session = Session.of((await must("POST /v1/sessions", {"ttl": "30s"}))["session"])
             lock = f"/v1/locks/zz-{session}"
             grant = await must(f"POST {lock}/acquire", {"session": session, "wait": "1s"})
             await must(f"GET {lock}")
@@ -140,7 +141,7 @@ class Arena:
             job = await must("POST /v1/tubes/zz-mail/jobs", {"body": "x"})
             await must(f"DELETE /v1/jobs/{job['job']}")
             await must("GET /v1/watch?path=/locks/zz-")
-            await must(f"DELETE /v1/sessions/{session}")
+            await must(f"POST /v1/sessions/{session}/close", {"session": session})
             cycles_s.append(time.monotonic() - began)
             await _pause(is_over)
 
@@ -281,7 +282,7 @@ async def large_sessions(arena: Arena) -> Sequence[Flood]:
 
 async def large_keepalives(arena: Arena) -> Sequence[Flood]:
     ids = [
-        (await arena.must(TENANT, "POST /v1/sessions", {"ttl": "1h"}))["session"]
+        Session.of((await arena.must(TENANT, "POST /v1/sessions", {"ttl": "1h"}))["session"])
         for _ in range(500)
     ]
     flood = partial(arena.flood, "POST /v1/sessions/keepalive", token=TENANT)
@@ -293,7 +294,7 @@ async def large_keepalives(arena: Arena) -> Sequence[Flood]:
 
 
 async def slow_reads(arena: Arena) -> Sequence[Flood]:
-    session = (await arena.must(TENANT, "POST /v1/sessions", {"ttl": "1h"}))["session"]
+    session = Session.of((await arena.must(TENANT, "POST /v1/sessions", {"ttl": "1h"}))["session"])
     for part in range(10):
         calls = [f"POST /v1/locks/a{part}-{at}/acquire" for at in range(1_000)]
         commands = [{"call": call, "session": session} for call in calls]

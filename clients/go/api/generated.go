@@ -74,9 +74,10 @@ func (o RenewSessions) Request() (Request, *SessionsRenewed) {
 // RenewSession is the operation POST /v1/sessions/{session}/keepalive. Renew a session for its whole
 // TTL. Its deadline never becomes earlier.
 type RenewSession struct {
-	Session string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
+	// the secret of the session: `session` in the response that opened it
+	Session string `json:"session"`
 	// renew it for this long, if that is more than its TTL; the TTL does not change
 	TTL time.Duration `json:"ttl,omitzero"`
 	// the `hold` of each revoked grant that the client treats as lost, and has yet to release
@@ -151,17 +152,18 @@ func (o RevokeSessions) Request() (Request, *SessionsRevoked) {
 	return Request{Method: "POST", Path: "/v1/sessions/revoke", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionsRevoked)
 }
 
-// CloseSession is the operation DELETE /v1/sessions/{session}. Close a session; everything it holds is
-// released before the response.
+// CloseSession is the operation POST /v1/sessions/{session}/close. Close a session; everything it
+// holds is released before the response.
 type CloseSession struct {
-	Session string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
+	// the secret of the session: `session` in the response that opened it
+	Session string `json:"session"`
 }
 
 // Request implements [Operation].
 func (o CloseSession) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: "/v1/sessions/" + escape(o.Session), IdempotencyKey: o.IdempotencyKey}, new(struct{})
+	return Request{Method: "POST", Path: "/v1/sessions/" + escape(o.Session) + "/close", IdempotencyKey: o.IdempotencyKey, Body: o}, new(struct{})
 }
 
 // GetSession is the operation GET /v1/sessions/{session}. Show a session: its name, its TTL,
@@ -186,7 +188,7 @@ func (o GetSession) Request() (Request, *SessionView) {
 type AcquireLocks struct {
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string       `json:"session"`
 	Locks   []WantedLock `json:"locks"`
 	// maximum time to wait; default: do not wait
@@ -220,7 +222,7 @@ func (o AcquireLocks) Request() (Request, *LocksGranted) {
 type ReleaseLocks struct {
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string     `json:"session"`
 	Locks   []HeldLock `json:"locks,omitzero"`
 	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
@@ -238,7 +240,7 @@ type AcquireLock struct {
 	Name string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session,omitzero"`
 	// maximum time to wait; default: do not wait
 	Wait time.Duration `json:"wait,omitzero"`
@@ -279,7 +281,7 @@ type ReleaseLock struct {
 	Name string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session"`
 	// fencing token of the grant
 	Token *int64 `json:"token,omitzero"`
@@ -491,7 +493,7 @@ type AcquireSemaphore struct {
 	Name string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session,omitzero"`
 	// number of units; default: 1
 	Units int64 `json:"units,omitzero"`
@@ -534,7 +536,7 @@ type ReleaseSemaphore struct {
 	Name string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session"`
 	// fencing token of the grant
 	Token *int64 `json:"token,omitzero"`
@@ -654,20 +656,34 @@ func (o IssueTicket) Request() (Request, *TicketIssued) {
 	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/tickets", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TicketIssued)
 }
 
-// RemoveTicket is the operation DELETE /v1/resources/{name}/tickets/{ticket}. Remove a ticket. A claim
-// on it is revoked, and the ticket ends with that claim.
+// RemoveTicket is the operation POST /v1/resources/{name}/tickets/{ticket}/remove. Remove a ticket. A
+// claim on it is revoked, and the ticket ends with that claim.
 type RemoveTicket struct {
 	Name   string `json:"-"`
 	Ticket string `json:"-"`
-	// the session that issued the ticket; administrators need none
-	Session string `json:"-"`
+	// optional; see [Request]
+	IdempotencyKey string `json:"-"`
+	// the secret of the session: `session` in the response that opened it
+	Session string `json:"session"`
+}
+
+// Request implements [Operation].
+func (o RemoveTicket) Request() (Request, *TicketRemoved) {
+	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/tickets/" + escape(o.Ticket) + "/remove", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TicketRemoved)
+}
+
+// DeleteTicket is the operation DELETE /v1/resources/{name}/tickets/{ticket}. Remove a ticket of any
+// issuer, or a permanent one. A claim on it is revoked.
+type DeleteTicket struct {
+	Name   string `json:"-"`
+	Ticket string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 }
 
 // Request implements [Operation].
-func (o RemoveTicket) Request() (Request, *TicketRemoved) {
-	return Request{Method: "DELETE", Path: withQuery("/v1/resources/"+escape(o.Name)+"/tickets/"+escape(o.Ticket), param{"session", o.Session}), IdempotencyKey: o.IdempotencyKey}, new(TicketRemoved)
+func (o DeleteTicket) Request() (Request, *TicketRemoved) {
+	return Request{Method: "DELETE", Path: "/v1/resources/" + escape(o.Name) + "/tickets/" + escape(o.Ticket), IdempotencyKey: o.IdempotencyKey}, new(TicketRemoved)
 }
 
 // GetTicket is the operation GET /v1/resources/{name}/tickets/{ticket}. Show a ticket: its issuer, its
@@ -693,7 +709,7 @@ type ClaimTicket struct {
 	Name string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session,omitzero"`
 	// maximum time to wait; default: do not wait
 	Wait time.Duration `json:"wait,omitzero"`
@@ -738,7 +754,7 @@ type ReleaseTicket struct {
 	Name string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session"`
 	// 1..200 bytes of UTF-8 without control characters
 	Ticket string `json:"ticket,omitzero"`
@@ -1270,7 +1286,7 @@ type ReserveJobs struct {
 	Tube string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session,omitzero"`
 	// maximum number of jobs; default: 1
 	Limit int64 `json:"limit,omitzero"`
@@ -1299,7 +1315,7 @@ func (o ReserveJobs) Request() (Request, *Reserved) {
 type ReserveFromTubes struct {
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session,omitzero"`
 	// maximum number of jobs; default: 1
 	Limit int64 `json:"limit,omitzero"`
@@ -1333,7 +1349,7 @@ type ReserveJob struct {
 	Job int64 `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session,omitzero"`
 }
 
@@ -1730,7 +1746,7 @@ type TakeTasks struct {
 	Pool string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session"`
 	// maximum number of tasks held; 0: get no new ones
 	Limit *int64 `json:"limit,omitzero"`
@@ -1762,7 +1778,7 @@ type FinishTasks struct {
 	Pool string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string     `json:"session"`
 	Tasks   []HeldTask `json:"tasks"`
 }
@@ -1780,7 +1796,7 @@ type ReleaseTasks struct {
 	Pool string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string     `json:"session"`
 	Tasks   []HeldTask `json:"tasks"`
 	// time until other workers can get the tasks; default: 0s
@@ -1846,7 +1862,7 @@ type LeavePool struct {
 	Pool string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// id of a session
+	// the secret of the session: `session` in the response that opened it
 	Session string `json:"session"`
 }
 
@@ -3014,11 +3030,14 @@ type LevelView struct {
 
 // LockGranted is a schema of the API. The session holds the lock under this fencing token.
 type LockGranted struct {
-	Name    string `json:"name"`
+	Name string `json:"name"`
+	// the secret of the session if this request has opened it, else its id
 	Session string `json:"session"`
 	// fencing token of the grant
 	Token int64  `json:"token"`
 	Hold  *int64 `json:"hold"`
+	// public id of the session, for paths and queries
+	ID string `json:"id"`
 	// exclusive, or shared with other readers; default: exclusive
 	Mode string `json:"mode"`
 }
@@ -3117,6 +3136,8 @@ type LocksGranted struct {
 	Locks   []GrantedLock `json:"locks"`
 	Session string        `json:"session"`
 	Hold    *int64        `json:"hold"`
+	// public id of the session, for paths and queries
+	ID string `json:"id"`
 }
 
 // LocksReleased is a schema of the API. All of the locks were released, listed by name.
@@ -3763,12 +3784,17 @@ type SessionNotFound struct {
 
 // SessionOpened is a schema of the API. The session expires after `expires_in_ms` unless it is
 // renewed.
+//
+// `session` is its secret, which is returned only once. Other clients see only its `id`.
 type SessionOpened struct {
+	// the secret, which acts for the session
 	Session string `json:"session"`
 	// milliseconds
 	TTLMs int64 `json:"ttl_ms"`
 	// fencing token of the grant
 	Token int64 `json:"token"`
+	// public id of the session, for paths and queries
+	ID string `json:"id"`
 	// milliseconds
 	ExpiresInMs int64 `json:"expires_in_ms"`
 }
@@ -4095,17 +4121,20 @@ type TasksReleased struct {
 // `issuer` is empty for a permanent ticket. If the claim has a `count`, `tickets` lists all of them,
 // and the other members are those of the first.
 type TicketClaimed struct {
-	Name    string `json:"name"`
-	Ticket  string `json:"ticket"`
+	Name   string `json:"name"`
+	Ticket string `json:"ticket"`
+	// the secret of the session if this request has opened it, else its id
 	Session string `json:"session"`
 	// fencing token of the grant
 	Token  int64  `json:"token"`
 	Issuer string `json:"issuer"`
 	// as a payload, or null
-	Data    Payload           `json:"data"`
-	Tickets []ClaimedTicket   `json:"tickets"`
-	Hold    *int64            `json:"hold"`
-	Labels  map[string]string `json:"labels"`
+	Data    Payload         `json:"data"`
+	Tickets []ClaimedTicket `json:"tickets"`
+	Hold    *int64          `json:"hold"`
+	// public id of the session, for paths and queries
+	ID     string            `json:"id"`
+	Labels map[string]string `json:"labels"`
 }
 
 // TicketDrained is a schema of the API. `drained`: no claim gets the ticket. `claimant` still holds
@@ -4346,12 +4375,15 @@ type TurnNotAccepted struct {
 // UnitsGranted is a schema of the API. The session holds these units under a fencing token of their
 // own.
 type UnitsGranted struct {
-	Name    string `json:"name"`
+	Name string `json:"name"`
+	// the secret of the session if this request has opened it, else its id
 	Session string `json:"session"`
 	// fencing token of the grant
 	Token int64  `json:"token"`
 	Units int64  `json:"units"`
 	Hold  *int64 `json:"hold"`
+	// public id of the session, for paths and queries
+	ID string `json:"id"`
 }
 
 // UnitsReleased is a schema of the API. These units of the grant were released.

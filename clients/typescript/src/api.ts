@@ -372,13 +372,16 @@ export type OpenSessionBody = {
   name?: string | null;
   meta?: Record<string, unknown> | null;
 };
-/** The session expires after `expires_in_ms` unless it is renewed. */
+/** The session expires after `expires_in_ms` unless it is renewed. `session` is its secret, which is returned only once. Other clients see only its `id`. */
 export type SessionOpened = {
+  /** the secret, which acts for the session */
   session: string;
   /** milliseconds */
   ttl_ms: number;
   /** fencing token of the grant */
   token: number;
+  /** public id of the session, for paths and queries */
+  id: string;
   /** milliseconds */
   expires_in_ms: number;
 };
@@ -395,6 +398,8 @@ export type SessionsRenewed = {
 };
 /** Renew a session for its whole TTL. Its deadline never becomes earlier. */
 export type KeepAlive = {
+  /** the secret of the session: `session` in the response that opened it */
+  session: string;
   /** renew it for this long, if that is more than its TTL; the TTL does not change */
   ttl?: string | null;
   /** the `hold` of each revoked grant that the client treats as lost, and has yet to release */
@@ -444,6 +449,11 @@ export type SessionsRevoked = {
   principal: string;
   sessions: number;
 };
+/** Close a session; everything it holds is released before the response. */
+export type CloseSession = {
+  /** the secret of the session: `session` in the response that opened it */
+  session: string;
+};
 /** An empty body, or `{}`. */
 export type Nothing = {};
 /** One session: what it holds in order of grant, and what it waits for in order of arrival. Both lists together have at most 10,000 entries. If there are more, pass `next` as `after` to `GET /v1/sessions/{session}`. `more_holds` and `more_waits` count those of later pages. `revoked`: the grants that the session must release, or name in its renewals; only the first ones if there are more than a page has. `principal`: that has opened it; absent if access control was off. */
@@ -489,7 +499,7 @@ export type SessionPage = {
 };
 /** Acquire several locks in one step, all or none, waiting at most `wait`. */
 export type AcquireLocksBody = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   locks: Array<WantedLock>;
   /** maximum time to wait; default: do not wait */
@@ -513,6 +523,8 @@ export type LocksGranted = {
   locks: Array<GrantedLock>;
   session: string;
   hold: number | null;
+  /** public id of the session, for paths and queries */
+  id: string;
 };
 /** One of several locks. */
 export type GrantedLock = {
@@ -524,7 +536,7 @@ export type GrantedLock = {
 };
 /** Release several locks: end a `hold` in any state, or all or none of `locks`. */
 export type ReleaseLocksBody = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   locks?: Array<HeldLock> | null;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
@@ -546,7 +558,7 @@ export type LocksReleased = {
 };
 /** Acquire a lock, waiting at most `wait`. */
 export type AcquireLockBody = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** maximum time to wait; default: do not wait */
   wait?: string | null;
@@ -566,16 +578,19 @@ export type AcquireLockBody = {
 /** The session holds the lock under this fencing token. */
 export type LockGranted = {
   name: string;
+  /** the secret of the session if this request has opened it, else its id */
   session: string;
   /** fencing token of the grant */
   token: number;
   hold: number | null;
+  /** public id of the session, for paths and queries */
+  id: string;
   /** exclusive, or shared with other readers; default: exclusive */
   mode: "exclusive" | "shared";
 };
 /** Release a lock: end a `hold` in any state, or the grant with `token`. */
 export type ReleaseLock = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   /** fencing token of the grant */
   token?: number | null;
@@ -709,7 +724,7 @@ export type SemaphoreDeleted = {
 };
 /** Acquire units of a semaphore, waiting at most `wait`. Each request is a separate grant, beside those that the session already has. */
 export type AcquireSemaphore = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** number of units; default: 1 */
   units?: number;
@@ -729,15 +744,18 @@ export type AcquireSemaphore = {
 /** The session holds these units under a fencing token of their own. */
 export type UnitsGranted = {
   name: string;
+  /** the secret of the session if this request has opened it, else its id */
   session: string;
   /** fencing token of the grant */
   token: number;
   units: number;
   hold: number | null;
+  /** public id of the session, for paths and queries */
+  id: string;
 };
 /** Release units: end a `hold` in any state, or the grant with `token`. With `token` and `units`, the grant keeps its other units. */
 export type ReleaseSemaphore = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   /** fencing token of the grant */
   token?: number | null;
@@ -826,6 +844,11 @@ export type TicketIssued = {
   taken_from: string | null;
   claimant: string | null;
 };
+/** Remove a ticket. A claim on it is revoked, and the ticket ends with that claim. */
+export type RemoveTicket = {
+  /** the secret of the session: `session` in the response that opened it */
+  session: string;
+};
 /** The ticket was removed; `claimant` must release it. */
 export type TicketRemoved = {
   claimant: string | null;
@@ -833,7 +856,7 @@ export type TicketRemoved = {
 };
 /** Claim a ticket, or several, waiting at most `wait`. Free tickets are granted in turns: the one whose last claim is the oldest. Each claim gets its own tickets, beside those that the session already has. */
 export type ClaimBody = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** maximum time to wait; default: do not wait */
   wait?: string | null;
@@ -858,6 +881,7 @@ export type ClaimBody = {
 export type TicketClaimed = {
   name: string;
   ticket: string;
+  /** the secret of the session if this request has opened it, else its id */
   session: string;
   /** fencing token of the grant */
   token: number;
@@ -866,6 +890,8 @@ export type TicketClaimed = {
   data: unknown;
   tickets: Array<ClaimedTicket> | null;
   hold: number | null;
+  /** public id of the session, for paths and queries */
+  id: string;
   labels: Record<string, string>;
 };
 /** One of several tickets. Each has its own token. */
@@ -880,7 +906,7 @@ export type ClaimedTicket = {
 };
 /** Release tickets: end a `hold` in any state, or the claim of `ticket` with `token`. */
 export type ReleaseClaim = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   /** 1..200 bytes of UTF-8 without control characters */
   ticket?: string | null;
@@ -1217,7 +1243,7 @@ export type JobPut = {
 };
 /** Reserve up to `limit` jobs, waiting at most `wait` for the first one. With a session, the jobs return to their tubes when it ends. */
 export type ReserveJobsBody = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** maximum number of jobs; default: 1 */
   limit?: number;
@@ -1258,7 +1284,7 @@ export type DeadLetter = {
 };
 /** Reserve jobs of several tubes, in order of priority and id over all of them. */
 export type ReserveFromTubesBody = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** maximum number of jobs; default: 1 */
   limit?: number;
@@ -1270,7 +1296,7 @@ export type ReserveFromTubesBody = {
 };
 /** Reserve this job if it is ready, delayed or buried. The pause, the group limit and the rate of its tube do not prevent this. With a session, the reservation ends when the session does. */
 export type ReserveJob = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
 };
 /** The job is reserved. */
@@ -1638,7 +1664,7 @@ export type PoolRemoved = {
 };
 /** Get the session's share of a pool's tasks, old and new. Also renews the session. The first request makes the session a worker of the pool. If it holds nothing and nothing is free, it waits at most `wait`. Without `confirm`, other workers can get the tasks in `given_back` as soon as this request is answered. With it, they get them when this worker has released them. */
 export type Work = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   /** maximum number of tasks held; 0: get no new ones */
   limit?: number | null;
@@ -1676,7 +1702,7 @@ export type TaskToken = {
 };
 /** Tasks that the session holds, each with its token. */
 export type FinishTasksBody = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   tasks: Array<HeldTask>;
 };
@@ -1701,7 +1727,7 @@ export type RefusedTask = {
 };
 /** Tasks that the session holds and does not finish. The attempt counts as failed only if there is an `error`. */
 export type ReleaseTasksBody = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   tasks: Array<HeldTask>;
   /** time until other workers can get the tasks; default: 0s */
@@ -1730,7 +1756,7 @@ export type RevokeTasks = {
 };
 /** Stop working in a pool, and release the session's tasks. */
 export type LeavePool = {
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
 };
 /** The session no longer works in the pool; `freed` tasks were released. */
@@ -2183,6 +2209,7 @@ export type RenewSessionsCommand = {
 /** Renew a session for its whole TTL. Its deadline never becomes earlier. */
 export type RenewSessionCommand = {
   call: "renewSession";
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   /** renew it for this long, if that is more than its TTL; the TTL does not change */
   ttl?: string | null;
@@ -2211,12 +2238,13 @@ export type RevokeSessionsCommand = {
 /** Close a session; everything it holds is released before the response. */
 export type CloseSessionCommand = {
   call: "closeSession";
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
 };
 /** Acquire several locks in one step, all or none, waiting at most `wait`. */
 export type AcquireLocksCommand = {
   call: "acquireLocks";
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   locks: Array<WantedLock>;
   /** smaller numbers are served first */
@@ -2229,7 +2257,7 @@ export type AcquireLocksCommand = {
 /** Release several locks: end a `hold` in any state, or all or none of `locks`. */
 export type ReleaseLocksCommand = {
   call: "releaseLocks";
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   locks?: Array<HeldLock> | null;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
@@ -2239,7 +2267,7 @@ export type ReleaseLocksCommand = {
 export type AcquireLockCommand = {
   call: "acquireLock";
   name: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** exclusive, or shared with other readers; default: exclusive */
   mode?: "exclusive" | "shared";
@@ -2258,7 +2286,7 @@ export type AcquireLockCommand = {
 export type ReleaseLockCommand = {
   call: "releaseLock";
   name: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   /** fencing token of the grant */
   token?: number | null;
@@ -2296,7 +2324,7 @@ export type DeleteSemaphoreCommand = {
 export type AcquireSemaphoreCommand = {
   call: "acquireSemaphore";
   name: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** number of units; default: 1 */
   units?: number;
@@ -2315,7 +2343,7 @@ export type AcquireSemaphoreCommand = {
 export type ReleaseSemaphoreCommand = {
   call: "releaseSemaphore";
   name: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   /** fencing token of the grant */
   token?: number | null;
@@ -2353,13 +2381,20 @@ export type RemoveTicketCommand = {
   call: "removeTicket";
   name: string;
   ticket: string;
-  session?: string;
+  /** the secret of the session: `session` in the response that opened it */
+  session: string;
+};
+/** Remove a ticket of any issuer, or a permanent one. A claim on it is revoked. */
+export type DeleteTicketCommand = {
+  call: "deleteTicket";
+  name: string;
+  ticket: string;
 };
 /** Claim a ticket, or several, waiting at most `wait`. */
 export type ClaimTicketCommand = {
   call: "claimTicket";
   name: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** only this ticket */
   ticket?: string | null;
@@ -2382,7 +2417,7 @@ export type ClaimTicketCommand = {
 export type ReleaseTicketCommand = {
   call: "releaseTicket";
   name: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   /** 1..200 bytes of UTF-8 without control characters */
   ticket?: string | null;
@@ -2524,7 +2559,7 @@ export type PutJobCommand = {
 export type ReserveJobsCommand = {
   call: "reserveJobs";
   tube: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** maximum number of jobs; default: 1 */
   limit?: number;
@@ -2534,7 +2569,7 @@ export type ReserveJobsCommand = {
 /** Reserve ready jobs from several tubes, ordered as if they were one. */
 export type ReserveFromTubesCommand = {
   call: "reserveFromTubes";
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** maximum number of jobs; default: 1 */
   limit?: number;
@@ -2546,7 +2581,7 @@ export type ReserveFromTubesCommand = {
 export type ReserveJobCommand = {
   call: "reserveJob";
   job: number;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
 };
 /** Delete a job, usually after processing it. */
@@ -2678,7 +2713,7 @@ export type DeletePoolCommand = {
 export type TakeTasksCommand = {
   call: "takeTasks";
   pool: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   /** maximum number of tasks held; 0: get no new ones */
   limit?: number | null;
@@ -2691,7 +2726,7 @@ export type TakeTasksCommand = {
 export type FinishTasksCommand = {
   call: "finishTasks";
   pool: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   tasks: Array<HeldTask>;
 };
@@ -2699,7 +2734,7 @@ export type FinishTasksCommand = {
 export type ReleaseTasksCommand = {
   call: "releaseTasks";
   pool: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
   tasks: Array<HeldTask>;
   /** time until other workers can get the tasks; default: 0s */
@@ -2725,7 +2760,7 @@ export type RevokeTasksCommand = {
 export type LeavePoolCommand = {
   call: "leavePool";
   pool: string;
-  /** id of a session */
+  /** the secret of the session: `session` in the response that opened it */
   session: string;
 };
 /** Pause the schedule of a task; the runs of that time are not caught up. */
@@ -2769,7 +2804,7 @@ export type DeleteTokenCommand = {
   revoke_sessions?: boolean;
 };
 /** A command of a batch. Its `call` is an operation id, or method and path. */
-export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
+export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
 export type BadRequestProblem = ProblemDocument & BadRequestReason & {
   code?: "bad_request";
 };
@@ -3178,11 +3213,11 @@ export interface Operations {
   };
   /** Close a session; everything it holds is released before the response. */
   closeSession: {
-    call: "DELETE /v1/sessions/{session}";
+    call: "POST /v1/sessions/{session}/close";
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
       session: string;
-    };
+    } & CloseSession;
     response: null;
   };
   /** Show a session: its name, its TTL, everything it holds and waits for. */
@@ -3421,14 +3456,23 @@ export interface Operations {
   };
   /** Remove a ticket. A claim on it is revoked, and the ticket ends with that claim. */
   removeTicket: {
+    call: "POST /v1/resources/{name}/tickets/{ticket}/remove";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      name: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+    } & RemoveTicket;
+    response: TicketRemoved;
+  };
+  /** Remove a ticket of any issuer, or a permanent one. A claim on it is revoked. */
+  deleteTicket: {
     call: "DELETE /v1/resources/{name}/tickets/{ticket}";
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
       name: string;
       /** 1..200 bytes of UTF-8, percent-encoded */
       ticket: string;
-      /** the session that issued the ticket; administrators need none */
-      session?: string;
     };
     response: TicketRemoved;
   };
@@ -4353,7 +4397,7 @@ export const routes = {
   renewSession: {"call": "POST /v1/sessions/{session}/keepalive", "body": true, "renews": true},
   revokeSession: {"call": "POST /v1/sessions/{session}/revoke", "body": true},
   revokeSessions: {"call": "POST /v1/sessions/revoke", "body": true},
-  closeSession: {"call": "DELETE /v1/sessions/{session}"},
+  closeSession: {"call": "POST /v1/sessions/{session}/close", "body": true},
   getSession: {"call": "GET /v1/sessions/{session}", "query": ["entries", "after", "consistency"]},
   acquireLocks: {"call": "POST /v1/locks/acquire", "body": true},
   releaseLocks: {"call": "POST /v1/locks/release", "body": true},
@@ -4374,7 +4418,8 @@ export const routes = {
   checkSemaphore: {"call": "POST /v1/semaphores/{name}/check", "query": ["consistency"], "body": true},
   listSemaphores: {"call": "GET /v1/semaphores", "query": ["prefix", "search", "after", "limit", "consistency"]},
   issueTicket: {"call": "POST /v1/resources/{name}/tickets", "body": true},
-  removeTicket: {"call": "DELETE /v1/resources/{name}/tickets/{ticket}", "query": ["session"]},
+  removeTicket: {"call": "POST /v1/resources/{name}/tickets/{ticket}/remove", "body": true},
+  deleteTicket: {"call": "DELETE /v1/resources/{name}/tickets/{ticket}"},
   getTicket: {"call": "GET /v1/resources/{name}/tickets/{ticket}", "query": ["consistency"]},
   claimTicket: {"call": "POST /v1/resources/{name}/claim", "body": true},
   releaseTicket: {"call": "POST /v1/resources/{name}/release", "body": true},

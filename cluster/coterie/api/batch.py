@@ -158,9 +158,7 @@ CallFields = Annotated[
             "required": ["call"],
             "properties": {"call": {"type": "string", "pattern": " "}},
             "additionalProperties": True,
-            "examples": [
-                {"call": "POST /v1/locks/orders/acquire", "session": "1-ab", "mode": "shared"}
-            ],
+            "examples": [{"call": "POST /v1/locks/orders/acquire", "ttl": "30s", "mode": "shared"}],
         },
     ),
 ]

@@ -35,6 +35,8 @@ from coterie.api.schema.fields import (
     OwnTtl,
     OwnTtlMs,
     Priority,
+    PublicId,
+    SecretOrId,
     SessionId,
     Token,
     Wait,
@@ -235,10 +237,14 @@ class LockGranted(Outcome, frozen=True, tag=7):
     internal: ClassVar[tuple[str, ...]] = ("shared",)
 
     name: str
-    session: str
+    session: SecretOrId
     token: Token
     shared: bool
     hold: int | None = None
+
+    @property
+    def id(self) -> PublicId:
+        return self.session
 
     @property
     def mode(self) -> Mode:
@@ -310,6 +316,10 @@ class LocksGranted(Outcome, frozen=True, tag=30):
     locks: tuple[GrantedLock, ...]
     session: str
     hold: int | None = None
+
+    @property
+    def id(self) -> PublicId:
+        return self.session
 
     def granted(self) -> tuple[GrantId, ...]:
         return tuple(GrantId("lock", lock.name, lock.token) for lock in self.locks)

@@ -28,7 +28,18 @@ from coterie.api.schema.base import (
     Verb,
 )
 from coterie.api.schema.durations import roughly
-from coterie.api.schema.fields import Ms, Name, Note, OwnTtlMs, Priority, SessionId, Token, WaitMs
+from coterie.api.schema.fields import (
+    Ms,
+    Name,
+    Note,
+    OwnTtlMs,
+    Priority,
+    PublicId,
+    SecretOrId,
+    SessionId,
+    Token,
+    WaitMs,
+)
 from coterie.api.schema.operations import (
     AFTER,
     LIMIT,
@@ -169,10 +180,14 @@ class UnitsGranted(Outcome, frozen=True, tag=22):
     """The session holds these units under a fencing token of their own."""
 
     name: str
-    session: str
+    session: SecretOrId
     token: Token
     units: int
     hold: int | None = None
+
+    @property
+    def id(self) -> PublicId:
+        return self.session
 
     def granted(self) -> tuple[GrantId, ...]:
         return (GrantId("semaphore", self.name, self.token),)

@@ -28,6 +28,7 @@ from coterie.api.schema.fields import (
     LengthMs,
     Ms,
     Name,
+    PublicId,
     SessionId,
     Token,
     WaitMs,
@@ -77,6 +78,11 @@ HoldsRevision = Annotated[
         ),
     ),
 ]
+
+
+def id_of(session: str) -> str:
+    """Return the id of a session, given its secret or its id."""
+    return session.partition(".")[0]
 
 
 class OpenSession(Command, frozen=True, tag=1):
@@ -163,6 +169,8 @@ class RevokeSession(Command, frozen=True, tag=185):
     has expired, or after `wait`.
     """
 
+    needs_secret: ClassVar[bool] = False
+
     session: SessionId
     reason: Reason | None = None
     force: Force = False
@@ -188,13 +196,20 @@ class RevokeSessions(Command, frozen=True, tag=186):
 
 
 class SessionOpened(Outcome, frozen=True, tag=1):
-    """The session expires after `expires_in_ms` unless it is renewed."""
+    """The session expires after `expires_in_ms` unless it is renewed.
+
+    `session` is its secret, which is returned only once. Other clients see only its `id`.
+    """
 
     http_statuses: ClassVar[tuple[int, ...]] = (201,)
 
-    session: str
+    session: Annotated[str, Meta(description="the secret, which acts for the session")]
     ttl_ms: Ms
     token: Token
+
+    @property
+    def id(self) -> PublicId:
+        return self.session
 
     @property
     def expires_in_ms(self) -> Ms:
@@ -324,7 +339,7 @@ OPERATIONS = (
     ),
     write("POST /v1/sessions/{session}/revoke", RevokeSession, RevokeStatus),
     write("POST /v1/sessions/revoke", RevokeSessions, SessionsRevoked),
-    write("DELETE /v1/sessions/{session}", CloseSession, SessionClosed),
+    write("POST /v1/sessions/{session}/close", CloseSession, SessionClosed),
     read(
         "GET /v1/sessions/{session}",
         SessionView,

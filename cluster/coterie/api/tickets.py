@@ -6,7 +6,7 @@ Commands and outcomes have the numbers 40 to 49, and one is among those of `revo
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, Any, ClassVar, Final
+from typing import Annotated, Any, ClassVar
 from urllib.parse import quote
 
 import msgspec
@@ -32,7 +32,6 @@ from coterie.api.schema.base import (
 from coterie.api.schema.durations import roughly
 from coterie.api.schema.fields import (
     JSON_PER_BYTE_MAX,
-    SESSION_ID_SCHEMA,
     Count,
     Ms,
     Name,
@@ -40,6 +39,8 @@ from coterie.api.schema.fields import (
     OwnTtl,
     OwnTtlMs,
     Priority,
+    PublicId,
+    SecretOrId,
     SessionId,
     Token,
     Wait,
@@ -53,8 +54,6 @@ from coterie.api.schema.operations import (
     SEARCH,
     Body,
     CheckToken,
-    Nothing,
-    Query,
     TokenChecked,
     read,
     revoke,
@@ -137,7 +136,7 @@ class RemoveTicket(Command, frozen=True, tag=41):
 
 
 class DeleteTicket(Command, frozen=True, tag=47):
-    """Remove a ticket of any issuer, or a permanent one; see `RemoveTicket`."""
+    """Remove a ticket of any issuer, or a permanent one. A claim on it is revoked."""
 
     verb: ClassVar[Verb] = "admin"
 
@@ -355,7 +354,7 @@ class TicketClaimed(Outcome, frozen=True, tag=42):
 
     name: str
     ticket: str
-    session: str
+    session: SecretOrId
     token: Token
     issuer: str
     data: bytes | None
@@ -363,6 +362,10 @@ class TicketClaimed(Outcome, frozen=True, tag=42):
     pairs: Labels = ()
     tickets: tuple[ClaimedTicket, ...] | None = None
     hold: int | None = None
+
+    @property
+    def id(self) -> PublicId:
+        return self.session
 
     @property
     def labels(self) -> dict[str, str]:
@@ -584,14 +587,6 @@ class ReleaseClaim(Body, frozen=True):
     hold: HoldNumber | None = None
 
 
-ISSUER: Final = Query(
-    "session",
-    str,
-    None,
-    SESSION_ID_SCHEMA,
-    "the session that issued the ticket; administrators need none",
-)
-
 OPERATIONS = (
     write(
         "POST /v1/resources/{name}/tickets",
@@ -604,14 +599,19 @@ OPERATIONS = (
         body_bytes_max=limits.TICKET_DATA_BYTES_MAX * JSON_PER_BYTE_MAX + BODY_BYTES_MAX,
     ),
     write(
-        "DELETE /v1/resources/{name}/tickets/{ticket}",
+        "POST /v1/resources/{name}/tickets/{ticket}/remove",
         RemoveTicket,
         TicketRemoved,
         ResourceNotFound,
         TicketNotFound,
         NotIssuer,
-        body=Nothing,
-        query=(ISSUER,),
+    ),
+    write(
+        "DELETE /v1/resources/{name}/tickets/{ticket}",
+        DeleteTicket,
+        TicketRemoved,
+        ResourceNotFound,
+        TicketNotFound,
     ),
     write(
         "POST /v1/resources/{name}/claim",

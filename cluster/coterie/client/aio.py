@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self
 
 from coterie.api.schema.durations import Length, ms_of
+from coterie.api.sessions import id_of
 from coterie.client.fifos import AsyncFifo
 from coterie.client.jobs import AsyncJob, AsyncTube
 from coterie.client.leases.keepalives import KeepaliveBatcher, RenewedSession, renew_session
@@ -466,6 +467,8 @@ class AsyncClient:
     ) -> OpenedSession:
         """Open a session without renewing it. It expires `ttl_ms` after its last renewal.
 
+        `session` of the result is the secret, for `acquire`, `keepalive` and so on. `id` is public.
+
         Examples:
             >>> opened = await client.open_session(ttl_ms=60_000, name="importer")
             >>> opened.expires_in_ms
@@ -476,27 +479,29 @@ class AsyncClient:
     async def keepalive(
         self, session: str, *, timeout_ms: int | None = None, policy: Policy | None = None
     ) -> RenewedSession:
-        """Renew a session for its whole TTL.
+        """Renew the session with this secret for its whole TTL.
 
         Raises:
             Refused: `session_expired` or `session_not_found`: everything it held is lost.
                 `revoked`: nothing was renewed, because the session must release `grants` first.
 
         Examples:
-            >>> renewed = await client.keepalive(session.id)
+            >>> renewed = await client.keepalive(session.secret)
             >>> renewed.expires_in_ms
             10000
         """
         return await renew_session(self._connection, session, timeout_ms, policy)
 
     async def close_session(self, session: str, *, timeout_ms: int | None = None) -> None:
-        """Close a session. The cluster releases everything it holds immediately.
+        """Close the session with this secret. The cluster releases everything it holds immediately.
 
         Examples:
             >>> opened = await client.open_session(ttl_ms=60_000)
             >>> await client.close_session(opened.session)
         """
-        await self._connection.call(operations.close_session(session), timeout_ms=timeout_ms)
+        await self._connection.call(
+            operations.close_session(id_of(session), session=session), timeout_ms=timeout_ms
+        )
 
     async def revoke_session(
         self, session: str, *, reason: str | None = None, force: bool = False, wait_ms: int = 0
@@ -507,7 +512,7 @@ class AsyncClient:
 
         Examples:
             >>> opened = await client.open_session(ttl_ms=60_000)
-            >>> await client.revoke_session(opened.session, force=True)
+            >>> await client.revoke_session(opened.id, force=True)
             RevokeStatus(ended=True, ends_within_ms=0, holders=[...])
         """
         request = operations.revoke_session(session, reason=reason, force=force, wait_ms=wait_ms)
@@ -650,7 +655,7 @@ class AsyncClient:
 
         Args:
             commands: each is `{"call": "POST /v1/locks/orders/acquire", "session": …}`, with the
-                fields of the request body next to `call`.
+                fields of the request body next to `call`. None of them may open a session.
             atomic: run either all commands or none.
 
         Returns:

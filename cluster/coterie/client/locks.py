@@ -72,14 +72,14 @@ class AsyncLock(HeldBySession):
         return partial(
             operations.acquire_lock,
             self.name,
-            session=self._session.id,
+            session=self._session.secret,
             mode=mode,
             priority=self._priority or None,
             note=self._note,
         )
 
     def _release_request(self, grant: Grant) -> Request:
-        return operations.release_lock(self.name, session=self._session.id, token=grant.token)
+        return operations.release_lock(self.name, session=self._session.secret, token=grant.token)
 
     async def _is_valid(self, grant: Grant) -> bool:
         return (
@@ -167,7 +167,10 @@ class AsyncLocks(HeldBySession):
     def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
         locks = [{"name": name, "mode": mode} for name, mode in self._modes.items()]
         return partial(
-            operations.acquire_locks, session=self._session.id, locks=locks, priority=self._priority
+            operations.acquire_locks,
+            session=self._session.secret,
+            locks=locks,
+            priority=self._priority,
         )
 
     def _grant_in(self, granted: LocksGranted) -> Grant:
@@ -183,7 +186,7 @@ class AsyncLocks(HeldBySession):
 
     def _release_request(self, grant: Grant) -> Request:
         locks = [{"name": name, "token": token} for name, token in grant.details.items()]
-        return operations.release_locks(session=self._session.id, locks=locks)
+        return operations.release_locks(session=self._session.secret, locks=locks)
 
     async def _send_release(self, grant: Grant) -> Refused | None:
         refusal = await super()._send_release(grant)

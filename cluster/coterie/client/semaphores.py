@@ -126,7 +126,7 @@ class AsyncUnits(HeldBySession):
         return partial(
             operations.acquire_semaphore,
             self.name,
-            session=self._session.id,
+            session=self._session.secret,
             units=self._requested,
             priority=self._priority,
             note=self._note,
@@ -134,7 +134,7 @@ class AsyncUnits(HeldBySession):
 
     def _release_request(self, grant: Grant, units: int | None = None) -> Request:
         return operations.release_semaphore(
-            self.name, session=self._session.id, token=grant.token, units=units
+            self.name, session=self._session.secret, token=grant.token, units=units
         )
 
     async def _is_valid(self, grant: Grant) -> bool:

@@ -196,7 +196,7 @@ class AsyncClaim(HeldBySession):
         claim = partial(
             operations.claim_ticket,
             self.name,
-            session=self._session.id,
+            session=self._session.secret,
             priority=self._priority or None,
             note=self._note,
         )
@@ -231,7 +231,7 @@ class AsyncClaim(HeldBySession):
 
     def _release_request(self, grant: Grant) -> Request:
         return operations.release_ticket(
-            self.name, session=self._session.id, ticket=grant.details[0].name, token=grant.token
+            self.name, session=self._session.secret, ticket=grant.details[0].name, token=grant.token
         )
 
     async def _release_rest(self, ended: GrantEnded) -> None:
@@ -299,7 +299,7 @@ class AsyncOffer(Held):
         issued = await self._session.connection.send(
             operations.issue_ticket(
                 self.resource,
-                session=self._session.id,
+                session=self._session.secret,
                 ticket=self.ticket,
                 # A ticket that has returned must not keep the labels of another provider.
                 data=setting(self._data),
@@ -322,7 +322,7 @@ class AsyncOffer(Held):
             return  # It was removed, and the name may belong to a newer offer.
         # First, so that the push of the removal is not taken for a loss.
         grant, self._grant = self._grant, None
-        request = operations.remove_ticket(self.resource, self.ticket, session=self._session.id)
+        request = operations.remove_ticket(self.resource, self.ticket, session=self._session.secret)
         try:
             await self._session.connection.call(request)
         except NotIssuer:

@@ -29,7 +29,8 @@ from coterie.gateway.context import Context, Credentials
 from coterie.gateway.credentials.principals import ANYBODY, NotYetKnown, Principal
 from coterie.gateway.events.watchers import GOODBYE, NEW_RIGHTS, NO_LEADER, NO_LEADER_MS, Watcher
 from coterie.gateway.lanes import refusal
-from coterie.gateway.operations.parsing import ParsedRequest, check_key, poll_ms
+from coterie.gateway.operations import session_secrets
+from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_key, poll_ms
 from coterie.gateway.operations.payloads import has_large_payloads
 from coterie.gateway.operations.route import (
     Lane,
@@ -88,6 +89,7 @@ class Exchange(ABC):
         "_read_request",
         "_reply",
         "_route",
+        "_secrets",
         "_stale_ms",
         "_started",
         "_task",
@@ -127,6 +129,7 @@ class Exchange(ABC):
         self._handle: int | None = None
         self._poll: Poll | None = None
         self._reply: Reply | None = None
+        self._secrets: session_secrets.NewSecrets | None = None
         # Of a read: the request, and the age of the local state if the client accepts it.
         self._read_request: ParsedRequest | None = None
         self._stale_ms: int | None = None
@@ -198,6 +201,8 @@ class Exchange(ABC):
 
     def _parse(self, body: bytes, content_type: str | None) -> ParsedRequest:
         route, head, context = self._route, self._head, self._context
+        session_secrets.check_url(head.path, "path")
+        session_secrets.check_url(head.query, "query")
         names = self._names or route.path_reader.read(head.path)
         query = route.query_reader.read("" if route.ignores_query else head.query)
         authorization = head.field(b"authorization") if head.fields else None
@@ -229,14 +234,21 @@ class Exchange(ABC):
             self._context.admission.count_rate(self.owner, rate, number, self._started)
 
     def _write(self, route: Write, request: ParsedRequest, key: str | None) -> None:
-        command, fingerprint = route.command(request), None
+        command, fingerprint = session_secrets.with_ids(route.command(request), request), None
+        if session_secrets.opens_session(command):
+            # Two clients can compute the same key, and must not get the same session.
+            if key is not None and type(command) is Batch:
+                problem = "is not allowed in a batch that opens a session; open the session first"
+                raise bad_request("Idempotency-Key", problem)
+            self._secrets = session_secrets.NewSecrets()
+            command, key = self._secrets.seal(command, request.principal.mark), None
         if key is not None:
-            check_key(key, identifies_holder=_opens_session(command))
+            check_key(key)
             fingerprint = fingerprint_of(route, command)
             # Such a command is always executed, so its key would only take space in the log.
             key = None if command.is_idempotent else request.principal.scoped_key(key)
         if route.seal is not None:
-            command = route.seal(command, request.principal.mark)
+            command = route.seal(command)
         if self._is_guarded:
             self._authorize(request, command)
         if getattr(command, "wait_ms", 0) > 0:
@@ -369,6 +381,8 @@ class Exchange(ABC):
             return problem.response(self._is_cbor)
         route = self._route
         assert isinstance(route, Write)
+        if self._secrets is not None:
+            response = self._secrets.reveal(response)
         return response if route.issue is None else route.issue(response, self._context.passes)
 
     def _name_holder(self, problem: Problem) -> None:
@@ -465,14 +479,14 @@ class Exchange(ABC):
         if seconds >= context.slow_s and index is not None and not self.waits:
             self._log(logging.WARNING, "slow request", "slow", ms=round(seconds * 1000))
         if context.otel is not None:
-            parent = head.field(b"traceparent")
-            context.otel.trace(parent, head.method, route.path, head.path, status, seconds)
+            parent, path = head.field(b"traceparent"), session_secrets.redact(head.path)
+            context.otel.trace(parent, head.method, route.path, path, status, seconds)
         if context.principals.is_on and (route.is_audited or status in {401, 403}):
             self._audit(status, index)
 
     def _audit(self, status: int, index: int | None) -> None:
         audit, address, reply = self._context.audit, self.connection.client, self._reply
-        call = f"{self._head.method} {self._head.path}"
+        call = f"{self._head.method} {session_secrets.redact(self._head.path)}"
         outcome = reply.outcome if type(reply) is RequestAnswered else None
         if not self._may_have_effect or (outcome is not None and outcome.changed_nothing):
             audit.unchanged(self._principal, address, call, status)
@@ -672,10 +686,3 @@ def _may_be_outdated(error: Exception) -> bool:
     return isinstance(error, NotYetKnown) or (
         isinstance(error, Refused) and error.code == "upgrade_not_finished"
     )
-
-
-def _opens_session(command: Command) -> bool:
-    """Return whether a command, or one in its batch, is an acquire with a TTL."""
-    if type(command) is Batch:
-        return any(one.opens_session for one in command.commands)
-    return command.opens_session

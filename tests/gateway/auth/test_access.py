@@ -16,6 +16,7 @@ from coterie.wire import cbor
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, ApiResponse, MakeApi
 from tests.gateway.example_requests import EXAMPLES
+from tests.sessions import Session
 
 SECRET = b"the secret of this cluster"
 
@@ -85,7 +86,7 @@ async def test_a_right_is_for_names_with_a_prefix(make_api: MakeApi) -> None:
     """The refusal names the right that is missing."""
     _, root = await guarded(make_api)
     ann = await client(root, "ann", "use locks/ann-")
-    session = (await ann.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+    session = Session.of((await ann.call("POST /v1/sessions", {"ttl": "30s"})).body["session"])
     assert (await ann.call("POST /v1/locks/ann-1/acquire", {"session": session})).status == 200
     got = await ann.call("POST /v1/locks/bob-1/acquire", {"session": session})
     assert (got.status, got.code) == (403, "forbidden")
@@ -151,7 +152,9 @@ async def test_watching_shows_only_what_may_be_read(make_api: MakeApi) -> None:
     api, root = await guarded(make_api)
     ann, bob = await client(root, "ann", "use */ann-"), await client(root, "bob", "use */bob-")
     for caller, name in ((ann, "ann-1"), (bob, "bob-1")):
-        session = (await caller.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+        session = Session.of(
+            (await caller.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+        )
         assert (
             await caller.call(f"POST /v1/locks/{name}/acquire", {"session": session})
         ).status == 200
@@ -176,7 +179,9 @@ async def test_a_session_belongs_to_its_principal(make_api: MakeApi, is_temporar
     ann, bob = await client(root, "ann", "use locks"), await client(root, "bob", "use locks")
     wanted = {"ttl": "30s"}
     if not is_temporary:
-        wanted = {"session": (await ann.call("POST /v1/sessions", wanted)).body["session"]}
+        wanted = {
+            "session": Session.of((await ann.call("POST /v1/sessions", wanted)).body["session"])
+        }
     grant = (await ann.call("POST /v1/locks/l/acquire", wanted)).body
     session = grant["session"]
     held = {"session": session, "token": grant["token"]}
@@ -359,10 +364,13 @@ async def test_a_holder_can_release_after_it_has_lost_the_right(
     """Otherwise, its renewals would keep the grant for ever, or fail for ever."""
     _, root = await guarded(make_api)
     ann = await client(root, "ann", "use sessions", "use locks", "use semaphores", "use tickets")
-    issuer = (await root.call("POST /v1/sessions", {"ttl": "1m"})).body["session"]
+    issuer = Session.of((await root.call("POST /v1/sessions", {"ttl": "1m"})).body["session"])
     await root.call("PUT /v1/semaphores/x", {"limit": 1})
     await root.call("POST /v1/resources/x/tickets", {"session": issuer, "ticket": "t"})
-    own = {"session": (await ann.call("POST /v1/sessions", {"ttl": "1m"})).body["session"], **more}
+    own = {
+        "session": Session.of((await ann.call("POST /v1/sessions", {"ttl": "1m"})).body["session"]),
+        **more,
+    }
     release = own | {"token": (await ann.call(f"POST /v1/{path}/{verb}", own)).body["token"]}
     await root.call("PUT /v1/roles/of-ann", {"rights": ["use sessions"]})
     if is_taken:
@@ -372,7 +380,9 @@ async def test_a_holder_can_release_after_it_has_lost_the_right(
     assert (await ann.call(f"POST /v1/{path}/release", release)).status == (
         409 if is_taken else 200
     )
-    assert (await ann.call(f"POST /v1/sessions/{own['session']}/keepalive")).status == 200
+    assert (
+        await ann.call(f"POST /v1/sessions/{own['session']}/keepalive", {"session": own["session"]})
+    ).status == 200
     assert (await ann.call(f"POST /v1/{path}/release", release)).status == 403
 
 
@@ -404,11 +414,11 @@ async def test_tokens_count_while_access_control_is_off(make_api: MakeApi) -> No
     root = Caller(api, root_token(SECRET))
     ann = await client(root, "ann")
     assert (await ann.call("GET /v1/whoami")).body["principal"] == "ann"
-    session = (await ann.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+    session = Session.of((await ann.call("POST /v1/sessions", {"ttl": "30s"})).body["session"])
     assert session.endswith(Principal("ann", ()).mark)
     assert "totals" in (await ann.call("GET /v1/tubes")).body
     assert (await api.get("/v1/whoami")).body["principal"] == ""
-    assert (await api.delete(f"/v1/sessions/{session}")).status == 204
+    assert (await api.close_session(session)).status == 204
 
 
 async def test_a_deleted_token_stops_working_on_an_open_channel(make_api: MakeApi) -> None:
@@ -429,7 +439,7 @@ async def test_a_deleted_token_stops_working_on_an_open_channel(make_api: MakeAp
     assert (await ann.next(1))[0] == "open"
     await root.call("DELETE /v1/tokens/ann")
     assert (await ann.call(keepalive)).code == "access_token_invalid"
-    await root.call(f"DELETE /v1/sessions/{session}")
+    await root.call(f"POST /v1/sessions/{session}/close", {"session": session})
     while (name := (await ann.next(1))[0]) != "bye":
         assert name == "heartbeat"
     assert [await each.pushes() for each in (ann, bob, unknown)] == [[], [], []]
@@ -456,7 +466,7 @@ async def test_a_stream_ends_when_its_rights_change(make_api: MakeApi) -> None:
     url = f"http://{api.host}:{api.port}/v1/watch?after=0"
     async with api.session.get(url, headers=ann.headers) as response:
         await root.call("DELETE /v1/tokens/ann")
-        session = (await root.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+        session = Session.of((await root.call("POST /v1/sessions", {"ttl": "30s"})).body["session"])
         text = (await response.content.read()).decode()
         assert "your rights have changed" in text
         assert session not in text

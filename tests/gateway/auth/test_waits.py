@@ -23,6 +23,7 @@ from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode
 from tests.polling import until
+from tests.sessions import Session
 
 WAIT = {"wait": "1h"}
 RESERVE = "POST /v1/tubes/t/reserve"
@@ -35,7 +36,11 @@ def frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def session_of(caller: Caller) -> dict[str, str]:
-    return {"session": (await caller.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]}
+    return {
+        "session": Session.of(
+            (await caller.call("POST /v1/sessions", {"ttl": "30s"})).body["session"]
+        )
+    }
 
 
 async def blocked_calls(api: Api, root: Caller, ann: Caller) -> dict[str, tuple[str, Any]]:

@@ -147,7 +147,7 @@ async def test_a_waiter_leaves_and_returns_to_its_position(any_api: Api, end: st
     await api.until_queued("l", 1)
     await new.send([1, ACQUIRE, body, "~k"])
     await api.until_queued("l", 2)
-    assert (await new.call(f"DELETE /v1/sessions/{holder}")).status == 204
+    assert (await new.call(f"POST /v1/sessions/{holder}/close", {"session": holder})).status == 204
     assert (await new.next(1))[1]["session"] == first
 
 
@@ -163,8 +163,8 @@ async def test_pushes_report_only_news(any_api: Api, protocol: str) -> None:
     assert await channel.pushes() == []
     token = (await api.acquire("l", own["session"])).body["token"]
     await api.post("/v1/locks/l/release", own | {"token": token})
-    await api.delete(f"/v1/sessions/{other}")
-    await api.delete(f"/v1/sessions/{own['session']}")
+    await api.close_session(other)
+    await api.close_session(own["session"])
     assert [(name, data["name"]) for name, data in await channel.pushes()] == [
         ("granted", "l"),
         ("released", "l"),

@@ -16,6 +16,7 @@ from coterie.gateway.credentials.jwts import JwtIssuers
 from coterie.gateway.credentials.principals import Principals, root_token
 from tests.gateway.conftest import Api, ApiResponse, MakeApi
 from tests.polling import until
+from tests.sessions import Session
 
 SECRET = b"the secret of this cluster"
 
@@ -93,7 +94,9 @@ async def test_the_subject_has_the_role_of_its_name(
         "roles": [ROLE],
         "rights": ["use locks/mail"],
     }
-    session = (await node.call(token, "POST /v1/sessions", {"ttl": "30s"})).body["session"]
+    session = Session.of(
+        (await node.call(token, "POST /v1/sessions", {"ttl": "30s"})).body["session"]
+    )
     for lock, status in (("mail", 200), ("other", 403)):
         got = await node.call(token, f"POST /v1/locks/{lock}/acquire", {"session": session})
         assert got.status == status

@@ -176,7 +176,7 @@ async def test_the_refusal_of_a_path_lists_those_that_are_valid(api: Api) -> Non
 async def test_an_ended_session_is_refused(api: Api) -> None:
     """An ended session has another refusal than an unknown one."""
     ann = await api.open()
-    await api.delete(f"/v1/sessions/{ann}")
+    await api.close_session(ann)
     gone: Any = await api.get(f"/v1/explain?session={ann}")
     never: Any = await api.get("/v1/explain?session=999999-a")
     assert (gone.code, never.code) == ("session_expired", "session_not_found")

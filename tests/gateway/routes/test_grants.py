@@ -23,6 +23,7 @@ from coterie.machine.machine import Machine
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api
 from tests.polling import until
+from tests.sessions import Session
 
 Body: TypeAlias = dict[str, Any]
 NOT_GRANTS = (TasksFinished, TasksReleased, RevokeStatus, RoomSet, RoomJoined)
@@ -185,7 +186,7 @@ async def test_the_channel_of_an_acquire_with_a_ttl_gets_the_pushes(api: Api) ->
 @pytest.mark.parametrize("call", ["one", "many", "work", "open"])
 async def test_a_repeated_renewal_renews_the_session(api: Api, send: Send, call: str) -> None:
     await prepare(api, "task")
-    session = (await send("/v1/sessions", {"ttl": "10s"}, "open"))[1]["session"]
+    session = Session.of((await send("/v1/sessions", {"ttl": "10s"}, "open"))[1]["session"])
     requests: dict[str, tuple[str, Body]] = {
         "one": (f"/v1/sessions/{session}/keepalive", {}),
         "many": ("/v1/sessions/keepalive", {"sessions": [session]}),
@@ -196,7 +197,7 @@ async def test_a_repeated_renewal_renews_the_session(api: Api, send: Send, call:
         assert (await send(*requests[call], call))[0] < 300
         await api.advance(6_000)
         assert (await api.get(f"/v1/sessions/{session}")).body["expires_in_ms"] == 4_000
-    await api.delete(f"/v1/sessions/{session}")
+    await api.close_session(session)
     status, body = await send(*requests[call], call)
     assert body["expired"] == [session] if call == "many" else status in {409, 410}
 
@@ -311,5 +312,5 @@ async def test_the_end_of_a_large_session_is_pushed_before_its_first_release(api
     for number in range(limits.RELEASED_PER_STEP_MAX + 1):
         await api.acquire(f"x{number}", session)
     await channel.pushes()
-    await api.delete(f"/v1/sessions/{session}")
+    await api.close_session(session)
     assert [name for name, _ in await channel.pushes()] == ["closed"]

@@ -34,7 +34,7 @@ async def _want(api: Api, session: str, *names: str) -> None:
         else AcquireLocks(session, tuple((name, False) for name in sorted(names)), wait_ms=60_000)
     )
     api.node.submit(command, lambda _: None, timeout_ms=3_600_000)
-    await api.post(f"/v1/sessions/{session}/keepalive")
+    await api.renew(session)
 
 
 async def _hold(api: Api, session: str, name: str, ms: int) -> None:
@@ -68,7 +68,7 @@ async def test_longest_queue_first(api: Api, rng: random.Random) -> None:
     for step in range(6):
         for _ in range(8):
             await _want(api, rng.choice(sessions), *rng.sample(names, rng.choice((1, 2))))
-        await api.delete(f"/v1/sessions/{sessions.pop()}")
+        await api.close_session(sessions.pop())
         if step == 3:
             _reload(api)
         locks = (await api.get("/v1/locks")).body["locks"]
@@ -136,7 +136,7 @@ async def test_the_history_shows_the_holders_of_a_lock(api: Api) -> None:
     api.node.pass_without_leader(60_000)
     await api.advance(300_000)
     await _want(api, first, "a", "ab")
-    await api.delete(f"/v1/sessions/{first}")
+    await api.close_session(first)
     await api.acquire("a", await api.open(name="third"))
     pages = await _pages(api, "/v1/locks/a/history", limit=2)
     assert [(one["session_name"], one["end"]) for page in pages for one in page["grants"]] == [

@@ -203,7 +203,7 @@ async def test_the_end_of_a_session_releases_its_jobs(any_api: Api) -> None:
     (taken,) = await reserve(any_api, session=session)
     held = (await any_api.get(f"/v1/sessions/{session}")).body["holds"]
     assert held == [{"kind": "tube", "name": "mail", "part": str(job), "token": taken["token"]}]
-    await any_api.delete(f"/v1/sessions/{session}")
+    await any_api.close_session(session)
     assert await state(any_api, job) == "ready"
     got = await any_api.post("/v1/tubes/mail/reserve", {"session": session})
     assert (got.status, got.code) == (410, "session_expired")

@@ -14,6 +14,7 @@ from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, ApiResponse
 from tests.gateway.routes.test_grants import Kind, is_free, prepare
 from tests.polling import until
+from tests.sessions import Session
 
 PARTS = {"lock": "", "semaphore": "", "ticket": "t", "task": "t"}
 
@@ -32,7 +33,7 @@ class Holding:
         return await self.api.post(self.kind.acquire.rpartition("/")[0] + "/revoke", body)
 
     async def renew(self) -> ApiResponse:
-        return await self.api.post(f"/v1/sessions/{self.session}/keepalive")
+        return await self.api.renew(self.session)
 
     async def release(self) -> ApiResponse:
         return await self.api.post(*self.kind.releasing(self.session, self.token))
@@ -76,7 +77,9 @@ async def test_a_revoked_grant_stays_until_it_is_released(api: Api, held: Holdin
 
 async def test_no_request_renews_the_session_of_a_revoked_grant(api: Api, held: Holding) -> None:
     other, key = await api.open(), {"Idempotency-Key": "open"}
-    session = (await api.post("/v1/sessions", {"ttl": "10s"}, headers=key)).body["session"]
+    session = Session.of(
+        (await api.post("/v1/sessions", {"ttl": "10s"}, headers=key)).body["session"]
+    )
     await held.release()
     await api.post(*held.kind.request(session))
     waiting = await held.waiting()
@@ -136,7 +139,7 @@ async def test_only_the_release_of_the_revoked_grant_counts(api: Api, held: Hold
 
 async def test_the_holder_gets_a_push_with_the_reason(api: Api, held: Holding) -> None:
     channel = await ChannelClient.open(api)
-    await channel.call(f"POST /v1/sessions/{held.session}/keepalive")
+    await channel.call(f"POST /v1/sessions/{held.session}/keepalive", {"session": held.session})
     await held.revoke(reason="deploy")
     [(name, data)] = await channel.pushes()
     assert (name, data["token"], data["reason"]) == ("revoked", held.token, "deploy")
@@ -195,7 +198,7 @@ async def test_some_units_are_not_the_whole_grant(api: Api) -> None:
     await api.post("/v1/semaphores/x/revoke")
     for status in (409, 200):
         await api.post("/v1/semaphores/x/release", body | {"token": token, "units": 1})
-        assert (await api.post(f"/v1/sessions/{body['session']}/keepalive")).status == status
+        assert (await api.renew(body["session"])).status == status
 
 
 @pytest.mark.parametrize("how", ["finish", "leave", "removed"])
@@ -233,7 +236,7 @@ async def test_a_claim_outlasts_its_ticket(api: Api, how: str, is_issued_again: 
     if is_issued_again:
         assert (await api.get("/v1/resources/x")).body["free_count"] == 1
         # It does not return to the session that revoked it.
-        await api.delete(f"/v1/sessions/{second}")
+        await api.close_session(second)
     assert (await api.get("/v1/resources/x")).status == 404
 
 
@@ -287,7 +290,7 @@ async def test_an_upgrade_does_not_end_a_revocation(api: Api) -> None:
     for token, left in ((shared, [shared, exclusive]), (exclusive, [shared]), (shared, [])):
         assert api.node.parked == 1
         await api.post("/v1/locks/x/release", {"session": session, "token": token})
-        renewal = (await api.post(f"/v1/sessions/{session}/keepalive")).body
+        renewal = (await api.renew(session)).body
         assert [grant["token"] for grant in renewal.get("grants", ())] == left
     assert (await waiting).body["ended"]
 
@@ -309,6 +312,6 @@ async def test_a_lock_of_ticketd_can_be_revoked(api: Api, force: bool) -> None:
     session = await api.open()
     api.node.carry_out(LockResource(session, "x"))
     assert (await api.post("/v1/resources/x/revoke", {"force": force})).body["ended"] == force
-    assert (await api.post(f"/v1/sessions/{session}/keepalive")).status == 409
+    assert (await api.renew(session)).status == 409
     api.node.carry_out(UnlockResource(session, "x"))
-    assert (await api.post(f"/v1/sessions/{session}/keepalive")).status == 200
+    assert (await api.renew(session)).status == 200

@@ -188,7 +188,7 @@ async def test_a_used_semaphore_cannot_be_deleted(any_api: Api) -> None:
     assert (got.status, got.code) == (409, "semaphore_in_use")
     assert (got.body["holders"], got.body["holder"]) == (1, session)
     assert (got.body["holder_token"], got.body["queue_length"]) == (token, 0)
-    await any_api.delete(f"/v1/sessions/{session}")
+    await any_api.close_session(session)
     gone = await any_api.delete(DOCK)
     assert (gone.status, gone.body) == (200, {"deleted": True})
 
@@ -268,7 +268,7 @@ async def test_an_ended_session_is_refused(api: Api) -> None:
     """410; 404 for an unknown one."""
     await put(api, 1)
     session = await api.open()
-    await api.delete(f"/v1/sessions/{session}")
+    await api.close_session(session)
     assert (await acquire(api, session)).status == 410
     assert (await acquire(api, "ffffff-x")).status == 404
 

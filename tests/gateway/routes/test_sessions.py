@@ -56,7 +56,7 @@ async def test_a_keepalive_renews_for_the_whole_ttl(any_api: Api) -> None:
     """A keepalive restarts the TTL."""
     session = await any_api.open(ttl="10s")
     await any_api.advance(6_000)
-    got = await any_api.post(f"/v1/sessions/{session}/keepalive")
+    got = await any_api.renew(session)
     renewed = {"session": session, "expires_in_ms": 10_000, "holds_revision": 0}
     assert (got.status, got.body) == (200, renewed)
     await any_api.advance(6_000)
@@ -68,9 +68,9 @@ async def test_an_expired_session_returns_410(any_api: Api) -> None:
     session = await any_api.open(ttl="1s")
     await any_api.advance(1_000)
     for method, path in (
-        ("POST", f"/v1/sessions/{session}/keepalive"),
+        ("POST", f"/v1/sessions/{session}/keepalive", {"session": session}),
         ("GET", f"/v1/sessions/{session}"),
-        ("DELETE", f"/v1/sessions/{session}"),
+        ("POST", f"/v1/sessions/{session}/close", {"session": session}),
     ):
         got = await any_api.call(method, path)
         assert (got.status, got.code) == (410, "session_expired")
@@ -100,12 +100,12 @@ async def test_a_keepalive_reports_a_grant_whose_response_was_lost(any_api: Api)
     """`holds_revision` changes with the grants of the session."""
     holder, waiter = await any_api.open(), await any_api.open()
     token = (await any_api.acquire("orders", holder)).body["token"]
-    before = (await any_api.post(f"/v1/sessions/{waiter}/keepalive")).body["holds_revision"]
+    before = (await any_api.renew(waiter)).body["holds_revision"]
     queued = any_api.start(any_api.acquire("orders", waiter, wait="10s"))
     await any_api.until_queued("orders", 1)
     await any_api.post("/v1/locks/orders/release", {"session": holder, "token": token})
     granted = (await queued).body["token"]
-    after = (await any_api.post(f"/v1/sessions/{waiter}/keepalive")).body["holds_revision"]
+    after = (await any_api.renew(waiter)).body["holds_revision"]
     assert after != before
     shown = (await any_api.get(f"/v1/sessions/{waiter}")).body
     assert shown["holds"] == [{"kind": "lock", "name": "orders", "token": granted}]
@@ -116,11 +116,11 @@ async def test_closing_a_session_releases_its_grants(any_api: Api) -> None:
     """The response is 204 without a body, and the lock is released."""
     session = await any_api.open()
     await any_api.acquire("orders", session)
-    got = await any_api.delete(f"/v1/sessions/{session}")
+    got = await any_api.close_session(session)
     assert (got.status, got.raw) == (204, b"")
     assert "Content-Type" not in got.headers
     assert (await any_api.get("/v1/locks/orders")).body["holders"] == []
-    assert (await any_api.delete(f"/v1/sessions/{session}")).status == 410
+    assert (await any_api.close_session(session)).status == 410
 
 
 async def test_sessions_are_listed_in_pages(any_api: Api) -> None:
@@ -204,5 +204,5 @@ async def test_a_closed_session_holds_nothing(
     session = await any_api.open()
     for number in range(30):
         await any_api.acquire(f"lock-{number}", session)
-    assert (await any_api.delete(f"/v1/sessions/{session}")).status == 204
+    assert (await any_api.close_session(session)).status == 204
     assert (await any_api.get("/v1/locks")).body == {"locks": []}

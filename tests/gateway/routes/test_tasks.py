@@ -277,7 +277,7 @@ class TestWork:
         one, two = await any_api.open(), await any_api.open()
         await put(any_api, "a", "b")
         before = held(await work(any_api, one))
-        await any_api.delete(f"/v1/sessions/{one}")
+        await any_api.close_session(one)
         after = held(await work(any_api, two))
         assert [task["id"] for task in after] == ["a", "b"]
         got = await any_api.post("/v1/pools/p/finish", {"session": two, "tasks": before})

@@ -182,9 +182,9 @@ async def test_tickets_end_with_the_session_of_their_issuer(any_api: Api) -> Non
     await issue(any_api, provider, "a")
     await issue(any_api, provider, "b")
     await claim(any_api, claimant)
-    await any_api.delete(f"/v1/sessions/{provider}")
+    await any_api.close_session(provider)
     assert [one["claimant"] for one in (await any_api.get(LAB)).body["tickets"]] == [claimant]
-    await any_api.delete(f"/v1/sessions/{claimant}")
+    await any_api.close_session(claimant)
     assert (await any_api.get(LAB)).status == 404
 
 
@@ -362,7 +362,7 @@ async def test_the_invalid_field_is_reported(api: Api, path: str, body: Any, fie
 
 async def test_an_ended_session_is_refused(api: Api) -> None:
     session = await api.open()
-    await api.delete(f"/v1/sessions/{session}")
+    await api.close_session(session)
     for ask in (issue(api, session, "a"), claim(api, session)):
         assert (await ask).status == 410
     for ask in (issue(api, "ffffff-x", "a"), claim(api, "ffffff-x")):

@@ -36,7 +36,7 @@ async def test_a_stream_has_a_start_position_and_events(any_api: Api) -> None:
             "session": ann,
             "token": granted.body["token"],
         }
-        await any_api.delete(f"/v1/sessions/{ann}")
+        await any_api.close_session(ann)
         lost = await stream.next()
         assert (lost.what, lost.data["path"]) == ("lost", "/locks/orders")
 
@@ -192,7 +192,7 @@ async def test_slow_watchers_are_disconnected(make_api: MakeApi) -> None:
             ann = await api.open()
             calls = [{"call": f"POST /v1/locks/{name}/acquire", "session": ann} for name in names]
             await api.post("/v1/batch", {"commands": calls})
-            await api.delete(f"/v1/sessions/{ann}")
+            await api.close_session(ann)
             return bool(hub.too_slow == 1)
 
         await until(is_cut)
@@ -204,7 +204,7 @@ async def test_list_events_in_pages(any_api: Api) -> None:
     ann = await any_api.open()
     for name in "abc":
         await any_api.acquire(name, ann)
-    await any_api.delete(f"/v1/sessions/{ann}")
+    await any_api.close_session(ann)
     first = (await any_api.get("/v1/events?prefix=/locks/&limit=2")).body
     assert [(event["what"], event["name"]) for event in first["events"]] == [
         ("granted", "a"),

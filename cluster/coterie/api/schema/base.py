@@ -63,6 +63,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
         renews: it extends a lease. A repeat is executed again, whatever its Idempotency-Key is.
         may_open_session: if its field `ttl_ms` is set, it opens a temporary session, and `session` is only
             the nonce; see `machine/temporary.py`.
+        needs_secret: a request must have the secret of the command's `session`, in its body.
         memory_max: it is refused while a voter uses more than this share of its memory limit, or needs
             more than this share of its free disk space; see `node/capacity.py`.
         adds: the kind of objects that it can add. It is refused while its principal has its share of the
@@ -77,6 +78,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     is_urgent: ClassVar[bool] = False
     renews: ClassVar[bool] = False
     may_open_session: ClassVar[bool] = False
+    needs_secret: ClassVar[bool] = True
     memory_max: ClassVar[float] = math.inf
     adds: ClassVar[str] = ""
     verb: ClassVar[Verb] = "use"

@@ -39,9 +39,15 @@ SessionId = Annotated[
     Meta(
         min_length=1,
         max_length=limits.SESSION_ID_LENGTH_MAX,
-        description="id of a session",
+        description="the secret of the session: `session` in the response that opened it",
         extra_json_schema={"pattern": TEXT_PATTERN},
     ),
+]
+"""The id in a command, and the secret in a request; see `gateway/operations/session_secrets.py`."""
+
+PublicId = Annotated[str, Meta(description="public id of the session, for paths and queries")]
+SecretOrId = Annotated[
+    str, Meta(description="the secret of the session if this request has opened it, else its id")
 ]
 Token = Annotated[int, Meta(ge=0, le=2**62, description="fencing token of the grant")]
 Count = Annotated[int, Meta(ge=0, le=2**62)]

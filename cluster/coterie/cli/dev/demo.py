@@ -87,7 +87,7 @@ class Tour:
             grant = await self._lock(second, session)
             await self._kill(leader)
             await self._check_holder(third, grant)
-            await self._pass_on(third, grant)
+            await self._pass_on(third, session, grant)
         await self._stop()
 
     async def _start(self) -> None:
@@ -121,7 +121,7 @@ class Tour:
     async def _open(self, first: AsyncClient) -> OpenedSession:
         await self._step("Open a session. A client can hold locks while it renews its session.")
         session = await first.open_session(ttl_ms=30_000, name="demo 1")
-        self._print(f"session {session.session} expires 30 s after its last renewal")
+        self._print(f"session {session.id} expires 30 s after its last renewal")
         return session
 
     async def _lock(self, second: AsyncClient, session: OpenedSession) -> LockGranted:
@@ -150,21 +150,23 @@ class Tour:
             raise DemoFailed(f"n3 reports other holders than {grant}: {held}")
         self._print(f"still session {grant.session} with token {grant.token}")
 
-    async def _pass_on(self, third: AsyncClient, grant: LockGranted) -> None:
+    async def _pass_on(
+        self, third: AsyncClient, session: OpenedSession, grant: LockGranted
+    ) -> None:
         await self._step("Let a second client wait for the lock.")
         other = await third.open_session(ttl_ms=30_000, name="demo 2")
         waiting = asyncio.ensure_future(third.acquire(other.session, LOCK, wait_ms=20_000))
         try:
             await self._until_waiting(third)
-            self._print(f"session {other.session} is first in the queue")
+            self._print(f"session {other.id} is first in the queue")
             await self._step("Close the first session. The waiting client gets the lock.")
-            await third.close_session(grant.session)
+            await third.close_session(session.session)
             successor = await waiting
         finally:
             waiting.cancel()
             with contextlib.suppress(asyncio.CancelledError):
                 await asyncio.gather(waiting, return_exceptions=True)
-        if successor.session != other.session or successor.token <= grant.token:
+        if successor.session != other.id or successor.token <= grant.token:
             raise DemoFailed(f"unexpected grant: {successor}")
         self._print(f"session {successor.session} holds it with token {successor.token}")
         if (await third.check(LOCK, grant.token)).valid:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -27,6 +27,10 @@ from coterie.cli.support.verbs import (
     with_json_data,
 )
 from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Request
+
+if TYPE_CHECKING:
+    from coterie.client.rpc.blocking import BlockingClient
 
 RESOURCES = NameSource(operations.list_resources.path, "resources")
 _TICKET = CliParameter(name="ticket", is_required=True)
@@ -69,6 +73,13 @@ def _session_or(flag: str) -> Callable[[FieldValues], FieldValues]:
         return values | {"session": None}
 
     return prepare
+
+
+def _remove(client: BlockingClient, request: Request) -> FieldValues:
+    """Remove a ticket as its issuer; without a session, delete it as an administrator."""
+    if not request.body:
+        request = Request("DELETE", request.path.removesuffix("/remove"), key=request.key)
+    return client.call(request).body
 
 
 GROUP = PrimitiveCommand(
@@ -172,10 +183,11 @@ GROUP = PrimitiveCommand(
             name="remove",
             operation=operations.remove_ticket,
             parameters=(
-                replace(SESSION, location="query", is_required=False),
+                replace(SESSION, is_required=False),
                 option("admin", "Whoever issued it, or a permanent ticket.", kind="switch"),
             ),
             prepare=_session_or("admin"),
+            run=_remove,
             details='To end only the claim, use "coterie resources revoke".',
             columns=("removed", "claimant"),
             examples=(

@@ -12,7 +12,7 @@ from coterie.api.sessions import OPERATIONS
 from coterie.cli.primitives.revoking import only_your_own, revoke_verb
 from coterie.cli.support.derived import derived
 from coterie.cli.support.options import echo_err
-from coterie.cli.support.verbs import SESSIONS, CliParameter, PrimitiveCommand, Verb, option, part
+from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb, option, part
 from coterie.client.rpc import operations
 from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.requests import Request
@@ -23,8 +23,7 @@ if TYPE_CHECKING:
 
 def with_name(values: dict[str, Any]) -> dict[str, Any]:
     """Name the session after the calling process, which uses it when this command has ended."""
-    # A repeat with the same --key must be the same request, also from another process.
-    if values["name"] is not None or click.get_current_context().params["request_key"]:
+    if values["name"] is not None:
         return values
     return values | {"name": process_name("coterie", os.getppid())}
 
@@ -105,10 +104,13 @@ GROUP = PrimitiveCommand(
                     metavar="KEY=VALUE",
                 ),
             ),
+            details="SESSION is the secret, which acts for the session: keep it out of logs. Other "
+            "clients see only the ID, with which they can show and revoke it.",
+            is_repeatable=True,
             prepare=with_name,
             make_body=with_meta,
             id_field="session",
-            columns=("session", "ttl_ms", "expires_in_ms", "token"),
+            columns=("session", "id", "ttl_ms", "expires_in_ms", "token"),
             examples=(
                 'export COTERIE_SESSION=$(coterie sessions open --ttl 10m --name "shift 1" -o name)',
                 "OTHER=$(coterie sessions open --ttl 30s --meta host=a7 --meta pid=4711 -o name)",
@@ -123,7 +125,6 @@ GROUP = PrimitiveCommand(
                     name="sessions",
                     is_required=True,
                     is_many=True,
-                    completion=SESSIONS,
                     metavar="SESSION...",
                 ),
             ),
@@ -177,7 +178,7 @@ GROUP = PrimitiveCommand(
             summary="Close sessions, and release everything they hold.",
             operation=operations.close_session,
             details=only_your_own("sessions revoke"),
-            parameters=(part("session", SESSIONS, is_many=True),),
+            parameters=(part("session", is_many=True),),
             one_request_per="session",
             done_text="closed",
             examples=("coterie sessions close $COTERIE_SESSION",),

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from coterie.api.sessions import id_of
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.completion import completer
 from coterie.cli.support.options import (
@@ -81,7 +82,7 @@ def command(
             await client.call(operations.get_cluster())
             printed = 0
             async with contextlib.aclosing(
-                client.watch(*paths, session=session, after=after)
+                client.watch(*paths, session=session and id_of(session), after=after)
             ) as items:
                 async for item in items:
                     event = _event_of(item)

@@ -123,7 +123,7 @@ class HoldingRun:
         environ = {
             **self.environ,
             **self.variables(holding),
-            "COTERIE_SESSION": session.id,
+            "COTERIE_SESSION": session.secret,
             "COTERIE_FENCING_TOKEN": str(holding.token),
         }
 

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 import click
 
 from coterie.api.schema.durations import roughly
+from coterie.api.sessions import id_of
 from coterie.cli.primitives.resources import RESOURCES
 from coterie.cli.support import exits
 from coterie.cli.support.completion import completer
@@ -90,7 +91,7 @@ class Provider:
     tickets: Mapping[str, object]
     labels: Mapping[str, str] | None
     ttl_ms: int
-    session: str | None = None
+    session: str | None = field(default=None, repr=False)
     unissued: deque[str] = field(default_factory=deque)
     revision: int | None = None
     is_stopping: bool = False
@@ -118,7 +119,7 @@ class Provider:
                 self.session = None
         if self.session is None:
             name = process_name(f"coterie provide {self.resource}")
-            opening = operations.open_session(ttl_ms=self.ttl_ms, name=name)
+            opening = operations.open_session(ttl_ms=self.ttl_ms, name=name).without_key()
             self.session, self.unissued = self.client.send(opening).session, deque(self.tickets)
         while self.unissued:
             # If this ticket is refused, the next attempt begins with another one.
@@ -130,7 +131,9 @@ class Provider:
 
     def _renew(self) -> int | None:
         assert self.session is not None
-        return self.client.send(operations.renew_session(self.session)).holds_revision
+        return self.client.send(
+            operations.renew_session(id_of(self.session), session=self.session)
+        ).holds_revision
 
     def _issue(self, ticket: str) -> None:
         issued = self.client.send(
@@ -155,7 +158,7 @@ class Provider:
         claimed = self.drain()
         drained = self.drained_by_others
         if not claimed and not drained:
-            self.client.call(operations.close_session(self.session))
+            self.client.call(operations.close_session(id_of(self.session), session=self.session))
             return
         self._renew()
         restart = f"start again within {roughly(self.ttl_ms)}"
@@ -182,7 +185,7 @@ class Provider:
             view = self.client.send(operations.get_resource(self.resource))
         except NotFound:
             return []
-        return [ticket for ticket in view.tickets if ticket.issuer == self.session]
+        return [ticket for ticket in view.tickets if ticket.issuer == id_of(self.session or "")]
 
     def _drain(self, ticket: str) -> bool:
         """Drain a ticket until it is issued again; return whether a client holds it."""

@@ -82,6 +82,8 @@ def _parameters(operation: Operation, by_call: Mapping[str, Operation]) -> Itera
     info = inspect.type_info(operation.body)
     assert isinstance(info, inspect.StructType)
     for field in info.fields:
+        if f"{{{field.name}}}" in operation.path:
+            continue
         if field.name == "session":
             yield replace(SESSION, is_required=field.required)
         else:

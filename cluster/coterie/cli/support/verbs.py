@@ -22,6 +22,7 @@ import click
 from msgspec.structs import replace
 
 from coterie.api.schema.durations import roughly
+from coterie.api.sessions import id_of
 from coterie.cli.admin.status import check_one_cluster
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.completion import NameSource, completer
@@ -194,10 +195,9 @@ OPEN_SESSION = "export COTERIE_SESSION=$(coterie sessions open --ttl 10m -o name
 SESSIONS = NameSource(operations.list_sessions.path, "sessions", "session")
 SESSION = option(
     "session",
-    'Your session, from "coterie sessions open".  [COTERIE_SESSION]',
+    'The secret of your session, from "coterie sessions open".  [COTERIE_SESSION]',
     is_required=True,
     environ="COTERIE_SESSION",
-    completion=SESSIONS,
 )
 SESSION_IF_ANY = option(
     "session",
@@ -392,6 +392,12 @@ def _request(verb: Verb, values: FieldValues, key: str | None, is_stale: bool) -
         if (name := flag.replace("-", "_")) in locations["body"]:
             raise click.UsageError(f"--unset {flag} cannot be used together with a value for it")
         locations["body"][name] = None
+    # A URL has only the id of a session, also if the user has given its secret.
+    for location in ("path", "query"):
+        if (session := locations[location].get("session")) is not None:
+            locations[location]["session"] = id_of(session)
+            if verb.operation in {operations.renew_session, operations.close_session}:
+                locations["body"]["session"] = session
     body: FieldValues | None = locations["body"]
     if verb.make_body is not None:
         body = verb.make_body(locations["body"])

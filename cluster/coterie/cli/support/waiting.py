@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from coterie.api.sessions import id_of
 from coterie.cli.support.options import blocking_client, echo_err
 from coterie.cli.support.rendering import cell
 from coterie.cli.support.session_names import id_with_name
@@ -60,7 +61,7 @@ def _describe(client: BlockingClient, waiter: Mapping[str, Any]) -> str:
     """Return the state of a wait; empty between two of its requests."""
     try:
         if session := waiter.get("session"):
-            wants = client.send(operations.explain_wait(session=session)).wants
+            wants = client.send(operations.explain_wait(session=id_of(session))).wants
             return "; ".join(
                 f"waiting for {cell(want.want, 200)} at position {want.position}"
                 + _held_by(client, [each.session for each in want.holders if each.session])

@@ -14,6 +14,7 @@ from typing import TypeAlias
 
 import msgspec
 
+from coterie.api.sessions import id_of
 from coterie.client.leases.renewer import LeaseRenewer
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
@@ -124,7 +125,7 @@ async def renew_session(
     policy: Policy | None = None,
 ) -> RenewedSession:
     """Renew one session; see `AsyncClient.keepalive`."""
-    request = operations.renew_session(session)
+    request = operations.renew_session(id_of(session), session=session)
     response = await connection.call(request, timeout_ms=timeout_ms, policy=policy)
     renewed = msgspec.structs.asdict(request.decode(response))
     return RenewedSession(**renewed, sent_ms=response.last_sent_ms)
@@ -144,9 +145,11 @@ async def renew_sessions(
     request = operations.renew_sessions(sessions=sessions)
     response = await connection.call(request, timeout_ms=timeout_ms, policy=policy)
     results = request.decode(response)
-    if not set(sessions) <= results.alive.keys() | set(results.expired):
+    if not set(map(id_of, sessions)) <= results.alive.keys() | set(results.expired):
         raise Indefinite("the response does not contain each session", code="bad_answer")
-    return {session: _result_of(session, results, response.last_sent_ms) for session in sessions}
+    return {
+        session: _result_of(id_of(session), results, response.last_sent_ms) for session in sessions
+    }
 
 
 def _result_of(session: str, results: SessionsRenewed, sent_ms: int) -> RenewedSession | Refused:

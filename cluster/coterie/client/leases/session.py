@@ -15,6 +15,7 @@ import msgspec
 
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of
+from coterie.api.sessions import id_of
 from coterie.client.leases.held import Held, HeldObjects, State, describe
 from coterie.client.leases.keepalives import KeepaliveBatcher, renew_session
 from coterie.client.leases.lease import Lease, Renewal
@@ -53,6 +54,9 @@ class OpenedSession(SessionOpened, frozen=True, kw_only=True):
 
     sent_ms: int = 0
 
+    def __repr__(self) -> str:
+        return f"OpenedSession(id={self.id!r}, ttl_ms={self.ttl_ms}, token={self.token})"
+
 
 async def open_session(
     connection: Connection,
@@ -63,7 +67,7 @@ async def open_session(
 ) -> OpenedSession:
     """Open a session without renewing it."""
     name = process_name() if name is None else name
-    request = operations.open_session(ttl_ms=ttl_ms, name=name, meta=meta)
+    request = operations.open_session(ttl_ms=ttl_ms, name=name, meta=meta).without_key()
     response = await connection.call(request, timeout_ms=timeout_ms)
     opened = msgspec.structs.asdict(request.decode(response))
     return OpenedSession(**opened, sent_ms=response.first_sent_ms)
@@ -75,7 +79,7 @@ class SessionLease:
     The lease is lost when this object is garbage-collected. `AsyncSession` and the held objects refer to it.
 
     Attributes:
-        id, token: of the session; empty and 0 until it is open.
+        id, secret, token: of the session; empty and 0 until it is open.
         local_locks: the names that its tasks hold or wait for, even if the program has dropped their objects.
         offers: issued tickets by name. The program does not have to keep the objects.
         acquiring: names of requested locks and so on, by the Idempotency-Key of the request.
@@ -112,7 +116,7 @@ class SessionLease:
         # What the resumed session holds, until it is acquired again.
         self._resumed: list[SessionHold] = []
         self._pid = os.getpid()
-        self.id = ""
+        self.id = self.secret = ""
         self.token = 0
         self._own_renewer: LeaseRenewer | None = None
         self._is_opening = False
@@ -139,7 +143,8 @@ class SessionLease:
             raise
         finally:
             self._is_opening = False
-        self.id, self.token, self.ttl_ms = opened.session, opened.token, opened.ttl_ms
+        self.id, self.token, self.ttl_ms = opened.id, opened.token, opened.ttl_ms
+        self.secret = opened.session
         if self._owner == "process":
             runner: asyncio.Task[Any] | threading.Thread | None = None
         else:
@@ -149,7 +154,7 @@ class SessionLease:
         self._own_renewer = LeaseRenewer(
             Lease(opened.ttl_ms, sent_ms=opened.sent_ms, expires_in_ms=opened.expires_in_ms),
             kind="session",
-            name=opened.session,
+            name=opened.id,
             token=opened.token,
             owner=Owner(runner, self),
             clock=self.connection.clock,
@@ -197,7 +202,9 @@ class SessionLease:
             with contextlib.suppress(SessionExpired, SessionNotFound, Revoked):
                 try:
                     if self._has_ttl:
-                        change = operations.renew_session(self._resume, ttl_ms=self.ttl_ms)
+                        change = operations.renew_session(
+                            id_of(self._resume), session=self._resume, ttl_ms=self.ttl_ms
+                        )
                         # With a key, a late copy cannot undo a later change.
                         await self.connection.call(msgspec.structs.replace(change, key=new_key()))
                     renewed = await renew_session(self.connection, self._resume)
@@ -205,10 +212,11 @@ class SessionLease:
                     # Otherwise the new session would wait for the grants of the old one.
                     await self._send_close(self._resume)
                     raise
-                found = await self.read(self._resume)
+                found = await self.read(id_of(self._resume))
                 self._resumed = found.holds
                 return OpenedSession(
                     session=self._resume,
+                    id=found.session,
                     ttl_ms=found.ttl_ms,
                     token=found.token,
                     expires_in_ms=renewed.expires_in_ms,
@@ -229,7 +237,7 @@ class SessionLease:
             # The session ends with its TTL.
             return
         try:
-            await self._send_close(self.id, limit_ms)
+            await self._send_close(self.secret, limit_ms)
         except Refused:
             return
         except CoterieError:
@@ -246,7 +254,7 @@ class SessionLease:
         """
         while self.connection.replacements == replacements:
             try:
-                await self._send_close(self.id)
+                await self._send_close(self.secret)
                 return
             except (ClientClosed, Refused):
                 return
@@ -254,7 +262,9 @@ class SessionLease:
                 await asyncio.sleep(CLOSE_PAUSE_S)
 
     async def _send_close(self, session: str, timeout_ms: int | None = None) -> None:
-        await self.connection.call(operations.close_session(session), timeout_ms=timeout_ms)
+        await self.connection.call(
+            operations.close_session(id_of(session), session=session), timeout_ms=timeout_ms
+        )
 
     async def _others_stop(self, closer: object, within_ms: int) -> bool:
         """Return whether all other tasks and threads stop using the session's grants in time."""
@@ -413,11 +423,11 @@ def _renewing(session: SessionLease) -> Callable[[int], Awaitable[Renewal]]:
 
     The session has to be garbage-collected when the program does not refer to it any more.
     """
-    batcher, name, reference = session._keepalives, session.id, weakref.ref(session)
+    batcher, secret, reference = session._keepalives, session.secret, weakref.ref(session)
 
     async def renew(timeout_ms: int) -> Renewal:
         try:
-            renewed = await batcher.renew(name, within_ms=timeout_ms)
+            renewed = await batcher.renew(secret, within_ms=timeout_ms)
         except Revoked as error:
             if (session := reference()) is not None:
                 session.on_refusal(error, timeout_ms)

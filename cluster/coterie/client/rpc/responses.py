@@ -11,11 +11,15 @@ from coterie.client.rpc.requests import Result
 
 
 class SessionOpened(Result, frozen=True, kw_only=True):
-    """The session expires after `expires_in_ms` unless it is renewed."""
+    """The session expires after `expires_in_ms` unless it is renewed.
+
+    `session` is its secret, which is returned only once. Other clients see only its `id`.
+    """
 
     session: str
     ttl_ms: int
     token: int
+    id: str
     expires_in_ms: int
 
 
@@ -135,6 +139,7 @@ class LocksGranted(Result, frozen=True, kw_only=True):
     locks: list[GrantedLock]
     session: str
     hold: int | None = None
+    id: str
 
 
 class LockGranted(Result, frozen=True, kw_only=True):
@@ -144,6 +149,7 @@ class LockGranted(Result, frozen=True, kw_only=True):
     session: str
     token: int
     hold: int | None = None
+    id: str
     mode: str
 
 
@@ -222,6 +228,7 @@ class UnitsGranted(Result, frozen=True, kw_only=True):
     token: int
     units: int
     hold: int | None = None
+    id: str
 
 
 class SemaphoreHolder(Result, frozen=True, kw_only=True):
@@ -304,6 +311,7 @@ class TicketClaimed(Result, frozen=True, kw_only=True):
     data: Any
     tickets: list[ClaimedTicket] | None = []
     hold: int | None = None
+    id: str
     labels: dict[str, str]
 
 

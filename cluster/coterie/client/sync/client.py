@@ -245,8 +245,13 @@ class Session(SessionMixin):
 
     @property
     def id(self) -> str:
-        """The id of the session in the cluster."""
+        """The public id of the session, which allows reading and revoking it."""
         return self._inner.id
+
+    @property
+    def secret(self) -> str:
+        """The value of `session` in requests that act for the session. Keep it out of logs."""
+        return self._inner.secret
 
     @property
     def ttl_ms(self) -> int:
@@ -1142,6 +1147,8 @@ class Client(ClientMixin):
     ) -> OpenedSession:
         """Open a session without renewing it. It expires `ttl_ms` after its last renewal.
 
+        `session` of the result is the secret, for `acquire`, `keepalive` and so on. `id` is public.
+
         Examples:
             >>> opened = client.open_session(ttl_ms=60_000, name="importer")
             >>> opened.expires_in_ms
@@ -1154,14 +1161,14 @@ class Client(ClientMixin):
     def keepalive(
         self, session: str, *, timeout_ms: int | None = None, policy: Policy | None = None
     ) -> RenewedSession:
-        """Renew a session for its whole TTL.
+        """Renew the session with this secret for its whole TTL.
 
         Raises:
             Refused: `session_expired` or `session_not_found`: everything it held is lost.
                 `revoked`: nothing was renewed, because the session must release `grants` first.
 
         Examples:
-            >>> renewed = client.keepalive(session.id)
+            >>> renewed = client.keepalive(session.secret)
             >>> renewed.expires_in_ms
             10000
         """
@@ -1170,7 +1177,7 @@ class Client(ClientMixin):
         )
 
     def close_session(self, session: str, *, timeout_ms: int | None = None) -> None:
-        """Close a session. The cluster releases everything it holds immediately.
+        """Close the session with this secret. The cluster releases everything it holds immediately.
 
         Examples:
             >>> opened = client.open_session(ttl_ms=60_000)
@@ -1187,7 +1194,7 @@ class Client(ClientMixin):
 
         Examples:
             >>> opened = client.open_session(ttl_ms=60_000)
-            >>> client.revoke_session(opened.session, force=True)
+            >>> client.revoke_session(opened.id, force=True)
             RevokeStatus(ended=True, ends_within_ms=0, holders=[...])
         """
         return self._portal.run(
@@ -1331,7 +1338,7 @@ class Client(ClientMixin):
 
         Args:
             commands: each is `{"call": "POST /v1/locks/orders/acquire", "session": …}`, with the
-                fields of the request body next to `call`.
+                fields of the request body next to `call`. None of them may open a session.
             atomic: run either all commands or none.
 
         Returns:

@@ -160,7 +160,7 @@ class AsyncTask(Attempt):
             self._scope.disarm()
         tasks = [{"id": self.id, "token": grant.token}]
         refused = await self._refused(
-            operation(self.pool, session=self.session.id, tasks=tasks, **fields)
+            operation(self.pool, session=self.session.secret, tasks=tasks, **fields)
         )
         if refused:
             detail = f'task "{self.id}" (token {grant.token}) was lost: {refused[0]}'
@@ -346,7 +346,7 @@ class AsyncRunner(AttemptService):
         # Repeating the request returns the same tasks.
         request = operations.take_tasks(
             self._pool,
-            session=session.id,
+            session=session.secret,
             limit=1 if self._suspicions else self._limits.concurrency - len(self._abandoned),
             # Do not wait while tasks are in progress.
             wait_ms=0 if self._calls else WAIT_MS,
@@ -372,7 +372,7 @@ class AsyncRunner(AttemptService):
         ]
         if stopped:
             await session.connection.call(
-                operations.release_tasks(self._pool, session=session.id, tasks=stopped)
+                operations.release_tasks(self._pool, session=session.secret, tasks=stopped)
             )
 
     def _assign(
@@ -438,7 +438,7 @@ class AsyncRunner(AttemptService):
         """Release all unfinished tasks."""
         if session.state not in {"held", "grace"}:
             return
-        request = operations.leave_pool(self._pool, session=session.id)
+        request = operations.leave_pool(self._pool, session=session.secret)
         try:
             await session.connection.call(request, timeout_ms=RELEASE_TIMEOUT_MS)
         except CoterieError:

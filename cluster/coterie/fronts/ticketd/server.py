@@ -339,8 +339,8 @@ def _session_and_ticket(request: GoRequest) -> tuple[str, str]:
 
 
 def _is_id(text: str) -> bool:
-    """Return whether a command can contain this session id."""
-    return 0 < len(text) <= SESSION_ID_LENGTH_MAX and text.isascii()
+    """Return whether this front can have opened the session. Other sessions need their secrets."""
+    return ksuids.token_of(text) != 0
 
 
 def _valid_id(session: str) -> str:

@@ -236,8 +236,8 @@ def _parameters(route: Route) -> Iterator[dict[str, Any]]:
     if isinstance(route, Write):
         meaning = (
             "requests with the same key and body take effect once and get the same response, also after "
-            "a failover; refused ones are tried again, unless the key begins with ~. Callers with one key "
-            "share a session or a grant, so use a random UUID for these"
+            "a failover; refused ones are tried again, unless the key begins with ~. A request that opens "
+            "a session ignores it"
         )
         schema = {"type": "string", "pattern": f"^[!-~]{{1,{KEY_LENGTH_MAX}}}$"}
         yield _parameter("Idempotency-Key", "header", False, meaning, schema)

@@ -5,18 +5,17 @@ The fields of a request are those of its command, so most operations need no cod
 
 from __future__ import annotations
 
-import secrets
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial, wraps
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeAlias, get_args, get_type_hints
+from typing import Any, NamedTuple, TypeAlias, get_args, get_type_hints
 
 import msgspec
 
 from coterie.api.schema.base import Command, Outcome
 from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN, Name, SessionId
-from coterie.api.schema.operations import Operation, without_none
+from coterie.api.schema.operations import Operation, is_from_path, without_none
 from coterie.gateway.operations.parsing import (
     ParsedRequest,
     bad_request,
@@ -31,8 +30,6 @@ from coterie.gateway.operations.route import Read, Route, View, Write
 from coterie.gateway.replies.derived import response_type, struct_of
 
 Make: TypeAlias = Callable[[ParsedRequest], Command]
-
-NONCE_BYTES: Final = 8
 
 
 def routes(
@@ -87,24 +84,8 @@ def _write(tag: str, operation: Operation, make: Make | None) -> Write:
         status=status,
         also=tuple(also),
         command=make,
-        seal=_with_nonce if command.may_open_session else None,
         renews=command.renews,
     )
-
-
-def new_nonce(mark: str) -> str:
-    """Return the random part of a session's id. It keeps ids unique between clusters and after a restore.
-
-    Args:
-        mark: of the principal to which the session belongs.
-    """
-    return secrets.token_hex(NONCE_BYTES) + mark
-
-
-def _with_nonce(command: Command, mark: str) -> Command:
-    if command.opens_session:
-        return msgspec.structs.replace(command, session=new_nonce(mark))
-    return command
 
 
 def _checking_hold(make: Make, members: tuple[str, ...]) -> Make:
@@ -147,7 +128,10 @@ def command_maker(command: type[Command], path: str) -> Make:
     fields = msgspec.structs.fields(command)
     public = [field for field in fields if field.name not in command.internal]
     assert fields[: len(public)] == tuple(public), "internal fields come last"
-    sources = [_source_of(field, hints[field.name], path) for field in public]
+    sources = [
+        _source_of(field, hints[field.name], is_from_path(command, field.name, path))
+        for field in public
+    ]
     may_open_session = command.may_open_session
     if may_open_session:
         sources[0] = sources[0]._replace(default="")
@@ -182,7 +166,7 @@ def session_or_ttl(body: Any) -> tuple[str, int | None]:
     """
     if body.ttl is None:
         if body.session is None:
-            problem = 'is missing; send the id of a session, or a ttl such as "30s"'
+            problem = 'is missing; send the secret of a session, or a ttl such as "30s"'
             raise bad_request("session", problem)
         return check_session(body.session), None
     if body.session is not None:
@@ -200,8 +184,7 @@ class _Source(NamedTuple):
     default: Any
 
 
-def _source_of(field: msgspec.structs.FieldInfo, kind: Any, path: str) -> _Source:
-    is_in_path = f"{{{field.name}}}" in path
+def _source_of(field: msgspec.structs.FieldInfo, kind: Any, is_in_path: bool) -> _Source:
     member = field.name.removesuffix("_ms")
     kind = without_none(kind)
     check: Callable[[Any, str], Any] | None = None

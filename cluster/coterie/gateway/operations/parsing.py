@@ -239,7 +239,7 @@ def check_name(text: str, field: str) -> str:
 
 
 def check_session(text: str, field: str = "session") -> str:
-    """Return `text` if it can be the id of a session.
+    """Return `text` if it can be the id or the secret of a session.
 
     Raises:
         Problem: empty, over 100 characters, or with control characters.
@@ -350,24 +350,15 @@ def json_text(value: object, field: str) -> bytes:
         raise bad_request(field, "is not UTF-8") from None
 
 
-def check_key(key: str, *, identifies_holder: bool = False) -> None:
+def check_key(key: str) -> None:
     """Check an Idempotency-Key.
 
-    Args:
-        identifies_holder: nothing else in the request tells two callers apart, so the key must look random.
-
     Raises:
-        Problem: it is empty, too long, has characters other than visible ASCII, or does not look random.
+        Problem: it is empty, too long, or has characters other than visible ASCII.
     """
     if not _KEY.fullmatch(key):
         expected = f"expected 1..{KEY_LENGTH_MAX} visible ASCII characters without spaces"
         raise bad_request("Idempotency-Key", expected)
-    if identifies_holder and not _RANDOM_KEY.search(key):
-        raise bad_request(
-            "Idempotency-Key",
-            "must be random in an acquire with ttl, because all callers with one key get the same "
-            "grant; send a new UUID",
-        )
 
 
 class QueryReader:
@@ -519,8 +510,6 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _SECONDS = re.compile(r"[0-9]{1,12}(?:\.[0-9]{1,9})?")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _KEY = re.compile(r"[!-~]{1,255}")
-# A key for one call, as the clients make them, or one that contains a UUID.
-_RANDOM_KEY = re.compile(r"^~|[0-9a-f]{8}(?:-?[0-9a-f]{4}){6}", re.IGNORECASE)
 _ID = re.compile(r"[1-9][0-9]{0,18}")
 _WEIGHT = re.compile(r"\bq\s*=\s*(0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?)\b")
 _BROKEN_PERCENT = re.compile(r"%(?![0-9A-Fa-f]{2})")

@@ -119,14 +119,14 @@ class Write(Route):
 
     Attributes:
         command: returns the command of a request; equal requests have equal commands.
-        seal: adds random values, such as the nonce of a session, which ends with the mark of the principal.
-            It runs after the fingerprint for the Idempotency-Key was computed.
+        seal: adds random values, such as the id of a FIFO ticket. It runs after the fingerprint
+            for the Idempotency-Key was computed.
         issue: signs the pass in a successful response.
         renews: it extends a lease.
     """
 
     command: Callable[[ParsedRequest], Command]
-    seal: Callable[[Command, str], Command] | None = None
+    seal: Callable[[Command], Command] | None = None
     issue: Callable[[Response, Passes], Response] | None = None
     renews: bool = False
 

@@ -35,6 +35,7 @@ from coterie.gateway.operations.operation_ids import former_id
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request
 from coterie.gateway.operations.route import Route, Write
 from coterie.gateway.operations.router import Router
+from coterie.gateway.operations.session_secrets import check_url, with_ids
 from coterie.gateway.replies import Problem, Response
 from coterie.gateway.replies.derived import struct_of
 from coterie.gateway.routes.rooms import with_pass
@@ -157,11 +158,11 @@ class _Calls:
             commands.append(command)
         return Batch(tuple(commands), body.atomic)
 
-    def seal(self, command: Command, mark: str) -> Command:
-        """Add the random parts of commands, such as the nonce of a session."""
+    def seal(self, command: Command) -> Command:
+        """Add the random parts of commands, such as the id of a FIFO ticket."""
         batch = cast(Batch, command)
         sealed = tuple(
-            single if (seal := self._seals.get(type(single))) is None else seal(single, mark)
+            single if (seal := self._seals.get(type(single))) is None else seal(single)
             for single in batch.commands
         )
         return msgspec.structs.replace(batch, commands=sealed)
@@ -175,8 +176,9 @@ class _Calls:
                 "is missing, and required; write method and path, as in POST /v1/locks/orders/acquire",
             )
         try:
+            check_url(spelled, "call")
             call, request = self._parse(spelled, fields)
-            return call.route.command(request)
+            return with_ids(call.route.command(request), request)
         except Problem as problem:
             if problem.code != "bad_request":
                 raise

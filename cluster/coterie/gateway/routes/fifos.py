@@ -47,7 +47,7 @@ def create(request: ParsedRequest) -> CreateFifo:
     )
 
 
-def with_name(command: Command, _mark: str) -> Command:
+def with_name(command: Command) -> Command:
     """Choose a random name for a queue without one."""
     assert isinstance(command, CreateFifo)
     return command if command.fifo else replace(command, fifo=secrets.token_hex(ID_BYTES))
@@ -69,7 +69,7 @@ def take(request: ParsedRequest) -> JoinFifo:
     return JoinFifo(name_in(request, "fifo"), "", **timeouts)  # type: ignore[arg-type]  # all are timeouts
 
 
-def with_ticket(command: Command, _mark: str) -> Command:
+def with_ticket(command: Command) -> Command:
     """Choose the random id of a ticket. Its owner needs nothing else to use it."""
     return replace(command, ticket=secrets.token_hex(ID_BYTES))
 

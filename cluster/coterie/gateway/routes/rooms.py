@@ -36,7 +36,7 @@ def set_room(request: ParsedRequest) -> SetRoom:
     )
 
 
-def with_seed(command: Command, _mark: str) -> Command:
+def with_seed(command: Command) -> Command:
     """Add the seed for the order of the visitors who join before an opening."""
     assert isinstance(command, SetRoom)
     return command if command.opens_at_ms is None else replace(command, seed=secrets.randbits(62))

@@ -7,7 +7,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from coterie.api.schema.base import Command
 from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN
 from coterie.api.sessions import (
     OPERATIONS,
@@ -16,7 +15,7 @@ from coterie.api.sessions import (
     SessionPage,
     SessionView,
 )
-from coterie.gateway.operations.derived import new_nonce, routes
+from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.paging import scan
 from coterie.gateway.operations.parsing import (
     ParsedRequest,
@@ -44,15 +43,9 @@ def open_session(request: ParsedRequest) -> OpenSession:
     )
 
 
-def with_nonce(command: Command, mark: str) -> Command:
-    """Add the nonce."""
-    return replace(command, nonce=new_nonce(mark))
-
-
 def keep_alive_many(request: ParsedRequest) -> KeepAliveMany:
     """Return the command."""
-    sessions = enumerate(request.body.sessions)
-    return KeepAliveMany(tuple(check_session(id, f"sessions[{index}]") for index, id in sessions))
+    return KeepAliveMany(tuple(request.body.sessions))
 
 
 def show(context: ReadContext, request: ParsedRequest) -> SessionView:
@@ -117,7 +110,6 @@ ROUTES = routes(
         "POST /v1/sessions/keepalive": keep_alive_many,
     },
     more={
-        "POST /v1/sessions": {"seal": with_nonce},
         "POST /v1/sessions/keepalive": {"lane": Lane.KEEPALIVE},
         "POST /v1/sessions/{session}/keepalive": {"lane": Lane.KEEPALIVE},
     },

@@ -11,11 +11,9 @@ from coterie.api.tickets import (
     TICKET_SETTINGS,
     ClaimBody,
     ClaimTicket,
-    DeleteTicket,
     IssuePermanentTicket,
     IssueTicket,
     Labels,
-    RemoveTicket,
     ResourceNotFound,
     ResourcePage,
     ResourceView,
@@ -44,15 +42,6 @@ def issue(request: ParsedRequest) -> IssueTicket | IssuePermanentTicket:
     if body.session is None:
         return IssuePermanentTicket(*fields, _labels(body.labels), kept)
     return IssueTicket(check_session(body.session), *fields, labels=_labels(body.labels), kept=kept)
-
-
-def remove(request: ParsedRequest) -> RemoveTicket | DeleteTicket:
-    """Return the command that removes a ticket."""
-    session, names = (
-        request.query["session"],
-        (name_in(request, "name"), name_in(request, "ticket")),
-    )
-    return DeleteTicket(*names) if session is None else RemoveTicket(check_session(session), *names)
 
 
 def claim(request: ParsedRequest) -> ClaimTicket:
@@ -115,7 +104,6 @@ ROUTES = routes(
     },
     makers={
         "POST /v1/resources/{name}/tickets": issue,
-        "DELETE /v1/resources/{name}/tickets/{ticket}": remove,
         "POST /v1/resources/{name}/claim": claim,
     },
 )
