@@ -19,40 +19,25 @@ LATER: tuple[Change, ...] = (
     # A new field of a command and of an outcome.
     (
         "api/locks.py",
-        """    session: SessionId
-    name: Name
-    token: Token
-
-
-class AcquireLocks(""",
-        """    newer = {"reason": 2}
-
-    session: SessionId
-    name: Name
-    token: Token
+        "    after_ms: AfterMs = 0\n",
+        """    after_ms: AfterMs = 0
     reason: Name | None = None
-
-
-class AcquireLocks(""",
+    newer = {"reason": 2}
+""",
     ),
     (
         "api/locks.py",
-        """    name: str
-
-
-class GrantedLock(""",
-        """    newer = {"reason": 2}
-
-    name: str
-    reason: str | None = None
+        "\n\nclass GrantedLock(",
+        """    reason: str | None = None
+    newer = {"reason": 2}
 
 
 class GrantedLock(""",
     ),
     (
         "machine/primitives/locks/locks.py",
-        "return LockReleased(command.name)",
-        "return LockReleased(command.name, command.reason)",
+        "return LockReleased(name)",
+        "return LockReleased(name, reason=command.reason)",
     ),
     # A lower limit.
     (

@@ -17,7 +17,6 @@ from coterie.api.locks import ReleaseLock, RevokeLock
 from coterie.api.schema.base import Abandon, Command, Queued, SessionExpired
 from coterie.api.semaphores import ReleaseSemaphore, RevokeUnits
 from coterie.api.sessions import (
-    ChangeTtl,
     CloseSession,
     KeepAlive,
     KeepAliveMany,
@@ -39,6 +38,7 @@ from coterie.api.tickets import (
     RevokeClaim,
     UnlockResource,
 )
+from coterie.machine.holds import Acquire, release_by_number
 from coterie.machine.kernel.entry import (
     Group,
     LogEntry,
@@ -48,7 +48,7 @@ from coterie.machine.kernel.entry import (
     RequestOutcome,
 )
 from coterie.machine.machine import Machine
-from coterie.machine.temporary import TemporaryGrant
+from coterie.machine.holds import Granted
 from coterie.wire import commands as wire
 from tests.machine.primitives.test_access import AccessWalk
 from tests.machine.primitives.test_fifos_model import FifoWalk
@@ -81,6 +81,7 @@ class AllWalk:
         self.drawn = 1
         self.memory_pool = 0
         self.sessions: list[str] = []
+        self.numbered: list[Acquire] = []
         self.keyed: list[LogRequest] = []
         self.parked: list[int] = []
         self.locks = LockWalk(rng)
@@ -149,7 +150,7 @@ class AllWalk:
             sweep_ms = rng.choice((0, 0, 0, 100))
             command = OpenSession("s", rng.choice((60, 300, 800, 800)), sweep_ms=sweep_ms)
         elif draw < 0.07:
-            command = ChangeTtl(rng.choice(self.sessions), rng.choice((20, 300, 2_000)))
+            command = KeepAlive(rng.choice(self.sessions), rng.choice((20, 300, 900)))
         elif draw < 0.14:
             command = KeepAlive(rng.choice(self.sessions))
         elif draw < 0.16:
@@ -162,8 +163,14 @@ class AllWalk:
             command = self.revocation(machine)
         elif draw < 0.35:
             command = self.several(machine)
+        elif draw < 0.38 and self.numbered:
+            acquire = rng.choice(self.numbered[-6:])
+            command = rng.choice((acquire, release_by_number(acquire)))
         else:
             command = self.of_a_primitive(machine)
+            if isinstance(command, Acquire) and not command.opens_session and rng.random() < 0.4:
+                command = msgspec.structs.replace(command, hold=len(self.numbered) + 1)
+                self.numbered.append(command)
         return wire.decode(wire.encode(command))
 
     def revocation(self, machine: Machine) -> Command:
@@ -177,7 +184,9 @@ class AllWalk:
             else [one for one in session.owned.items() if one[0][0] in REVOKES]
         )
         if session is not None and session.revoked and rng.random() < 0.8:
-            kind, name, token, _, part, _ = rng.choice(session.revoked_grants(10))
+            kind, name, token, _, part, _, hold = rng.choice(session.revoked_grants(10))
+            if rng.random() < 0.3:
+                return KeepAlive(session.id, revoked=(hold,))
             releases: dict[str, Command] = {
                 "lock": ReleaseLock(session.id, name, token),
                 "semaphore": ReleaseSemaphore(session.id, name, token),
@@ -266,7 +275,7 @@ class AllWalk:
                 elif seq in self.parked:
                     self.parked.remove(seq)
             if isinstance(outcome, SessionOpened) or (
-                isinstance(outcome, TemporaryGrant)
+                isinstance(outcome, Granted)
                 and outcome.session.endswith("-t")
                 and self.rng.random() < 0.5
             ):

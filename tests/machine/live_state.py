@@ -13,7 +13,7 @@ from coterie.machine.machine import Machine
 
 NOT_REPLICATED = {
     # Of the current entry.
-    "Core": {"level", "key", "answers", "events", "end_budget", "tallies"},
+    "Core": {"level", "decisions", "answers", "events", "end_budget", "tallies"},
     "Accounts": {"pool"},
     "EntryBudget": {"_index", "count"},
     # Of this node.

@@ -51,7 +51,6 @@ from coterie.api.sessions import (
     SessionsRenewed,
 )
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, RequestId, RequestOutcome
-from tests.machine.returns import KeptPositionsModel
 
 
 @dataclass
@@ -79,7 +78,7 @@ class ModelGrant:
 
 @dataclass
 class ModelWait:
-    """One wait. Waits of the same queue entry have the same arrival, wants and priority.
+    """One wait.
 
     `wants` is (lock, shared) for each lock, by name. `several`: the command was for several locks.
     """
@@ -128,13 +127,11 @@ class Model:
         self.sessions: list[ModelSession] = []
         self.grants: list[ModelGrant] = []
         self.waits: list[ModelWait] = []
-        self.returns = KeptPositionsModel()
         self.memories: dict[str, ModelMemory] = {}
         self.keys: list[tuple[str, bytes | None, int, Outcome]] = []
         self.outcomes: list[RequestOutcome] = []
-        # Locks that may be granted, in order; and waits for several whose session was granted one of them.
+        # Locks that may be granted, in order.
         self.look: list[str] = []
-        self.hopeful: list[tuple[int, str]] = []
 
     def apply(self, index: int, batch: LogEntry) -> list[RequestOutcome]:
         """Apply an entry."""
@@ -179,27 +176,16 @@ class Model:
             }
         )
 
-    def fits(self, lock: str, session: str, shared: bool) -> bool:
+    def fits(self, lock: str, shared: bool) -> bool:
         """Return whether the lock can have another holder in this mode."""
-        others = [grant for grant in self.holders(lock) if grant.session != session]
-        return all(shared and grant.shared for grant in others)
+        return all(shared and grant.shared for grant in self.holders(lock))
 
-    def has(self, session: str, lock: str, shared: bool) -> bool:
-        """Return whether a session holds a lock in this mode or a stronger one."""
-        return any(g.session == session and (shared or not g.shared) for g in self.holders(lock))
-
-    def lacks(
-        self, session: str, wants: tuple[tuple[str, bool], ...], rank: tuple[int, int]
-    ) -> list[str]:
+    def lacks(self, wants: tuple[tuple[str, bool], ...], rank: tuple[int, int]) -> list[str]:
         """Return the locks that are unavailable to a request at this position."""
         return [
             lock
             for lock, shared in wants
-            if not self.has(session, lock, shared)
-            and (
-                any(entry[:2] < rank for entry in self.line(lock))
-                or not self.fits(lock, session, shared)
-            )
+            if any(entry[:2] < rank for entry in self.line(lock)) or not self.fits(lock, shared)
         ]
 
     def nobody(self, session_id: str) -> Outcome:
@@ -214,24 +200,20 @@ class Model:
     def position(self, wait: ModelWait) -> int:
         """Return the position of a wait; the last one of several."""
         return 1 + max(
-            (
-                sum(entry[:2] < wait.rank for entry in self.line(lock))
-                for lock, shared in wait.wants
-                if not self.has(wait.session, lock, shared)
-            ),
+            (sum(entry[:2] < wait.rank for entry in self.line(lock)) for lock, _ in wait.wants),
             default=0,
         )
 
-    def held(self, lock: str, session: str, priority: int, arrival: int) -> LockHeld:
+    def held(self, lock: str, priority: int, arrival: int) -> LockHeld:
         """Return the refusal for a request at (priority, arrival)."""
-        others = [g for g in self.holders(lock) if g.session != session]
+        others = self.holders(lock)
         line = self.line(lock)
         return LockHeld(
             name=lock,
             holder=others[0].session if others else None,
             held_for_ms=self.time_ms - others[0].since_ms if others else 0,
             holder_token=others[0].token if others else None,
-            queue_length=sum(entry[2] != session for entry in line),
+            queue_length=sum(entry[1] != arrival for entry in line),
             position=1 + sum(entry[:2] < (priority, arrival) for entry in line),
             holder_note=others[0].note if others else None,
         )
@@ -249,14 +231,6 @@ class Model:
         assert holder is not None
         holder.changes += 1
         self.grants.append(ModelGrant(lock, session, self.next_token(), shared, self.time_ms, note))
-        several = {
-            (w.arrival, session)
-            for w in self.waits
-            if w.several and w.session == session and lock in dict(w.wants)
-        }
-        if several:
-            self.hopeful += [wait for wait in sorted(several) if wait not in self.hopeful]
-            self.look.append(lock)
         return LockGranted(lock, session, self.token, shared)
 
     def resolve(self, wait: ModelWait, outcome: Outcome) -> None:
@@ -292,18 +266,14 @@ class Model:
 
     def give_up(self, wait: ModelWait) -> list[str]:
         """Time out a wait."""
-        lacking = self.lacks(wait.session, wait.wants, wait.rank) or [wait.lock]
-        refusal = self.held(lacking[0], wait.session, *wait.rank)
+        lacking = self.lacks(wait.wants, wait.rank) or [wait.lock]
+        refusal = self.held(lacking[0], *wait.rank)
         self.resolve(wait, LocksHeld(refusal, tuple(lacking)) if wait.several else refusal)
         return self.after_leaving(wait)
 
     def after_leaving(self, wait: ModelWait) -> list[str]:
         """Return the locks that may be granted after a wait has ended without a grant."""
-        if any(w.arrival == wait.arrival for w in self.waits):
-            return []
-        locks = [lock for lock, _ in wait.wants]
-        self.returns.left(wait.session, tuple(locks), wait.arrival, 0, self.time_ms)
-        return locks
+        return [lock for lock, _ in wait.wants]
 
     def hand_out(self, locks: list[str]) -> None:
         """Grant locks to waiters, until nothing more can be granted."""
@@ -312,16 +282,9 @@ class Model:
             lock = self.look.pop(0)
             while line := self.line(lock):
                 wait = next(w for w in self.waits if w.rank == line[0][:2])
-                if self.lacks(wait.session, wait.wants, wait.rank):
+                if self.lacks(wait.wants, wait.rank):
                     break
                 self.serve(wait)
-            while self.hopeful:
-                arrival, _ = self.hopeful.pop(0)
-                for wait in self.waits:
-                    if wait.arrival == arrival:
-                        if not self.lacks(wait.session, wait.wants, wait.rank):
-                            self.serve(wait)
-                        break
 
     def serve(self, wait: ModelWait) -> None:
         """Grant all locks of a request, unless its session is due to expire."""
@@ -330,49 +293,14 @@ class Model:
         if session.ends_ms <= self.time_ms:
             self.look.extend(self.end(session))
             return
-        served = [w for w in self.waits if w.arrival == wait.arrival]
-        # Remove their queue entry first: they no longer wait for the locks that they get.
-        for each in served:
-            self.waits.remove(each)
-        granted = self.grant_all(session.id, wait.wants, wait.note)
-        self.waits += served
-        outcome: Outcome = granted
-        if not wait.several:
-            one = granted.locks[0]
-            outcome = LockGranted(one.name, session.id, one.token, one.shared)
-        for each in sorted(served, key=lambda w: w.order):
-            self.resolve(each, outcome)
-        if not wait.several:
-            return
-        for lock, _ in wait.wants:
-            self.serve_singles(session.id, lock)
-            self.look.append(lock)
+        self.resolve(wait, self.grant_all(wait))
+        self.look += self.after_leaving(wait)
 
-    def serve_singles(self, session: str, lock: str) -> None:
-        """A grant of several locks may cover a separate request for one of them."""
-        (own,) = (g for g in self.holders(lock) if g.session == session)
-        singles = [
-            w
-            for w in self.waits
-            if not w.several and (w.session, w.lock) == (session, lock)
-            if self.has(session, lock, w.wants[0][1])
-        ]
-        for single in sorted(singles, key=lambda w: w.order):
-            self.resolve(single, LockGranted(lock, session, own.token, own.shared))
-
-    def grant_all(
-        self, session: str, wants: tuple[tuple[str, bool], ...], note: str | None = None
-    ) -> LocksGranted:
-        """Grant the locks that a session does not hold yet."""
-        for lock, shared in wants:
-            if not self.has(session, lock, shared):
-                self.grants = [g for g in self.grants if (g.lock, g.session) != (lock, session)]
-                self.grant(lock, session, shared, note)
-        own = {g.lock: g for g in self.grants if g.session == session}
-        return LocksGranted(
-            tuple(GrantedLock(lock, own[lock].token, own[lock].shared) for lock, _ in wants),
-            session,
-        )
+    def grant_all(self, wait: ModelWait) -> Outcome:
+        """Grant all locks of a request."""
+        granted = [self.grant(lock, wait.session, shared, wait.note) for lock, shared in wait.wants]
+        locks = tuple(GrantedLock(one.name, one.token, one.shared) for one in granted)
+        return LocksGranted(locks, wait.session) if wait.several else granted[0]
 
     # Requests.
 
@@ -462,11 +390,7 @@ class Model:
         return answer
 
     def repeat(self, first: Outcome) -> Outcome:
-        """Return a stored outcome, unless one of its grants has ended. Opening a session renews it."""
-        if isinstance(first, SessionOpened):
-            if (session := self.find(first.session)) is None:
-                return GrantEnded("session", first.session, first.token)
-            session.ends_ms = self.time_ms + session.ttl_ms
+        """Return a stored outcome, unless one of its grants has ended."""
         if isinstance(first, LockGranted | LocksGranted):
             locks = (first,) if isinstance(first, LockGranted) else first.locks
             if not {lock.token for lock in locks} <= {grant.token for grant in self.grants}:
@@ -514,10 +438,8 @@ class Model:
         if isinstance(command, CloseSession):
             freed.extend(self.end(session))
             return SessionClosed(session.id)
-        if isinstance(command, AcquireLock):
+        if isinstance(command, AcquireLock | AcquireLocks):
             return self.acquire(session, command)
-        if isinstance(command, AcquireLocks):
-            return self.acquire_all(session, command)
         if isinstance(command, ReleaseLocks):
             return self.release_all(session, command, freed)
         return self.release(session, command, freed)
@@ -539,75 +461,36 @@ class Model:
             memory.responses[seq] = Withdrawn()
         return Abandoned()
 
-    def acquire(self, session: ModelSession, command: AcquireLock) -> Outcome | ModelWait:
-        """Acquire a lock."""
-        lock, shared = command.name, command.shared
-        mine = [g for g in self.holders(lock) if g.session == session.id]
-        same = [
-            w for w in self.waits if not w.several and (w.lock, w.session) == (lock, session.id)
-        ]
-        if not mine and not same and self.session_size(session.id) >= limits.OWNED_PER_SESSION_MAX:
+    def acquire(
+        self, session: ModelSession, command: AcquireLock | AcquireLocks
+    ) -> Outcome | ModelWait:
+        """Acquire one lock, or several."""
+        several, modes = isinstance(command, AcquireLocks), {}
+        for lock, shared in command.locks if several else [(command.name, command.shared)]:
+            modes[lock] = shared and modes.get(lock, True)
+        wants, order = tuple(sorted(modes.items())), self.order + 1
+        until_ms, note = self.time_ms + command.wait_ms, getattr(command, "note", None)
+        wait = ModelWait(wants, several, session.id, command.priority, order, order, until_ms, note)
+        if self.session_size(session.id) + len(wants) > limits.OWNED_PER_SESSION_MAX:
             return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
-        can_wait = command.wait_ms > 0 and len(self.waits) < limits.PARKED_MAX
-        line, arrival = self.line(lock), self.arrival(session, lock)
-        if mine:
-            if shared or not mine[0].shared:
-                return LockGranted(lock, session.id, mine[0].token, mine[0].shared)
-            if self.holders(lock) == mine and not line:
-                self.grants.remove(mine[0])
-                return self.grant(lock, session.id, False, command.note)
-            refusal = self.held(lock, session.id, command.priority, arrival)
-            return self.too_many(command, refusal)
-        if same and not can_wait:
-            refusal = self.held(lock, session.id, same[0].priority, same[0].arrival)
-            return self.too_many(command, refusal)
-        if not same:
-            is_first = all(entry[:2] > (command.priority, arrival) for entry in line)
-            if is_first and self.fits(lock, session.id, shared):
-                known = self.known()
-                if lock not in known and len(known) >= limits.LOCKS_MAX:
-                    return QueueFull("locks", limits.LOCKS_MAX)
-                self.returns.came(arrival)
-                return self.grant(lock, session.id, shared, command.note)
-            if not can_wait:
-                refusal = self.held(lock, session.id, command.priority, arrival)
-                return self.too_many(command, refusal)
-            if len(line) >= limits.WAITERS_PER_LOCK_MAX:
-                return QueueFull("waiters of a lock", limits.WAITERS_PER_LOCK_MAX)
-        self.order += 1
-        self.returns.came(arrival)
-        until_ms = self.time_ms + command.wait_ms
-        wait = (
-            ModelWait(
-                same[0].wants,
-                False,
-                session.id,
-                same[0].priority,
-                same[0].arrival,
-                self.order,
-                until_ms,
-                note=same[0].note,
-            )
-            if same
-            else ModelWait(
-                ((lock, shared),),
-                False,
-                session.id,
-                command.priority,
-                arrival,
-                self.order,
-                until_ms,
-                note=command.note,
-            )
-        )
+        if len(self.known() | set(modes)) > limits.LOCKS_MAX:
+            return QueueFull("locks", limits.LOCKS_MAX)
+        lacking = self.lacks(wants, wait.rank)
+        if not lacking:
+            return self.grant_all(wait)
+        if command.wait_ms <= 0:
+            refusal = self.held(lacking[0], *wait.rank)
+            return LocksHeld(refusal, tuple(lacking)) if several else refusal
+        most = limits.MULTI_WAITS_PER_SESSION_MAX
+        if several and sum(w.several and w.session == session.id for w in self.waits) >= most:
+            return QueueFull("waits for several locks of a session", most)
+        if len(self.waits) >= limits.PARKED_MAX:
+            return QueueFull("parked requests", limits.PARKED_MAX)
+        if any(len(self.line(lock)) >= limits.WAITERS_PER_LOCK_MAX for lock in modes):
+            return QueueFull("waiters of a lock", limits.WAITERS_PER_LOCK_MAX)
+        self.order = order
         self.waits.append(wait)
         return wait
-
-    def too_many(self, command: AcquireLock, refusal: LockHeld) -> Outcome:
-        """Return the refusal if the limit of waiting requests is reached."""
-        if command.wait_ms > 0 and len(self.waits) >= limits.PARKED_MAX:
-            return QueueFull("parked requests", limits.PARKED_MAX)
-        return refusal
 
     def release(self, session: ModelSession, command: ReleaseLock, freed: list[str]) -> Outcome:
         """Release a lock."""
@@ -623,10 +506,6 @@ class Model:
             return NotHolder(command.name, session.id)
         return StaleToken(command.name, command.token, holders[-1].token)
 
-    def arrival(self, session: ModelSession, *locks: str) -> int:
-        """Return the position of a new request."""
-        return self.returns.arrival(session.id, locks, self.order + 1, self.time_ms)[0]
-
     # Several locks.
 
     def session_size(self, session: str) -> int:
@@ -637,44 +516,6 @@ class Model:
     def known(self) -> set[str]:
         """Return the locks with holders or waiters."""
         return {g.lock for g in self.grants} | {name for w in self.waits for name, _ in w.wants}
-
-    def acquire_all(self, session: ModelSession, command: AcquireLocks) -> Outcome | ModelWait:
-        """Acquire several locks."""
-        modes: dict[str, bool] = {}
-        for lock, shared in command.locks:
-            modes[lock] = shared and modes.get(lock, True)
-        wants = tuple(sorted(modes.items()))
-        same = [w for w in self.waits if w.several and (w.session, w.wants) == (session.id, wants)]
-        rank = (command.priority, self.arrival(session, *(lock for lock, _ in wants)))
-        rank = same[0].rank if same else rank
-        own = {g.lock: g for g in self.grants if g.session == session.id}
-        if not same:
-            new = [lock for lock in modes if lock not in own]
-            if new and self.session_size(session.id) + len(new) > limits.OWNED_PER_SESSION_MAX:
-                return QueueFull(SESSION_OBJECTS, limits.OWNED_PER_SESSION_MAX)
-            if len(self.known() | set(modes)) > limits.LOCKS_MAX:
-                return QueueFull("locks", limits.LOCKS_MAX)
-        lacking = self.lacks(session.id, wants, rank)
-        if not lacking:
-            self.returns.came(rank[1])
-            return self.grant_all(session.id, wants)
-        refusal = LocksHeld(self.held(lacking[0], session.id, *rank), tuple(lacking))
-        if command.wait_ms <= 0 or any(lock in own and not modes[lock] for lock in lacking):
-            return refusal
-        if len(self.waits) >= limits.PARKED_MAX:
-            return QueueFull("parked requests", limits.PARKED_MAX)
-        if not same:
-            of_session = {w.arrival for w in self.waits if w.several and w.session == session.id}
-            most = limits.MULTI_WAITS_PER_SESSION_MAX
-            if len(of_session) >= most:
-                return QueueFull("waits for several locks of a session", most)
-            if any(len(self.line(lock)) >= limits.WAITERS_PER_LOCK_MAX for lock in modes):
-                return QueueFull("waiters of a lock", limits.WAITERS_PER_LOCK_MAX)
-        self.order += 1
-        self.returns.came(rank[1])
-        wait = ModelWait(wants, True, session.id, *rank, self.order, self.time_ms + command.wait_ms)
-        self.waits.append(wait)
-        return wait
 
     def release_all(
         self, session: ModelSession, command: ReleaseLocks, freed: list[str]

@@ -30,7 +30,6 @@ from coterie.api.sessions import (
 )
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
-from tests.machine.returns import KeptPositionsModel
 
 
 @dataclass
@@ -68,7 +67,6 @@ class PrimitiveModel:
     sessions: list[NaiveSession] = field(default_factory=list)
     waits: list[NaiveWait] = field(default_factory=list)
     outcomes: list[tuple[int, Outcome]] = field(default_factory=list)
-    returns: KeptPositionsModel = field(default_factory=KeptPositionsModel)
 
     def apply(
         self, index: int, now_ms: int, commands: list[tuple[int, Command]]
@@ -84,7 +82,6 @@ class PrimitiveModel:
             else:
                 (wait,) = (w for w in self.waits if w.order == number)
                 self.resolve(wait, self.on_timeout(wait))
-                self.left(wait)
                 self.hand_out([wait.name])
         for seq, command in commands:
             freed: list[str] = []
@@ -122,20 +119,6 @@ class PrimitiveModel:
         self.waits.remove(wait)
         self.outcomes.append((wait.seq, outcome))
 
-    def left(self, wait: NaiveWait) -> None:
-        """Remove a wait that ended without a grant, and its queue entry if it was the last one."""
-        if wait.session and all(w.arrival != wait.arrival for w in self.waits):
-            target = self.target(wait.name, wait.wants)
-            self.returns.left(wait.session, target, wait.arrival, wait.since_ms, self.time_ms)
-
-    def target(self, name: str, _: Any) -> object:
-        """Return the key of the place that a session gets back if it repeats its request."""
-        return name
-
-    def arrival(self, session: str, name: str) -> int:
-        """Return the position of a new request."""
-        return self.returns.arrival(session, name, self.order + 1, self.time_ms)[0]
-
     def tell_place(self, arrival: int, outcome: Outcome) -> None:
         """Resolve all waits of a queue entry."""
         for wait in sorted(self.waits, key=lambda w: w.order):
@@ -153,11 +136,9 @@ class PrimitiveModel:
     ) -> Outcome:
         """Start a wait, in an existing queue entry or in a new one."""
         self.order += 1
-        target = self.target(name, wants)
-        arrival, since_ms = self.returns.arrival(session, target, self.order, self.time_ms)
+        arrival, since_ms = self.order, self.time_ms
         if old is not None:
             arrival, since_ms = old.arrival, old.since_ms
-        self.returns.came(arrival)
         wait = NaiveWait(
             seq=seq,
             name=name,
@@ -205,7 +186,6 @@ class PrimitiveModel:
         if isinstance(command, Abandon):
             for wait in [w for w in self.waits if w.seq == command.seq]:
                 self.resolve(wait, Withdrawn())
-                self.left(wait)
                 freed.append(wait.name)
             return Abandoned()
         if isinstance(command, (KeepAlive, CloseSession)):

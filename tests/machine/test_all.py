@@ -30,7 +30,8 @@ WALKS = scaled(12)
 MEMORY = frozenset(
     (
         "machine",
-        "left places",
+        "used numbers",
+        "holds",
         "asked",
         "origins",
         "answers",
@@ -325,8 +326,7 @@ LOW_LIMITS = {
     "WORKERS_PER_POOL_MAX": 2,
     "PARKED_MAX": 6,
     "REPEATED_GRANTS_MAX": 2,
-    "POSITION_KEPT_MS": 40,
-    "KEPT_POSITIONS_MAX": 3,
+    "HOLD_RANGES_MAX": 3,
     "POSITIONS_FORGOTTEN_PER_ENTRY_MAX": 1,
     "EVENTS_KEPT_MAX": 20,
     "IDEMPOTENCY_KEYS_MAX": 5,
@@ -364,7 +364,7 @@ def test_invariants_at_the_limits(
             if isinstance(command, Batch) and command.atomic and isinstance(outcome, Batched):
                 # Except in a repeat.
                 refusals = [single for single in outcome.outcomes if isinstance(single, Refusal)]
-                assert all(isinstance(single, GrantEnded) for single in refusals)
+                assert all(isinstance(single, GrantEnded) for single in refusals), command
         walk.read(answers)
         invariants.look(machine, answers)
     assert encoded_state(copy) == encoded_state(machine)
@@ -378,7 +378,8 @@ def test_checks_predict_refusals(number: int, seed: int) -> None:
         walk.pass_time(machine)
         walk.read(machine.apply(machine.index + 1, walk.of([])))
         command = walk.any_command(machine)
-        check = None if command.opens_session else machine.checks.get(type(command))
+        is_unfit = command.opens_session or getattr(command, "hold", None)
+        check = None if is_unfit else machine.checks.get(type(command))
         foretold = None
         if check is not None:
             before = encoded_state(machine)

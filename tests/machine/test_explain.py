@@ -168,16 +168,6 @@ def test_shared_holders_do_not_block_a_shared_request() -> None:
     assert [each.blocker.session for each in want.obstacles] == [bob]
 
 
-def test_own_locks_do_not_block_a_request() -> None:
-    """They count as granted, even if other sessions wait for them."""
-    drive = Drive()
-    ann, bob = drive.open(9999, 9999)
-    drive.ask(AcquireLock(ann, "a"), AcquireLock(bob, "b"))
-    drive.one(AcquireLock(bob, "a", wait_ms=9000))
-    drive.one(AcquireLocks(ann, (("a", False), ("b", False)), wait_ms=9000))
-    wants = {want.name: want for want in explained(drive, ann).wants}
-    assert wants["a"].obstacles == ()
-    assert [each.blocker.session for each in wants["b"].obstacles] == [bob]
 
 
 def test_the_expiry_of_the_blocking_holders_is_reported() -> None:

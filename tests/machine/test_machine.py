@@ -115,5 +115,5 @@ def test_counts_all_objects() -> None:
     drive.ask(AcquireLock(second, "door", wait_ms=50), AcquireLock(second, "door", wait_ms=50))
     drive.ask(AcquireLock(first, "gate"), key="k", fingerprint=b"f")
     counts = drive.machine.counts()
-    assert (counts.sessions, counts.locks, counts.waiters, counts.parked) == (2, 2, 1, 2)
+    assert (counts.sessions, counts.locks, counts.waiters, counts.parked) == (2, 2, 2, 2)
     assert (counts.answers, counts.keys) == (7, 1)

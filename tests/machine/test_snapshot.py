@@ -82,7 +82,7 @@ def test_the_end_of_a_session_frees_in_order_of_grant_after_a_load() -> None:
         ended.append(one.ask(CloseSession("1-s")))
     assert ended[0] == ended[1]
     granted = [outcome.name for outcome in ended[0] if isinstance(outcome, LockGranted)]
-    assert granted == ["z", "a", "a", "a"]
+    assert granted == ["z", "a", "a"]
 
 
 def test_rows_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

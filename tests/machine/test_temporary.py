@@ -6,7 +6,6 @@ from dataclasses import dataclass
 from typing import Any
 
 import pytest
-from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.batch import Batch, Batched, BatchUnfit
@@ -23,9 +22,9 @@ from coterie.api.schema.base import (
     SessionExpired,
 )
 from coterie.api.semaphores import AcquireSemaphore, ReleaseSemaphore, RevokeUnits, SetSemaphore
-from coterie.api.sessions import ChangeTtl, KeepAlive, RevokeSession, SessionRenewed
+from coterie.api.sessions import KeepAlive, RevokeSession, SessionRenewed
 from coterie.api.tickets import ClaimTicket, IssueTicket, RevokeClaim
-from coterie.machine.temporary import TemporaryGrant
+from coterie.machine.holds import Granted
 from coterie.machine.undo import undo
 from tests.machine.drive import Drive
 from tests.machine.snapshots import reloaded
@@ -45,13 +44,13 @@ class Case:
         command = self.acquire("nonce", "x", wait_ms=wait_ms, ttl_ms=TTL_MS)
         return self.drive.one(command, **options)
 
-    def hold(self) -> TemporaryGrant:
+    def hold(self) -> Granted:
         """Acquire the object for a long time."""
         grant = self.drive.one(self.acquire("nonce", "x", ttl_ms=1_000_000))
-        assert isinstance(grant, TemporaryGrant)
+        assert isinstance(grant, Granted)
         return grant
 
-    def release(self, grant: TemporaryGrant, **options: Any) -> None:
+    def release(self, grant: Granted, **options: Any) -> None:
         self.drive.one(release_of(grant), **options)
 
     def deadlines(self) -> list[int]:
@@ -59,7 +58,7 @@ class Case:
         return [one.deadline_ms for one in self.drive.machine.sessions if one.is_temporary]
 
 
-def release_of(grant: TemporaryGrant) -> Command:
+def release_of(grant: Granted) -> Command:
     (command,) = undo(grant)
     assert isinstance(command, Undo)
     return command.command
@@ -97,7 +96,7 @@ def test_the_session_ends_with_the_release(case: Case) -> None:
 def test_the_grant_ends_with_the_ttl(case: Case) -> None:
     case.ask()
     assert isinstance(case.ask(now_ms=TTL_MS - 1), Occupied)
-    assert isinstance(case.ask(now_ms=TTL_MS), TemporaryGrant)
+    assert isinstance(case.ask(now_ms=TTL_MS), Granted)
 
 
 def test_a_refusal_leaves_nothing_behind(case: Case) -> None:
@@ -127,25 +126,8 @@ def test_the_ttl_counts_from_the_grant(case: Case, granted_ms: int) -> None:
     assert case.drive.machine.next_deadline_ms() == granted_ms + TTL_MS
 
 
-def test_a_repeat_renews_the_session_while_it_holds_the_grant(case: Case) -> None:
-    grant = case.ask(key="k")
-    assert case.ask(key="k", now_ms=900) == grant
-    assert case.deadlines() == [900 + TTL_MS]
-    case.drive.one(case.revoke("x"), now_ms=950)
-    assert isinstance(case.ask(key="k"), Revoked)
-    assert case.deadlines() == [900 + TTL_MS]
-    case.release(grant)
-    assert isinstance(case.ask(key="k"), GrantEnded)
-    assert case.deadlines() == []
 
 
-def test_a_waiter_returns_to_its_position_with_its_key(case: Case) -> None:
-    case.hold()
-    assert case.ask(5_000, key="first").position == 1
-    first = case.drive.seqs["n1", 1]
-    assert case.ask(5_000, key="second").position == 2
-    case.drive.one(Abandon(first))
-    assert case.ask(5_000, key="first").position == 1
 
 
 def test_an_undone_grant_takes_its_session_with_it(case: Case) -> None:
@@ -185,42 +167,26 @@ def test_an_atomic_batch_can_exchange_the_lock_of_a_temporary_session(drive: Dri
     assert drive.machine.sessions.get(grant.session) is not None
 
 
-@pytest.mark.parametrize("ttl_ms", [200, 50_000])
-def test_a_new_ttl_applies_at_once_and_to_later_renewals(drive: Drive, ttl_ms: int) -> None:
+def test_a_renewal_never_shortens_the_deadline_or_changes_the_ttl(drive: Drive) -> None:
     (session,) = drive.open(10_000)
-    assert drive.one(ChangeTtl(session, ttl_ms), now_ms=100) == SessionRenewed(session, ttl_ms)
-    assert drive.machine.next_deadline_ms() == 100 + ttl_ms
-    assert drive.one(KeepAlive(session), now_ms=250) == SessionRenewed(session, ttl_ms)
-    drive.at(250 + ttl_ms - 1)
-    assert len(drive.machine.sessions) == 1
-    drive.at(250 + ttl_ms)
-    assert drive.one(ChangeTtl(session, ttl_ms)) == SessionExpired(session)
-
-
-def test_a_late_copy_does_not_undo_a_later_change(drive: Drive) -> None:
-    (session,) = drive.open(10_000)
-    shorter = ChangeTtl(session, 200)
-    drive.one(shorter, key="a")
-    drive.one(replace(shorter, ttl_ms=60_000), key="b")
-    assert drive.one(shorter, key="a", now_ms=5_000) == SessionRenewed(session, 60_000)
-    assert drive.machine.next_deadline_ms() == 65_000
+    assert drive.one(KeepAlive(session, 200), now_ms=100) == SessionRenewed(session, 10_000)
+    assert drive.one(KeepAlive(session, 50_000), now_ms=1_000) == SessionRenewed(session, 50_000)
+    assert drive.one(KeepAlive(session, 200), now_ms=2_000) == SessionRenewed(session, 49_000)
+    assert drive.one(KeepAlive(session), now_ms=50_999) == SessionRenewed(session, 10_000)
+    assert drive.one(KeepAlive(session), now_ms=60_999) == SessionExpired(session)
 
 
 @pytest.mark.parametrize("ttl_ms", [200, 50_000])
 def test_a_revoked_session_keeps_its_deadline(drive: Drive, ttl_ms: int) -> None:
     (session,) = drive.open(10_000)
     drive.one(RevokeSession(session))
-    assert isinstance(drive.one(ChangeTtl(session, ttl_ms)), Revoked)
+    assert isinstance(drive.one(KeepAlive(session, ttl_ms)), Revoked)
     assert drive.machine.next_deadline_ms() == 10_000
 
 
-def test_a_renewal_during_the_wait_promises_no_more_than_the_ttl(case: Case) -> None:
-    """The grant would shorten a longer promise."""
-    case.hold()
-    case.ask(wait_ms=100 * TTL_MS)
-    (waiting,) = (
-        one for one in case.drive.machine.sessions if one.is_temporary and one.ttl_ms == TTL_MS
-    )
-    renewed = case.drive.one(KeepAlive(waiting.id))
-    assert isinstance(renewed, SessionRenewed)
-    assert renewed.expires_in_ms == TTL_MS
+def test_a_later_grant_does_not_shorten_a_temporary_session(drive: Drive) -> None:
+    drive.one(AcquireLock("nonce", "y", ttl_ms=500))
+    session = drive.one(AcquireLock("nonce", "x", ttl_ms=1_000)).session
+    drive.ask(KeepAlive(session, 60_000), AcquireLock(session, "y", wait_ms=5_000))
+    assert drive.at(500)[0].granted()
+    assert drive.machine.next_deadline_ms() == 60_000

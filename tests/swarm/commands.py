@@ -114,6 +114,10 @@ class RandomCommands:
         if sessions := list(machine.sessions):
             session = pick(sessions)
             ids["session"] = ids["sessions"] = session.id
+            live = [] if session.holds is None else list(session.holds.by_number)
+            unused = 1 + (session.holds.used[-1] if session.holds else 0)
+            ids["hold"] = pick([unused] * 3 + live[-1:] if command.adds else live or [unused])
+            ids["revoked"] = pick([one.hold for one in session.revoked_grants(3)] or [1])
             revoked = [(one.owned_key, token) for token, one in (session.revoked or {}).items()]
             if (held := [*session.owned.items(), *revoked]) and not command.adds:
                 (_, name, part), token = pick(held)

@@ -57,7 +57,7 @@ BAD: dict[str, Any] = {
     "a boolean for a number": [True, "n", 1000],
     "an unknown number": [99, "s"],
     "number zero": [0],
-    "a missing field": [6, "s", "n"],
+    "a missing field": [6, "s"],
     "a field too many": [4, "s", 1],
     "a number for a text": [4, 17],
     "a text for a number": [6, "s", "n", "7"],

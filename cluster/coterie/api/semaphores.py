@@ -127,8 +127,8 @@ class ReleaseSemaphore(Command, frozen=True, tag=23):
     session: SessionId
     name: Name
     token: Token | None = None
-    units: UnitsOrAll | None = None
     hold: HoldNumber | None = None
+    units: UnitsOrAll | None = None
 
 
 class RevokeUnits(Revoke, frozen=True, tag=181):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from itertools import groupby
-from typing import Any
 
 from coterie.api import limits
 from coterie.api.failures import Failure, LastError
@@ -362,7 +361,6 @@ class JobModel(JobTables):
         elif kind == 2:
             (wait,) = (w for w in self.waits if w.order == number)
             self.resolve(wait, Reserved(()))
-            self.left(wait)
         elif kind == 7:
             (job,) = (j for j in self.jobs if j.id == number)
             job.state, job.date_ms = "ready", None
@@ -570,10 +568,6 @@ class JobModel(JobTables):
                         continue
                 taken = self.take(tubes, limit, wait.session, hold_ms)
                 self.resolve(wait, Reserved(taken))
-
-    def target(self, _: str, wants: Any) -> object:
-        """Return all tubes; an entry in one queue is one in all of them."""
-        return wants[0]
 
     def position(self, wait: NaiveWait) -> int:
         return 1 + [w.order for w in self.queue(wait.name)].index(wait.order)

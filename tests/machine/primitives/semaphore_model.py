@@ -131,7 +131,7 @@ class SemaphoreModel(PrimitiveModel):
         return self.full(wait.name, units, priority, wait.arrival)
 
     def holds(self, session: str) -> list[tuple[int, str, str]]:
-        return [(g.token, g.name, str(g.token)) for g in self.grants if g.session == session]
+        return [(g.token, g.name, "") for g in self.grants if g.session == session]
 
     def free(self, session: str) -> list[str]:
         mine = sorted((g for g in self.grants if g.session == session), key=lambda g: g.token)
@@ -172,10 +172,9 @@ class SemaphoreModel(PrimitiveModel):
         units, priority = command.units, command.priority
         if self.is_impossible(name, units):
             return SemaphoreTooSmall(name, units, self.limits[name])
-        arrival = self.arrival(session.id, name)
+        arrival = self.order + 1
         fits = self.held(name) + units <= self.limits[name]
         if fits and self.ahead(name, priority, arrival) == 0:
-            self.returns.came(arrival)
             return self.grant(name, session.id, units, command.note)
         if command.wait_ms == 0:
             return self.full(name, units, priority, arrival)

@@ -57,7 +57,7 @@ class TestAcquire:
         assert isinstance(drive.one(exclusive(second)), LockHeld)
 
     def test_refuses_a_session_that_owns_too_much(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Grants and queue entries count together; a repeated request does not count again."""
+        """Grants and queue entries count together."""
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 2)
         drive = Drive()
         first, second = drive.open(1000, 1000)
@@ -66,8 +66,6 @@ class TestAcquire:
         full = QueueFull("objects of a session", 2)
         assert drive.one(AcquireLock(second, "hatch")) == full
         assert "the limit of 2 objects of a session" in full.detail()
-        assert isinstance(drive.one(AcquireLock(second, "gate")), LockGranted)
-        assert isinstance(drive.one(exclusive(second, wait_ms=100)), Queued)
 
 
 class TestShared:
@@ -128,35 +126,8 @@ class TestShared:
             LockGranted("door", second, 5, True),
         ]
 
-    def test_the_only_sharer_may_take_it_alone(self) -> None:
-        """An upgrade has a new token, and the old one becomes stale."""
-        drive = Drive()
-        (session,) = drive.open(1000)
-        drive.ask(shared(session), now_ms=10)
-        assert drive.one(exclusive(session), now_ms=30) == LockGranted("door", session, 3, False)
-        assert drive.one(ReleaseLock(session, "door", 2)) == StaleToken("door", 2, 3)
-        assert drive.machine.locks.view("door", 30).holders == [
-            LockHolder(session, 3, "exclusive", 0)
-        ]
-        info = drive.machine.sessions.view(session, 30)
-        assert info is not None
-        assert info.holds == [SessionHold("lock", "door", 3)]
 
-    def test_an_upgrade_beside_others_is_refused_even_if_it_would_wait(self) -> None:
-        """Two upgrades would wait for each other forever."""
-        drive = Drive()
-        first, second = drive.open(1000, 1000)
-        drive.ask(shared(first), shared(second))
-        assert drive.one(exclusive(second, wait_ms=500)) == LockHeld("door", first, 0, 3, 0, 1)
-        assert drive.machine.counts().waiters == 0
 
-    def test_an_upgrade_does_not_overtake_waiters(self) -> None:
-        """The only holder is refused if a writer waits, and the refusal has no other holder."""
-        drive = Drive()
-        first, writer = drive.open(1000, 1000)
-        drive.ask(shared(first))
-        drive.ask(exclusive(writer, wait_ms=500))
-        assert drive.one(exclusive(first)) == LockHeld("door", None, 0, None, 1, 2)
 
 
 class TestQueue:
@@ -186,53 +157,17 @@ class TestQueue:
         drive.ask(exclusive(second, wait_ms=100))
         assert drive.at(500) == [LockGranted("door", second, 4, False)]
 
-    def test_a_second_request_of_a_waiting_session_joins_its_place(self) -> None:
-        """Both get the grant; each has its own deadline; mode and priority remain."""
-        drive = Drive()
-        first, second, third = drive.open(*[1000] * 3, now_ms=0)
-        drive.ask(exclusive(first))
-        drive.ask(exclusive(second, 100), exclusive(third, 500))
-        assert drive.one(shared(second, 300, priority=9), node="n2") == Queued("door", 1)
-        assert drive.at(100) == [LockHeld("door", first, 100, 4, 1, 1)]
-        assert drive.ask(ReleaseLock(first, "door", 4))[1:] == [
-            LockGranted("door", second, 6, False)
-        ]
-        assert drive.outcomes[1][:2] == ("n2", 1)
 
-    def test_a_place_is_left_with_the_last_wait_in_it(self) -> None:
-        """The queue entry remains until both of its waits have ended."""
-        drive = Drive()
-        first, second = drive.open(1000, 1000, now_ms=0)
-        drive.ask(exclusive(first))
-        drive.ask(exclusive(second, 100), exclusive(second, 300))
-        view = drive.machine.locks.view("door", 50)
-        assert view.waiters == [LockWaiter(second, "exclusive", 0, 1, 50, 250)]
-        drive.at(100)
-        assert drive.machine.counts().waiters == 1
-        drive.at(300)
-        assert drive.machine.counts().waiters == 0
-        owner = drive.machine.sessions.view(second, 300)
-        assert owner is not None
-        assert owner.waits == []
 
-    def test_a_request_without_a_wait_returns_the_position_of_its_session(self) -> None:
-        """A request without a wait does not remove the queue entry."""
-        drive = Drive()
-        first, second = drive.open(1000, 1000)
-        drive.ask(exclusive(first))
-        drive.ask(exclusive(second, 100))
-        assert drive.one(exclusive(second)) == LockHeld("door", first, 0, 3, 0, 1)
-        assert drive.machine.counts().waiters == 1
 
     def test_refuses_more_waiters_than_the_limit(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """A full queue refuses new waiters, but not further waits of current ones."""
+        """A full queue refuses new waiters."""
         monkeypatch.setattr(limits, "WAITERS_PER_LOCK_MAX", 1)
         drive = Drive()
         first, second, third = drive.open(*[1000] * 3)
         drive.ask(exclusive(first))
         drive.ask(exclusive(second, 100))
         assert drive.one(exclusive(third, 100)) == QueueFull("waiters of a lock", 1)
-        assert drive.one(exclusive(second, 100)) == Queued("door", 1)
         assert isinstance(drive.one(exclusive(third)), LockHeld)
 
     def test_refuses_more_parked_requests_than_the_limit(
@@ -260,12 +195,12 @@ class TestQueue:
         ]
 
     def test_an_abandoned_request_that_was_granted_keeps_the_grant(self) -> None:
-        """If the lock was granted meanwhile, the session keeps it, and a repeat gets the grant."""
+        """If the lock was granted meanwhile, the session keeps it."""
         drive = Drive()
         (session,) = drive.open(1000)
         granted = drive.one(exclusive(session))
         assert drive.ask(Abandon(2)) == [Abandoned()]
-        assert drive.one(exclusive(session)) == granted
+        assert drive.machine.locks.check("door", granted.token) == (True, granted.token)
 
 
 class TestRelease:
@@ -277,7 +212,7 @@ class TestRelease:
         drive.ask(ReleaseLock(session, "door", 2))
         granted = drive.one(exclusive(session))
         assert drive.one(ReleaseLock(session, "door", 2)) == StaleToken("door", 2, 4)
-        assert drive.one(exclusive(session)) == granted
+        assert drive.machine.locks.check("door", granted.token) == (True, granted.token)
 
     def test_checks_the_session_first(self) -> None:
         """An expired session gets SessionExpired for any release."""

@@ -111,13 +111,6 @@ def test_requests_in_opposite_orders_do_not_deadlock() -> None:
     assert second.session == cid
 
 
-def test_locks_held_already_count_as_granted() -> None:
-    """They keep their tokens, and their mode may be the stronger one."""
-    drive = Drive()
-    (ann,) = drive.open(1000)
-    drive.one(AcquireLock(ann, "b"))
-    outcome = drive.one(AcquireLocks(ann, (("a", False), ("b", True))))
-    assert outcome == granted(ann, ("a", 3, False), ("b", 2, False))
 
 
 def test_a_lock_released_during_the_wait_is_requested_again() -> None:
@@ -133,16 +126,6 @@ def test_a_lock_released_during_the_wait_is_requested_again() -> None:
     assert [lock.name for lock in outcome.locks] == ["a", "b"]
 
 
-def test_a_sharer_that_wants_one_alone_among_several_gets_it_only_at_once() -> None:
-    """Two upgrades would wait for each other forever."""
-    drive = Drive()
-    ann, bob = drive.open(1000, 1000)
-    drive.one(AcquireLock(ann, "a", shared=True))
-    outcome = drive.one(AcquireLocks(ann, both("a", "b")))
-    assert outcome == granted(ann, ("a", 4, False), ("b", 5, False))
-    drive.one(ReleaseLocks(ann, (("a", 4), ("b", 5))))
-    drive.ask(AcquireLock(ann, "a", shared=True), AcquireLock(bob, "a", shared=True))
-    assert isinstance(drive.one(AcquireLocks(ann, both("a", "b"), wait_ms=500)), LocksHeld)
 
 
 def test_sharers_of_several_go_together() -> None:
@@ -154,69 +137,12 @@ def test_sharers_of_several_go_together() -> None:
     assert held(drive, "a") == [ann, bob]
 
 
-def test_a_lock_granted_by_another_request_unblocks_the_rest() -> None:
-    """Another session is ahead in the queue, but the request is complete."""
-    drive = Drive()
-    ann, bob, cid = drive.open(1000, 1000, 1000)
-    drive.one(AcquireLock(ann, "a"))
-    drive.one(AcquireLock(bob, "a", wait_ms=900))
-    drive.one(AcquireLocks(cid, both("a", "b"), wait_ms=900))
-    drive.one(AcquireLock(cid, "a", priority=-1, wait_ms=900))
-    outcomes = drive.ask(ReleaseLock(ann, "a", 4))
-    assert outcomes == [
-        LockReleased("a"),
-        LockGranted("a", cid, 6, False),
-        granted(cid, ("a", 6, False), ("b", 7, False)),
-    ]
-    assert lined(drive, "a") == [bob]
 
 
-def test_places_that_are_served_together_are_in_order_of_arrival_after_a_load_too() -> None:
-    """The names do not matter; otherwise tokens could differ between nodes."""
-    drive = Drive()
-    ann, bob, cid = drive.open(1000, 1000, 1000)
-    drive.ask(AcquireLock(ann, "m"), AcquireLock(bob, "m", wait_ms=900))
-    drive.ask(AcquireLocks(cid, both("m", "z"), wait_ms=900))
-    drive.ask(AcquireLocks(cid, both("a", "m"), wait_ms=900))
-    drive.ask(AcquireLock(cid, "m", priority=-1, wait_ms=900))
-    for one in (Drive(load_checked(drive.machine.dump())), drive):
-        one.seqs = dict(drive.seqs)
-        assert one.ask(ReleaseLock(ann, "m", 4)) == [
-            LockReleased("m"),
-            LockGranted("m", cid, 6, False),
-            granted(cid, ("m", 6, False), ("z", 7, False)),
-            granted(cid, ("a", 8, False), ("m", 6, False)),
-        ]
 
 
-def test_a_grant_of_several_locks_also_serves_a_wait_for_one() -> None:
-    """Both waits get the same token."""
-    drive = Drive()
-    ann, bob, cid = drive.open(1000, 1000, 1000)
-    drive.one(AcquireLock(ann, "a"))
-    drive.one(AcquireLocks(cid, both("a", "b"), wait_ms=900))
-    drive.one(AcquireLock(bob, "a", wait_ms=900))
-    drive.one(AcquireLock(cid, "a", wait_ms=900))
-    outcomes = drive.ask(ReleaseLock(ann, "a", 4))
-    assert outcomes == [
-        LockReleased("a"),
-        granted(cid, ("a", 6, False), ("b", 7, False)),
-        LockGranted("a", cid, 6, False),
-    ]
-    assert lined(drive, "a") == [bob]
 
 
-def test_the_same_question_asked_again_shares_the_place() -> None:
-    """Both get the grant; a different set of locks is a separate queue entry."""
-    drive = Drive()
-    ann, bob = drive.open(1000, 1000)
-    drive.one(AcquireLock(ann, "a"))
-    drive.one(AcquireLocks(bob, both("a", "b"), wait_ms=500))
-    drive.one(AcquireLocks(bob, both("b", "a"), wait_ms=900))
-    drive.one(AcquireLocks(bob, both("a", "c"), wait_ms=900))
-    assert lined(drive, "a") == [bob, bob]
-    outcomes = drive.ask(ReleaseLock(ann, "a", 3))
-    assert [type(outcome) for outcome in outcomes] == [LockReleased] + 3 * [LocksGranted]
 
 
 def test_a_wait_that_times_out_reports_its_blockers() -> None:
@@ -311,7 +237,7 @@ def test_limits_are_reported(
 
 
 def test_blockers_are_reported_for_each_lock() -> None:
-    """Holders are first, then waiters ahead; the session itself is not included."""
+    """Holders are first, then waiters ahead, also those of the same session."""
     drive = Drive()
     ann, bob, cid = drive.open(1000, 1000, 1000)
     drive.one(AcquireLock(ann, "b"), now_ms=1)
@@ -329,6 +255,7 @@ def test_blockers_are_reported_for_each_lock() -> None:
     ]
     assert list(locks.blockers("b", bob, None)) == [
         Blocker(ann, 4, 1, None),
+        Blocker(bob, None, 2, 1),
         Blocker(cid, None, 3, 2),
     ]
 
@@ -360,9 +287,8 @@ def test_a_machine_from_a_snapshot_has_the_places() -> None:
     ("field", "value", "message"),
     [
         (0, "9-no", "9-no"),
-        (1, ["b", "a"], "name their locks in order"),
-        (1, ["b"], "no state is saved as"),
-        (1, ["a", "c"], "no waiter could be granted"),
+        (1, [["b", False], ["a", False]], "name their locks in order"),
+        (1, [["a", False], ["c", False]], "no waiter could be granted"),
         (4, 9, "which is missing"),
     ],
 )
@@ -371,7 +297,7 @@ def test_a_snapshot_that_contradicts_itself_is_refused(
 ) -> None:
     """A node does not start with an impossible state."""
     rows = list(waiting().machine.dump())
-    (row,) = (row for row in rows if row[0] == "lock multis")
+    (row,) = (row for row in rows if row[0] == "lock places")
     row[1][0][field] = value
     with pytest.raises(ValueError, match=message):
         load_exactly(rows)
@@ -388,15 +314,3 @@ def test_names_inside_are_bounded_as_all_names_are() -> None:
     assert commands.decode(commands.encode(command)) == command
 
 
-def test_a_shared_holder_that_also_waits_is_never_upgraded() -> None:
-    """A node also loads a wrong state. It must not grant exclusive mode beside the other holder."""
-    drive = Drive()
-    reader, second, writer, waiter = drive.open(*[60_000] * 4)
-    _, own = drive.ask(AcquireLock(reader, "a", True), AcquireLock(second, "a", True))
-    drive.ask(AcquireLock(writer, "a", wait_ms=100), AcquireLock(waiter, "a", True, wait_ms=900))
-    rows = [*drive.machine.dump()]
-    next(row for row in rows if row[0] == "lock places")[1][1][1] = second
-    drive.machine = Machine.load(rows)
-    assert summary(drive.machine) == ['lock "a": expected that no holder waits for it']
-    assert drive.at(100)[-1] == own
-    assert summary(drive.machine) == []

@@ -84,7 +84,6 @@ from coterie.machine.machine import Machine
 from coterie.wire import commands
 from tests.machine.drive import listed
 from tests.machine.naive import NaiveSession, as_modelled
-from tests.machine.returns import KeptPositionsModel
 from tests.machine.snapshots import reloaded
 from tests.walks import mostly_long, scaled, walk_rng
 
@@ -409,7 +408,6 @@ class Model:
         self.sessions: list[NaiveSession] = []
         self.pools: list[MPool] = []
         self.waits: list[MWait] = []
-        self.returns = KeptPositionsModel()
         self.outcomes: list[RequestOutcome] = []
         self.settled: set[RequestId] = set()
         self.freed: list[str] = []  # pools to check first
@@ -441,7 +439,6 @@ class Model:
                 wait = next(w for w in self.waits if w.order == number)
                 share = self.share(wait.pool, wait.session)
                 self.resolve(wait, Worked(wait.pool, wait.session, share, (), ()))
-                self.left(wait)
         while wrong := [
             (task.seen_ms, task.revision, task)
             for task in self.tasks.all
@@ -514,13 +511,6 @@ class Model:
         self.waits.remove(wait)
         self.outcomes.append(RequestOutcome(wait.request, outcome))
         self.settled.add(wait.request)
-
-    def left(self, wait: MWait) -> None:
-        """End a wait without a grant."""
-        if all(w.arrival != wait.arrival for w in self.waits):
-            self.returns.left(
-                wait.session, wait.pool, wait.arrival, wait.since_ms, self.clock.time_ms
-            )
 
     def end(self, session: NaiveSession, expired: bool = False) -> list[str]:
         """End a session, and return the pools to check."""
@@ -628,7 +618,6 @@ class Model:
             abandoned = replace(id, seq=command.seq)
             for wait in [w for w in self.waits if w.request == abandoned]:
                 self.resolve(wait, Withdrawn())
-                self.left(wait)
             return Abandoned()
         if isinstance(command, (KeepAlive, CloseSession, Work, LeavePool, ReleaseTasks)):
             live = self.session(command.session)
@@ -802,13 +791,10 @@ class Model:
         session.ends_ms = self.clock.time_ms + session.ttl_ms
         if parks:
             self.order += 1
-            arrival, since_ms = self.returns.arrival(
-                session.id, pool.name, self.order, self.clock.time_ms
-            )
+            arrival, since_ms = self.order, self.clock.time_ms
             if stands:
                 first = next(w for w in self.line(pool.name) if w.session == session.id)
                 arrival, since_ms = first.arrival, first.since_ms
-            self.returns.came(arrival)
             until_ms = self.clock.time_ms + command.wait_ms
             self.waits.append(
                 MWait(pool.name, session.id, until_ms, arrival, self.order, id, since_ms)

@@ -89,7 +89,8 @@ class TestIssue:
             "lab", "t", provider, 6, False, None, a
         )
         assert events_of(drive) == [("changed", provider, 6)]
-        assert drive.one(claim(a)) == TicketClaimed("lab", "t", a, 20, provider, b"new", False)
+        ticket = drive.machine.tickets.ticket("lab", "t", 0)
+        assert (ticket.claimant, ticket.claim_token, ticket.data) == (a, 20, b"new")
         drive.ask(issue(provider, "t", b"new"))
         assert events_of(drive) == []
         info = drive.machine.tickets.view("lab", 0)
@@ -221,15 +222,6 @@ class TestClaim:
         drive.ask(release(a, "z", 20))
         assert drive.one(claim(c)) == claimed("x", c, 22, provider)
 
-    def test_again_returns_the_same_ticket(self) -> None:
-        """The one held longest, unless the claim asks for `another`."""
-        drive, provider, (a, *_) = lab("t", "u")
-        first = drive.one(claim(a))
-        assert drive.one(claim(a, wait_ms=500)) == first
-        assert drive.one(claim(a, another=True)) == claimed("u", a, 22, provider)
-        assert drive.one(claim(a)) == first
-        assert drive.one(claim(a, "u")) == claimed("u", a, 22, provider)
-        assert isinstance(drive.one(claim(a, another=True)), NoTicketFree)
 
     def test_of_a_certain_ticket(self) -> None:
         """The ticket does not have to exist yet."""
@@ -240,17 +232,6 @@ class TestClaim:
         assert drive.one(claim(c, "v", wait_ms=500)) == Queued("lab", 1)
         assert drive.ask(issue(provider, "v"))[1:] == [claimed("v", c, 25, provider)]
 
-    def test_a_repeated_claim_keeps_its_position(self) -> None:
-        """Both requests get the same ticket; `another` has its own position."""
-        drive, provider, (a, b, *_) = lab("t")
-        drive.ask(claim(a))
-        assert drive.ask(
-            claim(b, wait_ms=500), claim(b, wait_ms=900), claim(b, wait_ms=900, another=True)
-        ) == [Queued("lab", 1), Queued("lab", 1), Queued("lab", 2)]
-        assert drive.one(claim(b)) == NoTicketFree("lab", None, 1, 1, a, 0, 20, 1, 1)
-        grant = claimed("t", b, 23, provider)
-        assert drive.ask(release(a, "t", 20))[1:] == [grant, grant]
-        assert drive.ask(issue(provider, "u"))[1:] == [claimed("u", b, 25, provider)]
 
     def test_a_wait_that_times_out_returns_the_reason(self) -> None:
         """A resource without tickets ends with its last waiter."""
@@ -275,9 +256,8 @@ class TestClaim:
         drive, _, (a, b, c, _) = lab("t")
         drive.ask(claim(a), claim(b, wait_ms=500))
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 1)
-        assert drive.one(claim(a, another=True)) == QueueFull(SESSION_OBJECTS, 1)
+        assert drive.one(claim(a)) == QueueFull(SESSION_OBJECTS, 1)
         assert drive.one(ClaimTicket(b, "attic")) == QueueFull(SESSION_OBJECTS, 1)
-        assert isinstance(drive.one(claim(b, wait_ms=10)), Queued)
         monkeypatch.setattr(limits, "OWNED_PER_SESSION_MAX", 9)
         monkeypatch.setattr(limits, "WAITERS_PER_RESOURCE_MAX", 1)
         assert drive.one(claim(c, wait_ms=10)) == QueueFull("waiters of a resource", 1)
@@ -314,7 +294,7 @@ class TestSessions:
     def test_claims_end_with_their_session(self) -> None:
         """Waiting claims are served in the same step."""
         drive, provider, (a, b, c, _) = lab("t", "u")
-        drive.ask(claim(a), claim(a, another=True), claim(b, wait_ms=500), claim(c, wait_ms=500))
+        drive.ask(claim(a), claim(a), claim(b, wait_ms=500), claim(c, wait_ms=500))
         assert drive.ask(CloseSession(a)) == [
             SessionClosed(a),
             claimed("t", b, 22, provider),
@@ -374,7 +354,7 @@ def busy() -> Machine:
     drive, provider, (a, b, c, _) = lab("t", "u", "v")
     drive.ask(issue(a, "t", b"\xff"), issue(provider, "u", b"text", is_text=True))
     drive.ask(IssueTicket(b, "attic", "free"), claim(b, "u"), claim(a), now_ms=10)
-    drive.ask(claim(c), claim(c, another=True, wait_ms=500), claim(a, "u", wait_ms=600))
+    drive.ask(claim(c), claim(c, wait_ms=500), claim(a, "u", wait_ms=600))
     drive.ask(IssueTicket(b, "pier", "free"), ClaimTicket(c, "pier", 800, "later"))
     drive.ask(ClaimTicket(c, "cellar", wait_ms=700), key="k", fingerprint=b"f")
     return drive.machine
@@ -436,8 +416,8 @@ class TestSnapshots:
             ("ticket places", 3, 2, "free"),
             ("ticket places", 3, 2, None),
             ("ticket places", 1, 1, "9-nobody"),
-            ("ticket places", 1, 4, 99),
-            ("ticket places", 2, 4, 1),
+            ("ticket places", 1, 3, 99),
+            ("ticket places", 2, 3, 1),
         ],
     )
     def test_refuses_invalid_records(

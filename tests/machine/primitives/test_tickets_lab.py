@@ -170,7 +170,7 @@ def random_claim(rng: random.Random, session: str, name: str, tickets: str) -> C
     if rng.random() < 0.2:
         wanted = {"ticket": rng.choice(tickets)}
     priority, note = rng.choice((None, None, -1, 1)), rng.choice((None, "build 7"))
-    return ClaimTicket(session, name, HOUR_MS, another=True, priority=priority, note=note, **wanted)
+    return ClaimTicket(session, name, HOUR_MS, priority=priority, note=note, **wanted)
 
 
 def random_step(rng: random.Random, drive: Drive, model: LabModel, sessions: list[str]) -> Command:
@@ -209,7 +209,6 @@ def test_the_queue_behaves_like_the_model(
     number: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The indexes are also those that a snapshot gives."""
-    monkeypatch.setattr(limits, "POSITION_KEPT_MS", 0)  # The other model has kept positions.
     rng, drive, model = walk_rng(seed, number), Drive(), LabModel()
     drive.principal = "ann"
     sessions = drive.open(*[HOUR_MS] * 4)

@@ -65,7 +65,6 @@ class TicketWalk(PrimitiveWalk):
             name,
             wait_ms=self.wait_ms(),
             ticket=ticket if rng.random() < 0.3 else None,
-            another=rng.random() < 0.3,
         )
 
     def learn(self, outcome: Outcome) -> None:

@@ -79,7 +79,7 @@ class ModelTicket:
 
 @dataclass
 class TicketModel(PrimitiveModel):
-    """All tickets in order of first issue, and all waits; `wants` is (ticket, another)."""
+    """All tickets in order of first issue, and all waits; `wants` is the ticket."""
 
     tickets: list[ModelTicket] = field(default_factory=list)
     revocations: dict[int, ModelTicket] = field(default_factory=dict)
@@ -87,7 +87,7 @@ class TicketModel(PrimitiveModel):
     def revoked(self, session: str) -> tuple[RevokedGrant, ...]:
         """Return the revoked claims that a session has not released, in order of revocation."""
         return tuple(
-            RevokedGrant("ticket", t.resource, token, "the ticket has ended", t.name, False)
+            RevokedGrant("ticket", t.resource, token, "the ticket has ended", t.name, False, -token)
             for token, t in self.revocations.items()
             if t.claim is not None and t.claim[:2] == (session, token)
         )
@@ -130,7 +130,7 @@ class TicketModel(PrimitiveModel):
     def ahead(self, resource: str, wanted: str | None, arrival: int) -> int:
         """Return how many claims are served before one that arrived at this time."""
         return sum(
-            entry.arrival < arrival and (wanted is None or entry.wants[0] in {None, wanted})
+            entry.arrival < arrival and (wanted is None or entry.wants in {None, wanted})
             for entry in self.entries(resource)
         )
 
@@ -177,10 +177,10 @@ class TicketModel(PrimitiveModel):
         return self.claimed(ticket)
 
     def position(self, wait: NaiveWait) -> int:
-        return 1 + self.ahead(wait.name, wait.wants[0], wait.arrival)
+        return 1 + self.ahead(wait.name, wait.wants, wait.arrival)
 
     def on_timeout(self, wait: NaiveWait) -> Outcome:
-        return self.none_free(wait.name, wait.wants[0], wait.arrival)
+        return self.none_free(wait.name, wait.wants, wait.arrival)
 
     def holds(self, session: str) -> list[tuple[int, str, str]]:
         held = [
@@ -231,7 +231,7 @@ class TicketModel(PrimitiveModel):
         """Return the first free ticket with a waiting claim, and the first such claim."""
         for ticket in self.by_turn(name):
             for entry in self.entries(name):
-                if ticket.claim is None and entry.wants[0] in {None, ticket.name}:
+                if ticket.claim is None and entry.wants in {None, ticket.name}:
                     return ticket, entry
         return None
 
@@ -299,24 +299,12 @@ class TicketModel(PrimitiveModel):
         """Claim a ticket."""
         name, wanted = command.name, command.ticket
         fitting = [t for t in self.by_turn(name) if wanted in {None, t.name}]
-        mine = [t for t in fitting if t.claim is not None and t.claim[0] == session]
-        mine = [t for t in mine if wanted is not None or not t.is_orphan]
-        if mine and not command.another:
-            return self.claimed(min(mine, key=lambda t: (t.claim or ("", 0, 0))[1]))
         for ticket in fitting:
             if ticket.claim is None:
-                self.returns.came(self.arrival(session, name))
                 return self.grant(ticket, session)
-        old = None
-        if not command.another:
-            for entry in self.entries(name):
-                if (entry.session, entry.wants) == (session, (wanted, False)):
-                    old = entry
         if command.wait_ms == 0:
-            arrival = self.arrival(session, name) if old is None else old.arrival
-            return self.none_free(name, wanted, arrival)
-        wants = (wanted, command.another)
-        return self.park(seq, name, session, command.wait_ms, wants, old)
+            return self.none_free(name, wanted, self.order + 1)
+        return self.park(seq, name, session, command.wait_ms, wanted)
 
     def view(self, name: str) -> ResourceView | None:
         """Return the state of one resource."""
@@ -337,7 +325,7 @@ class TicketModel(PrimitiveModel):
         waiters = [
             ClaimWaiter(
                 w.session,
-                w.wants[0],
+                w.wants,
                 self.position(w),
                 self.time_ms - w.since_ms,
                 self.expires_in_ms(w),
