@@ -38,7 +38,7 @@ from coterie.api.tickets import (
     RevokeClaim,
     UnlockResource,
 )
-from coterie.machine.holds import Acquire, release_by_number
+from coterie.machine.holds import Acquire, Granted, release_by_number
 from coterie.machine.kernel.entry import (
     Group,
     LogEntry,
@@ -48,7 +48,6 @@ from coterie.machine.kernel.entry import (
     RequestOutcome,
 )
 from coterie.machine.machine import Machine
-from coterie.machine.holds import Granted
 from coterie.wire import commands as wire
 from tests.machine.primitives.test_access import AccessWalk
 from tests.machine.primitives.test_fifos_model import FifoWalk

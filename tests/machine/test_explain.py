@@ -168,8 +168,6 @@ def test_shared_holders_do_not_block_a_shared_request() -> None:
     assert [each.blocker.session for each in want.obstacles] == [bob]
 
 
-
-
 def test_the_expiry_of_the_blocking_holders_is_reported() -> None:
     """This is when the last holder expires if none is renewed."""
     drive = Drive()

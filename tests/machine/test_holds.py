@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from coterie.api.sessions import OpenSession
 import random
 from typing import Any
 
@@ -16,7 +15,7 @@ from coterie.api.locks import AcquireLock, AcquireLocks, LockHeld, ReleaseLock, 
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import Command, MemoryShareUsed, Occupied, Queued, QueueFull
 from coterie.api.semaphores import AcquireSemaphore, RevokeUnits, SetSemaphore
-from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession, SessionRenewed
+from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, RevokeSession, SessionRenewed
 from coterie.api.tickets import ClaimTicket, IssuePermanentTicket, RevokeClaim
 from coterie.machine.explain import deadlocks
 from coterie.machine.holds import Acquire, release_by_number, releases_by_token

@@ -28,7 +28,7 @@ from tests.machine.drive import Drive
 from tests.machine.snapshots import reloaded
 from tests.wire import record_levels
 
-RELEASE = ReleaseSemaphore("1-s", "pool", 7, 2)
+RELEASE = ReleaseSemaphore("1-s", "pool", 7, units=2)
 RELEASE_ALL = ReleaseSemaphore("1-s", "pool", 7)
 DELETE = DeleteSemaphore("pool")
 
@@ -97,7 +97,13 @@ def test_newer_fields_are_the_last_ones_and_optional() -> None:
 @pytest.mark.usefixtures("later")
 def test_fields_that_are_newer_than_the_level_are_not_written() -> None:
     """An earlier version reads the command."""
-    assert cbor.decode(commands.at(1).encode(RELEASE_ALL), max_bytes=99) == [23, "1-s", "pool", 7]
+    assert cbor.decode(commands.at(1).encode(RELEASE_ALL), max_bytes=99) == [
+        23,
+        "1-s",
+        "pool",
+        7,
+        None,
+    ]
     assert commands.at(1).decode(commands.at(1).encode(RELEASE_ALL)) == RELEASE_ALL
     assert commands.at(2).decode(commands.at(2).encode(RELEASE)) == RELEASE
     lock = AcquireLock("1-s", "a")
@@ -145,9 +151,9 @@ def test_a_command_above_the_level_is_neither_written_nor_read(command: Command)
 @pytest.mark.usefixtures("later")
 def test_idempotency_keys_survive_the_upgrade() -> None:
     """The digest of a request does not change with a new field that it does not use."""
-    assert levels.stable(RELEASE_ALL) == [23, "1-s", "pool", 7]
-    assert levels.stable(RELEASE) == [23, "1-s", "pool", 7, 2]
-    assert levels.stable(Batch((RELEASE_ALL,))) == [150, [[23, "1-s", "pool", 7]], False]
+    assert levels.stable(RELEASE_ALL) == [23, "1-s", "pool", 7, None]
+    assert levels.stable(RELEASE) == [23, "1-s", "pool", 7, None, 2]
+    assert levels.stable(Batch((RELEASE_ALL,))) == [150, [[23, "1-s", "pool", 7, None]], False]
 
 
 @pytest.mark.usefixtures("later")

@@ -15,7 +15,6 @@ from coterie.api.revocations import Revoked
 from coterie.api.schema.base import (
     Abandon,
     Command,
-    GrantEnded,
     Occupied,
     Queued,
     QueueFull,
@@ -126,10 +125,6 @@ def test_the_ttl_counts_from_the_grant(case: Case, granted_ms: int) -> None:
     assert case.drive.machine.next_deadline_ms() == granted_ms + TTL_MS
 
 
-
-
-
-
 def test_an_undone_grant_takes_its_session_with_it(case: Case) -> None:
     case.drive.ask(*undo(case.ask()))
     assert case.deadlines() == []
@@ -152,7 +147,7 @@ def test_the_session_lasts_until_its_last_unit_is_released(drive: Drive) -> None
     drive.one(SetSemaphore("x", 2))
     grant: Any = drive.one(AcquireSemaphore("nonce", "x", 2, ttl_ms=TTL_MS))
     for sessions in (1, 0):
-        drive.one(ReleaseSemaphore(grant.session, "x", grant.token, 1))
+        drive.one(ReleaseSemaphore(grant.session, "x", grant.token, units=1))
         assert len(drive.machine.sessions) == sessions
 
 

@@ -22,7 +22,7 @@ from jepsen.simulation.operators import backup_of
 from tests.machine.drive import Drive
 from tests.node.nodes import Ask, Make, Nodes, nodes_by_hand
 
-NEW = ReleaseSemaphore("1-s", "pool", 7, 2)
+NEW = ReleaseSemaphore("1-s", "pool", 7, units=2)
 """A command with a field of level 2."""
 
 

@@ -540,11 +540,11 @@ type ReleaseSemaphore struct {
 	Session string `json:"session"`
 	// fencing token of the grant
 	Token *int64 `json:"token,omitzero"`
-	// number of units; default: all
-	Units *int64 `json:"units,omitzero"`
 	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
 	// a number can be repeated at any time
 	Hold *int64 `json:"hold,omitzero"`
+	// number of units; default: all
+	Units *int64 `json:"units,omitzero"`
 }
 
 // Request implements [Operation].

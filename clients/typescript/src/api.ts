@@ -759,10 +759,10 @@ export type ReleaseSemaphore = {
   session: string;
   /** fencing token of the grant */
   token?: number | null;
-  /** number of units; default: all */
-  units?: number | null;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
   hold?: number | null;
+  /** number of units; default: all */
+  units?: number | null;
 };
 /** These units of the grant were released. */
 export type UnitsReleased = {
@@ -2347,10 +2347,10 @@ export type ReleaseSemaphoreCommand = {
   session: string;
   /** fencing token of the grant */
   token?: number | null;
-  /** number of units; default: all */
-  units?: number | null;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
   hold?: number | null;
+  /** number of units; default: all */
+  units?: number | null;
 };
 /** Take units away from their holders, without exceeding the limit. */
 export type RevokeSemaphoreCommand = {

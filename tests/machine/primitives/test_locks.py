@@ -25,7 +25,6 @@ from coterie.api.schema.base import (
     StaleToken,
     Withdrawn,
 )
-from coterie.api.sessions import SessionHold
 from tests.machine.drive import Drive
 
 
@@ -127,9 +126,6 @@ class TestShared:
         ]
 
 
-
-
-
 class TestQueue:
     def test_grants_in_order_of_priority_then_arrival(self) -> None:
         """Smaller numbers are first, equal ones in order of arrival."""
@@ -156,9 +152,6 @@ class TestQueue:
         drive.ask(exclusive(first))
         drive.ask(exclusive(second, wait_ms=100))
         assert drive.at(500) == [LockGranted("door", second, 4, False)]
-
-
-
 
     def test_refuses_more_waiters_than_the_limit(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """A full queue refuses new waiters."""

@@ -33,9 +33,7 @@ from coterie.api.schema.base import (
     Withdrawn,
 )
 from coterie.api.sessions import CloseSession, SessionWait
-from coterie.machine.invariants import summary
 from coterie.machine.kernel.primitive import Blocker
-from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands, snapshot
 from coterie.wire.cbor import WireError
 from tests.machine.drive import Drive
@@ -111,8 +109,6 @@ def test_requests_in_opposite_orders_do_not_deadlock() -> None:
     assert second.session == cid
 
 
-
-
 def test_a_lock_released_during_the_wait_is_requested_again() -> None:
     """The request remains in the queue of a lock that the session held, and waits for it again."""
     drive = Drive()
@@ -126,8 +122,6 @@ def test_a_lock_released_during_the_wait_is_requested_again() -> None:
     assert [lock.name for lock in outcome.locks] == ["a", "b"]
 
 
-
-
 def test_sharers_of_several_go_together() -> None:
     """Locks in shared mode are compatible."""
     drive = Drive()
@@ -135,14 +129,6 @@ def test_sharers_of_several_go_together() -> None:
     drive.one(AcquireLocks(ann, both("a", "b", shared=True)))
     assert isinstance(drive.one(AcquireLocks(bob, both("b", "a", shared=True))), LocksGranted)
     assert held(drive, "a") == [ann, bob]
-
-
-
-
-
-
-
-
 
 
 def test_a_wait_that_times_out_reports_its_blockers() -> None:
@@ -312,5 +298,3 @@ def test_names_inside_are_bounded_as_all_names_are() -> None:
             commands.decode(commands.encode(ReleaseLocks("1-s", ((name, 1),))))
     command = AcquireLocks("1-s", (("ä" * 100, False),), 3, 4)
     assert commands.decode(commands.encode(command)) == command
-
-

@@ -103,15 +103,15 @@ class TestPartOfAGrant:
         """All are released."""
         drive, (a, b, *_) = dock(3)
         drive.ask(ask(a, 2), ask(b, 1))
-        assert drive.one(ReleaseSemaphore(a, "dock", 10, 9)) == UnitsReleased("dock", 2)
-        assert drive.one(ReleaseSemaphore(a, "dock", 10, 1)) == StaleToken(
+        assert drive.one(ReleaseSemaphore(a, "dock", 10, units=9)) == UnitsReleased("dock", 2)
+        assert drive.one(ReleaseSemaphore(a, "dock", 10, units=1)) == StaleToken(
             "dock", 10, 11, "semaphore"
         )
 
     def test_remaining_units_end_with_the_session(self) -> None:
         drive, (a, *_) = dock(3)
         drive.ask(ask(a, 3))
-        drive.ask(ReleaseSemaphore(a, "dock", 10, 2))
+        drive.ask(ReleaseSemaphore(a, "dock", 10, units=2))
         drive.ask(CloseSession(a))
         assert drive.machine.semaphores.view("dock", 0) == view_of("dock", 3, 0)
 

@@ -54,7 +54,7 @@ class SemaphoreWalk(PrimitiveWalk):
             session = grant.session if rng.random() < 0.9 else self.session()
             token = grant.token if rng.random() < 0.9 else rng.randrange(grant.token + 3)
             units = rng.choice((None, None, 1, 2, 9))
-            return ReleaseSemaphore(session, grant.name, token, units)
+            return ReleaseSemaphore(session, grant.name, token, units=units)
         return AcquireSemaphore(
             self.session(),
             name,

@@ -222,7 +222,6 @@ class TestClaim:
         drive.ask(release(a, "z", 20))
         assert drive.one(claim(c)) == claimed("x", c, 22, provider)
 
-
     def test_of_a_certain_ticket(self) -> None:
         """The ticket does not have to exist yet."""
         drive, provider, (a, b, c, _) = lab("t", "u")
@@ -231,7 +230,6 @@ class TestClaim:
         assert drive.one(claim(b, "v")) == NoTicketFree("lab", "v", 2, 1, None, 0, None, 0, 1)
         assert drive.one(claim(c, "v", wait_ms=500)) == Queued("lab", 1)
         assert drive.ask(issue(provider, "v"))[1:] == [claimed("v", c, 25, provider)]
-
 
     def test_a_wait_that_times_out_returns_the_reason(self) -> None:
         """A resource without tickets ends with its last waiter."""
