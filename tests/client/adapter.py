@@ -59,8 +59,7 @@ class AsyncAdapter:
         return call
 
     async def __aenter__(self) -> AsyncAdapter:
-        await asyncio.to_thread(self._wrapped.__enter__)
-        return self
+        return AsyncAdapter(await asyncio.to_thread(self._wrapped.__enter__))
 
     async def __aexit__(self, *left: Any) -> None:
         await asyncio.to_thread(self._wrapped.__exit__, *left)

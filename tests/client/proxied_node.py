@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import json
 from collections.abc import Awaitable, Callable
 from typing import Any, Self
 
@@ -16,6 +17,7 @@ from yarl import URL
 
 from coterie.api.locks import AcquireLock, LockGranted, ReleaseLock
 from coterie.api.sessions import CloseSession, OpenSession, SessionOpened
+from coterie.client.rpc.requests import Request
 from coterie.gateway.replies import Problem
 from coterie.testing.served_node import ServedNode, running_node
 
@@ -33,6 +35,7 @@ class ProxiedNode:
     Attributes:
         gate: called before each request with its path. It may wait, or return a response instead.
         seen: (method, path, key) of every request, in order.
+        writes: every request with a body, so that a test can send a copy.
         swallowed: the response to the next request whose path ends like this is never sent.
         cluster: replaces the response to `/v1/cluster`, for states that one node cannot have.
     """
@@ -44,6 +47,7 @@ class ProxiedNode:
         self.gate: Gate | None = None
         self.swallowed: str | None = None
         self.seen: list[tuple[str, str, str | None]] = []
+        self.writes: list[Request] = []
         self.cluster: dict[str, Any] | None = None
         self.endpoint = ""
         self._arrived = asyncio.Condition()
@@ -84,6 +88,8 @@ class ProxiedNode:
         if "Upgrade" in request.headers:
             return web.Response(status=404)
         body, key = await request.read(), request.headers.get("Idempotency-Key")
+        if body:
+            self.writes.append(Request(request.method, request.raw_path, json.loads(body), key))
         async with self._arrived:
             self.seen.append((request.method, request.rel_url.raw_path, key))
             self._arrived.notify_all()

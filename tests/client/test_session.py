@@ -88,7 +88,7 @@ async def test_no_code_runs_under_a_lost_lock(server: ProxiedNode, client: Async
     with pytest.raises(LockLost):
         await work()
     ended_ms = now_ms()
-    lease = session._lease.renewer.lease
+    lease = lock.lease
     assert reported == ["grace", "lost"]
     assert used_ms < lease.lost_at_ms < lease.ends_ms
     print(
@@ -566,7 +566,6 @@ async def test_closing_ends_the_session_of_a_dead_owner(
         return await client.session(ttl="1h").open()
 
     session = await asyncio.create_task(open_and_leave())
-    session._lease.renewer.check()
     assert session.state == "lost"
     await session.close()
     assert server.sessions == []

@@ -197,3 +197,50 @@ async def test_units_that_another_task_releases_are_not_those_of_a_block(
             await asyncio.gather(slots.release(), slots.release())
             assert await own.check()
         assert (await slots.show()).holders == []
+
+
+async def test_a_lock_is_acquired_again_through_another_task(coterie: VirtualCluster) -> None:
+    """`wait_for` does this in Python 3.11."""
+    async with coterie.async_client() as client:
+        lock = client.lock("l")
+        await asyncio.create_task(lock.acquire())
+        lose_sessions(coterie)
+        await asyncio.create_task(lock.acquire())
+        assert lock.state == "held"
+        await lock.release()
+        assert (await lock.show()).holders == []
+
+
+def test_a_thread_that_outlives_its_block_cannot_use_the_next_hold(coterie: VirtualCluster) -> None:
+    with coterie.client() as client, ThreadPoolExecutor(1) as helper:
+        lock = client.lock("l")
+        with lock as first:
+            assert helper.submit(lambda: lock.token).result() == first.token
+        with lock as second:
+            for use in (lambda: lock.token, lock.release):
+                with pytest.raises(RuntimeError, match="ambiguous"):
+                    helper.submit(use).result()
+            with pytest.raises(LockLost):
+                helper.submit(first.ensure_held).result()
+            assert second.check()
+
+
+def test_a_release_after_a_failed_acquire_takes_nothing(coterie: VirtualCluster) -> None:
+    with coterie.client() as client, ThreadPoolExecutor(1) as other:
+        lock = client.lock("l")
+        lock.acquire()
+        assert not other.submit(lock.acquire, blocking=False).result()
+        with pytest.raises(RuntimeError, match="ambiguous"):
+            other.submit(lock.release).result()
+        assert lock.check()
+
+
+async def test_a_lock_is_acquired_right_after_a_break(coterie: VirtualCluster) -> None:
+    async def tokens() -> AsyncGenerator[int]:
+        async with client.lock("l") as lock:
+            yield lock.token
+
+    async with coterie.async_client() as client:
+        async for _ in tokens():
+            break
+        assert await client.lock("l").acquire()

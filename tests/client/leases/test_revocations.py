@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from coterie.client.aio import AsyncClient
+from coterie.client.leases import lease
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.rpc.requests import Request
 from coterie.client.session import AsyncSession
@@ -43,23 +44,18 @@ async def operator(served: ServedNode) -> AsyncIterator[AsyncClient]:
 
 @pytest.fixture(params=["pushes", "renewals", "shared renewals"])
 async def session(
-    request: pytest.FixtureRequest, served: ServedNode
+    request: pytest.FixtureRequest, served: ServedNode, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[AsyncSession]:
     """A session that learns of a revocation in one of these ways."""
+    if request.param == "pushes":
+        monkeypatch.setattr(lease, "RENEWAL_INTERVAL_MS_MAX", 3_600_000)
+    else:
+        monkeypatch.setenv("COTERIE_NO_CHANNEL", "1")
+        monkeypatch.setattr(lease, "RENEWAL_INTERVAL_MS_MAX", 50)
     async with AsyncClient(served.endpoint) as client:
-        client._connection._transport()._uses_channels = request.param == "pushes"
         count = 2 if request.param == "shared renewals" else 1
         sessions = [await client.session(ttl="1h", owner="process").open() for _ in range(count)]
-
-        async def renew_often() -> None:
-            while request.param != "pushes":
-                for each in sessions:
-                    each._lease.renewer.renew_early()
-                await asyncio.sleep(0.01)
-
-        renewing = asyncio.create_task(renew_often())
         yield sessions[0]
-        renewing.cancel()
 
 
 async def revoke(operator: AsyncClient, path: str, **body: object) -> dict[str, Any]:
@@ -108,7 +104,7 @@ async def test_a_revoked_grant_is_released_when_its_work_has_stopped(
         await work.task
     await until(lambda: len(served.node.machine.sessions.get(session.id).owned) == 1)
     await until(lambda: not revoked(served))
-    await session._lease.renewer.renew_now()
+    assert await other.check()
     assert other.state == "held"
 
 
@@ -161,11 +157,11 @@ async def test_a_grant_that_is_revoked_before_its_response_arrives_is_not_used(
 
 
 async def test_tasks_of_one_session_do_not_share_a_claim(
-    operator: AsyncClient, session: AsyncSession
+    served: ServedNode, operator: AsyncClient, session: AsyncSession
 ) -> None:
     async with session.claim("x"):
         second = asyncio.create_task(session.claim("x", ticket="t").acquire())
-        await until(lambda: session._lease.acquiring)
+        await until(lambda: served.node.parked)
         assert (await operator.call(Request("GET", "/v1/resources/x"))).body["queue_length"] == 1
     await second
 
