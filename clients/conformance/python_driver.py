@@ -133,10 +133,11 @@ class Driver:
 
     async def acquire(self, id: int, command: Command, **options: Any) -> dict[str, Any]:
         owner = self.objects[command["session"]] if "session" in command else self.client
-        self.objects[id] = grant = getattr(owner, command["do"])(
+        wanted = getattr(owner, command["do"])(
             command["name"], wait=seconds(command, "wait_ms"), on_state=self.on_state(id), **options
         )
-        return {"token": await self.call(grant.acquire)}
+        self.objects[id] = held = await self.call(wanted.acquire)
+        return {"token": held.token}
 
     def run_service(self, id: int, service: Any, *args: Any) -> None:
         self.objects[id] = service

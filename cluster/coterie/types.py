@@ -10,7 +10,7 @@ from coterie.client.fifos import AsyncFifo as AsyncFifo
 from coterie.client.fifos import AsyncTurn as AsyncTurn
 from coterie.client.jobs import AsyncJob as AsyncJob
 from coterie.client.jobs import AsyncTube as AsyncTube
-from coterie.client.leases.held import State as State
+from coterie.client.leases.holds import State as State
 from coterie.client.leases.keepalives import RenewedSession as RenewedSession
 from coterie.client.leases.lease import Lease as Lease
 from coterie.client.leases.lease import LeaseState as LeaseState

@@ -263,27 +263,21 @@ class AsyncClient:
     def session(
         self,
         *,
-        ttl: Length | None = None,
+        ttl: Length = "10s",
         name: str | None = None,
         meta: Mapping[str, object] | None = None,
         owner: asyncio.Task[Any] | threading.Thread | Literal["process"] | None = None,
         on_state: OnState | None = None,
-        resume: str | None = None,
     ) -> AsyncSession:
         """Return a session, to be opened by `async with` or `open`. It is renewed automatically.
 
         Args:
-            ttl: the cluster ends the session this long after its last renewal. By default 10 s, or the
-                TTL that a resumed session has.
+            ttl: the cluster ends the session this long after its last renewal.
             name: name of the session, which other clients see; by default `program@host:pid`.
             meta: further data about the session; other clients see it.
             owner: the session is renewed until its owner ends: by default the task or thread that opens
                 it. With "process", it is renewed as long as the process refers to it.
             on_state: called with "grace", "held" or "lost" when the state changes.
-            resume: the `id` of a session of a process that has ended. The new session takes over what
-                it holds. If it has expired or has a revoked grant, a new session replaces it. The session of
-                an acquire with `ttl` still ends with its last release. A resumed session keeps its `name`
-                and `meta`.
 
         Examples:
             >>> async with client.session(ttl="30s", name="importer") as session:
@@ -291,9 +285,7 @@ class AsyncClient:
             held
         """
         return AsyncSession(
-            self._new_lease(
-                ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state, resume=resume
-            )
+            self._new_lease(ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state)
         )
 
     def resource(self, name: str) -> AsyncResource:
@@ -530,10 +522,12 @@ class AsyncClient:
     ) -> LockGranted:
         """Acquire a lock for a session opened by `open_session`, waiting at most `wait_ms`.
 
+        The request has no number, so it loses its position if its connection fails, and after each hour.
+
         Raises:
             Refused: `lock_held` with the holder, or `session_expired`.
             GrantEnded: the grant ended before its response arrived, for example during a failover.
-                Release its token, and call again. `AsyncSession.lock` does this itself.
+                Release its token, and call again.
 
         Examples:
             >>> opened = await client.open_session(ttl_ms=60_000)
@@ -699,7 +693,7 @@ class AsyncClient:
             Refused: the request is invalid.
 
         Examples:
-            >>> token = await session.lock("orders").acquire()
+            >>> lock = await session.lock("orders").acquire()
             >>> async for event in client.watch("/locks/", after=0):
             ...     print(event.what, event.path)
             ...     break

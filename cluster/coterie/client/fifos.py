@@ -13,8 +13,9 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import ClassVar
 
-from coterie.api.schema.durations import Length, ms_of, wait_ms_of
-from coterie.client.leases.held import Acquirable, Grant
+from coterie.api.schema.durations import Length, ms_of
+from coterie.client.leases.held import Acquirable
+from coterie.client.leases.holds import RELEASE_TIMEOUT_MS, Grant, Hold, lock_lost
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject
@@ -22,11 +23,10 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import FifoCreated, FifoJoined, FifoTicketView, FifoView
-from coterie.errors import CoterieError, Indefinite, LockLost, Refused
+from coterie.errors import CoterieError, Indefinite, Refused
 
 # A turn cannot be renewed, so the margin only has to cover different clocks.
 MARGIN_MS_MAX = 5_000
-RELEASE_TIMEOUT_MS = 3_000
 # How often the client checks whether another client has ended the turn.
 CHECK_INTERVAL_MS = 2_000
 # For turns without a timeout.
@@ -148,25 +148,17 @@ class AsyncTurn(Acquirable):
         wait: Length | None = None,
         on_state: OnState | None = None,
     ):
-        super().__init__(name, on_state=on_state)
+        super().__init__(name, wait="forever" if wait is None else wait, on_state=on_state)
         self._connection = connection
-        self._wait = wait
-
-    def _clear(self) -> None:
-        super()._clear()
-        self._ticket = ""
-        self._own_renewer: LeaseRenewer | None = None
-
-    @property
-    def _renewer(self) -> LeaseRenewer:
-        if self._own_renewer is None:
-            raise RuntimeError("the turn is not acquired; use `async with` or `await acquire()`")
-        return self._own_renewer
+        self._first_ticket = ""
 
     @property
     def ticket(self) -> str:
         """The id of the ticket; empty before the client joins the queue."""
-        return self._own()._ticket
+        hold = self._meant()
+        if isinstance(hold, _TurnHold):
+            return hold.ticket
+        return self._first_ticket if self._acquires == 1 else ""
 
     async def status(self) -> FifoTicketView:
         """Return `state`, `position`, `ahead` and `eta_ms` of the ticket.
@@ -179,67 +171,34 @@ class AsyncTurn(Acquirable):
         """
         return await self._connection.send(operations.get_fifo_ticket(self.name, self.ticket))
 
-    async def _acquire(self, wait: Length | None) -> int:
+    async def _acquire(self, wait_ms: int) -> Hold:
         """Join the queue and wait for the turn. If it does not come in time, leave the queue."""
-        wait = self._wait if wait is None else wait
-        wait_ms = wait_ms_of("forever" if wait is None else wait)
         request = operations.join_fifo(self.name)
         try:
-            self._ticket = (await self._connection.send(request)).ticket
+            ticket = (await self._connection.send(request)).ticket
         except (asyncio.CancelledError, Indefinite):
             # There may be a ticket. When its turn came, it would block the queue.
             self._connection.in_background(self._leave_unknown(request))
             raise
+        self._first_ticket = self._first_ticket or ticket
         try:
             # Repeating the request returns the same turn.
-            accept = operations.await_turn(self.name, self._ticket, wait_ms=wait_ms).without_key()
+            accept = operations.await_turn(self.name, ticket, wait_ms=wait_ms).without_key()
             token = (await self._connection.send(accept)).token
-            lease = await self._lease()
+            lease = await self._lease(ticket)
         except BaseException:
-            self._connection.in_background(self._leave_queue(self._ticket))
+            self._connection.in_background(self._leave_queue(ticket))
             raise
-        self._why_lost = None
-        self._grant = Grant(token)
-        self._own_renewer = LeaseRenewer(
-            lease,
-            kind=self.kind,
-            name=self.name,
-            token=token,
-            # A turn ends by itself, so it needs no owner.
-            owner=Owner(None, self),
-            clock=self._connection.clock,
-            renew=_checking(self),
-            lost_codes=TURN_ENDED,
-            on_state=self._on_state,
-        )
-        self._connection.lose_with_cluster(self._own_renewer)
-        self._own_renewer.start()
-        self._raise_if_lost()
-        return token
+        hold = _TurnHold(self._connection, self.name, ticket, token, lease)
+        hold.begin(Grant(token), self._on_state)
+        hold.renewer.start()
+        hold.grant_or_abandon()
+        return hold
 
-    async def _release(self) -> None:
-        """Finish the turn."""
-        grant = self._grant
-        if grant is None:
-            raise RuntimeError(f'turn in fifo "{self.name}" is not held')
-        self._raise_if_lost()
-        self._grant = None
-        if self._scope is not None:
-            self._scope.disarm()
-        self._renewer.stop()
-        request = operations.finish_turn(self.name, self._ticket, token=grant.token)
-        limit_ms = max(1_000, self._renewer.lease.ends_ms - self._connection.clock())
-        finishing = self._connection.in_background(self._finish(request, limit_ms))
-        await asyncio.wait({finishing}, timeout=RELEASE_TIMEOUT_MS / 1_000)
-        # The task is cancelled if the client is closed.
-        if finishing.done() and not finishing.cancelled() and (refusal := finishing.result()):
-            detail = f'turn in fifo "{self.name}" was over: {refusal.detail}'
-            raise LockLost(detail, kind=self.kind, name=self.name, token=grant.token)
-
-    async def _lease(self) -> Lease:
+    async def _lease(self, ticket: str) -> Lease:
         """Read the remaining time of the turn, which has started while the client waited."""
         sent_ms = self._connection.clock()
-        request = operations.get_fifo_ticket(self.name, self._ticket)
+        request = operations.get_fifo_ticket(self.name, ticket)
         ends_in_ms = (await self._connection.send(request)).ends_in_ms
         return Lease(
             YEAR_MS if ends_in_ms is None else ends_in_ms,
@@ -247,16 +206,6 @@ class AsyncTurn(Acquirable):
             margin_ms_max=MARGIN_MS_MAX,
             interval_ms=CHECK_INTERVAL_MS,
         )
-
-    async def _finish(self, request: Request, limit_ms: int) -> Refused | None:
-        try:
-            await self._connection.call(request, timeout_ms=limit_ms)
-        except Refused as error:
-            return error
-        except CoterieError:
-            # The turn ends after `done_timeout`.
-            return None
-        return None
 
     async def _leave_unknown(self, request: ApiRequest[FifoJoined]) -> None:
         """Delete the ticket of a request whose outcome is unknown."""
@@ -273,15 +222,51 @@ class AsyncTurn(Acquirable):
                 operations.leave_fifo(self.name, ticket), timeout_ms=RELEASE_TIMEOUT_MS
             )
 
-    def _forgotten(self) -> None:
-        if self._own_renewer is not None:
-            self._own_renewer.stop()
+
+class _TurnHold(Hold):
+    """One turn, which has a lease of its own."""
+
+    def __init__(self, connection: Connection, name: str, ticket: str, token: int, lease: Lease):
+        renewer = LeaseRenewer(
+            lease,
+            kind=AsyncTurn.kind,
+            name=name,
+            token=token,
+            # A turn ends by itself, so it needs no owner.
+            owner=Owner(None, self),
+            clock=connection.clock,
+            renew=_checking(connection, operations.get_fifo_ticket(name, ticket)),
+            lost_codes=TURN_ENDED,
+        )
+        super().__init__(AsyncTurn.kind, name, renewer)
+        connection.lose_with_cluster(renewer)
+        self._connection = connection
+        self.ticket = ticket
+
+    async def release(self) -> None:
+        """Finish the turn."""
+        token = self.grant_or_abandon().token
+        self.end()
+        self.renewer.stop()
+        finishing = self._connection.in_background(self._finish(token))
+        await asyncio.wait({finishing}, timeout=RELEASE_TIMEOUT_MS / 1_000)
+        # The task is cancelled if the client is closed.
+        if finishing.done() and not finishing.cancelled() and (refusal := finishing.result()):
+            raise lock_lost(self.kind, self.name, token, refusal.detail)
+
+    async def _finish(self, token: int) -> Refused | None:
+        request = operations.finish_turn(self.name, self.ticket, token=token)
+        limit_ms = max(1_000, self.lease.ends_ms - self._connection.clock())
+        try:
+            await self._connection.call(request, timeout_ms=limit_ms)
+        except CoterieError as error:
+            # Without a response, the turn ends after `done_timeout`.
+            return error if isinstance(error, Refused) else None
+        return None
 
 
-def _checking(turn: AsyncTurn) -> Callable[[int], Awaitable[Renewal]]:
-    """Return a function that checks a turn instead of renewing it, without a reference to it."""
-    connection = turn._connection
-    request = operations.get_fifo_ticket(turn.name, turn._ticket)
+def _checking(connection: Connection, request: Request) -> Callable[[int], Awaitable[Renewal]]:
+    """Return a function that checks a turn instead of renewing it."""
 
     async def check(timeout_ms: int) -> Renewal:
         try:

@@ -26,7 +26,8 @@ import msgspec
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, wait_ms_of
 from coterie.api.schema.settings import KEEP
-from coterie.client.leases.held import Attempt, Grant
+from coterie.client.leases.held import Attempt
+from coterie.client.leases.holds import Grant, Hold
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, check_callbacks
 from coterie.client.objects import BaseObject, Moment
@@ -407,7 +408,7 @@ class AsyncJob(Attempt):
         on_state: OnState | None = None,
         deletes: DeleteBatcher | None = None,
     ):
-        super().__init__(str(reserved.job), on_state=on_state)
+        super().__init__(str(reserved.job))
         self._connection = connection
         self._deletes = deletes
         self.id: int = reserved.job
@@ -420,8 +421,7 @@ class AsyncJob(Attempt):
         self.group: str | None = reserved.group
         self.is_kept: bool = bool(reserved.keep_ms)
         self.body: Any = payload_in(reserved.body)
-        self._grant = Grant(reserved.token)
-        self._own_renewer = LeaseRenewer(
+        self._renewer = LeaseRenewer(
             lease,
             kind=self.kind,
             name=self.name,
@@ -430,13 +430,10 @@ class AsyncJob(Attempt):
             clock=connection.clock,
             renew=_touching(connection, self.id, reserved.token),
             lost_codes=RESERVATION_ENDED,
-            on_state=on_state,
         )
-        connection.lose_with_cluster(self._own_renewer)
-
-    @property
-    def _renewer(self) -> LeaseRenewer:
-        return self._own_renewer
+        self._hold = Hold(self.kind, self.name, self._renewer)
+        self._hold.begin(Grant(reserved.token), on_state)
+        connection.lose_with_cluster(self._renewer)
 
     async def __aenter__(self) -> Self:
         self.ensure_held()
@@ -556,17 +553,14 @@ class AsyncJob(Attempt):
 
     async def _end(self, send: Callable[[int, int], Awaitable[object]]) -> None:
         """End the reservation with a function that gets the token and a time limit in ms."""
-        grant = self._grant
-        if grant is None:
+        if self.state == "free":
             raise RuntimeError(f"job {self.id} is not reserved any more")
-        self._raise_if_lost()
+        grant = self._hold.grant_or_abandon()
         # As long as the reservation may last; the response says whether it did.
         limit_ms = max(1_000, self._renewer.left_ms)
         with self._renewer.paused():
             await self._lost_if_refused(send(grant.token, limit_ms))
-            self._grant = None
-            if self._scope is not None:
-                self._scope.disarm()
+            self._hold.end()
             self._renewer.stop()
 
     async def _lost_if_refused(self, request: Awaitable[Any]) -> None:
@@ -575,13 +569,10 @@ class AsyncJob(Attempt):
         except Refused as error:
             if error.code not in RESERVATION_ENDED:
                 raise
-            self._lose(error.detail)
-            loss = self._loss()
-            self._forget()
+            self._hold.lose(error.detail)
+            loss = self._hold.loss()
+            self._hold.abandon()
             raise loss from error
-
-    def _forgotten(self) -> None:
-        self._renewer.stop()
 
 
 async def _put_all(connection: Connection, parts: list[list[dict[str, object]]]) -> list[JobPut]:

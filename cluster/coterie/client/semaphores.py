@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any, ClassVar
 
 from coterie.api.schema.durations import Length
-from coterie.client.leases.grants import NOT_HELD, HeldBySession
-from coterie.client.leases.held import Grant
+from coterie.client.leases.grants import HeldBySession
+from coterie.client.leases.holds import Grant
 from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
-from coterie.client.leases.session import SessionLease
+from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.rpc import operations
-from coterie.client.rpc.requests import ApiRequest, Request
-from coterie.client.rpc.responses import SemaphoreSet, SemaphoreView
+from coterie.client.rpc.requests import ApiRequest
+from coterie.client.rpc.responses import SemaphoreSet, SemaphoreView, UnitsGranted
 from coterie.errors import Refused, SemaphoreNotFound
+
+# Refusals that mean that the session does not hold the units any more.
+NOT_HELD = SESSION_ENDED | {"not_holder", "stale_token"}
 
 
 class AsyncUnits(HeldBySession):
@@ -29,7 +30,7 @@ class AsyncUnits(HeldBySession):
     """
 
     kind: ClassVar[str] = "semaphore"
-    _is_counter: ClassVar[bool] = True
+    _is_counted: ClassVar[bool] = True
 
     def __init__(
         self,
@@ -44,7 +45,7 @@ class AsyncUnits(HeldBySession):
         on_state: OnState | None = None,
     ):
         super().__init__(session, name, wait=wait, on_state=on_state)
-        self._requested = self._left = units
+        self._requested = units
         self._limit = limit
         self._priority = priority
         self._note = note
@@ -52,11 +53,9 @@ class AsyncUnits(HeldBySession):
     @property
     def units(self) -> int:
         """Number of units that are held, or will be requested."""
-        return self._own()._units
-
-    @property
-    def _units(self) -> int:
-        return self._requested if self._grant is None else self._left
+        hold = self._meant()
+        grant = None if hold is None else hold.grant
+        return self._requested if grant is None else int(grant.details)
 
     async def release(self, units: int | None = None) -> None:
         """Release all units, or only some of them.
@@ -71,7 +70,12 @@ class AsyncUnits(HeldBySession):
             ...     gpus.units
             2
         """
-        await self._own(to_release=True)._release_units(units)
+        if units is None or units == self.units:
+            await super().release()
+        elif 1 <= units < self.units:
+            await self._release_some(units)
+        else:
+            raise ValueError(f"units: {units}; use 1 or more, and at most {self.units}")
 
     async def _prepare(self, until_ms: int) -> None:
         """Create the semaphore. Never change its limit: programs that disagree would undo each other."""
@@ -90,52 +94,36 @@ class AsyncUnits(HeldBySession):
                 f'argument, or call client.semaphore("{self.name}").set_limit({self._limit})'
             )
 
-    async def _release_units(self, units: int | None) -> None:
-        if units is None or units == self._left:
-            await self._release()
-            return
-        if not 1 <= units < self._left:
-            raise ValueError(f"units: {units}; use 1 or more, and at most {self._left}")
-        request = self._release_request(self._current_grant(), units)
-        # Before the request: if the cluster has fewer units than these, another client released them.
-        self._left -= units
+    async def _release_some(self, units: int) -> None:
+        token, hold = self.token, self._numbered()
+
+        def add(more: int) -> None:
+            if hold.grant is not None:
+                hold.grant = Grant(token, hold.grant.details + more)
+
+        # First, because the request may take effect without a response.
+        add(-units)
         try:
-            await self._connection.call(request)
+            await self._connection.call(
+                self._release_request(session=hold.session.secret, token=token, units=units)
+            )
         except Refused as error:
             if error.code in NOT_HELD:
-                self._lose(error.detail)
-                raise self._loss() from error
-            self._left += units
+                hold.lose(error.detail)
+                raise hold.loss() from error
+            add(units)
             raise
 
-    def _compare(self, grant: Grant, units: Mapping[int, int]) -> None:
-        super()._compare(grant, units)
-        if grant is self._grant and 0 < units.get(grant.token, 0) < self._left:
-            self._lose("some of its units were released")
-
-    async def _resumed_grant(self) -> Grant | None:
-        self._left = self._requested
-        while (held := self._session.take_resumed("semaphore", self.name)) is not None:
-            grant = Grant(held.token)
-            if held.units == self._requested:
-                return grant
-            await self._send_release(grant)
-        return None
-
-    def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
-        return partial(
-            operations.acquire_semaphore,
-            self.name,
-            session=self._session.secret,
-            units=self._requested,
-            priority=self._priority,
-            note=self._note,
+    def _acquire_request(self, **fields: object) -> ApiRequest[Any]:
+        return operations.acquire_semaphore(
+            self.name, units=self._requested, priority=self._priority, note=self._note, **fields
         )
 
-    def _release_request(self, grant: Grant, units: int | None = None) -> Request:
-        return operations.release_semaphore(
-            self.name, session=self._session.secret, token=grant.token, units=units
-        )
+    def _release_request(self, **fields: object) -> ApiRequest[Any]:
+        return operations.release_semaphore(self.name, **fields)
+
+    def _grant_in(self, granted: UnitsGranted) -> Grant:
+        return Grant(granted.token, granted.units)
 
     async def _is_valid(self, grant: Grant) -> bool:
         request = operations.check_semaphore(self.name, token=grant.token)

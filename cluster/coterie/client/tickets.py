@@ -3,25 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
-from functools import partial
 from typing import Any, ClassVar
 
 from coterie.api.schema.durations import Length
 from coterie.api.schema.settings import KEEP
 from coterie.client.leases.grants import HeldBySession
-from coterie.client.leases.held import Grant, Held
+from coterie.client.leases.held import Held
+from coterie.client.leases.holds import Grant, Hold
 from coterie.client.leases.managed import ManagedSession
-from coterie.client.leases.renewer import LeaseRenewer, OnState, call_safely
+from coterie.client.leases.renewer import OnState, call_safely, check_callbacks
 from coterie.client.leases.session import SessionLease
 from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.payloads import Default, Payload, payload_in, payload_of
-from coterie.client.rpc.requests import ApiRequest, Request, setting
+from coterie.client.rpc.requests import ApiRequest, setting
 from coterie.client.rpc.responses import ResourceView, TicketClaimed
-from coterie.errors import CoterieError, GrantEnded, NotIssuer, Refused
+from coterie.errors import CoterieError, NotIssuer
 
 # Prefix of a claimed ticket among the objects that a session holds; offered tickets do not have it.
 CLAIMED = "claimed:"
@@ -125,7 +125,7 @@ class AsyncClaim(HeldBySession):
     """A claim on a ticket, or on several. `token`, `ticket`, `issuer` and `data` are those of the first.
 
     The claim is lost when an issuer removes its ticket, or ends. Release it then, as `async with` does:
-    until that, no other session gets the ticket, and this session cannot be renewed.
+    until that, or for the rest of the TTL, no other session gets the ticket.
 
     Examples:
         >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")
@@ -135,7 +135,7 @@ class AsyncClaim(HeldBySession):
     """
 
     kind: ClassVar[str] = "ticket"
-    _has_distinct_grants: ClassVar[bool] = True
+    _is_counted: ClassVar[bool] = True
 
     def __init__(
         self,
@@ -192,55 +192,26 @@ class AsyncClaim(HeldBySession):
         """
         return self.tickets[0].data
 
-    def _acquire_request(self) -> Callable[..., ApiRequest[Any]]:
-        claim = partial(
-            operations.claim_ticket,
+    def _acquire_request(self, **fields: object) -> ApiRequest[Any]:
+        return operations.claim_ticket(
             self.name,
-            session=self._session.secret,
+            ticket=self._requested,
+            labels=self._labels,
+            count=None if self._count == 1 else self._count,
             priority=self._priority or None,
             note=self._note,
-        )
-        is_plain = not self._labels and self._count == 1
-        if is_plain and (held := self._session.take_resumed("ticket", self.name, self._is_wanted)):
-            return partial(claim, ticket=held.part.removeprefix(CLAIMED))
-        count = None if self._count == 1 else self._count
-        # A session can hold several tickets: each claim gets another one.
-        return partial(
-            claim, ticket=self._requested, labels=self._labels, count=count, another=True
+            **fields,
         )
 
-    def _is_wanted(self, part: str) -> bool:
-        return part.startswith(CLAIMED) and self._requested in {None, part.removeprefix(CLAIMED)}
+    def _release_request(self, **fields: object) -> ApiRequest[Any]:
+        return operations.release_ticket(self.name, **fields)
 
     def _grant_in(self, granted: TicketClaimed) -> Grant:
         tickets = [
             Ticket(one.ticket, one.token, one.issuer, payload_in(one.data), one.labels)
             for one in granted.tickets or (granted,)
         ]
-        return Grant(granted.token, tickets)
-
-    def _tokens(self, grant: Grant) -> set[int]:
-        return {ticket.token for ticket in grant.details}
-
-    def _parts(self, grant: Grant) -> list[Grant]:
-        return [Grant(ticket.token, [ticket]) for ticket in grant.details]
-
-    async def _send_release(self, grant: Grant) -> Refused | None:
-        refusals = await asyncio.gather(*map(super()._send_release, self._parts(grant)))
-        return next(filter(None, refusals), None)
-
-    def _release_request(self, grant: Grant) -> Request:
-        return operations.release_ticket(
-            self.name, session=self._session.secret, ticket=grant.details[0].name, token=grant.token
-        )
-
-    async def _release_rest(self, ended: GrantEnded) -> None:
-        # The refusal has only the first token; those of the other tickets follow it.
-        tokens = range(ended.token, ended.token + self._count)
-        grants = await self._grants_of_session()
-        names = {one.token: one.part.removeprefix(CLAIMED) for one in grants}
-        rest = [Ticket(names[token], token, "", None, {}) for token in tokens if token in names]
-        await self._send_release(Grant(ended.token, rest))
+        return Grant(granted.token, tickets, tuple(each.token for each in tickets))
 
     async def _is_valid(self, grant: Grant) -> bool:
         for ticket in grant.details:
@@ -248,6 +219,20 @@ class AsyncClaim(HeldBySession):
             if not (await self._connection.send(request)).valid:
                 return False
         return True
+
+
+class _OfferHold(Hold):
+    """One issue of a ticket. After its loss, the offer waits for the return of the ticket."""
+
+    def __init__(self, offer: AsyncOffer, session: SessionLease) -> None:
+        super().__init__(offer.kind, offer.name, session.renewer)
+        self._offer = offer
+        self._session = session
+
+    def lose(self, reason: str, *, is_taken: bool = True) -> None:
+        if self.state in {"held", "grace"}:
+            super().lose(reason, is_taken=is_taken)
+            self._session.until_closed(self._offer._regain())
 
 
 class AsyncOffer(Held):
@@ -267,6 +252,7 @@ class AsyncOffer(Held):
     """
 
     kind: ClassVar[str] = "offer"
+    _hold: Hold
 
     def __init__(
         self,
@@ -278,24 +264,18 @@ class AsyncOffer(Held):
         *,
         on_state: OnState | None = None,
     ):
-        super().__init__(f"{resource}/{ticket}", on_state=on_state)
+        super().__init__(f"{resource}/{ticket}")
+        check_callbacks(on_state=on_state)
+        self._on_state = on_state
         self._session = session
         self.resource = resource
         self.ticket = ticket
         self._data = data
         self._labels = _sent(labels)
 
-    @property
-    def _renewer(self) -> LeaseRenewer:
-        return self._session.renewer
-
-    def _is_used_by_others(self, user: object) -> bool:
-        # No work depends on it.
-        return False
-
     async def _issue(self) -> None:
         """Issue the ticket, or issue it again."""
-        self._renewer.ensure_held()
+        self._session.renewer.ensure_held()
         issued = await self._session.connection.send(
             operations.issue_ticket(
                 self.resource,
@@ -306,9 +286,9 @@ class AsyncOffer(Held):
                 labels=setting(self._labels),
             )
         )
-        self._grant, self._why_lost = Grant(issued.token), None
-        self._session.held.add(self)
-        self._session.offers[self.name] = self
+        self._hold = _OfferHold(self, self._session)
+        self._hold.begin(Grant(issued.token), self._on_state)
+        self._session.add_offer(self._hold)
 
     async def remove(self) -> None:
         """Remove the ticket. A session that has claimed it must stop and release it.
@@ -317,37 +297,33 @@ class AsyncOffer(Held):
             >>> offer = await session.issue("printers", "floor-1")
             >>> await offer.remove()
         """
-        offers = self._session.offers
-        if offers.get(self.name) is not self:
+        offers, hold = self._session.offers, self._hold
+        if offers.get(self.name) is not hold:
             return  # It was removed, and the name may belong to a newer offer.
         # First, so that the push of the removal is not taken for a loss.
-        grant, self._grant = self._grant, None
+        grant = hold.grant
+        hold.end()
         request = operations.remove_ticket(self.resource, self.ticket, session=self._session.secret)
         try:
             await self._session.connection.call(request)
         except NotIssuer:
-            self._grant = grant
-            self._lose("it was taken over")
+            if grant is not None:
+                hold.begin(grant, None if hold.why_lost else self._on_state)
+            hold.lose("it was taken over")
             raise
-        if offers.get(self.name) is self:
+        if offers.get(self.name) is hold:
             del offers[self.name]
-
-    def _lose(self, reason: str) -> None:
-        if self._why_lost is None:
-            super()._lose(reason)
-            regaining = asyncio.get_running_loop().create_task(self._regain())
-            self._session.cancel_at_close(regaining)
 
     async def _regain(self) -> None:
         """Issue the ticket again when the cluster has returned it; end if it was removed."""
-        while self._session.offers.get(self.name) is self:
+        while self._session.offers.get(self.name) is self._hold:
             try:
                 request = operations.get_ticket(self.resource, self.ticket)
                 if (await self._session.connection.send(request)).issuer == self._session.id:
                     await self._issue()
                     LOG.warning('offer "%s" is held again', self.name)
                     if self._on_state is not None:
-                        loop = self._renewer.loop
+                        loop = self._session.renewer.loop
                         call_safely(loop, f"on_state of {self.name}: held", self._on_state, "held")
                     return
             except CoterieError as error:

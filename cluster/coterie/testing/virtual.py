@@ -26,14 +26,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
 from coterie.api.jobs import Touched, TouchJob
-from coterie.api.revocations import Revoked
 from coterie.api.schema.base import Command
 from coterie.api.schema.durations import Length, ms_of
 from coterie.api.sessions import KeepAlive, SessionRenewed
 from coterie.client.leases.lease import Renewal
-from coterie.client.leases.local_locks import LocalLock
 from coterie.client.leases.renewer import LeaseRenewer, renewers_of
 from coterie.client.leases.session import SessionLease
+from coterie.client.rpc.responses import RevokedGrant
 from coterie.client.rpc.retry import Policy
 from coterie.client.sync.portal import Closing, Portal
 from coterie.gateway.server import NATIVE_ROUTES, Gateway, GatewaySettings
@@ -54,7 +53,7 @@ BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 
 BLOCKED_S_MAX = 10.0
 CHECK_MS = 5_000
-# Waits between the users of one session send no request, so they are found by polling.
+# A poll of a waiting hold adds no log entry, so it is found by polling.
 POLL_S = 0.005
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)
@@ -90,6 +89,11 @@ class VirtualCluster(Closing):
         self._skip_is_due = False
         # The reason for each lost renewal; the clients are notified in their event loops.
         self._refused: weakref.WeakKeyDictionary[LeaseRenewer, str] = weakref.WeakKeyDictionary()
+        # The revocations that the cluster has for each session, and those that its client knows.
+        self._revoked: weakref.WeakKeyDictionary[LeaseRenewer, list[RevokedGrant]] = (
+            weakref.WeakKeyDictionary()
+        )
+        self._known_revoked = self._revoked.copy()
         self._gateway: Gateway | None = None
         self._url = ""
         try:
@@ -281,8 +285,8 @@ class VirtualCluster(Closing):
 
     @property
     def waiting(self) -> int:
-        """Number of requests that wait in queues of the cluster, or for a lock of their own session."""
-        return self._node.parked + len(self._local_deadlines())
+        """Number of requests that wait in queues of the cluster."""
+        return self._node.parked
 
     # Failures.
 
@@ -429,24 +433,58 @@ class VirtualCluster(Closing):
     def _pass_until(self, until_ms: int) -> None:
         while changed := self._call(self._pass, until_ms):
             self._notify(changed)
-        self._check_grants()
+        self._check_offers()
 
     def _pass(self, until_ms: int) -> list[LeaseRenewer]:
         """Advance the time to `until_ms`, or until a client must be notified; return the renewers
         of such clients.
         """
         while self._now_ms < until_ms:
-            if changed := self._step(until_ms):
+            if changed := self._newly_revoked() or self._step(until_ms):
                 return changed
-        for renewer, _, lock in self._local_locks():
-            renewer.loop.call_soon_threadsafe(lock.wake_due, renewer.clock())
         due = [
             renewer
             for renewer in self._renewers()[0]
             # A disconnected client has just failed to renew, and would soon try again.
             if renewer.lease.renew_at_ms <= self._now_ms or renewer.state == "grace"
         ]
-        return [renewer for renewer in due if self._renew(renewer)]
+        return [renewer for renewer in due if self._renew(renewer)] + self._newly_revoked()
+
+    def _sessions(self) -> dict[LeaseRenewer, SessionLease]:
+        """Return the sessions of the connected clients."""
+        return {
+            session.renewer: session
+            for link in self._all_links()
+            for session in (() if link.is_paused or link.is_cut else link.sessions())
+            if session.renewer.loop.is_running()
+        }
+
+    def _revocations(self, renewer: LeaseRenewer) -> list[RevokedGrant]:
+        session = self._node.machine.sessions.get(renewer.name)
+        revoked = () if session is None or not session.revoked else session.revoked.values()
+        return [RevokedGrant(**each.grant._asdict()) for each in revoked]
+
+    def _newly_revoked(self) -> list[LeaseRenewer]:
+        """Return the renewers of the sessions that must be notified of a revocation."""
+        changed = []
+        for renewer in self._sessions():
+            grants = self._revoked[renewer] = self._revocations(renewer)
+            if grants and grants != self._known_revoked.get(renewer):
+                changed.append(renewer)
+        return changed
+
+    def _renewal(self, renewer: LeaseRenewer) -> Command | None:
+        """Return the command that renews a lease; None if it cannot be renewed."""
+        if renewer.kind == "job" and renewer.token is not None:
+            return TouchJob(int(renewer.name), renewer.token)
+        if renewer.kind != "session":
+            return None
+        revoked = {each.hold for each in self._revocations(renewer)}
+        if revoked and not (
+            (session := self._sessions().get(renewer)) and revoked <= session.revoked
+        ):
+            return None
+        return KeepAlive(renewer.name, revoked=tuple(revoked))
 
     def _step(self, until_ms: int) -> list[LeaseRenewer]:
         """Advance the time to the next moment at which a renewer must act."""
@@ -479,24 +517,21 @@ class VirtualCluster(Closing):
                 loop = renewer.loop
                 if renewer.state == "lost" or not loop.is_running() or renewer in self._refused:
                     continue
-                session = self._node.machine.sessions.get(renewer.name)
-                is_revoked = session is not None and bool(session.revoked)
-                renews = not link.is_cut and not is_revoked and _renewal(renewer) is not None
+                renews = not link.is_cut and self._renewal(renewer) is not None
                 (connected if renews else disconnected).append(renewer)
         return connected, disconnected
 
     def _renew(self, renewer: LeaseRenewer) -> bool:
         """Renew a session as the client would do; return whether the client must be notified."""
         was_held = renewer.state == "held"
-        command = _renewal(renewer)
-        assert command is not None
+        if (command := self._renewal(renewer)) is None:
+            return True
         outcome = self._node.carry_out(command)
         if isinstance(outcome, SessionRenewed | Touched):
             sent_ms = self._node.now_ms()
             renewer.lease.renewed(Renewal(outcome.expires_in_ms, sent_ms), renewer.clock())
             return not was_held
-        if not isinstance(outcome, Revoked):
-            self._refused[renewer] = f"the cluster has ended it ({type(outcome).__name__})"
+        self._refused[renewer] = f"the cluster has ended it ({type(outcome).__name__})"
         return True
 
     def _notify(self, changed: Iterable[LeaseRenewer]) -> None:
@@ -512,45 +547,29 @@ class VirtualCluster(Closing):
 
     def _check(self, renewers: Iterable[LeaseRenewer]) -> None:
         """Runs in the event loop of the renewers."""
+        sessions = self._sessions()
         for renewer in renewers:
+            if renewer in sessions and (grants := self._revoked.get(renewer)):
+                sessions[renewer].on_revoked(grants)
+                self._known_revoked[renewer] = grants
             if (why := self._refused.get(renewer)) is not None:
                 renewer.lose(why)
             else:
                 renewer.check()
 
-    def _check_grants(self) -> None:
-        """Request the state of grants that others can revoke, as a client does with each renewal."""
+    def _check_offers(self) -> None:
+        """Look for issued tickets that were taken over, as a client does after a renewal."""
         by_loop: dict[asyncio.AbstractEventLoop, list[SessionLease]] = {}
-        for link in self._all_links():
-            for session in () if link.is_paused or link.is_cut else link.sessions():
+        for session in self._sessions().values():
+            if session.offers:
                 by_loop.setdefault(session.renewer.loop, []).append(session)
         for loop, sessions in by_loop.items():
             if loop is _running_loop():
                 for session in sessions:
-                    session.compare_soon(CHECK_MS)
+                    session.until_closed(session.check_offers(CHECK_MS))
             elif loop.is_running():
                 checking = _check_all(sessions)
                 asyncio.run_coroutine_threadsafe(checking, loop).result(BLOCKED_S_MAX)
-
-    def _local_locks(self) -> list[tuple[LeaseRenewer, str, LocalLock]]:
-        """Return the locks that have waiters within a session, each with its renewer and name."""
-        return [
-            (session.renewer, name, lock)
-            for link in self._all_links()
-            for session in link.sessions()
-            for name, lock in session.local_locks.copy().items()
-            if lock.queue and session.renewer.loop.is_running()
-        ]
-
-    def _local_deadlines(self) -> list[int]:
-        return [
-            at
-            for _, name, lock in self._local_locks()
-            for at in lock.deadlines(
-                is_contended=self._node.parked > 0 and self._node.machine.locks.has_waiters(name)
-            )
-            if at > self._now_ms
-        ]
 
     # Skipping waits.
 
@@ -570,8 +589,7 @@ class VirtualCluster(Closing):
 
     def _skip_once(self) -> None:
         self._skip_is_due = False
-        moments = (self._node.next_due_ms(), *self._local_deadlines())
-        due_ms = min((at for at in moments if at is not None), default=None)
+        due_ms = self._node.next_due_ms()
         if not self._skips or not self.waiting or due_ms is None:
             return
         for renewer in self._pass(max(due_ms, self._now_ms)):
@@ -646,17 +664,7 @@ class VirtualCluster(Closing):
 
 async def _check_all(sessions: Iterable[SessionLease]) -> None:
     for session in sessions:
-        await session.compare(CHECK_MS)
-
-
-def _renewal(renewer: LeaseRenewer) -> Command | None:
-    """Return the command that renews a session; None if it cannot be renewed."""
-    kind, name, token = renewer.kind, renewer.name, renewer.token
-    if kind == "session":
-        return KeepAlive(name)
-    if kind == "job" and token is not None:
-        return TouchJob(int(name), token)
-    return None
+        await session.check_offers(CHECK_MS)
 
 
 def _running_loop() -> asyncio.AbstractEventLoop | None:

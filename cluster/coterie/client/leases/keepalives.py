@@ -68,7 +68,7 @@ class KeepaliveBatcher:
 
         Raises:
             Refused: `session_expired` or `session_not_found`: everything it held is lost.
-                `revoked`: it must release a grant first.
+                `revoked`: it has a revoked grant.
         """
         waiter = _Waiter(session, within_ms, asyncio.get_running_loop().create_future())
         self._waiters.append(waiter)
@@ -95,9 +95,8 @@ class KeepaliveBatcher:
         if not waiters:
             return
         within_ms = min(waiter.within_ms for waiter in waiters)
-        attempt_ms = max(50, within_ms // 2)
         sessions = [waiter.session for waiter in waiters]
-        policy = Policy(attempt_ms=attempt_ms, connect_ms=attempt_ms)
+        policy = renewal_policy(within_ms)
         try:
             renewed = await renew_sessions(self._connection, sessions, within_ms, policy)
         except asyncio.CancelledError:
@@ -118,14 +117,21 @@ class KeepaliveBatcher:
                 waiter.result.set_result(result)
 
 
+def renewal_policy(within_ms: int) -> Policy:
+    """Return the policy with which a renewal can ask two nodes within this time."""
+    attempt_ms = max(50, within_ms // 2)
+    return Policy(attempt_ms=attempt_ms, connect_ms=attempt_ms)
+
+
 async def renew_session(
     connection: Connection,
     session: str,
     timeout_ms: int | None = None,
     policy: Policy | None = None,
+    **fields: object,
 ) -> RenewedSession:
     """Renew one session; see `AsyncClient.keepalive`."""
-    request = operations.renew_session(id_of(session), session=session)
+    request = operations.renew_session(id_of(session), session=session, **fields)
     response = await connection.call(request, timeout_ms=timeout_ms, policy=policy)
     renewed = msgspec.structs.asdict(request.decode(response))
     return RenewedSession(**renewed, sent_ms=response.last_sent_ms)

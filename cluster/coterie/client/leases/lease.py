@@ -140,7 +140,7 @@ class Lease:
         self.timeout_ms = max(self.interval_ms, min(timeout_ms, self.ttl_ms))
 
     def _extend(self, renewal: Renewal) -> None:
-        # Responses may arrive out of order. The newest counts, also if the TTL was shortened.
+        # Responses may arrive out of order. The newest counts.
         if renewal.sent_ms >= self._renewed_ms and renewal.expires_in_ms is not None:
             self._renewed_ms = renewal.sent_ms
             self.ends_ms = renewal.sent_ms + min(renewal.expires_in_ms, self.ttl_ms)

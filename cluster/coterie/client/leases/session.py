@@ -4,36 +4,34 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
 import threading
 import weakref
-from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any, Literal
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from typing import Any, Literal, TypeVar
 
 import msgspec
 
+from coterie.api.limits import REVOKED_PER_KEEPALIVE_MAX
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of
 from coterie.api.sessions import id_of
-from coterie.client.leases.held import Held, HeldObjects, State, describe
-from coterie.client.leases.keepalives import KeepaliveBatcher, renew_session
+from coterie.client.leases.holds import Hold, State, why_revoked
+from coterie.client.leases.keepalives import KeepaliveBatcher, renew_session, renewal_policy
 from coterie.client.leases.lease import Lease, Renewal
-from coterie.client.leases.local_locks import LocalLock
+from coterie.client.leases.reentry import OwnLocks
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, caller, check_callbacks
 from coterie.client.rpc import operations
 from coterie.client.rpc.channel import Push
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.process_name import process_name
-from coterie.client.rpc.requests import new_key
-from coterie.client.rpc.responses import RevokedGrant, SessionHold, SessionOpened, SessionView
+from coterie.client.rpc.responses import RevokedGrant, SessionOpened
 from coterie.errors import (
     ClientClosed,
     CoterieError,
     Refused,
     Revoked,
-    SessionExpired,
-    SessionNotFound,
 )
 
 # Refusals that mean that the session has ended.
@@ -43,10 +41,10 @@ CLOSE_TIMEOUT_MS = 3_000
 CLOSE_TIMEOUT_MS_IN_OUTAGE = 300
 # Pause between attempts to close a session that was lost in an outage.
 CLOSE_PAUSE_S = 1.0
-# After the push of a grant, its response has this time to arrive on another connection.
-RESPONSE_LAG_S = 0.3
 # How often the close after a revocation checks whether the other users have stopped.
 STOP_CHECK_S = 0.02
+
+T = TypeVar("T")
 
 
 class OpenedSession(SessionOpened, frozen=True, kw_only=True):
@@ -80,11 +78,10 @@ class SessionLease:
 
     Attributes:
         id, secret, token: of the session; empty and 0 until it is open.
-        local_locks: the names that its tasks hold or wait for, even if the program has dropped their objects.
+        numbers: for new holds.
+        holds: by number, even if the program has dropped their objects. Only nested readers have the same number.
+        revoked: the numbers among these that are known to be revoked; each renewal names them.
         offers: issued tickets by name. The program does not have to keep the objects.
-        acquiring: names of requested locks and so on, by the Idempotency-Key of the request.
-        revoked: revocations since the last renewal, by token. The response with such a grant may still be on
-            its way.
     """
 
     def __init__(
@@ -92,19 +89,15 @@ class SessionLease:
         connection: Connection,
         keepalives: KeepaliveBatcher,
         *,
-        ttl: Length | None = None,
+        ttl: Length,
         name: str | None = None,
         meta: Mapping[str, object] | None = None,
         owner: asyncio.Task[Any] | threading.Thread | Literal["process"] | None = None,
         on_state: OnState | None = None,
-        resume: str | None = None,
     ):
         self.connection = connection
         self._keepalives = keepalives
-        self.ttl_ms: int = ms_of("10s" if ttl is None else ttl, "ttl")
-        self._has_ttl = ttl is not None
-        if resume is not None and (name is not None or meta is not None):
-            raise ValueError("resume: a resumed session keeps its name and meta; leave them out")
+        self.ttl_ms: int = ms_of(ttl, "ttl")
         self._name = name
         self._meta = meta
         if isinstance(owner, str) and owner != "process":
@@ -112,20 +105,17 @@ class SessionLease:
         self._owner = owner
         check_callbacks(on_state=on_state)
         self._on_state = on_state
-        self._resume = resume
-        # What the resumed session holds, until it is acquired again.
-        self._resumed: list[SessionHold] = []
         self._pid = os.getpid()
         self.id = self.secret = ""
         self.token = 0
         self._own_renewer: LeaseRenewer | None = None
         self._is_opening = False
-        self.local_locks: dict[str, LocalLock] = {}
-        self.held = HeldObjects()
-        self.offers: dict[str, Held] = {}
-        self.acquiring: dict[str, str] = {}
+        self.numbers = itertools.count(1)
+        self.holds: dict[int, list[Hold]] = {}
+        self.revoked: set[int] = set()
+        self.own_locks = OwnLocks()
+        self.offers: dict[str, Hold] = {}
         self._holds_revision = 0
-        self.revoked: dict[int, RevokedGrant] = {}
         # A revocation may end the owner's block, and so close the session, while other tasks work.
         self._closes_last = False
         self._background: set[asyncio.Task[Any]] = set()
@@ -135,7 +125,9 @@ class SessionLease:
         if self._own_renewer is not None or self._is_opening:
             raise RuntimeError("the session is already open; create another one")
         self._is_opening = True
-        opening = self.connection.in_background(self._open())
+        opening = self.connection.in_background(
+            open_session(self.connection, self.ttl_ms, self._name, self._meta)
+        )
         try:
             opened = await asyncio.shield(opening)
         except asyncio.CancelledError:
@@ -193,36 +185,9 @@ class SessionLease:
         """Close a lost session when all holders have stopped; if they do not, it ends with its TTL."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self.ttl_ms / 1_000):
-                while self.held.grants():  # noqa: ASYNC110 - also threads
+                while self._granted():  # noqa: ASYNC110 - also threads
                     await asyncio.sleep(STOP_CHECK_S)
             await self.close()
-
-    async def _open(self) -> OpenedSession:
-        if self._resume is not None:
-            with contextlib.suppress(SessionExpired, SessionNotFound, Revoked):
-                try:
-                    if self._has_ttl:
-                        change = operations.renew_session(
-                            id_of(self._resume), session=self._resume, ttl_ms=self.ttl_ms
-                        )
-                        # With a key, a late copy cannot undo a later change.
-                        await self.connection.call(msgspec.structs.replace(change, key=new_key()))
-                    renewed = await renew_session(self.connection, self._resume)
-                except Revoked:
-                    # Otherwise the new session would wait for the grants of the old one.
-                    await self._send_close(self._resume)
-                    raise
-                found = await self.read(id_of(self._resume))
-                self._resumed = found.holds
-                return OpenedSession(
-                    session=self._resume,
-                    id=found.session,
-                    ttl_ms=found.ttl_ms,
-                    token=found.token,
-                    expires_in_ms=renewed.expires_in_ms,
-                    sent_ms=renewed.sent_ms,
-                )
-        return await open_session(self.connection, self.ttl_ms, self._name, self._meta)
 
     async def _close_unused(self, opening: asyncio.Task[OpenedSession]) -> None:
         """Close a session whose opening was cancelled."""
@@ -271,7 +236,7 @@ class SessionLease:
         # By the time of the event loop: in tests, the client's clock may stand still.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(within_ms / 1_000):
-                while self.held.are_used_by_others(closer):  # noqa: ASYNC110 - also threads
+                while any(_may_work(each.user, closer) for each in self._granted()):  # noqa: ASYNC110 - also threads
                     await asyncio.sleep(STOP_CHECK_S)
                 return True
         return False
@@ -297,125 +262,136 @@ class SessionLease:
             raise RuntimeError("the session is not open; use `async with` or `await open()`")
         return self._own_renewer
 
-    def add_acquired(self, held: Held) -> None:
-        """Add an object whose request has waited for its grant."""
-        self.held.add(held)
-        # A comparison before the response arrived may have missed the end of the grant.
-        self._holds_revision = -1
+    @property
+    def may_release(self) -> bool:
+        """Whether the cluster may have the session, and it is not that of a parent process."""
+        renewer = self.renewer
+        return not (renewer.is_stopped or renewer.was_refused) and self._pid == os.getpid()
 
-    def take_resumed(
-        self, kind: str, name: str, is_wanted: Callable[[str], bool] = lambda _: True
-    ) -> SessionHold | None:
-        """Return an object that the resumed session holds and that was not acquired again yet.
+    def forget(self, number: int, hold: Hold) -> None:
+        """Remove a hold that needs no release any more."""
+        self.holds[number].remove(hold)
+        if not self.holds[number]:
+            del self.holds[number]
+            self.revoked.discard(number)
 
-        Args:
-            is_wanted: selects by the part of the object.
-        """
-        for found in self._resumed:
-            if (found.kind, found.name) == (kind, name) and is_wanted(found.part):
-                self._resumed.remove(found)
-                return found
-        return None
-
-    def cancel_at_close(self, task: asyncio.Task[Any]) -> None:
-        """Cancel this task when the session is closed."""
+    def until_closed(self, coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run a coroutine in a task; `close` cancels it."""
+        task = asyncio.get_running_loop().create_task(coroutine)
         self._background.add(task)
         task.add_done_callback(self._background.discard)
+        return task
 
-    async def read(self, session: str, timeout_ms: int | None = None) -> SessionView:
-        """Return the view of a session with all pages. Its revision is that of the first page."""
-        send = self.connection.send
-        page = whole = await send(operations.get_session(session), timeout_ms=timeout_ms)
-        while page.next is not None:
-            page = await send(
-                operations.get_session(session, after=page.next), timeout_ms=timeout_ms
-            )
-            whole.holds.extend(page.holds)
-            whole.waits.extend(page.waits)
-        return whole
+    def _granted(self) -> list[Hold]:
+        return [each for holds in self.holds.values() for each in holds if each.grant is not None]
 
-    async def compare(self, timeout_ms: int) -> None:
-        """Compare the held objects with the cluster. A renewal reports when this is necessary.
+    # News from the cluster.
 
-        Objects that were taken away are lost. If there is a grant whose response has not arrived, the
-        request is sent again, and gets that grant.
-        """
-        earlier = self.held.grants()
-        acquiring = dict(self.acquiring)
-        try:
-            found = await self.read(self.id, timeout_ms)
-        except CoterieError:
-            # The next renewal reports it again.
-            return
-        self._on_revoked(found.revoked)
-        is_complete = self.held.compare(earlier, {hold.token: hold.units for hold in found.holds})
-        waits = Counter(wait.name for wait in found.waits)
-        for name, count in Counter(acquiring.values()).items():
-            if waits[name] < count:
-                for key in [key for key, wanted in acquiring.items() if wanted == name]:
-                    self.connection.repeat(key)
-        if is_complete:
-            self._holds_revision = found.holds_revision
+    def on_refusal(self, error: Revoked) -> None:
+        """Handle a request that was refused because of a revocation."""
+        self.on_revoked(convert(error.grants, list[RevokedGrant]))
 
-    def _on_revoked(self, revocations: Iterable[RevokedGrant]) -> None:
+    def on_revoked(self, grants: Iterable[RevokedGrant]) -> None:
         """Stop the users of revoked grants. Each grant is released when its user has stopped."""
-        revoked = {each.token: each for each in revocations}
         renewer = self.renewer
-        self._closes_last |= bool(revoked)
-        if (whole := revoked.get(self.token)) is not None and renewer.state != "lost":
-            renewer.is_revoked = True
-            renewer.lose(describe(whole, f"session {self.id}"))
-        elif revoked:
-            self.revoked |= revoked
-            self.held.revoke(revoked)
-
-    def on_refusal(self, error: Revoked, timeout_ms: int) -> None:
-        """Handle a renewal that was refused because of a revocation."""
-        grants = convert(error.grants, list[RevokedGrant])
-        self._on_revoked(grants)
-        # A renewal of several sessions does not list grants, and a grant's response may be stuck.
-        if not grants or self.acquiring:
-            self.compare_soon(timeout_ms)
-
-    def _on_revision(self, revision: int, timeout_ms: int) -> None:
-        """Compare in the background if other clients have changed what the session holds."""
-        self.revoked.clear()
-        if revision != self._holds_revision:
-            self.compare_soon(timeout_ms)
-
-    def compare_soon(self, timeout_ms: int) -> None:
-        """Run `compare` in the background."""
-        self.cancel_at_close(asyncio.get_running_loop().create_task(self.compare(timeout_ms)))
+        for grant in grants:
+            self._closes_last = True
+            if grant.kind == "session" and renewer.state != "lost":
+                renewer.is_revoked = True
+                renewer.lose(why_revoked(f"session {self.id}", grant.reason, force=grant.force))
+            # Other numbers are never named: their holders may not know of the revocation.
+            for hold in self.holds.get(grant.hold, ()):
+                hold.revoke(grant.reason, force=grant.force)
+                self.revoked.add(grant.hold)
 
     def on_pushes(self, pushes: list[Push]) -> None:
         """React now to changes that the next renewal would report."""
         renewer = self.renewer
         if not renewer.is_exclusive:
             return
-        granted, taken, revoked = set(), set(), []
+        revoked = []
         for name, data in pushes:
             if name in {"expired", "closed"}:
                 renewer.was_refused = True
                 renewer.lose(f"session {self.id} {'has' if name == 'expired' else 'was'} {name}")
                 return
-            if name == "expiring":
+            if name == "revoked" and "force" in data:
+                revoked.append(data)
+            if name in {"expiring", "revoked", "removed", "lost"}:
                 renewer.renew_early()
-            elif name == "granted":
-                granted.add(data["name"])
-            elif name == "revoked" and "force" in data:
-                revoked.append(convert({"part": "", **data}, RevokedGrant))
-            elif name in {"released", "revoked", "removed", "lost"}:
-                taken.add(data["token"])
-        self._on_revoked(revoked)
-        if taken and self.held.has_any(taken):
-            self.compare_soon(renewer.lease.interval_ms)
-        if keys := {key for key, name in self.acquiring.items() if name in granted}:
-            renewer.loop.call_later(RESPONSE_LAG_S, self._expect_responses, keys)
+        if revoked:
+            # Only a push reports force after the renewals have begun to name the hold.
+            numbers = self._numbers_by_token()
+            grants = [
+                {"part": "", "hold": numbers.get(each["token"], 0), **each} for each in revoked
+            ]
+            self.on_revoked(convert(grants, list[RevokedGrant]))
 
-    def _expect_responses(self, keys: set[str]) -> None:
-        """Compare if a request still waits although the session has got a grant of its object."""
-        if keys & self.acquiring.keys() and self.renewer.state != "lost":
-            self.compare_soon(self.renewer.lease.interval_ms)
+    def _numbers_by_token(self) -> dict[int, int]:
+        return {
+            token: number
+            for number, [hold, *_] in self.holds.items()
+            if hold.grant is not None
+            for token in (hold.grant.token, *hold.grant.tokens)
+        }
+
+    def add_offer(self, offer: Hold) -> None:
+        """Add an issued ticket. It may have been taken over before its response arrived."""
+        self.offers[offer.name] = offer
+        self._holds_revision = -1
+
+    async def check_offers(self, timeout_ms: int) -> None:
+        """Mark the issued tickets as lost that were removed or taken over."""
+        missing = {each.grant.token: each for each in self.offers.values() if each.grant}
+        after = None
+        while missing:
+            try:
+                read = operations.get_session(self.id, after=after)
+                page = await self.connection.send(read, timeout_ms=timeout_ms)
+            except CoterieError:
+                # Try again after the next renewal.
+                self._holds_revision = -1
+                return
+            for found in page.holds:
+                missing.pop(found.token, None)
+            if (after := page.next) is None:
+                break
+        for offer in missing.values():
+            offer.lose("it was taken away")
+
+    async def _renew(self, timeout_ms: int) -> Renewal:
+        renewed = None
+        if not self.revoked:
+            # A renewal of several sessions neither names nor lists revoked holds.
+            try:
+                renewed = await self._keepalives.renew(self.secret, within_ms=timeout_ms)
+            except Revoked as error:
+                self.on_refusal(error)
+        while renewed is None:
+            self.renewer.ensure_held()
+            named = sorted(self.revoked)[:REVOKED_PER_KEEPALIVE_MAX]
+            known = set(self.revoked)
+            try:
+                renewed = await renew_session(
+                    self.connection,
+                    self.secret,
+                    timeout_ms,
+                    renewal_policy(timeout_ms),
+                    revoked=named or None,
+                )
+            except Revoked as error:
+                self.on_refusal(error)
+                if self.revoked <= known:
+                    raise
+        if self.offers and renewed.holds_revision != self._holds_revision:
+            self._holds_revision = renewed.holds_revision
+            self.until_closed(self.check_offers(timeout_ms))
+        return Renewal(renewed.expires_in_ms, renewed.sent_ms)
+
+
+def _may_work(user: asyncio.Task[Any] | threading.Thread | None, closer: object) -> bool:
+    """Return whether the user of a hold may still work under it."""
+    return user is not closer and Owner(user).why_gone() is None
 
 
 def _renewing(session: SessionLease) -> Callable[[int], Awaitable[Renewal]]:
@@ -423,17 +399,11 @@ def _renewing(session: SessionLease) -> Callable[[int], Awaitable[Renewal]]:
 
     The session has to be garbage-collected when the program does not refer to it any more.
     """
-    batcher, secret, reference = session._keepalives, session.secret, weakref.ref(session)
+    reference = weakref.ref(session)
 
     async def renew(timeout_ms: int) -> Renewal:
-        try:
-            renewed = await batcher.renew(secret, within_ms=timeout_ms)
-        except Revoked as error:
-            if (session := reference()) is not None:
-                session.on_refusal(error, timeout_ms)
-            raise
-        if (session := reference()) is not None:
-            session._on_revision(renewed.holds_revision, timeout_ms)
-        return Renewal(renewed.expires_in_ms, renewed.sent_ms)
+        if (session := reference()) is None:
+            raise ClientClosed
+        return await session._renew(timeout_ms)
 
     return renew

@@ -183,22 +183,18 @@ class Connection:
         request: ApiRequest[R],
         *,
         timeout_ms: int | None = None,
-        on_poll: Callable[[ApiRequest[R]], object] | None = None,
         on_unknown: Callable[[ApiRequest[R]], object] | None = None,
     ) -> Response:
         """Send a request with a wait of any length; see `polls.py`.
 
         Args:
             timeout_ms: time limit, without the wait.
-            on_poll: called with each request before it is sent.
             on_unknown: called with the last request if its outcome is unknown.
         """
         polls = polls_of(request, self.clock)
         try:
             poll = next(polls)
             while True:
-                if on_poll is not None:
-                    on_poll(poll)
                 try:
                     response = await self.call(poll, timeout_ms=timeout_ms)
                 except (asyncio.CancelledError, Indefinite):
@@ -249,10 +245,6 @@ class Connection:
                 # It still waits. It leaves the queue now, because the connection was closed.
                 continue
         return None
-
-    def repeat(self, key: str) -> None:
-        """Send a waiting request again, because its response seems to be lost."""
-        self._transport().repeat(key)
 
     async def watch(
         self,

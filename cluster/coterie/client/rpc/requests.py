@@ -16,11 +16,14 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
+from coterie.api.limits import HOLD_WAIT_MS_MAX
 from coterie.api.schema.converting import convert
 from coterie.api.schema.settings import KEEP
 from coterie.errors import Indefinite
 
 FINAL = "~"
+# The last poll of a hold outlasts its wait by this much, so that it gets the refusal.
+LAST_POLL_EXTRA_MS = 250
 # Requests name sessions and grants in these members, or after these parts of their path.
 _BOUND_MEMBERS = ("session", "sessions", "token", "commands")
 _BOUND_PATHS = ("/v1/sessions/", "/v1/jobs/", "/tickets/")
@@ -69,7 +72,17 @@ class Request(msgspec.Struct, frozen=True):
             path = re.sub(r"(?<=[?&]wait=)\w+", f"{wait_ms}ms", self.path)
             return msgspec.structs.replace(self, path=path, wait_ms=wait_ms, later_ms=later_ms)
         body = {**(self.body or {}), "wait": f"{wait_ms}ms"}
+        if wait_ms and self.has_hold:
+            body["wait"] = f"{min(wait_ms + later_ms, HOLD_WAIT_MS_MAX)}ms"
+            body["poll"] = f"{wait_ms + (0 if later_ms else LAST_POLL_EXTRA_MS)}ms"
+        elif self.has_hold:
+            body["poll"] = "0ms"
         return msgspec.structs.replace(self, body=body, wait_ms=wait_ms, later_ms=later_ms)
+
+    @property
+    def has_hold(self) -> bool:
+        """Whether it names a hold, which waits in the cluster also between requests."""
+        return "hold" in (self.body or ())
 
     @property
     def is_read(self) -> bool:

@@ -17,8 +17,8 @@ A request with an Idempotency-Key takes effect only once. It is therefore repeat
 whether an earlier attempt took effect. Other requests, unless they are marked as repeatable, are repeated
 only after failures that certainly prevented them.
 
-A request that waits is repeated until the caller's whole wait is over. The key belongs to the body, so a
-repeat asks for the same wait again. If that would take too long, the attempt is cut short, and the next one
+A request that waits is repeated until the caller's whole wait is over. A key belongs to the body, so a
+repeat with a key asks for the same wait again. If that would take too long, the attempt is cut short, and the next one
 has no wait: its response is the grant or the refusal.
 """
 
@@ -431,8 +431,13 @@ class Call:
     def _send(self, endpoint: str, now_ms: int, *, must_wait: bool = False) -> Step:
         body, wait_ms, is_cut_short = self._body, self._request.wait_ms, False
         path = self._request.path
-        if wait_ms and self._attempts and (left_ms := self._wait_ends_ms - now_ms) < wait_ms:
-            wait_ms, is_cut_short = max(0, left_ms), left_ms > 0 or must_wait
+        left_ms = max(0, self._wait_ends_ms - now_ms)
+        if wait_ms and self._attempts and self._request.has_hold:
+            # This may be the first copy that arrives, so it asks for the rest of the wait.
+            wait_ms = min(wait_ms, left_ms)
+            body = msgspec.json.encode(self._request.with_wait(wait_ms, left_ms - wait_ms).body)
+        elif wait_ms and self._attempts and left_ms < wait_ms:
+            wait_ms, is_cut_short = left_ms, left_ms > 0 or must_wait
             if self._request.is_read:
                 # It has no key, so it can ask for the rest of the wait.
                 path, is_cut_short = self._request.with_wait(wait_ms).path, False

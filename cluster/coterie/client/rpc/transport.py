@@ -61,8 +61,7 @@ class Transport:
     """The connections of one client, in one process and event loop.
 
     Attributes:
-        polls: by endpoint, functions that cancel its watches and waiting requests. The keys are
-            Idempotency-Keys if the requests have one.
+        polls: by endpoint, functions that cancel its watches and waiting requests.
         subscribers: by the id of the session.
     """
 
@@ -141,7 +140,7 @@ class Transport:
                 self.node_is_silent(slower.sent.endpoint, slower.began)
         finally:
             if attempts:
-                await self._cancel(attempts, request)
+                await self._cancel(attempts)
         if type(step) is Failed:
             raise step.error
         return step.response
@@ -159,14 +158,14 @@ class Transport:
         if channel is None or not channel.send(running, request):
             self._send_http(running)
         if request.wait_ms:
-            self.polls[sent.endpoint][request.key or running] = running.cancel
+            self.polls[sent.endpoint][running] = running.cancel
         return running
 
     def _report(self, call: Call, running: RunningAttempt, request: Request) -> Step:
         """Return the next step after an attempt has ended."""
         sent, result = running.sent, running.result
         if request.wait_ms:
-            self._forget_poll(running, request)
+            self.polls[running.sent.endpoint].pop(running, None)
         if isinstance(result, tuple):
             status, headers, body = result
             return call.answered(sent, status, headers, body, self._clock())
@@ -178,17 +177,12 @@ class Transport:
         why = result.why or f"no response within {roughly(sent.timeout_ms)}"
         return call.failed(sent, result.how, why, self._clock())
 
-    async def _cancel(self, attempts: list[RunningAttempt], request: Request) -> None:
+    async def _cancel(self, attempts: list[RunningAttempt]) -> None:
         for running in attempts:
             running.cancel()
-            self._forget_poll(running, request)
+            self.polls[running.sent.endpoint].pop(running, None)
         if tasks := [running.task for running in attempts if running.task is not None]:
             await asyncio.wait(tasks)
-
-    def _forget_poll(self, running: RunningAttempt, request: Request) -> None:
-        polls, key = self.polls[running.sent.endpoint], request.key or running
-        if polls.get(key) == running.cancel:
-            del polls[key]
 
     async def wait(self, task: asyncio.Task[Any], timeout_s: float) -> None:
         """Wait until a task ends, like `asyncio.wait`, but with a shared timer."""
@@ -215,12 +209,6 @@ class Transport:
     def _wake_tick(self, tick: int) -> None:
         for woken in self._alarms.pop(tick):
             wake(woken)
-
-    def repeat(self, key: str) -> None:
-        """Send a waiting request again, because its response seems to be lost."""
-        for polls in self.polls.values():
-            if (cancel := polls.pop(key, None)) is not None:
-                cancel()
 
     def node_is_silent(self, endpoint: str, since: float) -> None:
         """Move requests that wait at a node without a timely response to the next node.

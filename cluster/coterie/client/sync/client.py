@@ -15,7 +15,8 @@ from coterie.client.aio import AsyncClient
 from coterie.client.fifos import AsyncFifo, AsyncTurn
 from coterie.client.jobs import AsyncJob, AsyncTube
 from coterie.client.leases.grants import HeldBySession
-from coterie.client.leases.held import Acquirable, Attempt, Held, State
+from coterie.client.leases.held import Acquirable, Attempt, Held
+from coterie.client.leases.holds import State
 from coterie.client.leases.keepalives import RenewedSession
 from coterie.client.leases.lease import Lease
 from coterie.client.leases.renewer import OnState
@@ -111,6 +112,11 @@ class SyncHeld(Handle):
         """Time until it is lost without a renewal."""
         return self._inner.left_ms
 
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether no other client can get it before it is released, also if it is `lost` by a revocation."""
+        return self._inner.is_exclusive
+
     def ensure_held(self) -> None:
         """Return if it is held.
 
@@ -123,11 +129,6 @@ class SyncHeld(Handle):
             ...         lock.ensure_held()  # sends no request
         """
         self._inner.ensure_held()
-
-    @property
-    def is_exclusive(self) -> bool:
-        """Whether no other client can get it before it is released, also if it is `lost` by a revocation."""
-        return self._inner.is_exclusive
 
 
 class SyncAttempt(SyncHeld):
@@ -186,11 +187,6 @@ class Task(SyncAttempt):
     def slot_ms(self) -> int | None:
         """Scheduled time in ms since 1970, or None if the task has no schedule."""
         return self._inner.slot_ms
-
-    @property
-    def is_exclusive(self) -> bool:
-        """Whether its session lasts. Unless force was used, no other runner gets the task before it has stopped."""
-        return self._inner.is_exclusive
 
     def done(self) -> None:
         """Finish the task.
@@ -333,7 +329,7 @@ class Session(SessionMixin):
 
         Args:
             names: locks to hold exclusively.
-            shared: locks to share with other sessions.
+            shared: locks to share with other readers.
             wait: maximum time to wait.
             priority: waiters with smaller numbers come first.
             on_state: called with "grace", "held" or "lost" when the state changes.
@@ -494,7 +490,10 @@ class Session(SessionMixin):
 
 
 class SyncAcquirable(AcquirableMixin, SyncHeld):
-    """Something to acquire and release, or to use with `with`."""
+    """Something to acquire and release, or to use with `with`.
+
+    `acquire` and `as` give an object of the same class that stands for this one hold, in any task or thread.
+    """
 
     _inner: Acquirable
 
@@ -505,8 +504,7 @@ class SyncAcquirable(AcquirableMixin, SyncHeld):
             LockLost: it was not held any more.
 
         Examples:
-            >>> lock = session.lock("orders")
-            >>> token = lock.acquire()
+            >>> lock = session.lock("orders").acquire()
             >>> lock.release()
             >>> lock.state
             'free'
@@ -515,14 +513,14 @@ class SyncAcquirable(AcquirableMixin, SyncHeld):
 
 
 class SyncHeldBySession(SyncAcquirable):
-    """Something held under a session.
-
-    The cluster does not distinguish the tasks and threads of a session: it grants a lock again to the
-    session that holds it. They therefore take turns, and the next one has to wait until the outcome of the
-    previous request is known. Readers of a shared lock use one grant, which the last of them releases.
-    """
+    """Something held under a session."""
 
     _inner: HeldBySession
+
+    @property
+    def session_id(self) -> str:
+        """The public id of the session that holds it."""
+        return self._inner.session_id
 
     def check(self) -> bool:
         """Ask the cluster whether it is still held. If it is not, the state changes to `lost`.
@@ -540,9 +538,8 @@ class SyncHeldBySession(SyncAcquirable):
 class Lock(SyncHeldBySession):
     """A lock, held exclusively or shared with other readers.
 
-    Tasks and threads of one session exclude each other like different sessions. Those that share the lock
-    have the same fencing token. A lock is not reentrant: its holder gets a `RuntimeError` if it acquires it
-    again.
+    Tasks and threads of one session exclude each other like different sessions. A lock is not reentrant: its
+    holder gets `NotReentrant` if it waits for it again. Only a reader can nest, and keeps its token.
 
     Examples:
         >>> with session.lock("prices", shared=True) as lock:
@@ -566,11 +563,26 @@ class Lock(SyncHeldBySession):
         """
         return self._portal.run(self._inner.show(timeout_ms=timeout_ms))
 
+    def release(self, *, after: Length | None = None) -> None:
+        """Release it. If the cluster cannot be reached in time, this continues in the background.
+
+        Args:
+            after: other clients get the lock only after this time, even if this process ends.
+
+        Raises:
+            LockLost: it was not held any more.
+
+        Examples:
+            >>> with client.lock("nightly-report") as lock:
+            ...     lock.release(after="1m")
+            >>> client.lock("nightly-report").acquire(blocking=False)
+            False
+        """
+        self._portal.run(self._inner.release(after=after))
+
 
 class Locks(SyncHeldBySession):
     """Several locks, acquired in one step. `token` is the newest of their `tokens`.
-
-    Its shared locks are shared only with other sessions.
 
     Examples:
         >>> with session.locks("account/1", "account/2", shared=("rates",)) as locks:
@@ -627,7 +639,7 @@ class Claim(SyncHeldBySession):
     """A claim on a ticket, or on several. `token`, `ticket`, `issuer` and `data` are those of the first.
 
     The claim is lost when an issuer removes its ticket, or ends. Release it then, as `with` does:
-    until that, no other session gets the ticket, and this session cannot be renewed.
+    until that, or for the rest of the TTL, no other session gets the ticket.
 
     Examples:
         >>> offer = session.issue("printers", "floor-1", "10.0.0.7")
@@ -729,8 +741,7 @@ class Candidacy(Lock):
         """End the leadership. The next candidate is elected.
 
         Examples:
-            >>> leadership = session.candidate("scheduler")
-            >>> token = leadership.acquire()
+            >>> leadership = session.candidate("scheduler").acquire()
             >>> leadership.resign()
         """
         self._portal.run(self._inner.resign())
@@ -920,27 +931,21 @@ class Client(ClientMixin):
     def session(
         self,
         *,
-        ttl: Length | None = None,
+        ttl: Length = "10s",
         name: str | None = None,
         meta: Mapping[str, object] | None = None,
         owner: threading.Thread | Literal["process"] | None = None,
         on_state: OnState | None = None,
-        resume: str | None = None,
     ) -> Session:
         """Return a session, to be opened by `with` or `open`. It is renewed automatically.
 
         Args:
-            ttl: the cluster ends the session this long after its last renewal. By default 10 s, or the
-                TTL that a resumed session has.
+            ttl: the cluster ends the session this long after its last renewal.
             name: name of the session, which other clients see; by default `program@host:pid`.
             meta: further data about the session; other clients see it.
             owner: the session is renewed until its owner ends: by default the task or thread that opens
                 it. With "process", it is renewed as long as the process refers to it.
             on_state: called with "grace", "held" or "lost" when the state changes.
-            resume: the `id` of a session of a process that has ended. The new session takes over what
-                it holds. If it has expired or has a revoked grant, a new session replaces it. The session of
-                an acquire with `ttl` still ends with its last release. A resumed session keeps its `name`
-                and `meta`.
 
         Examples:
             >>> with client.session(ttl="30s", name="importer") as session:
@@ -949,9 +954,7 @@ class Client(ClientMixin):
         """
         return Session(
             self._portal,
-            self._inner.session(
-                ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state, resume=resume
-            ),
+            self._inner.session(ttl=ttl, name=name, meta=meta, owner=owner, on_state=on_state),
         )
 
     def resource(self, name: str) -> Resource:
@@ -1213,10 +1216,12 @@ class Client(ClientMixin):
     ) -> LockGranted:
         """Acquire a lock for a session opened by `open_session`, waiting at most `wait_ms`.
 
+        The request has no number, so it loses its position if its connection fails, and after each hour.
+
         Raises:
             Refused: `lock_held` with the holder, or `session_expired`.
             GrantEnded: the grant ended before its response arrived, for example during a failover.
-                Release its token, and call again. `Session.lock` does this itself.
+                Release its token, and call again.
 
         Examples:
             >>> opened = client.open_session(ttl_ms=60_000)
@@ -1379,7 +1384,7 @@ class Client(ClientMixin):
             Refused: the request is invalid.
 
         Examples:
-            >>> token = session.lock("orders").acquire()
+            >>> lock = session.lock("orders").acquire()
             >>> for event in client.watch("/locks/", after=0):
             ...     print(event.what, event.path)
             ...     break

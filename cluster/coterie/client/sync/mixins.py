@@ -13,7 +13,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from contextlib import nullcontext, suppress
 from functools import partial, wraps
-from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self, TypeVar, overload
 
 from coterie.api.schema.durations import Length
 from coterie.client.aio import AsyncClient, connection_of
@@ -22,11 +22,11 @@ from coterie.client.leases.blocks import (
     Block,
     as_statement,
     leaving,
-    set_exit_arguments,
     starting_block,
 )
-from coterie.client.leases.held import NOT_FREE, Acquirable, Use, leave_own, loss_of, wait_of
-from coterie.client.leases.local_locks import identify_context
+from coterie.client.leases.held import Acquirable, enter_block, entered_hold, hold_of
+from coterie.client.leases.holds import Hold
+from coterie.client.leases.reentry import identify_context
 from coterie.client.session import AsyncSession
 from coterie.client.sync.portal import Closing, Portal
 from coterie.client.workers.runner import AsyncRunner
@@ -158,11 +158,11 @@ class AcquirableMixin(Handle):
     def __enter__(self) -> Self:
         block = starting_block(self)
         identify_context()
-        use = self._portal.run(
-            Use.enter(self._inner, block), undo=Use.undo, statement=as_statement(block)
-        )
-        set_exit_arguments(block, use=use)
-        return type(self)(self._portal, use.own)
+
+        async def enter() -> Self:
+            return type(self)(self._portal, await enter_block(self._inner, block, cancels=False))
+
+        return self._portal.run(enter(), undo=_undo, statement=as_statement(block))
 
     @leaving
     def __exit__(
@@ -171,42 +171,54 @@ class AcquirableMixin(Handle):
         error: BaseException | None,
         traceback: object,
         *,
-        use: Use[Acquirable] | None = None,
+        hold: Hold | None = None,
     ) -> None:
+        hold = hold or entered_hold(self._inner)
         try:
-            self._portal.run(leave_own(self._inner, error) if use is None else use.leave(error))
+            self._portal.run(hold.leave(error))
         except LockLost as loss:
             _raise_loss(loss, error)
         except RuntimeError:
             if not self._portal.is_closed:
                 raise
             # Another thread has closed the client, and with it the session.
-            _raise_loss(loss_of(self._inner if use is None else use.own), error)
+            _raise_loss(hold.loss(), error)
 
-    def acquire(self, wait: Length | None = None, *, blocking: bool = True) -> int:
-        """Acquire it, waiting at most `wait`, and return the fencing token.
+    @overload
+    def acquire(self, wait: Length | None = None) -> Self: ...
+    @overload
+    def acquire(self, wait: Length | None = None, *, blocking: bool) -> Self | Literal[False]: ...
+    def acquire(
+        self, wait: Length | None = None, *, blocking: bool = True
+    ) -> Self | Literal[False]:
+        """Acquire it, waiting at most `wait`, and return the hold, which has `token` and `release`.
 
         With `blocking=False`, do not wait, and return False if it is not free, as `threading.Lock` does.
 
         Raises:
             Refused: it was not free in time; the error has the holder.
-            LockLost: it was lost before it could be used.
+            LockLost: the session was lost.
 
         Examples:
-            >>> lock = session.lock("orders")
-            >>> token = lock.acquire(wait="5s")
+            >>> lock = session.lock("orders").acquire(wait="5s")
             >>> lock.state
             'held'
         """
         identify_context()
-        wait = wait_of(wait, blocking)
-        # Not `suppress`: a signal handler could raise in its `__exit__`, and the grant would stay.
-        try:
-            return self._portal.run(Use.acquire(self._inner, wait), undo=Use.undo).token
-        except NOT_FREE:
-            if blocking:
-                raise
-            return False
+
+        # All in the loop: an exception in this thread after the call would leave the grant behind.
+        async def acquire() -> Self | Literal[False]:
+            held = await self._inner.acquire(wait, blocking=blocking)
+            return False if held is False else type(self)(self._portal, held)
+
+        return self._portal.run(acquire(), undo=_undo)
+
+
+async def _undo(held: AcquirableMixin | Literal[False]) -> None:
+    """Release a hold that has not reached its caller, or whose block has ended."""
+    if held is not False:
+        with suppress(CoterieError):
+            await hold_of(held._inner).leave(None)
 
 
 class JobMixin(Handle):

@@ -205,9 +205,11 @@ class AsyncElection(Service):
             async with AsyncSession(lease) as session:
                 self._log_recovery()
                 while not has_led:
-                    # The wait has a limit; continue to wait.
+                    # The cluster ends a wait after a year.
                     with suppress(LockHeld):
-                        async with session.candidate(self._group, value=self._value) as candidacy:
+                        async with session.candidate(
+                            self._group, wait="forever", value=self._value
+                        ) as candidacy:
                             has_led = True
                             try:
                                 await self._lead(candidacy, lead)
@@ -250,4 +252,4 @@ class AsyncElection(Service):
 
 
 def _may_retry(error: Refused) -> bool:
-    return error.retryable or error.code in SESSION_ENDED or error.code == "withdrawn"
+    return error.retryable or error.code in SESSION_ENDED

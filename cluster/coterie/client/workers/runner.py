@@ -17,11 +17,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, ClassVar, TypeVar, overload
 
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, roughly
-from coterie.client.leases.held import Attempt, Grant
-from coterie.client.leases.renewer import LeaseRenewer, call_safely, check_callbacks
+from coterie.client.leases.grants import NumberedHold
+from coterie.client.leases.held import Attempt
+from coterie.client.leases.holds import Grant
+from coterie.client.leases.renewer import call_safely, check_callbacks
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
@@ -48,6 +51,15 @@ PAUSE_MS = 500
 RETRY_MS_MAX = 300_000
 
 F = TypeVar("F", bound=Handler[Any])
+
+
+class _TaskHold(NumberedHold):
+    """The hold of a task. The cluster numbers it with minus its token."""
+
+    def _clean_up(self) -> None:
+        # The tasks of a lost session end with it, which counts as a failure.
+        if self.why_lost is not None:
+            self.start_release()
 
 
 class AsyncTask(Attempt):
@@ -86,20 +98,16 @@ class AsyncTask(Attempt):
         self.slot_ms: int | None = assignment.slot_ms
         self.attempt: int = assignment.attempt
         self.failures: int = assignment.failures
-        self._grant = Grant(assignment.token)
-        lease.held.add(self)
+        self._fields = {
+            "session": lease.secret,
+            "tasks": [{"id": self.id, "token": assignment.token}],
+        }
+        release = partial(operations.release_tasks, pool, **self._fields)
+        self._hold = _TaskHold(self.kind, self.name, lease, -assignment.token, release)
+        self._hold.begin(Grant(assignment.token))
 
     def __str__(self) -> str:
         return f"task {self.id} of {self.pool}"
-
-    @property
-    def _renewer(self) -> LeaseRenewer:
-        return self._lease.renewer
-
-    @property
-    def is_exclusive(self) -> bool:
-        """Whether its session lasts. Unless force was used, no other runner gets the task before it has stopped."""
-        return self._renewer.is_exclusive
 
     async def done(self) -> None:
         """Finish the task.
@@ -145,23 +153,23 @@ class AsyncTask(Attempt):
             final=None if error is None else final,
         )
 
+    def _on_attempt_done(self, _: object) -> None:
+        self._hold.abandon()
+
     def _take_away(self) -> None:
         """Mark it as lost, because the cluster does not assign it to the session any more."""
-        if self._grant is not None:
-            self._compare(self._grant, {})
+        self._hold.lose("it was taken away", is_taken=False)
 
     async def _end(self, operation: Operation[Any], **fields: object) -> None:
-        self._raise_if_lost()
-        # From now on, it is not a loss if the session does not hold the task any more.
-        grant, self._grant = self._grant, None
-        if grant is None:
+        if self.state == "free":
             raise RuntimeError(f"{self} has ended already")
-        if self._scope is not None:
-            self._scope.disarm()
-        tasks = [{"id": self.id, "token": grant.token}]
-        refused = await self._refused(
-            operation(self.pool, session=self.session.secret, tasks=tasks, **fields)
-        )
+        grant = self._hold.grant_or_abandon()
+        # From now on, it is not a loss if the session does not hold the task any more.
+        self._hold.end()
+        try:
+            refused = await self._refused(operation(self.pool, **self._fields, **fields))
+        finally:
+            self._lease.forget(-grant.token, self._hold)
         if refused:
             detail = f'task "{self.id}" (token {grant.token}) was lost: {refused[0]}'
             LOG.warning("%s", detail)
@@ -181,7 +189,7 @@ class AsyncTask(Attempt):
                     return [error.detail]
                 raise
             except CoterieError:
-                self._renewer.ensure_held()
+                self.session.ensure_held()
             else:
                 return [refused.code for refused in ended.refused]
 
@@ -356,9 +364,9 @@ class AsyncRunner(AttemptService):
         try:
             work = await session.connection.send(request)
         except Revoked as error:
-            session.on_refusal(error, self._tick_ms)
+            session.on_refusal(error)
             session.renewer.ensure_held()
-            # The other tasks continue, as long as the revoked ones are released in time.
+            # The other tasks continue.
             held = [task._assignment for task, _ in self._assigned.values() if task.state != "free"]
             return held, [TaskToken(id=each["part"], token=each["token"]) for each in error.grants]
         return work.tasks, work.given_back
@@ -392,6 +400,8 @@ class AsyncRunner(AttemptService):
                 function = self._by_id.get(task.id, self._for_all)
                 assert function is not None, "the request names the tasks with functions"
                 attempt = self._start_attempt(task, function)
+                # It may be lost or cancelled before its block begins.
+                attempt.add_done_callback(task._on_attempt_done)
                 self._assigned[assignment.token] = task, attempt
 
     def _may_be_suspect(self, held: AsyncTask) -> bool:

@@ -18,7 +18,7 @@ from queue import SimpleQueue
 from typing import Any, TypeAlias, TypeVar
 
 from coterie.api.schema.durations import Length, ms_of, spell
-from coterie.client.leases.held import Held, interrupt
+from coterie.client.leases.held import Held, hold_of
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.retry import is_refusal
 from coterie.client.rpc.running_attempt import wake
@@ -361,7 +361,9 @@ class Service:
             return thread.result()
         except asyncio.CancelledError:
             is_late = limit.expired()
-            interrupt(held, "it ran for too long" if is_late else f"the {self._name} was stopped")
+            hold_of(held).why_interrupted = (
+                "it ran for too long" if is_late else f"the {self._name} was stopped"
+            )
             # If no other client can get it in the meantime, wait until the function ends.
             may_wait = held.is_exclusive and not is_late
             try:

@@ -1,0 +1,229 @@
+"""The state of one hold: one acquire of a lock, one turn, or one attempt at a job.
+
+A hold is never used twice, so it cannot be taken for a later grant of the same object. Programs see it through
+a `Held` object (`held.py`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import threading
+from typing import Any, Literal, TypeAlias
+
+import msgspec
+
+from coterie.client.leases.lease import Lease, LeaseState
+from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState, call_safely
+from coterie.client.rpc.connection import LOG
+from coterie.errors import LockLost
+
+State: TypeAlias = Literal["free"] | LeaseState
+"""The state of a lease, or `free`: not acquired, or released."""
+
+# How long a release may delay the caller; it continues in the background.
+RELEASE_TIMEOUT_MS = 3_000
+
+
+class Grant(msgspec.Struct, frozen=True):
+    """A grant of the cluster.
+
+    Attributes:
+        token: its fencing token.
+        details: what its primitive needs besides the token, such as the name of a ticket.
+        tokens: all tokens, if it has several.
+    """
+
+    token: int
+    details: Any = None
+    tokens: tuple[int, ...] = ()
+
+
+def why_revoked(subject: str, reason: str | None, *, force: bool) -> str:
+    """Return the reason for the loss of a revoked grant or session."""
+    return f"{subject} was revoked{' by force' if force else ''}" + (
+        f" ({reason})" if reason else ""
+    )
+
+
+class Hold:
+    """One grant under a lease. Change it in the event loop of its renewer; any thread may read it.
+
+    Attributes:
+        grant: None before `begin`, and after `end`.
+        why_lost: why it is lost although its lease is not.
+        why_interrupted: why its user should stop although it is not lost.
+        user: the task or thread that has asked for it.
+        is_in_block: a `with` block will end it.
+        scope: cancels the task in its `async with` block.
+    """
+
+    def __init__(self, kind: str, name: str, renewer: LeaseRenewer) -> None:
+        self.kind = kind
+        self.name = name
+        self.renewer = renewer
+        self.grant: Grant | None = None
+        self.why_lost: str | None = None
+        self.why_interrupted: str | None = None
+        self.user: asyncio.Task[Any] | threading.Thread | None = None
+        self.is_in_block = False
+        self.scope: CancelScope | None = None
+        self._on_state: OnState | None = None
+        self._is_taken = False
+        self._last_lease: Lease | None = None
+        # Key of the listener. The renewer must not keep the hold, and so its session, alive.
+        self._key = object()
+
+    # Reading.
+
+    @property
+    def state(self) -> State:
+        """`held`, `grace`, `lost` or `free`, by the local clock."""
+        if self.grant is None:
+            return "free"
+        return "lost" if self.why_lost is not None else self.renewer.state
+
+    @property
+    def lease(self) -> Lease:
+        """Its lease. Renewals do not extend that of a revoked hold."""
+        return self._last_lease or self.renewer.lease
+
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether the cluster still keeps it for its holder."""
+        is_in_time = self.renewer.clock() < self.lease.lost_at_ms
+        return is_in_time and not self._is_taken and self.renewer.is_exclusive
+
+    def current(self) -> Grant:
+        """Return the grant, or raise `LockLost`. It is read once, because another thread may release it."""
+        grant = self.grant
+        if grant is None or self.why_lost or self.why_interrupted or self.renewer.state == "lost":
+            raise self.loss()
+        return grant
+
+    def loss(self) -> LockLost:
+        """Return an error with the reason for the loss."""
+        grant = self.grant
+        if self.why_lost is not None:
+            why = self.why_lost
+        elif grant is None:
+            why = "it is not held"
+        elif self.why_interrupted is not None and self.renewer.state != "lost":
+            why = self.why_interrupted
+        else:
+            why = str(self.renewer.loss())
+        return lock_lost(self.kind, self.name, None if grant is None else grant.token, why)
+
+    # Changing.
+
+    def begin(self, grant: Grant, on_state: OnState | None = None) -> None:
+        """Start to use a grant."""
+        self.grant, self._on_state = grant, on_state
+        if on_state is not None:
+            self.renewer.listen(self._key, on_state)
+
+    def lose(self, reason: str, *, is_taken: bool = True) -> None:
+        """Mark it as lost although its lease is not, and cancel the task that uses it.
+
+        Args:
+            is_taken: another client may have it already.
+        """
+        self._is_taken |= is_taken
+        if self.why_lost is not None:
+            return
+        self.why_lost = reason
+        if self.grant is None:
+            return
+        LOG.warning("%s", self.loss())
+        # `on_state` is called for this loss, and not again when the session is lost.
+        self.renewer.unlisten(self._key)
+        if self._on_state is not None:
+            call_safely(self.renewer.loop, f"on_state of {self.name}: lost", self._on_state, "lost")
+        if self.scope is not None:
+            self.scope.cancel(self.loss(), may_wait=not is_taken)
+
+    def revoke(self, reason: str | None, *, force: bool) -> None:
+        """Mark it as lost. Without force, the cluster keeps it until the present deadline."""
+        self._last_lease = copy.copy(self.lease)
+        self.lose(why_revoked("it", reason, force=force), is_taken=force)
+
+    def end(self) -> None:
+        """Stop using the grant. From now on, its loss cancels no task."""
+        self.grant = None
+        self.renewer.unlisten(self._key)
+        if self.scope is not None:
+            self.scope.disarm()
+
+    def abandon(self) -> None:
+        """Set the state to `free` after a loss, now that its user has stopped."""
+        if self.grant is not None:
+            # A use may have noticed the loss before the timer; report it now.
+            self.renewer.check()
+            self.grant = None
+            self.renewer.unlisten(self._key)
+            self._clean_up()
+
+    def _clean_up(self) -> None:
+        """Free what is left of an abandoned hold. By default, it has a lease of its own."""
+        self.renewer.stop()
+
+    def grant_or_abandon(self) -> Grant:
+        """Return the grant, before a release or a block.
+
+        Raises:
+            LockLost: it is lost; it is then abandoned.
+            RuntimeError: it has ended already.
+        """
+        if self.grant is None:
+            raise RuntimeError(f'{self.kind} "{self.name}" is not held')
+        if self.state == "lost":
+            loss = self.loss()
+            self.abandon()
+            raise loss
+        return self.grant
+
+    async def release(self) -> None:
+        """Release the grant, if it is one of an `Acquirable`; raise `LockLost` if it was lost."""
+        raise NotImplementedError
+
+    # Blocks.
+
+    def enter_scope(self) -> None:
+        """Cancel the current task if the hold is lost from now on; raise `LockLost` if it is lost."""
+        scope = CancelScope(self.renewer, loss=self.loss)
+        try:
+            scope.enter()
+        except LockLost:
+            self.abandon()
+            raise
+        self.scope = scope
+
+    def exit_scope(self, error: BaseException | None) -> None:
+        """End the scope; raise `LockLost` if the hold was lost."""
+        scope, self.scope = self.scope, None
+        try:
+            if scope is not None:
+                scope.exit(error)
+        except LockLost:
+            self.abandon()
+            raise
+
+    async def leave(self, error: BaseException | None) -> None:
+        """End a block that has raised this error, and release the grant unless the block has."""
+        self.is_in_block = False
+        self.exit_scope(error)
+        if self.grant is None:
+            return
+        # An error of the block is more specific than a loss noticed by the release.
+        reports_loss = error is None or self.state == "lost"
+        try:
+            await self.release()
+        except LockLost:
+            if reports_loss:
+                raise
+
+
+def lock_lost(kind: str, name: str, token: int | None, why: str) -> LockLost:
+    """Return the error for the loss of a grant."""
+    which = "" if token is None else f" (token {token})"
+    return LockLost(f'{kind} "{name}"{which} is lost: {why}', kind=kind, name=name, token=token)
