@@ -7,7 +7,8 @@ from typing import Any
 import click
 
 from coterie.api.locks import OPERATIONS
-from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.primitives.holds import acquire_verb, release_verb
+from coterie.cli.primitives.revoking import revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.session_names import name_or_id
@@ -61,18 +62,17 @@ GROUP = PrimitiveCommand(
     setup=(OPEN_SESSION,),
     verbs=derived(
         OPERATIONS,
-        Verb(
+        acquire_verb(
+            "lock",
+            "lock",
             name="acquire",
             summary="Acquire a lock, waiting at most --wait; exit code 1 if it is held.",
             operation=operations.acquire_lock,
             columns=("name", "token", "mode", "session"),
-            id_field="token",
-            details="-o name prints the fencing token, which increases with every grant. Send it with "
-            "each write, and let the receiver reject smaller tokens.",
             examples=(
                 "TOKEN=$(coterie locks acquire orders --wait 30s -o name)",
                 "coterie locks acquire catalogue --mode shared",
-                "coterie locks acquire nightly-report --ttl 10m  # in a session of its own",
+                "HOLD=$(coterie locks acquire production --ttl 10m -o name)",
             ),
         ),
         Verb(
@@ -113,14 +113,17 @@ GROUP = PrimitiveCommand(
                 "coterie locks list --order queue --search orders",
             ),
         ),
-        Verb(
-            name="release",
-            summary="Release a lock, if the token is still valid.",
+        release_verb(
+            "lock",
+            LOCKS,
+            LOCK_TOKEN,
+            summary="Release a lock, by its handle or its token.",
             operation=operations.release_lock,
-            details=only_your_own("locks revoke"),
-            parameters=(LOCK_TOKEN,),
             columns=("released",),
-            examples=("coterie locks release orders --token $TOKEN",),
+            examples=(
+                "coterie locks release orders --token $TOKEN",
+                'coterie locks release --hold "$HOLD" --after 1m',
+            ),
         ),
         Verb(
             name="history",
@@ -157,25 +160,23 @@ GROUP = PrimitiveCommand(
                 "coterie locks history orders --since 2026-03-01T03:12Z --until 2026-03-01T03:13Z",
             ),
         ),
-        Verb(
+        acquire_verb(
+            "locks",
+            "lock",
+            CliParameter(name="names", is_many=True, completion=LOCKS, metavar="[NAME]..."),
+            option(
+                "shared",
+                "Acquire this lock in shared mode; can be repeated.",
+                is_many=True,
+                metavar="NAME",
+            ),
+            WAIT,
+            PRIORITY,
             name="acquire-all",
             summary="Acquire several locks in one step, all or none.",
             operation=operations.acquire_locks,
-            parameters=(
-                CliParameter(name="names", is_many=True, completion=LOCKS, metavar="[NAME]..."),
-                option(
-                    "shared",
-                    "Acquire this lock in shared mode; can be repeated.",
-                    is_many=True,
-                    metavar="NAME",
-                ),
-                SESSION,
-                WAIT,
-                PRIORITY,
-            ),
             make_body=acquired,
             items="locks",
-            id_field="token",
             columns=("name", "token", "mode"),
             examples=("set -- $(coterie locks acquire-all account/1 account/2 --wait 5s -o name)",),
         ),
@@ -183,7 +184,6 @@ GROUP = PrimitiveCommand(
             name="release-all",
             summary="Release several locks, all or none.",
             operation=operations.release_locks,
-            details=only_your_own("locks revoke"),
             parameters=(
                 CliParameter(name="names", is_required=True, is_many=True, metavar="NAME=TOKEN..."),
                 SESSION,

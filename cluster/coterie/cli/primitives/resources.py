@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from coterie.api.tickets import OPERATIONS
-from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.primitives.holds import acquire_verb, release_verb
+from coterie.cli.primitives.revoking import revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.session_names import name_or_id
@@ -109,15 +110,18 @@ GROUP = PrimitiveCommand(
                 "coterie resources issue phones pixel-7 --permanent --label os=android",
             ),
         ),
-        Verb(
+        acquire_verb(
+            "ticket",
+            "claim",
             name="claim",
             summary="Claim a ticket, waiting at most --wait; exit code 1 if none is free.",
             operation=operations.claim_ticket,
             view=lambda claim: [claim | one for one in claim.get("tickets") or [{}]],
             columns=("name", "ticket", "token", "data", "issuer"),
-            id_field="token",
-            details="-o name prints the token; -o json prints all fields.",
-            examples=("TOKEN=$(coterie resources claim gpus --wait 30s -o name)",),
+            examples=(
+                "TOKEN=$(coterie resources claim gpus --wait 30s -o name)",
+                "HOLD=$(coterie resources claim phones --ttl 10m -o name)",
+            ),
         ),
         Verb(
             name="check",
@@ -150,14 +154,18 @@ GROUP = PrimitiveCommand(
             columns=("name", "ticket_count", "free_count", "queue_length"),
             examples=("coterie resources list",),
         ),
-        Verb(
-            name="release",
+        release_verb(
+            "ticket",
+            RESOURCES,
+            _TICKET,
+            option("token", "Token of the claim.", kind="number"),
             summary="Release a claimed ticket.",
             operation=operations.release_ticket,
-            details=only_your_own("resources revoke"),
-            parameters=(_TICKET,),
             columns=("released",),
-            examples=("coterie resources release gpus gpu-1 --token $TOKEN",),
+            examples=(
+                "coterie resources release gpus gpu-1 --token $TOKEN",
+                'coterie resources release --hold "$HOLD"',
+            ),
         ),
         revoke_verb(
             "resource",

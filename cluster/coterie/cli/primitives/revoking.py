@@ -23,22 +23,14 @@ if TYPE_CHECKING:
 LISTED_MAX = 10
 
 
-def only_your_own(command: str) -> str:
-    """Return the warning in the help of a verb that acts as the holder."""
-    return (
-        "Use this only for your own session: its client may still be working when the next holder "
-        f'starts. For that of another client, use "coterie {command}".'
-    )
-
-
 def revoke_verb(kind: str, *parameters: CliParameter, **more: Any) -> Verb:
     """Return the verb for a kind of object, such as `lock`; `more` has other fields of `Verb`."""
     effect = (
         "The client is asked to stop, and its session cannot be renewed any more. So the session ends "
         "when the client has closed it, or when its TTL is over."
         if kind == "session"
-        else "The holder is asked to stop, and its session cannot be renewed until it has released the "
-        "grant. So the grant ends when the holder has stopped, or when its TTL is over."
+        else "The holder is asked to stop, and renewals do not extend the grant any more. So the grant ends "
+        "when the holder has stopped, or when its TTL is over."
     )
     return Verb(
         name="revoke",

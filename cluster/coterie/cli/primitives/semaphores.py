@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from coterie.api.semaphores import OPERATIONS
-from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.primitives.holds import acquire_verb, release_verb
+from coterie.cli.primitives.revoking import revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
-from coterie.cli.support.verbs import OPEN_SESSION, PrimitiveCommand, Verb
+from coterie.cli.support.verbs import OPEN_SESSION, PrimitiveCommand, Verb, option
 from coterie.client.rpc import operations
 
 SEMAPHORES = NameSource(operations.list_semaphores.path, "semaphores")
@@ -25,13 +26,17 @@ GROUP = PrimitiveCommand(
             id_field="name",
             examples=("coterie semaphores set printers --limit 3",),
         ),
-        Verb(
+        acquire_verb(
+            "semaphore",
+            "semaphore",
             name="acquire",
             summary="Acquire units, waiting at most --wait; exit code 1 if too few are free.",
             operation=operations.acquire_semaphore,
             columns=("name", "token", "units", "session"),
-            id_field="token",
-            examples=("TOKEN=$(coterie semaphores acquire printers --units 2 --wait 30s -o name)",),
+            examples=(
+                "TOKEN=$(coterie semaphores acquire printers --units 2 --wait 30s -o name)",
+                "HOLD=$(coterie semaphores acquire printers --ttl 10m -o name)",
+            ),
         ),
         Verb(
             name="check",
@@ -58,15 +63,17 @@ GROUP = PrimitiveCommand(
             columns=("name", "limit", "held", "free", "queue_length"),
             examples=("coterie semaphores list",),
         ),
-        Verb(
-            name="release",
+        release_verb(
+            "semaphore",
+            SEMAPHORES,
+            option("token", "Token of the grant.", kind="number"),
             summary="Release the units of a grant, or some of them with --units.",
             operation=operations.release_semaphore,
-            details=only_your_own("semaphores revoke"),
             columns=("released", "units"),
             examples=(
                 "coterie semaphores release printers --token $TOKEN --units 1",
                 "coterie semaphores release printers --token $TOKEN",
+                'coterie semaphores release --hold "$HOLD"',
             ),
         ),
         revoke_verb(

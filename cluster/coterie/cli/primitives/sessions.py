@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from coterie.api.sessions import OPERATIONS
-from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.primitives.revoking import revoke_verb
 from coterie.cli.support.derived import derived
 from coterie.cli.support.options import echo_err
 from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb, option, part
@@ -136,14 +136,18 @@ GROUP = PrimitiveCommand(
             examples=("coterie sessions keepalive $COTERIE_SESSION $OTHER",),
         ),
         Verb(
-            name="set-ttl",
-            summary="Renew a session with a new TTL; a shorter one takes effect at once.",
+            name="extend",
+            summary="Renew a session once for longer than its TTL. Its deadline never becomes earlier.",
             operation=operations.renew_session,
-            details=only_your_own("sessions revoke"),
-            parameters=(option("ttl", "Time to live from now on.", kind="time", is_required=True),),
+            is_repeatable=True,
+            parameters=(
+                option(
+                    "ttl", "It lasts at least this long from now.", kind="time", is_required=True
+                ),
+            ),
             columns=("session", "expires_in_ms"),
             id_field="session",
-            examples=("coterie sessions set-ttl $COTERIE_SESSION --ttl 5m",),
+            examples=("coterie sessions extend $COTERIE_SESSION --ttl 1h",),
         ),
         Verb(
             name="show",
@@ -177,7 +181,6 @@ GROUP = PrimitiveCommand(
             name="close",
             summary="Close sessions, and release everything they hold.",
             operation=operations.close_session,
-            details=only_your_own("sessions revoke"),
             parameters=(part("session", is_many=True),),
             one_request_per="session",
             done_text="closed",

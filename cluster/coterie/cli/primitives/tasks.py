@@ -14,7 +14,7 @@ import click
 from coterie.api.schema.durations import spell
 from coterie.api.tasks import OPERATIONS, OVERLAP_RULES, SKIP, Schedule
 from coterie.cli.primitives.jobs import ERROR, with_error
-from coterie.cli.primitives.revoking import only_your_own, revoke_verb
+from coterie.cli.primitives.revoking import revoke_verb
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.session_names import name_or_id
@@ -261,7 +261,6 @@ GROUP = PrimitiveCommand(
         Verb(
             name="release",
             operation=operations.release_tasks,
-            details=only_your_own("tasks revoke"),
             parameters=(_HELD, ERROR),
             prepare=lambda values: with_error(with_tokens(values)),
             view=outcome("released"),
@@ -273,7 +272,6 @@ GROUP = PrimitiveCommand(
         Verb(
             name="leave",
             operation=operations.leave_pool,
-            details=only_your_own("tasks revoke"),
             columns=("left", "freed"),
             examples=("coterie tasks leave reports",),
         ),

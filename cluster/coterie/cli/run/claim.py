@@ -3,20 +3,17 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, cast
+from collections.abc import Sequence
+from typing import Any
 
 import click
 
 from coterie.api import limits
 from coterie.cli.primitives.resources import RESOURCES
-from coterie.cli.run.lock import hold, holding_options, note_option
+from coterie.cli.run.lock import HoldingCommand, hold, holding_options, note_option
 from coterie.cli.support.completion import completer
-from coterie.cli.support.options import WrapperCommand, label_option, setting
-from coterie.client.rpc.payloads import payload_of
-
-if TYPE_CHECKING:
-    from coterie.client.leases.grants import HeldBySession
-    from coterie.client.tickets import AsyncClaim
+from coterie.cli.support.options import label_option, setting
+from coterie.client.rpc.responses import ClaimedTicket, TicketClaimed
 
 EPILOG = """
 \b
@@ -31,33 +28,32 @@ names, separated by spaces, and COTERIE_TICKET_N, COTERIE_DATA_N and COTERIE_FEN
 
 The claim is revoked when an issuer removes its ticket or ends.
 
-Deadlines, background processes and exit codes are those of a lock: coterie lock --help
+Handles, deadlines, background processes and exit codes are those of a lock: coterie lock --help
 
 To offer tickets: coterie provide --help. To claim and release by hand: coterie resources --help
 """
 
 
-def variables(holding: HeldBySession) -> dict[str, str]:
+def variables(resource: str, claimed: TicketClaimed) -> dict[str, str]:
     """Return the environment variables for the tickets; data that is not text is JSON."""
-    tickets = cast("AsyncClaim", holding).tickets
+    tickets: Sequence[ClaimedTicket | TicketClaimed] = claimed.tickets or [claimed]
     environ = {
-        "COTERIE_RESOURCE": holding.name,
-        "COTERIE_TICKETS": " ".join(ticket.name for ticket in tickets),
+        "COTERIE_RESOURCE": resource,
+        "COTERIE_TICKETS": " ".join(ticket.ticket for ticket in tickets),
     }
     numbered = {f"_{number}": ticket for number, ticket in enumerate(tickets, 1)}
     for suffix, ticket in {"": tickets[0], **numbered}.items():
-        environ[f"COTERIE_TICKET{suffix}"] = ticket.name
+        environ[f"COTERIE_TICKET{suffix}"] = ticket.ticket
         environ[f"COTERIE_FENCING_TOKEN{suffix}"] = str(ticket.token)
-        if ticket.data is not None:
-            data = payload_of(ticket.data)
+        if (data := ticket.data) is not None:
             is_text = isinstance(data, str) and "\0" not in data
-            environ[f"COTERIE_DATA{suffix}"] = cast("str", data) if is_text else json.dumps(data)
+            environ[f"COTERIE_DATA{suffix}"] = data if is_text else json.dumps(data)
     return environ
 
 
 @click.command(
     "claim",
-    cls=WrapperCommand,
+    cls=HoldingCommand,
     short_help="Run a command while holding a ticket of a resource.",
     epilog=EPILOG,
 )
@@ -80,9 +76,4 @@ def command(resource: str, **options: Any) -> None:
     wanted = {name: options.pop(name) for name in ("ticket", "labels", "count", "priority", "note")}
     if wanted["ticket"] is not None and (wanted["labels"] or wanted["count"] > 1):
         raise click.UsageError("--ticket cannot be used together with --label or --count")
-    hold(
-        f"claim {resource}",
-        lambda session, on_state: session.claim(resource, on_state=on_state, **wanted),
-        variables,
-        **options,
-    )
+    hold("ticket", resource, wanted, variables, **options)

@@ -1,6 +1,6 @@
 """Hold a lock, units or a ticket while a command runs; stop it before another client can get them.
 
-The client library renews the session, and the guard process (`guard.py`) ends the command. This
+A `LeaseRenewer` renews the session, and the guard process (`guard.py`) ends the command. This
 module passes deadlines, signals and exit codes between them.
 """
 
@@ -10,17 +10,20 @@ import asyncio
 import os
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import Any
 
-from coterie.cli.support import exits
-from coterie.cli.support.waiting import showing_wait
-from coterie.client.aio import AsyncClient
-from coterie.client.leases.grants import HeldBySession
-from coterie.client.leases.lease import LeaseState
-from coterie.client.leases.renewer import OnState
-from coterie.client.session import AsyncSession
-from coterie.errors import CoterieError, LockLost, Occupied, Refused
+from coterie.api.sessions import id_of
+from coterie.cli.support import acquiring, exits
+from coterie.cli.support.handles import Handle
+from coterie.client.leases.holds import RELEASE_TIMEOUT_MS, Grant, Hold, lock_lost
+from coterie.client.leases.lease import Lease, LeaseState, Renewal
+from coterie.client.leases.renewer import LeaseRenewer, Owner
+from coterie.client.leases.session import SESSION_ENDED
+from coterie.client.rpc.channel import Push
+from coterie.client.rpc.connection import Connection
+from coterie.errors import CoterieError, HoldEnded, LockLost, Occupied, Refused, Revoked
 from coterie.launcher.processes import Deadlines, Guarded, Stopped, exit_code_of
 
 FORWARDED = (
@@ -32,28 +35,74 @@ FORWARDED = (
     signal.SIGUSR2,
 )
 
+_LOST = SESSION_ENDED | {Revoked.code, HoldEnded.code}
+
+
+class HandleHold(Hold):
+    """The hold of a handle, renewed by this process.
+
+    Its renewals never name a revocation: the session has no other hold to save, and other users of the handle
+    must notice it too.
+    """
+
+    def __init__(self, connection: Connection, handle: Handle, lease: Lease) -> None:
+        renewer = LeaseRenewer(
+            lease,
+            kind="session",
+            name=id_of(handle.session),
+            owner=Owner(None),
+            clock=connection.clock,
+            renew=self._renew,
+            lost_codes=SESSION_ENDED,
+        )
+        super().__init__(handle.kind, handle.name, renewer)
+        self._connection = connection
+        self._handle = handle
+        connection.lose_with_cluster(renewer)
+        connection.subscribe(renewer.name, self)
+
+    def on_pushes(self, pushes: list[Push]) -> None:
+        """Find out now what has changed."""
+        tokens = () if self.grant is None else self.grant.tokens
+        for name, data in pushes:
+            if name == "released" and data["token"] in tokens:
+                self.lose("it was released")
+            elif name in {"expiring", "expired", "closed", "revoked"}:
+                self.renewer.renew_early()
+
+    async def _renew(self, timeout_ms: int) -> Renewal:
+        try:
+            renewed = await acquiring.extend(self._connection, self._handle, timeout_ms)
+        except Revoked as error:
+            for grant in error.grants:
+                if grant["kind"] == "session" or grant["hold"] == self._handle.number:
+                    self.revoke(grant["reason"], force=grant["force"])
+            raise
+        return Renewal(renewed.expires_in_ms, renewed.sent_ms)
+
 
 @dataclass(slots=True, kw_only=True)
 class HoldingRun:
     """One run of a command under a lock, units or a ticket.
 
     Attributes:
-        create: returns the lock, units or claim of a session, which is then acquired.
+        handle: what to hold. If it has a session already, it is neither acquired nor released.
+        at_least_ms: other clients get the lock no earlier than this after the start of the command.
         environ: environment of the command.
-        variables: returns more environment variables.
+        variables: returns more environment variables, given the name and the response with the grant.
         is_quiet: print nothing if another client holds it.
         log: prints a message.
     """
 
-    client: AsyncClient
+    connection: Connection
     endpoints: Sequence[str]
     guarded: Guarded
-    create: Callable[[AsyncSession, OnState], HeldBySession]
+    handle: Handle
     command: Sequence[str]
     environ: Mapping[str, str]
-    variables: Callable[[HeldBySession], Mapping[str, str]]
+    variables: Callable[[str, Any], Mapping[str, str]]
     wait_ms: int
-    ttl_ms: int
+    at_least_ms: int | None = None
     session_name: str
     is_quiet: bool
     log: Callable[[str], None]
@@ -63,52 +112,104 @@ class HoldingRun:
 
     async def run(self) -> int:
         """Acquire, run the command, release; return the exit code."""
-        # Without the arguments: they may be secrets, and every client can list sessions.
-        meta = {
-            "command": self.command[0][:200],
-            "host": os.uname().nodename,
-            "pid": os.getpid(),
-        }
-        session = self.client.session(ttl=f"{self.ttl_ms}ms", name=self.session_name, meta=meta)
+        is_own = not self.handle.session
         self._acquiring = asyncio.current_task()
         with self._handling_signals():
             try:
-                return await self._hold(session)
+                return await self._hold(is_own)
             except asyncio.CancelledError:
                 if not self._received_signal:
                     raise
                 return 128 + self._received_signal
             finally:
                 self._acquiring = None
-                await session.close()
+                if is_own:
+                    await acquiring.close(self.connection, self.handle)
 
-    async def _hold(self, session: AsyncSession) -> int:
+    async def _hold(self, is_own: bool) -> int:
         try:
-            await session.open()
+            hold = await self._begin(is_own)
+            try:
+                await hold.renewer.until_held()
+                self._acquiring, began_ms = None, self.connection.clock()
+                code = await self._run_command(hold)
+                token = hold.current().token
+            finally:
+                hold.end()
+                hold.renewer.stop()
+            await self._finish(is_own, token, began_ms)
         except CoterieError as error:
-            code, message = exits.not_acquired(error)
-            self.log(f"cannot open a session: {message}")
-            return code
-        holding = self.create(session, self._on_state)
+            return self._failed(error)
+        return code
+
+    async def _begin(self, is_own: bool) -> Hold:
+        """Wait for the grant, or read that of the handle; start to renew it."""
+        connection, handle = self.connection, self.handle
+        request = handle.acquire_request(0)
+        if is_own:
+            # Without the arguments: they may be secrets, and every client can list sessions.
+            meta = {
+                "command": self.command[0][:200],
+                "host": os.uname().nodename,
+                "pid": os.getpid(),
+            }
+            response = await acquiring.acquire(
+                connection,
+                handle,
+                self.wait_ms,
+                session_name=self.session_name,
+                meta=meta,
+                shown_from=() if self.is_quiet else self.endpoints,
+            )
+        else:
+            response = await connection.call(request)
+        granted = request.decode(response)
+        parts = getattr(granted, "locks", None) or getattr(granted, "tickets", None) or [granted]
+        tokens = tuple(part.token for part in parts)
+        renewed = await acquiring.extend(connection, handle)
+        lease = Lease(handle.ttl_ms, sent_ms=renewed.sent_ms, expires_in_ms=renewed.expires_in_ms)
+        hold = HandleHold(connection, handle, lease)
+        hold.begin(Grant(getattr(granted, "token", max(tokens)), granted, tokens), self._on_state)
+        hold.renewer.start()
+        return hold
+
+    async def _finish(self, is_own: bool, token: int, began_ms: int) -> None:
+        """Release the hold, or renew it for the next step. Raise an error if it was lost."""
+        connection, handle = self.connection, self.handle
+        after_ms = max(0, began_ms + (self.at_least_ms or 0) - connection.clock())
         try:
-            is_shown = self.wait_ms and not self.is_quiet
-            with (
-                showing_wait(self.endpoints, {"session": session.id}) if is_shown else nullcontext()
-            ):
-                await holding.acquire(f"{self.wait_ms}ms")
-            self._acquiring = None
-            code = await self._run_command(session, holding)
-            await holding.release()
-        except LockLost as loss:
-            self.log(loss.detail)
-            return exits.LOST
-        except Refused as error:
-            if not (self.is_quiet and isinstance(error, Occupied)):
-                self.log(exits.message_of(error))
-            return exits.NOT_ACQUIRED
+            if not is_own:
+                await acquiring.extend(connection, handle, RELEASE_TIMEOUT_MS)
+                return
+            released = await connection.call(
+                handle.release_request(after_ms or None),
+                timeout_ms=None if after_ms else RELEASE_TIMEOUT_MS,
+            )
         except CoterieError as error:
-            self.log(f'cannot acquire {holding.kind} "{holding.name}": {error.detail}')
-            return exits.not_acquired(error)[0]
+            if error.code in _LOST:
+                raise lock_lost(handle.kind, handle.name, token, error.detail) from error
+            # The command has ended within the lease, so its exit code counts.
+            if after_ms:
+                self.log(f"cannot keep the lock after the command: {error.detail}")
+            return
+        if released.body.get("revoked"):
+            raise lock_lost(handle.kind, handle.name, token, "it was revoked")
+
+    def _failed(self, error: CoterieError) -> int:
+        """Print an error, and return its exit code."""
+        subject = f'{self.handle.kind} "{self.handle.name}"'
+        code, message = exits.not_acquired(error)
+        if isinstance(error, LockLost):
+            code, message = exits.LOST, error.detail
+        elif error.code in _LOST:
+            why = "it was released" if isinstance(error, HoldEnded) else error.detail
+            code, message = exits.LOST, f"{subject} is lost: {why}"
+        elif not self.handle.session:
+            message = f"cannot open a session: {message}"
+        elif not isinstance(error, Refused):
+            message = f"cannot acquire {subject}: {error.detail}"
+        if not (self.is_quiet and isinstance(error, Occupied)):
+            self.log(message)
         return code
 
     def _on_state(self, state: LeaseState) -> None:
@@ -118,20 +219,20 @@ class HoldingRun:
             self.log("the session was renewed again")
         self.guarded.update_deadlines()
 
-    async def _run_command(self, session: AsyncSession, holding: HeldBySession) -> int:
-        command = self.command
+    async def _run_command(self, hold: Hold) -> int:
+        command, grant = self.command, hold.current()
         environ = {
             **self.environ,
-            **self.variables(holding),
-            "COTERIE_SESSION": session.secret,
-            "COTERIE_FENCING_TOKEN": str(holding.token),
+            **self.variables(hold.name, grant.details),
+            "COTERIE_SESSION": self.handle.session,
+            "COTERIE_FENCING_TOKEN": str(grant.token),
         }
 
         def deadlines() -> Deadlines:
-            lease = holding.lease
-            term_at_ms = 0 if holding.state == "lost" else lease.grace_at_ms
+            lease = hold.lease
+            term_at_ms = 0 if hold.state == "lost" else lease.grace_at_ms
             # After a revocation, the command has the rest of the lease to end.
-            return term_at_ms, lease.lost_at_ms if holding.is_exclusive else 0
+            return term_at_ms, lease.lost_at_ms if hold.is_exclusive else 0
 
         try:
             return exit_code_of(

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import Any, NoReturn
 
 import click
 
 from coterie.cli.primitives.locks import LOCKS
 from coterie.cli.support.completion import completer
+from coterie.cli.support.handles import VARIABLE, Handle, HoldKind, parse_handle
 from coterie.cli.support.options import (
     Duration,
     Wait,
@@ -23,13 +24,12 @@ from coterie.cli.support.options import (
     setting,
     stacked,
 )
+from coterie.cli.support.strict import refuse_option
 from coterie.client.rpc.process_name import process_name
 
-if TYPE_CHECKING:
-    from coterie.client.leases.grants import HeldBySession
-    from coterie.client.leases.renewer import OnState
-    from coterie.client.session import AsyncSession
-
+_HAS_NO_NAME = f"{__name__}.has_no_name"
+# The options that also apply to a hold that is acquired already.
+_WITH_HANDLE = {"--hold", "--reach", "--endpoints", "--ca", "--cert", "--cert-key"}
 
 EPILOG = """
 \b
@@ -39,6 +39,10 @@ Examples:
   coterie lock catalogue --shared -- ./report        # beside other readers
   coterie lock migrate --wait forever -- ./migrate   # a terminal shows the holder
   coterie lock cron/report --wait 0 -q -- ./report   # do nothing if it runs already
+  coterie lock cron/mail --at-least 1m -- ./report   # once, also if clocks differ
+
+To hold a lock over several commands, get a handle from "coterie locks acquire NAME --ttl 10m -o name", and pass
+it with --hold or in COTERIE_HOLD instead of NAME. The lock is then renewed and guarded, but not released.
 
 The command gets COTERIE_LOCK, COTERIE_SESSION and COTERIE_FENCING_TOKEN. The token increases with every grant:
 send it with every write, and let the receiver reject smaller ones.
@@ -67,9 +71,29 @@ To acquire, release, revoke and list locks by hand: coterie locks --help
 """
 
 
+class HoldingCommand(WrapperCommand):
+    """A command whose first argument can be replaced by a handle."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Add an empty name if there is a handle, and only options before `--`."""
+        before = args[: args.index("--")] if "--" in args else args
+        has_handle = VARIABLE in os.environ or any(
+            word.partition("=")[0] == "--hold" for word in before
+        )
+        ctx.meta[_HAS_NO_NAME] = has_handle and not self._wrapped(["", *before])
+        return super().parse_args(ctx, ["", *args] if ctx.meta[_HAS_NO_NAME] else args)
+
+
 # The options that `lock`, `semaphore` and `claim` share.
 holding_options = stacked(
     command_argument,
+    click.option(
+        "--hold",
+        "handle_text",
+        metavar="HANDLE",
+        envvar=VARIABLE,
+        help=f"Instead of a name: use the hold of an acquire with --ttl, and do not release it.  [{VARIABLE}]",
+    ),
     setting(
         "--wait wait_ms",
         Wait(),
@@ -101,10 +125,13 @@ note_option = setting("--note", None, None, "What it is held for, as text; other
 
 
 def hold(
+    kind: HoldKind,
     name: str,
-    create: Callable[[AsyncSession, OnState], HeldBySession],
-    variables: Callable[[HeldBySession], Mapping[str, str]],
+    wanted: dict[str, Any],
+    variables: Callable[[str, Any], Mapping[str, str]],
     *,
+    handle_text: str | None,
+    ttl_ms: int,
     reach_ms: int,
     endpoints: tuple[str, ...],
     **options: Any,
@@ -112,9 +139,20 @@ def hold(
     """Run a command while holding a lock, units or a ticket, and exit with its code.
 
     Args:
-        name: the command line without options, such as `lock orders`.
-        create, variables, options: see `holding.HoldingRun`.
+        kind, name, wanted: see `Handle`.
+        variables, options: see `holding.HoldingRun`.
     """
+    context = click.get_current_context()
+    program = f"coterie {context.command.name}"
+    if context.meta[_HAS_NO_NAME]:
+        handle = parse_handle(handle_text or "", kind)
+        for each in context.command.params:
+            if isinstance(each, click.Option) and each.opts[-1] not in _WITH_HANDLE:
+                refuse_option(each.opts[-1], "has no effect with a handle; give it to the acquire")
+    else:
+        refuse_option("--hold", "replaces the name; use: --hold HANDLE -- COMMAND")
+        handle = Handle(kind, name, wanted, ttl_ms)
+
     import asyncio
 
     from coterie.launcher.processes import Guarded
@@ -122,18 +160,19 @@ def hold(
     # The guard process starts while this one imports the client.
     with Guarded() as guarded:
         from coterie.cli.run.holding import HoldingRun
+        from coterie.client.aio import connection_of
 
         async def run() -> int:
             async with async_client(endpoints, reach_ms) as client:
                 return await HoldingRun(
-                    client=client,
+                    connection=connection_of(client),
                     endpoints=endpoints,
                     guarded=guarded,
-                    create=create,
+                    handle=handle,
                     variables=variables,
-                    session_name=process_name(f"coterie {name}"),
+                    session_name=process_name(f"{program} {name}"),
                     environ=child_environ(os.environ, endpoints),
-                    log=lambda text: echo_err(f"coterie {name.partition(' ')[0]}: {text}"),
+                    log=lambda text: echo_err(f"{program}: {text}"),
                     **options,
                 ).run()
 
@@ -141,19 +180,26 @@ def hold(
 
 
 @click.command(
-    "lock", cls=WrapperCommand, short_help="Run a command while holding a lock.", epilog=EPILOG
+    "lock", cls=HoldingCommand, short_help="Run a command while holding a lock.", epilog=EPILOG
 )
 @click.argument("name", shell_complete=completer(LOCKS))
 @click.option(
     "--shared", is_flag=True, help="Hold it together with other shared holders, such as readers."
+)
+@setting(
+    "--at-least at_least_ms",
+    Duration(0, 30 * 86_400_000),
+    None,
+    "Keep the lock for this long in all, even if COMMAND ends earlier; coterie does not wait.",
 )
 @note_option
 @holding_options
 def command(name: str, shared: bool, note: str | None, **options: Any) -> None:
     """Run COMMAND while holding the lock NAME; stop it before another client can acquire it."""
     hold(
-        f"lock {name}",
-        lambda session, on_state: session.lock(name, shared=shared, note=note, on_state=on_state),
-        lambda _: {"COTERIE_LOCK": name},
+        "lock",
+        name,
+        {"mode": "shared" if shared else None, "note": note},
+        lambda held, _: {"COTERIE_LOCK": held},
         **options,
     )

@@ -7,9 +7,9 @@ from typing import Any
 import click
 
 from coterie.cli.primitives.semaphores import SEMAPHORES
-from coterie.cli.run.lock import hold, holding_options, note_option
+from coterie.cli.run.lock import HoldingCommand, hold, holding_options, note_option
 from coterie.cli.support.completion import completer
-from coterie.cli.support.options import WrapperCommand, setting
+from coterie.cli.support.options import setting
 
 EPILOG = """
 \b
@@ -20,7 +20,7 @@ Examples:
 
 The command gets COTERIE_SEMAPHORE, COTERIE_UNITS, COTERIE_SESSION and COTERIE_FENCING_TOKEN.
 
-Deadlines, background processes and exit codes are those of a lock: coterie lock --help
+Handles, deadlines, background processes and exit codes are those of a lock: coterie lock --help
 
 To set limits, and to acquire and release by hand: coterie semaphores --help
 """
@@ -28,7 +28,7 @@ To set limits, and to acquire and release by hand: coterie semaphores --help
 
 @click.command(
     "semaphore",
-    cls=WrapperCommand,
+    cls=HoldingCommand,
     short_help="Run a command while holding units of a semaphore.",
     epilog=EPILOG,
 )
@@ -41,10 +41,9 @@ def command(name: str, units: int, note: str | None, **options: Any) -> None:
     acquire them.
     """
     hold(
-        f"semaphore {name}",
-        lambda session, on_state: session.semaphore(
-            name, units=units, note=note, on_state=on_state
-        ),
-        lambda _: {"COTERIE_SEMAPHORE": name, "COTERIE_UNITS": str(units)},
+        "semaphore",
+        name,
+        {"units": units, "note": note},
+        lambda held, granted: {"COTERIE_SEMAPHORE": held, "COTERIE_UNITS": str(granted.units)},
         **options,
     )

@@ -7,9 +7,7 @@ from dataclasses import replace
 from types import NoneType
 from typing import get_args
 
-import click
 import msgspec
-from click.core import ParameterSource
 from msgspec import inspect
 
 from coterie.api.schema import durations
@@ -22,7 +20,6 @@ from coterie.cli.support.verbs import (
     SEARCH,
     SESSION,
     CliParameter,
-    FieldValues,
     Kind,
     Verb,
     part,
@@ -30,6 +27,8 @@ from coterie.cli.support.verbs import (
 )
 
 _QUERY = {"prefix": PREFIX, "search": SEARCH, "limit": LIMIT}
+# Only the process that has opened a session can number its holds.
+_FOR_LIBRARIES = {"hold", "poll", "revoked"}
 # Fields in bytes, whose options accept a unit.
 _SIZES = {"memory_limit"}
 
@@ -50,26 +49,12 @@ def _complete(verb: Verb, by_call: Mapping[str, Operation]) -> Verb:
         own = {parameter.name: parameter for parameter in verb.parameters}
         derived = {parameter.name: parameter for parameter in _parameters(operation, by_call)}
         verb = replace(verb, parameters=tuple((derived | own).values()))
-    if operation.command is not None and operation.command.may_open_session:
-        verb = replace(verb, prepare=_session_or_ttl)
     return replace(
         verb,
         summary=verb.summary or operation.summary.replace("`", ""),
         has_pages=verb.items is not None
         and any(query.name == "after" for query in operation.query),
     )
-
-
-def _session_or_ttl(values: FieldValues) -> FieldValues:
-    """Let --ttl take precedence over a session from the environment."""
-    if values["ttl"] is None and values["session"] is None:
-        raise click.UsageError(
-            "Missing option '--session' or '--ttl'. Use a session from \"coterie sessions open\", or "
-            "--ttl 30s for one that ends with the release."
-        )
-    source = click.get_current_context().get_parameter_source("session")
-    is_inherited = values["ttl"] is not None and source is ParameterSource.ENVIRONMENT
-    return values | {"session": None} if is_inherited else values
 
 
 def _parameters(operation: Operation, by_call: Mapping[str, Operation]) -> Iterator[CliParameter]:
@@ -82,7 +67,7 @@ def _parameters(operation: Operation, by_call: Mapping[str, Operation]) -> Itera
     info = inspect.type_info(operation.body)
     assert isinstance(info, inspect.StructType)
     for field in info.fields:
-        if f"{{{field.name}}}" in operation.path:
+        if f"{{{field.name}}}" in operation.path or field.name in _FOR_LIBRARIES:
             continue
         if field.name == "session":
             yield replace(SESSION, is_required=field.required)

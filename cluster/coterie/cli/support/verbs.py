@@ -102,6 +102,7 @@ class Verb:
         success: returns whether the exit code is 0 instead of 1; or a field that must be true.
         one_request_per: parameter with several values; a request is sent for each value.
         is_batched: several such requests are sent in atomic batches.
+        variant: returns the verb to run instead, for these values of the parameters.
         prepare: completes the values of the parameters, for example from standard input.
         make_body: returns the request body if it differs from the parameters.
         run: sends the requests, and returns the response to show.
@@ -126,6 +127,7 @@ class Verb:
     success: str | Callable[[FieldValues], bool] | None = None
     one_request_per: str | None = None
     is_batched: bool = False
+    variant: Callable[[Verb, FieldValues], Verb] | None = None
     prepare: Callable[[FieldValues], FieldValues] | None = None
     make_body: Callable[[FieldValues], FieldValues] | None = None
     run: Callable[[BlockingClient, Request], FieldValues] | None = None
@@ -328,6 +330,8 @@ def _execute(
     """Send the requests, print the responses, and exit."""
     command = click.get_current_context().command_path
     form = rendering.format_of(output)
+    if verb.variant is not None:
+        verb = verb.variant(verb, values)
     if verb.prepare is not None:
         values = verb.prepare(values)
     key = None if verb.is_read or verb.is_repeatable else request_key or new_key()
@@ -515,7 +519,7 @@ def show(verb: Verb, responses: Sequence[FieldValues], form: str) -> None:
         )
         click.echo(rendering.dump(whole, form))
         return
-    items = [item for response in responses for item in _items_of(verb, response)]
+    items = [item for response in responses for item in items_of(verb, response)]
     if form == "table" and verb.brief is not None:
         items = [verb.brief(dict(item)) for item in items]
     if form == "name":
@@ -534,7 +538,8 @@ def show(verb: Verb, responses: Sequence[FieldValues], form: str) -> None:
         click.echo(text)
 
 
-def _items_of(verb: Verb, response: FieldValues) -> Sequence[Mapping[str, Any]]:
+def items_of(verb: Verb, response: FieldValues) -> Sequence[Mapping[str, Any]]:
+    """Return the rows of a response."""
     if verb.view is not None:
         return verb.view(response)
     if verb.items is None:

@@ -1,0 +1,89 @@
+"""Handles: all that a later command needs to use or release a hold, in one word."""
+
+from __future__ import annotations
+
+import base64
+from typing import Any, Literal, NamedTuple
+
+import click
+import msgspec
+
+from coterie.api.sessions import id_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import ApiRequest, Operation
+
+VARIABLE = "COTERIE_HOLD"
+_PREFIX = "hold_"
+
+HoldKind = Literal["lock", "locks", "semaphore", "ticket"]
+
+
+class _Primitive(NamedTuple):
+    acquire: Operation[Any]
+    release: Operation[Any]
+    command: str
+
+
+_PRIMITIVES: dict[HoldKind, _Primitive] = {
+    "lock": _Primitive(operations.acquire_lock, operations.release_lock, "locks acquire"),
+    "locks": _Primitive(operations.acquire_locks, operations.release_locks, "locks acquire"),
+    "semaphore": _Primitive(
+        operations.acquire_semaphore, operations.release_semaphore, "semaphores acquire"
+    ),
+    "ticket": _Primitive(operations.claim_ticket, operations.release_ticket, "resources claim"),
+}
+
+
+class Handle(msgspec.Struct, array_like=True):
+    """A hold in a session of its own. It is a secret.
+
+    Attributes:
+        wanted: the other fields of its acquire.
+        ttl_ms: each use renews the session for this long.
+        session, number: empty and 0 before the acquire.
+    """
+
+    kind: HoldKind
+    name: str
+    wanted: dict[str, Any]
+    ttl_ms: int
+    session: str = ""
+    number: int = 0
+
+    def __repr__(self) -> str:
+        return f"<Handle of {self.kind} {self.name!r}>"
+
+    def text(self) -> str:
+        """Return the handle for the user. It needs no quotes in a shell or in YAML."""
+        return _PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
+
+    def acquire_request(self, wait_ms: int) -> ApiRequest[Any]:
+        """Return the request that creates the hold, or returns its state."""
+        return self._request(_PRIMITIVES[self.kind].acquire, wait_ms=wait_ms, **self.wanted)
+
+    def release_request(self, after_ms: int | None = None) -> ApiRequest[Any]:
+        """Return the request that ends the hold."""
+        return self._request(_PRIMITIVES[self.kind].release, after_ms=after_ms)
+
+    def close_request(self) -> ApiRequest[Any]:
+        """Return the request that ends its session."""
+        return operations.close_session(id_of(self.session), session=self.session).without_key()
+
+    def _request(self, operation: Operation[Any], **fields: Any) -> ApiRequest[Any]:
+        return operation(self.name, session=self.session, hold=self.number, **fields).without_key()
+
+
+def parse_handle(text: str, kind: HoldKind) -> Handle:
+    """Return the handle of a hold of this primitive; raise a usage error that does not repeat the text."""
+    command = _PRIMITIVES[kind].command
+    try:
+        data = base64.urlsafe_b64decode(text.removeprefix(_PREFIX) + "==")
+        handle = msgspec.msgpack.decode(data, type=Handle)
+    except (ValueError, msgspec.MsgspecError):
+        handle = None
+    if handle is None or not handle.number or _PRIMITIVES[handle.kind].command != command:
+        raise click.BadParameter(
+            f'invalid handle; expected the output of "coterie {command} NAME --ttl 10m -o name"',
+            param_hint=f"--hold or {VARIABLE}",
+        )
+    return handle
