@@ -48,7 +48,7 @@ def serving(*, skips_waits: bool = False) -> Iterator[str]:
         started.set()
         try:
             while skips_waits and not ending.is_set():
-                if node.parked and (due_ms := node.next_due_ms()) is not None:
+                if node.machine.core.parked and (due_ms := node.next_due_ms()) is not None:
                     node.advance(due_ms - node.now_ms())
                 await asyncio.sleep(0.01)
             await ending.wait()

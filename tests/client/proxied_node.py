@@ -15,8 +15,8 @@ import aiohttp
 from aiohttp import web
 from yarl import URL
 
-from coterie.api.locks import AcquireLock, LockGranted, ReleaseLock
-from coterie.api.sessions import CloseSession, OpenSession, SessionOpened
+from coterie.api.locks import AcquireLock, LockGranted, ReleaseLock, RevokeLock
+from coterie.api.sessions import CloseSession, OpenSession, SessionOpened, id_of
 from coterie.client.rpc.requests import Request
 from coterie.gateway.replies import Problem
 from coterie.testing.served_node import ServedNode, running_node
@@ -124,7 +124,7 @@ class ProxiedNode:
     @property
     def waiters(self) -> int:
         """The number of requests that wait in a queue."""
-        return self.served.node.parked
+        return self.served.node.machine.core.parked
 
     def hold(self, name: str, session: str | None = None) -> int:
         """Acquire a lock for a session, by default for a new one; return the token."""
@@ -141,6 +141,15 @@ class ProxiedNode:
         holder = self.holder(name)
         assert holder is not None
         self.served.node.carry_out(ReleaseLock(holder[0], name, holder[1]))
+
+    def take(self, name: str) -> None:
+        """Take a lock from its holders by force."""
+        self.served.node.carry_out(RevokeLock(name=name, force=True))
+
+    def grant_last(self, name: str) -> None:
+        """Execute the last request, an acquire of this lock, without its response."""
+        body: Any = self.writes[-1].body
+        self.served.node.carry_out(AcquireLock(id_of(body["session"]), name, hold=body["hold"]))
 
     def end(self, session: str) -> None:
         """End a session. Without pushes, its client cannot distinguish this from an expiry."""

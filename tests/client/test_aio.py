@@ -12,6 +12,7 @@ import trustme
 from aiohttp import web
 from msgspec.structs import replace
 
+from coterie.api.sessions import id_of
 from coterie.client.aio import AsyncClient
 from coterie.client.rpc import connection, transport
 from coterie.client.rpc.clock import now_ms
@@ -37,11 +38,11 @@ async def test_a_session_holds_a_lock_from_opening_to_closing() -> None:
         session = await client.open_session(ttl_ms=9_000, name="me", meta={"host": "h"})
         grant = await client.acquire(session.session, "a/../b", priority=1)
         renewed = await client.keepalive(session.session)
-        assert (grant.session, grant.name) == (session.session, "a/../b")
+        assert (grant.session, grant.name) == (session.id, "a/../b")
         assert before_ms <= session.sent_ms <= renewed.sent_ms <= now_ms()
         assert (session.ttl_ms, renewed.expires_in_ms) == (9_000, 9_000)
         assert (await client.check("a/../b", grant.token)).valid
-        assert (await client.lock("a/../b").show()).holders[0].session == session.session
+        assert (await client.lock("a/../b").show()).holders[0].session == session.id
 
         await client.release(session.session, "a/../b", grant.token)
         await client.close_session(session.session)
@@ -158,7 +159,7 @@ async def test_a_waiter_gets_the_lock_when_it_is_released() -> None:
         while not server.waiters:
             await asyncio.sleep(0)
         server.release("a")
-        assert (await waiting).session == session
+        assert (await waiting).session == id_of(session)
 
 
 async def test_without_a_cluster_the_error_names_all_endpoints_and_what_to_do() -> None:
@@ -362,7 +363,7 @@ async def test_closing_continues_if_the_caller_is_cancelled() -> None:
 
         server.gate = gate
         closing = asyncio.ensure_future(client.close())
-        await server.until_seen("DELETE", session.id)
+        await server.until_seen("POST", "/close")
         closing.cancel()
         with pytest.raises(asyncio.CancelledError):
             await closing

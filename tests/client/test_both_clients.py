@@ -58,8 +58,7 @@ async def test_a_lock_is_held_and_released(client: Any) -> None:
             _ = lock.token
         assert (await client.lock("a/b").show()).holders == []
         # It can be used again.
-        await lock.acquire()
-        await lock.release()
+        await (await lock.acquire()).release()
     assert session.state == "free"
 
 
@@ -76,7 +75,7 @@ HELD_BY_CLIENT: dict[str, Callable[..., Any]] = {
 async def test_the_client_holds_with_a_ttl_and_without_blocking(client: Any, kind: str) -> None:
     await client.resource("a").add("t")
     first, same, other = (HELD_BY_CLIENT[kind](client, ttl=ttl) for ttl in ("5m", 300, "6m"))
-    assert await first.acquire(blocking=False) == first.token
+    assert (await first.acquire(blocking=False)).token == first.token
     assert await same.acquire(blocking=False) is False
     assert await other.acquire(blocking=False) is False
     sessions = (await client.call(operations.list_sessions())).body["sessions"]
@@ -132,12 +131,12 @@ async def test_a_waiter_gets_the_lock_with_a_newer_token(client: Any) -> None:
     """When the holder releases it."""
     async with client.session() as holder, client.session() as other:
         first = holder.lock("orders")
-        old = await first.acquire()
+        old = (await first.acquire()).token
         second = other.lock("orders", wait="20s")
         waiting = asyncio.create_task(second.acquire())
         await until_waiting(client, other.id)
         await first.release()
-        assert await waiting > old
+        assert (await waiting).token > old
 
 
 async def until_waiting(client: Any, session: str) -> None:
@@ -601,7 +600,7 @@ async def test_a_leader_leads_until_it_resigns(client: Any) -> None:
                 candidacy.token,
                 "node 1",
             )
-        await candidacy.acquire()
+        candidacy = await session.candidate("schedulers").acquire()
         await candidacy.resign()
     assert await election.leader() is None
 
@@ -624,8 +623,8 @@ async def test_a_watch_yields_events(client: Any) -> None:
 async def test_a_batch_is_one_step(client: Any) -> None:
     """With `atomic`, a refusal prevents all commands."""
     async with client.session() as session:
-        take = {"call": "POST /v1/locks/a/acquire", "session": session.id}
-        wrong = {"call": "POST /v1/locks/b/release", "session": session.id, "token": 1}
+        take = {"call": "POST /v1/locks/a/acquire", "session": session.secret}
+        wrong = {"call": "POST /v1/locks/b/release", "session": session.secret, "token": 1}
         with pytest.raises(BatchRefused) as caught:
             await client.batch([take, wrong], atomic=True)
         assert caught.value.at == 1
@@ -645,7 +644,7 @@ async def test_locks_are_lost_with_their_session(client: Any, served: ServedNode
 
     async def end() -> None:
         async with aio.AsyncClient(served.endpoint) as other:
-            await other.close_session(session.id)
+            await other.close_session(session.secret)
 
     with pytest.raises(LockLost) as caught:
         await work()

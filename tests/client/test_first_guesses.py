@@ -9,7 +9,7 @@ from contextlib import AsyncExitStack, ExitStack
 
 import pytest
 
-from coterie import AsyncClient, Client, errors
+from coterie import AsyncClient, AsyncSemaphore, Client, errors
 from coterie.testing import VirtualCluster
 
 
@@ -28,8 +28,8 @@ def test_an_exit_stack_releases_only_its_own_grant(coterie: VirtualCluster) -> N
         with ExitStack() as stack:
             first = stack.enter_context(lock)
             lock.release()
-            token = other.submit(lock.acquire).result()
-        assert (first.state, lock.show().current_token, lock.token) == ("free", token, token)
+            second = other.submit(lock.acquire).result()
+        assert (first.state, second.check()) == ("free", True)
 
 
 def test_a_name_is_its_text(coterie: VirtualCluster) -> None:
@@ -47,7 +47,7 @@ async def test_only_one_of_two_limits_creates_a_semaphore(coterie: VirtualCluste
     async with coterie.async_client() as client:
         acquires = (client.semaphore("a", limit=limit).acquire() for limit in (2, 5))
         results = await asyncio.gather(*acquires, return_exceptions=True)
-        assert {type(result) for result in results} == {int, ValueError}
+        assert {type(result) for result in results} == {AsyncSemaphore, ValueError}
 
 
 def test_an_offer_removes_only_its_own_ticket(coterie: VirtualCluster) -> None:
@@ -78,23 +78,6 @@ async def test_a_waiter_outlasts_the_outage_that_ends_its_session(coterie: Virtu
         waiting = asyncio.create_task(client.lock("orders", wait="1h").acquire())
         await coterie.async_until_waiting()
         coterie.fail_next("no_leader", times=2, on="POST /v1/sessions")
-        await other.close_session((await holder.show()).waiters[0].session)
+        await other.revoke_session((await holder.show()).waiters[0].session, force=True)
         await holder.release()
         assert await waiting
-
-
-@pytest.mark.parametrize("ttl_s", [10, 600])
-def test_a_resumed_session_gets_the_given_ttl(coterie: VirtualCluster, ttl_s: int) -> None:
-    with coterie.client() as client:
-        old = client.open_session(ttl_ms=60_000).session
-        with client.session(ttl=ttl_s, resume=old) as session:
-            assert session.id == old
-            assert session.ttl_ms == client.keepalive(old).expires_in_ms == ttl_s * 1_000
-
-
-def test_a_resumed_session_takes_no_name_or_meta(coterie: VirtualCluster) -> None:
-    with coterie.client() as client:
-        with pytest.raises(ValueError, match="resume"):
-            client.session(resume="1-a", name="importer")
-        with pytest.raises(ValueError, match="resume"):
-            client.session(resume="1-a", meta={"a": 1})

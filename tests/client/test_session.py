@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import gc
 import os
+import weakref
 from collections.abc import AsyncIterator
 
 import pytest
@@ -17,8 +18,8 @@ from coterie.client import fifos, tickets
 from coterie.client.aio import AsyncClient
 from coterie.client.fifos import AsyncTurn
 from coterie.client.leases.held import Acquirable
-from coterie.client.leases.renewer import LeaseRenewer
-from coterie.client.locks import AsyncLocks
+from coterie.client.locks import AsyncLock
+from coterie.client.rpc import polls
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request, new_key
 from coterie.client.rpc.retry import Policy
@@ -95,7 +96,7 @@ async def test_no_code_runs_under_a_lost_lock(server: ProxiedNode, client: Async
         f"bound: last use {lease.ends_ms - used_ms} ms, last step {lease.ends_ms - stepped_ms} ms, "
         f"raised {lease.ends_ms - ended_ms} ms before the cluster may grant it to another"
     )
-    assert server.count("DELETE", session.id) == 1
+    assert server.count("POST", "/close") == 1
     server.gate = None
 
 
@@ -137,14 +138,14 @@ async def test_the_body_continues_after_a_release(server: ProxiedNode, client: A
 
 
 async def test_a_late_release_raises_a_loss(server: ProxiedNode, client: AsyncClient) -> None:
-    """An operator has released the lock, so the body ran without it."""
+    """An operator has taken the lock, so the body ran without it."""
     session = await client.session(owner="process").open()
 
     async def work() -> None:
         async with session.lock("orders"):
-            server.release("orders")
+            server.take("orders")
 
-    with pytest.raises(LockLost, match="was lost"):
+    with pytest.raises(LockLost, match="was revoked"):
         await work()
 
 
@@ -178,7 +179,7 @@ async def test_a_cancelled_wait_releases_its_grant(
 
     async def gate(path: str) -> web.Response | None:
         if path.endswith("acquire") and not granted.is_set():
-            server.hold("orders", session.id)
+            server.grant_last("orders")
             granted.set()
             await asyncio.sleep(3_600)
         return None
@@ -205,10 +206,10 @@ async def test_an_acquire_with_an_unknown_outcome_releases_its_grant(
 
     async def gate(path: str) -> web.Response | None:
         nonlocal asked
-        if path.endswith("acquire"):
+        if path.endswith(("acquire", "release")):
             asked += 1
             if asked == 1:
-                server.hold("orders", session.id)
+                server.grant_last("orders")
                 return problem("internal", definite=False)
             if asked < 4:
                 return web.Response(status=404)
@@ -227,7 +228,7 @@ async def test_a_deposed_leader_may_have_granted_the_lock(server: ProxiedNode) -
 
     async def gate(path: str) -> web.Response | None:
         if path.endswith("acquire") and is_broken:
-            server.hold("orders", session.id)
+            server.grant_last("orders")
             return problem("no_leader", definite=False)
         return None
 
@@ -257,7 +258,6 @@ async def test_the_loss_of_the_session_ends_a_wait(
 
 
 async def test_tasks_of_one_session_take_turns(server: ProxiedNode, client: AsyncClient) -> None:
-    """The cluster would grant the lock to both, because they share a session."""
     inside = 0
 
     async def work() -> None:
@@ -272,11 +272,11 @@ async def test_tasks_of_one_session_take_turns(server: ProxiedNode, client: Asyn
         await asyncio.gather(*(work() for _ in range(4)))
         async with session.lock("orders"):
             other = asyncio.create_task(session.lock("orders", wait=0).acquire())
-            with pytest.raises(LockHeld, match="another task of session"):
+            with pytest.raises(LockHeld, match="is held by session"):
                 await other
             with pytest.raises(RuntimeError, match="already holds the lock"):
                 await session.lock("orders").acquire()
-    assert server.count("POST", "acquire") == 5
+    assert server.count("POST", "acquire") == 6
 
 
 async def test_a_session_whose_owner_ended_is_not_renewed(
@@ -308,7 +308,7 @@ async def test_an_unreferenced_session_is_not_renewed(
     assert renewer.state == "lost"
     while not client._connection._sessions and renewer.lease.lost_reason is None:
         await asyncio.sleep(0.01)
-    assert server.count("DELETE", "") == 0
+    assert server.count("POST", "/close") == 0
 
 
 async def test_a_fork_does_not_hold_the_locks_of_its_parent(
@@ -377,7 +377,7 @@ async def test_a_waiting_request_leaves_a_silent_node(server: ProxiedNode) -> No
         # Long before the end of the wait.
         await server.until_seen("POST", "acquire")
         server.release("orders")
-        token = await acquiring
+        token = (await acquiring).token
         assert server.holder("orders") == (session.id, token)
         await client.close()
 
@@ -441,7 +441,7 @@ async def test_an_exception_in_on_state_does_not_prevent_the_cancellation(
 
     async def work(session: AsyncSession) -> None:
         async with session.lock("orders", on_state=on_state) as lock:
-            server.release("orders")
+            server.take("orders")
             checking.append(asyncio.create_task(lock.check()))
             await asyncio.wait_for(asyncio.sleep(3_600), 30)
 
@@ -476,9 +476,8 @@ async def test_tasks_share_an_object(client: AsyncClient) -> None:
             await asyncio.gather(*(work(units) for _ in range(10)))
             assert (most, len(tokens), units.state) == (3, 10, "free")
 
-            await asyncio.gather(units.acquire(), units.acquire(), units.acquire())
-            for _ in range(3):
-                await units.release()
+            for each in await asyncio.gather(units.acquire(), units.acquire(), units.acquire()):
+                await each.release()
             assert (await real.semaphore("s").show()).holders == []
 
 
@@ -519,30 +518,14 @@ async def test_a_lock_released_in_the_body_is_not_released_again() -> None:
         client.session() as session,
     ):
         lock = session.lock("a")
+
+        async def acquire() -> AsyncLock:
+            return await lock.acquire()
+
         async with lock:
             await lock.release()
-            token = await asyncio.create_task(lock.acquire())
-        assert (lock.token, await lock.check()) == (token, True)
-
-
-async def test_the_grant_is_read_only_once(
-    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Another thread may release it between the check and the use."""
-    async with client.session() as session, session.lock("orders") as lock:
-        grant = lock._grant
-        state = type(session._lease.renewer).state
-        assert isinstance(state, property)
-
-        def given_back_meanwhile(renewer: LeaseRenewer) -> str:
-            lock._grant = None
-            return "held"
-
-        monkeypatch.setattr(LeaseRenewer, "state", property(given_back_meanwhile))
-        assert grant is not None
-        assert lock.token == grant.token
-        monkeypatch.setattr(LeaseRenewer, "state", state)
-        lock._grant = grant
+            second = await asyncio.create_task(acquire())
+        assert await second.check()
 
 
 async def test_a_session_created_before_a_fork_belongs_to_the_child_that_opens_it(
@@ -601,16 +584,14 @@ async def test_a_timed_out_wait_does_not_admit_another_task(
             await asyncio.create_task(lock.acquire(wait=0))
         server.release("orders")
         await first
-        with pytest.raises(LockHeld, match="another task of session"):
+        with pytest.raises(LockHeld, match="is held by session"):
             await asyncio.create_task(session.lock("orders").acquire(wait=0))
         await lock.release()
-    assert server.count("POST", "acquire") == 1
 
 
 async def test_a_lock_is_not_acquired_before_its_release_has_ended(
     server: ProxiedNode, client: AsyncClient
 ) -> None:
-    """The cluster would grant it again with the same token, and then release it."""
     may_release = asyncio.Event()
 
     async def gate(path: str) -> web.Response | None:
@@ -621,11 +602,11 @@ async def test_a_lock_is_not_acquired_before_its_release_has_ended(
     server.gate = gate
     async with client.session() as session:
         lock = session.lock("orders", wait="1m")
-        token = await lock.acquire()
+        token = (await lock.acquire()).token
         releasing = asyncio.create_task(lock.release())
         await server.until_seen("POST", "release")
         for _ in range(2):
-            with pytest.raises(LockHeld, match="another task of session"):
+            with pytest.raises(LockHeld, match="is held by session"):
                 await lock.acquire(wait=0)
         may_release.set()
         await releasing
@@ -648,32 +629,27 @@ async def test_a_session_whose_opening_is_cancelled_is_closed(
     with pytest.raises(asyncio.CancelledError):
         await opening
     proceed.set()
-    await server.until_seen("DELETE", "")
+    await server.until_seen("POST", "/close")
     await until(lambda: not server.sessions)
 
 
-async def test_the_object_of_a_second_caller_can_be_acquired_again(client: AsyncClient) -> None:
-    async with client.session() as session:
-        lock = session.lock("a", wait="30s")
-
-        async def use() -> Acquirable:
-            async with lock as own:
-                return own
-
-        first, second = await asyncio.gather(use(), use())
-        assert first is not second
-        async with second:
-            assert second.state == "held"
-
-
-async def test_a_session_keeps_no_local_locks(server: ProxiedNode, client: AsyncClient) -> None:
+async def test_a_session_keeps_nothing_of_a_released_lock(
+    server: ProxiedNode, client: AsyncClient
+) -> None:
     """It may hold a lock for each order as long as the program runs."""
     async with client.session() as session:
-        for number in range(5):
-            async with session.lock(f"orders/{number}"):
-                assert len(session._lease.local_locks) == 1
+        lock = session.lock("orders")
+
+        async def work() -> None:
+            async with lock:
+                pass
+
+        tasks = weakref.WeakSet()
+        for _ in range(5):
+            tasks.add(task := asyncio.create_task(work()))
+            await task
         gc.collect()
-        assert len(session._lease.local_locks) == 0
+        assert set(tasks) == {task}
 
 
 async def test_a_lost_object_reports_no_more_states() -> None:
@@ -686,7 +662,8 @@ async def test_a_lost_object_reports_no_more_states() -> None:
             one.session() as session,
         ):
             lock = session.lock("orders", on_state=reported.append)
-            await other.release(session.id, "orders", await lock.acquire())
+            await lock.acquire()
+            await other.revoke("orders", force=True)
             assert not await lock.check()
             coterie.cut(one)
             coterie.advance("8s")
@@ -743,42 +720,34 @@ async def test_a_task_that_closes_its_own_session_continues(
     assert server.sessions == []
 
 
-async def test_the_next_renewal_reports_a_grant_whose_response_was_lost(
-    server: ProxiedNode, client: AsyncClient
+async def test_the_next_poll_gets_a_grant_whose_response_was_lost(
+    server: ProxiedNode, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The network drops the response without a reset."""
-    server.hold("orders")
+    monkeypatch.setattr(polls, "POLL_MS_MAX", 20)
     server.swallowed = "acquire"
-    async with client.session(ttl="1s") as session:
-        waiting = asyncio.create_task(session.lock("orders", wait="1h").acquire())
-        await server.until_seen("POST", "acquire")
-        while not server.waiters:
-            await asyncio.sleep(0)
-        server.release("orders")
-        async with asyncio.timeout(20):
-            token = await waiting
-        assert server.holder("orders") == (session.id, token)
-        assert len({key for _, path, key in server.seen if path.endswith("acquire")}) == 1
+    async with client.session(ttl="1h") as session, session.lock("orders", wait="1h") as lock:
+        assert (server.count("POST", "acquire"), lock.token) == (2, session.token + 1)
 
 
-async def test_the_next_renewal_reports_a_released_lock(
+async def test_the_next_renewal_reports_a_taken_lock(
     server: ProxiedNode, client: AsyncClient
 ) -> None:
-    """An operator releases one of two locks. Its body is cancelled, and the other one continues."""
+    """An operator takes one of two locks. Its body is cancelled, and the other one continues."""
 
     async def work(session: AsyncSession) -> None:
         async with session.lock("orders"), asyncio.timeout(20):
-            server.release("orders")
+            server.take("orders")
             await asyncio.Event().wait()
 
     async with client.session(ttl="1s") as session, session.lock("stock") as stock:
-        with pytest.raises(LockLost, match="taken away"):
+        with pytest.raises(LockLost, match="revoked by force"):
             await work(session)
         assert stock.state == "held"
 
 
 @pytest.mark.parametrize("kind", ["lock", "locks", "semaphore", "ticket", "turn"])
-async def test_objects_released_by_an_operator_are_lost(
+async def test_objects_taken_by_an_operator_are_lost(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The body is cancelled, and the session continues."""
@@ -800,11 +769,10 @@ async def test_objects_released_by_an_operator_are_lost(
                 if kind == "ticket":
                     await offer.remove()
                     return
-                token = held.tokens["a"] if isinstance(held, AsyncLocks) else held.token
-                path = {"semaphore": "semaphores/s/release"}.get(kind, "locks/a/release")
+                path = "semaphores/s/revoke" if kind == "semaphore" else "locks/a/revoke"
+                body: dict[str, object] = {"force": True}
                 if isinstance(held, AsyncTurn):
-                    path = f"fifos/f/tickets/{held.ticket}/done"
-                body = {"token": token} | ({} if kind == "turn" else {"session": session.id})
+                    path, body = f"fifos/f/tickets/{held.ticket}/done", {"token": held.token}
                 await client.call(Request("POST", f"/v1/{path}", body, key=new_key()))
 
             async def work() -> None:
@@ -839,36 +807,7 @@ async def test_an_offer_is_lost_while_another_session_issues_the_ticket(
             assert (claim.data, claim.issuer, offer.state) == ("old", first.id, "held")
 
 
-async def test_units_are_lost_if_an_operator_releases_some(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    """Another client may hold them. The rest is released when the holder has stopped."""
-    async with (
-        running_node() as served,
-        AsyncClient(served.endpoint) as client,
-        client.session(ttl="1s") as session,
-    ):
-        await client.semaphore("s").set_limit(3)
-        units = session.semaphore("s", units=3)
-
-        async def work() -> None:
-            async with units:
-                await units.release(1)
-                await session._lease.compare(10_000)
-                assert (units.state, units.units) == ("held", 2)
-                body = {"session": session.id, "token": units.token, "units": 1}
-                path = "/v1/semaphores/s/release"
-                await client.call(Request("POST", path, body, key=new_key()))
-                await asyncio.Event().wait()
-
-        with pytest.raises(LockLost, match="some of its units") as lost:
-            await asyncio.wait_for(work(), 30)
-        assert caplog.messages.count(str(lost.value)) == 1
-        async with session.semaphore("s", units=3, wait="30s"):
-            assert session.state == "held"
-
-
-async def test_the_other_locks_are_released_if_an_operator_released_one() -> None:
+async def test_the_other_locks_are_released_if_an_operator_took_one() -> None:
     """When the holder has stopped. Otherwise they would be held as long as the session lives."""
     async with (
         running_node() as served,
@@ -880,11 +819,10 @@ async def test_the_other_locks_are_released_if_an_operator_released_one() -> Non
 
         async def work() -> None:
             async with locks:
-                body = {"session": session.id, "token": locks.tokens["a"]}
-                await client.call(Request("POST", "/v1/locks/a/release", body, key=new_key()))
+                await client.revoke("a", force=True)
                 await asyncio.Event().wait()
 
-        with pytest.raises(LockLost, match="taken away"):
+        with pytest.raises(LockLost, match="revoked by force"):
             await asyncio.wait_for(work(), 30)
         async with other.locks("a", "b", wait="10s"):
             assert session.state == "held"
@@ -906,32 +844,6 @@ async def test_units_can_be_released_one_by_one() -> None:
             with pytest.raises(ValueError, match="units: 0"):
                 await units.release(0)
         assert ((await client.semaphore("s").show()).free, units.units) == (3, 3)
-
-
-async def test_a_restarted_worker_takes_its_session_over() -> None:
-    """Acquiring an object again returns the same grant."""
-    async with running_node() as served, AsyncClient(served.endpoint) as client:
-
-        async def call(path: str, **body: object) -> int:
-            answer = await client.call(Request("POST", f"/v1/{path}", body, key=new_key()))
-            token: int = answer.body["token"]
-            return token
-
-        await client.semaphore("s").set_limit(2)
-        async with client.session() as provider:
-            await provider.issue("r", "t")
-            old = (await client.open_session(ttl_ms=60_000)).session
-            tokens = [
-                await call("locks/a/acquire", session=old),
-                await call("semaphores/s/acquire", session=old, units=2),
-                await call("resources/r/claim", session=old),
-            ]
-            async with client.session(resume=old) as session:
-                assert (session.id, session.ttl_ms) == (old, 60_000)
-                held = [session.lock("a"), session.semaphore("s", units=2), session.claim("r")]
-                assert [await each.acquire(0) for each in held] == tokens
-            async with client.session(resume=old) as session:
-                assert session.id != old
 
 
 async def test_a_lost_session_is_closed_after_the_outage(
@@ -959,18 +871,15 @@ async def test_a_lost_session_is_closed_after_the_outage(
             await asyncio.sleep(0.01)
 
 
-async def test_a_session_compares_all_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Only the lock that another client has released is lost."""
+async def test_a_session_looks_for_its_offers_on_all_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only the ticket that an administrator has removed is lost."""
     monkeypatch.setattr(limits, "SHOWN_MAX", 2)
     async with (
         running_node() as node,
         AsyncClient(node.endpoint) as real,
         real.session() as session,
     ):
-        locks = [session.lock(name) for name in "abcdef"]
-        for lock in locks:
-            await lock.acquire()
-        body = {"session": session.id, "token": locks[3].token}
-        await real.call(Request("POST", "/v1/locks/d/release", body))
-        await session._lease.compare(60_000)
-        assert [lock.name for lock in locks if lock.state == "lost"] == ["d"]
+        offers = [await session.issue("r", ticket) for ticket in "abcdef"]
+        await real.resource("r").remove("d")
+        await until(lambda: offers[3].state == "lost")
+        assert [offer.ticket for offer in offers if offer.state == "lost"] == ["d"]

@@ -35,10 +35,11 @@ async def near(served: ServedNode) -> AsyncIterator[AsyncClient]:
 
 @pytest.mark.parametrize("fault", ["lost", "unsent", "late", 404, 500, 503])
 @pytest.mark.parametrize("wait_s", [15, 50])
-def test_a_fault_at_every_point_of_a_poll(fault: Any, wait_s: int) -> None:
+@pytest.mark.parametrize("hold", [None, 1])
+def test_a_fault_at_every_point_of_a_poll(hold: int | None, fault: Any, wait_s: int) -> None:
     """The lock stays held, and the node waits as long as each attempt asks."""
     for fault_ms in range(0, wait_s * 1_000, 500):
-        error, ended_ms = _wait(wait_s * 1_000, fault, fault_ms)
+        error, ended_ms = _wait(hold, wait_s * 1_000, fault, fault_ms)
         assert isinstance(error, LockHeld), (fault_ms, error)
         # Unless the last attempt gets no response, the wait ends on time.
         late_ms = Policy().attempt_ms if fault == "late" else 1_000
@@ -51,10 +52,10 @@ def test_a_wait_with_a_ttl_is_one_request() -> None:
     assert next(polls.polls_of(request, lambda: 0)).wait_ms == 600_000
 
 
-def _wait(wait_ms: int, fault: Any, fault_ms: int) -> tuple[Exception, int]:
+def _wait(hold: int | None, wait_ms: int, fault: Any, fault_ms: int) -> tuple[Exception, int]:
     """Wait in simulated time; return the error, and its time."""
     now_ms, endpoints = 0, Endpoints(["a", "b", "c"])
-    request = operations.acquire_lock("orders", session="s", wait_ms=wait_ms)
+    request = operations.acquire_lock("orders", session="s", hold=hold, wait_ms=wait_ms)
     steps = polls.polls_of(request, lambda: now_ms)
     poll = next(steps)
     while True:
@@ -62,7 +63,9 @@ def _wait(wait_ms: int, fault: Any, fault_ms: int) -> tuple[Exception, int]:
         call = Call(poll, endpoints, Policy(), ConstantBackoff(), deadline_ms)
         step = call.begin(now_ms)
         while isinstance(step, Send):
-            asked_ms = int(json.loads(step.body or b"")["wait"].removesuffix("ms"))
+            body = json.loads(step.body or b"")
+            whole_ms = int(body["wait"].removesuffix("ms"))
+            asked_ms = min(whole_ms, int(body.get("poll", body["wait"]).removesuffix("ms")))
             if fault is not None and fault_ms < now_ms + asked_ms:
                 now_ms = now_ms + step.timeout_ms if fault == "late" else fault_ms
                 if isinstance(fault, int):
@@ -73,9 +76,15 @@ def _wait(wait_ms: int, fault: Any, fault_ms: int) -> tuple[Exception, int]:
             elif asked_ms > step.timeout_ms:
                 now_ms += step.timeout_ms
                 step = call.failed(step, "late", "", now_ms)
+            elif asked_ms < whole_ms:
+                now_ms += asked_ms
+                step = call.answered(step, 202, {}, b"{}", now_ms)
             else:
                 now_ms += asked_ms
                 step = call.answered(step, 409, {}, problem("lock_held"), now_ms)
+        if isinstance(step, Done):
+            poll = steps.send(step.response)
+            continue
         assert isinstance(step, Failed)
         try:
             poll = steps.throw(step.error)
@@ -110,7 +119,7 @@ async def test_a_wait_outlasts_an_outage_and_many_polls(
         blocked(kind, near, far) as (wait, unblock),
     ):
         waiting = asyncio.create_task(wait())
-        await until(lambda: served.node.parked or waiting.done())
+        await until(lambda: served.node.machine.core.parked or waiting.done())
         ends_ms = near.clock() + 1_300
         while near.clock() < ends_ms:
             proxy.cut()
@@ -133,11 +142,11 @@ async def test_a_cut_connection_does_not_extend_the_wait(
         far.session() as session,
     ):
         waiting = asyncio.create_task(session.lock("orders").acquire("300ms"))
-        await until(lambda: served.node.parked)
+        await until(lambda: served.node.machine.core.parked)
         proxy.cut()
         with pytest.raises(LockHeld):
             await waiting
-        assert not served.node.parked
+        assert not served.node.machine.core.parked
 
 
 @pytest.mark.parametrize("status", [302, 400, 403, 404, 429, 500])

@@ -88,7 +88,7 @@ def test_spans_and_metrics_of_the_sdk(coterie: VirtualCluster, app: Application)
     client = coterie.client()
     with client.session() as other, other.lock("orders"), app.span("checkout") as parent:
         session = client.session().open()
-        client.keepalive(session.id)
+        client.keepalive(session.secret)
         coterie.advance("30s")
         coterie.fail_next("overloaded", on=ACQUIRE)
         for _ in range(2):

@@ -15,7 +15,6 @@ import pytest
 
 from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
-from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
 from coterie.client.sync.client import Job
 from coterie.client.workers.runner import AsyncTask
@@ -155,7 +154,7 @@ class TestTime:
         told: list[str] = []
         with coterie.client() as client, coterie.client() as other:
             session = client.session(ttl="10s", on_state=told.append).open()
-            other.call(Request("DELETE", f"/v1/sessions/{session.id}"))
+            other.revoke_session(session.id, force=True)
             assert session.state == "held"
             coterie.advance("2s")
             assert (session.state, told) == ("lost", ["lost"])

@@ -53,7 +53,6 @@ BEGIN = datetime(2026, 1, 1, tzinfo=UTC)
 
 BLOCKED_S_MAX = 10.0
 CHECK_MS = 5_000
-# A poll of a waiting hold adds no log entry, so it is found by polling.
 POLL_S = 0.005
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MS = timedelta(milliseconds=1)
@@ -286,7 +285,7 @@ class VirtualCluster(Closing):
     @property
     def waiting(self) -> int:
         """Number of requests that wait in queues of the cluster."""
-        return self._node.parked
+        return self._node.machine.core.parked
 
     # Failures.
 
@@ -575,12 +574,7 @@ class VirtualCluster(Closing):
 
     def _skip(self, more: int) -> None:
         self._skips += more
-        self._poll_waits()
-
-    def _poll_waits(self) -> None:
-        if self._skips:
-            self._skip_soon()
-            asyncio.get_running_loop().call_later(POLL_S, self._poll_waits)
+        self._skip_soon()
 
     def _skip_soon(self) -> None:
         if self._skips and self.waiting and not self._skip_is_due:
@@ -626,7 +620,7 @@ class VirtualCluster(Closing):
     async def _until_waiting(self, count: int, within_s: float) -> None:
         try:
             async with asyncio.timeout(within_s):
-                while self.waiting < count:  # noqa: ASYNC110 - see POLL_S
+                while self.waiting < count:  # noqa: ASYNC110 - simpler than a callback
                     await asyncio.sleep(POLL_S)
         except TimeoutError:
             found = self.waiting

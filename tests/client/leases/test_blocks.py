@@ -7,7 +7,6 @@ import gc
 from collections.abc import AsyncGenerator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
-from contextvars import copy_context
 from typing import Any
 
 import pytest
@@ -97,28 +96,30 @@ def test_a_third_thread_cannot_use_one_of_two_claims(coterie: VirtualCluster) ->
         phone = client.claim("phones")
         with phone, phone:
             for use in (phone.release, lambda: phone.ticket, lambda: phone.token):
-                with pytest.raises(RuntimeError, match="has 2 grants"):
+                with pytest.raises(RuntimeError, match="ambiguous"):
                     other.submit(use).result()
             assert "held, held" in repr(phone)
 
 
-@pytest.mark.parametrize("start", ["acquire", "__enter__"])
-def test_outside_of_statements_an_object_has_one_claim(coterie: VirtualCluster, start: str) -> None:
-    """So any thread of a pool can release it. The second one is refused before it has a ticket."""
+def test_a_wrapper_can_end_its_block_in_another_thread(coterie: VirtualCluster) -> None:
     with coterie.client() as client, ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
         phone = client.claim("phones")
-        one.submit(getattr(phone, start)).result()
-        with pytest.raises(RuntimeError, match="is in use"):
-            two.submit(getattr(phone, start)).result()
-        end = phone.release if start == "acquire" else lambda: phone.__exit__(None, None, None)
+        one.submit(phone.__enter__).result()
         with phone as own:
-            two.submit(end).result()
+            two.submit(phone.__exit__, None, None, None).result()
             assert own.ticket == "b"
         assert phone.state == "free"
 
 
+def test_a_block_releases_the_result_of_acquire(coterie: VirtualCluster) -> None:
+    with coterie.client() as client:
+        with client.lock("l").acquire() as lock:
+            assert lock.check()
+        assert lock.show().holders == []
+
+
 @pytest.mark.parametrize("after_as", [False, True])
-def test_a_block_can_release_and_acquire_again(coterie: VirtualCluster, after_as: bool) -> None:
+def test_a_block_cannot_acquire_again(coterie: VirtualCluster, after_as: bool) -> None:
     with coterie.client() as client, ThreadPoolExecutor(1) as other:
         shared = client.lock("l")
         with shared as own:
@@ -127,74 +128,44 @@ def test_a_block_can_release_and_acquire_again(coterie: VirtualCluster, after_as
             other.submit(shared.acquire).result()
             assert lock.state == "free"
             other.submit(shared.release).result()
-            assert lock.acquire() == own.token
+            with pytest.raises(RuntimeError, match="cannot be acquired again"):
+                lock.acquire()
         assert shared.show().holders == []
-
-
-async def test_a_block_that_has_acquired_again_is_cancelled(coterie: VirtualCluster) -> None:
-    has_it_again = asyncio.Event()
-
-    async def work() -> None:
-        async with client.lock("l") as lock:
-            await lock.release()
-            await lock.acquire()
-            has_it_again.set()
-            await asyncio.Event().wait()
-
-    async with coterie.async_client() as client:
-        working = asyncio.create_task(work())
-        await has_it_again.wait()
-        lose_sessions(coterie)
-        await asyncio.wait([working], timeout=30)
-        assert isinstance(working.exception(), LockLost)
-
-
-async def test_a_helper_that_outlives_its_block_gets_no_later_token(
-    coterie: VirtualCluster,
-) -> None:
-    """`asyncio.to_thread` runs a function in a copy of the context, and a cancellation does not stop it."""
-    async with coterie.async_client() as client:
-        lock = client.lock("l")
-        async with lock:
-            helper = copy_context()
-        async with lock as own:
-            assert await asyncio.to_thread(lambda: lock.token) == own.token
-            with pytest.raises(LockLost):
-                await asyncio.to_thread(helper.run, lambda: lock.token)
 
 
 def test_the_release_of_lost_units_does_not_free_newer_ones(coterie: VirtualCluster) -> None:
     with coterie.client() as client, ThreadPoolExecutor(1) as worker:
         slots = client.semaphore("s", limit=1)
-        slots.acquire()
+        lost = slots.acquire()
         lose_sessions(coterie)
         slots.acquire()
-        for use in (slots.ensure_held, slots.release):
+        with pytest.raises(RuntimeError, match="ambiguous"):
+            slots.release()
+        for use in (lost.ensure_held, lost.release):
             with pytest.raises(LockLost):
                 worker.submit(use).result()
         assert slots.check()
 
 
 def test_a_lock_can_be_acquired_again_after_its_session(coterie: VirtualCluster) -> None:
-    with coterie.client() as client, ThreadPoolExecutor(1) as other:
+    with coterie.client() as client:
         lock = client.lock("l")
         lock.acquire()
         lose_sessions(coterie)
-        assert lock.acquire() == other.submit(lambda: lock.token).result()
-        other.submit(lock.release).result()
+        assert lock.acquire().token == lock.token
+        lock.release()
         assert (lock.state, lock.show().holders) == ("free", [])
 
 
 async def test_units_that_another_task_releases_are_not_those_of_a_block(
     coterie: VirtualCluster,
 ) -> None:
-    """A producer acquires units, and its workers release them, as with `asyncio.Semaphore`."""
+    """A producer acquires units, and its workers release them."""
     async with coterie.async_client() as client:
         slots = client.semaphore("s", limit=3)
-        await slots.acquire()
-        await slots.acquire()
+        first, second = await slots.acquire(), await slots.acquire()
         async with slots as own:
-            await asyncio.gather(slots.release(), slots.release())
+            await asyncio.gather(first.release(), second.release())
             assert await own.check()
         assert (await slots.show()).holders == []
 

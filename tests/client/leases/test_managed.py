@@ -77,13 +77,13 @@ async def test_a_lost_session_is_replaced(served: ServedNode, client: AsyncClien
     [first] = sessions(served)
     waiting = asyncio.create_task(client.lock("orders").acquire())
     await client.revoke_session(first)
-    await until(lambda: served.node.parked)
+    await until(lambda: served.node.machine.core.parked)
     assert (lock.state, first in sessions(served)) == ("lost", True)
     with pytest.raises(LockLost):
         await lock.release()
     await waiting
     await until(lambda: first not in sessions(served))
-    await client.close_session(*sessions(served))
+    await client.revoke_session(*sessions(served), force=True)
     async with lock:
         assert await lock.check()
 
@@ -128,21 +128,24 @@ async def test_a_waiter_outlasts_its_session_but_not_its_client(
     served: ServedNode, client: AsyncClient
 ) -> None:
     """No holder delays the close of the lost session."""
-    other = (await client.open_session(ttl_ms=60_000)).session
-    await client.acquire(other, "orders")
+    other = await client.open_session(ttl_ms=60_000)
+    await client.acquire(other.session, "orders")
     waiting = asyncio.create_task(client.lock("orders").acquire())
-    await until(lambda: served.node.parked)
-    [first] = set(sessions(served)) - {other}
+    await until(lambda: served.node.machine.core.parked)
+    [first] = set(sessions(served)) - {other.id}
     await client.revoke_session(first)
-    await until(lambda: waiting.done() or (first not in sessions(served) and served.node.parked))
+    await until(
+        lambda: (
+            waiting.done() or (first not in sessions(served) and served.node.machine.core.parked)
+        )
+    )
     await client.close()
     with pytest.raises(ClientClosed):
         await waiting
-    assert sessions(served) == [other]
+    assert sessions(served) == [other.id]
 
 
 async def test_a_lock_whose_object_was_dropped_excludes_other_callers(client: AsyncClient) -> None:
-    """The cluster would grant it again to the same session."""
     await asyncio.create_task(client.lock("orders").acquire())
     gc.collect()
     with pytest.raises(LockHeld):

@@ -144,16 +144,9 @@ async def test_a_grant_that_is_revoked_before_its_response_arrives_is_not_used(
         [holder] = (await revoke(operator, path, force=force))["holders"]
         hangs = False
         proxy.cut()
-        [result] = await asyncio.gather(acquiring, return_exceptions=True)
-        if force:
-            assert handle._tokens(handle._grant).isdisjoint({holder["token"]})
-        elif not isinstance(result, LockLost):
-            session._lease.renewer.renew_early()
-            await until(lambda: handle.state == "lost")
-            with pytest.raises(LockLost):
-                await handle.release()
+        assert (await acquiring).token > holder["token"]
         await until(lambda: not revoked(served))
-        assert len(machine.sessions.get(session.id).owned) == force * (1 + (kind == "locks"))
+        assert len(machine.sessions.get(session.id).owned) == 1 + (kind == "locks")
 
 
 async def test_tasks_of_one_session_do_not_share_a_claim(
@@ -161,7 +154,7 @@ async def test_tasks_of_one_session_do_not_share_a_claim(
 ) -> None:
     async with session.claim("x"):
         second = asyncio.create_task(session.claim("x", ticket="t").acquire())
-        await until(lambda: served.node.parked)
+        await until(lambda: served.node.machine.core.parked)
         assert (await operator.call(Request("GET", "/v1/resources/x"))).body["queue_length"] == 1
     await second
 
@@ -274,23 +267,12 @@ async def test_a_second_revocation_does_not_interrupt_the_clean_up(
     assert steps == ["works", "cleaned up"]
 
 
-async def test_a_session_with_a_revoked_grant_is_replaced_instead_of_resumed(
-    operator: AsyncClient,
-) -> None:
-    old = (await operator.open_session(ttl_ms=3_600_000)).session
-    for name in "xy":
-        await operator.acquire(old, name)
-    await operator.revoke("x")
-    async with operator.session(resume=old) as new, new.lock("y", wait=0):
-        assert new.id != old
-
-
 async def test_the_loss_of_a_session_names_the_grant_that_it_did_not_release(
     served: ServedNode, operator: AsyncClient
 ) -> None:
     async with AsyncClient(served.endpoint, clock=served.node.now_ms) as client:
         session = await client.session().open()
-        await client.acquire(session.id, "x")
+        await client.acquire(session.secret, "x")
         await operator.revoke("x", reason="deploy")
         await session._lease.renewer._renew_once(session._lease.renewer._renew)
         served.node.advance(9_500)

@@ -124,11 +124,11 @@ async def test_a_loss_is_known_without_a_renewal(
     async def hold() -> None:
         async with session.lock("orders") as lock:
             if how == "was closed":
-                await other.close_session(session.id)
+                await other.close_session(session.secret)
             elif how == "has expired":
                 node.advance(HOUR_MS)
             else:
-                await other.release(session.id, "orders", lock.token)
+                await other.release(session.secret, "orders", lock.token)
             await asyncio.Event().wait()
 
     with pytest.raises(LockLost, match=how):
@@ -157,9 +157,9 @@ async def test_a_grant_whose_response_is_lost_arrives_after_its_push(
     async with client.session(ttl="1h") as session, other.session(ttl="1h") as holder:
         async with holder.lock("orders"):
             waiting = asyncio.create_task(session.lock("orders").acquire())
-            await until(lambda: node.parked)
+            await until(lambda: node.machine.core.parked)
             proxy.forget()
-            await client.keepalive(session.id)  # On a second channel.
+            await client.keepalive(session.secret)  # On a second channel.
         assert (await other.check("orders", await waiting)).valid
 
 
@@ -170,7 +170,7 @@ async def test_a_cancelled_wait_leaves_its_queue_on_the_same_connection(
     first, second = [(await client.open_session(ttl_ms=HOUR_MS)).session for _ in range(2)]
     await client.acquire(first, "orders")
     waiting = asyncio.create_task(client.acquire(second, "orders", wait_ms=10_000))
-    await until(lambda: node.parked)
+    await until(lambda: node.machine.core.parked)
     waiting.cancel()
     await until(lambda: not node.machine.core.parked)
     assert ((await client.lock("orders").show()).waiters, proxy.opened) == ([], 1)

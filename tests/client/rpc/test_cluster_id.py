@@ -187,7 +187,7 @@ async def test_a_waiting_acquire_ends_with_the_loss(ab: tuple[Address, Address])
         holder, waiter = [await client.session(ttl="1h").open() for _ in range(2)]
         await holder.lock("orders").acquire()
         waiting = asyncio.create_task(waiter.lock("orders").acquire())
-        await until(lambda: a.node.parked)
+        await until(lambda: a.node.machine.core.parked)
         await a.start("restored")
         with pytest.raises(LockLost):
             await waiting
@@ -217,7 +217,7 @@ async def test_a_worker_continues_in_the_new_cluster(ab: tuple[Address, Address]
         worker = client.worker("mail", handle=lambda job: bodies.append(job.body))
         bodies: list[str] = []
         working = asyncio.create_task(worker.run(signals=False))
-        await until(lambda: a.node.parked)
+        await until(lambda: a.node.machine.core.parked)
         await a.start("restored")
         await producer.tube("mail").put("hello")
         await until(lambda: bodies == ["hello"])

@@ -71,13 +71,15 @@ async def test_a_waiter_keeps_its_position_if_its_connection_is_closed(
         lock = holder.lock("orders")
         await lock.acquire()
         waiting = asyncio.create_task(first.lock("orders").acquire())
-        await until(lambda: node.parked == 1)
+        await until(lambda: node.machine.core.parked == 1)
         second_waiter = asyncio.create_task(later.lock("orders").acquire())
-        await until(lambda: node.parked == 2)
+        await until(lambda: node.machine.core.parked == 2)
         for _ in range(3):
             opened = proxy.opened
             proxy.cut()
-            await until(lambda opened=opened: proxy.opened > opened and node.parked == 2)
+            await until(
+                lambda opened=opened: proxy.opened > opened and node.machine.core.parked == 2
+            )
         await lock.release()
         async with asyncio.timeout(DEADLINE_S):
             await waiting
@@ -96,7 +98,7 @@ async def test_a_job_sent_into_a_forgotten_connection_arrives(
     """The next request has the same key, and gets the same job."""
     monkeypatch.setattr(polls, "POLL_MS_MAX", 100)
     waiting = asyncio.create_task(far.tube("mail").reserve(wait="1h"))
-    await until(lambda: node.parked == 1)
+    await until(lambda: node.machine.core.parked == 1)
     proxy.forget()
     await near.tube("mail").put("hello")
     async with asyncio.timeout(DEADLINE_S):
@@ -117,7 +119,7 @@ async def test_a_turn_sent_into_a_forgotten_connection_arrives(
     await near.fifo("checkout").create()
     async with near.fifo("checkout").turn() as turn:
         waiting = asyncio.create_task(far.fifo("checkout").turn().acquire())
-        await until(lambda: node.parked == 1)
+        await until(lambda: node.machine.core.parked == 1)
         proxy.forget()
         await turn.release()
     async with asyncio.timeout(DEADLINE_S):
@@ -137,13 +139,15 @@ async def test_a_long_wait_uses_several_requests_and_one_position(
         lock = holder.lock("orders")
         await lock.acquire()
         waiting = asyncio.create_task(first.lock("orders", wait="1h").acquire())
-        await until(lambda: node.parked == 1)
+        await until(lambda: node.machine.core.parked == 1)
         second_waiter = asyncio.create_task(later.lock("orders", wait="1h").acquire())
-        await until(lambda: node.parked == 2)
+        await until(lambda: node.machine.core.parked == 2)
         for _ in range(3):
             asked = len(node.taken)
             node.advance(5_000)
-            await until(lambda asked=asked: len(node.taken) >= asked + 2 and node.parked == 2)
+            await until(
+                lambda asked=asked: len(node.taken) >= asked + 2 and node.machine.core.parked == 2
+            )
         await lock.release()
         async with asyncio.timeout(DEADLINE_S):
             await waiting

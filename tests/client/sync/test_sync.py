@@ -173,7 +173,7 @@ async def test_a_callback_cannot_wait_for_its_own_thread(served: ServedNode) -> 
         with Client(served.endpoint) as client:
             session = client.session(ttl="1s", on_state=on_state).open()
             with Client(served.endpoint) as other:
-                other.close_session(session.id)
+                other.close_session(session.secret)
             reported.wait(30)
 
     await in_thread(run)

@@ -469,7 +469,7 @@ class TestRunner:
         running = asyncio.create_task(runner.run())
         await begun.wait()
         [session] = (await pool.show()).sessions
-        await client.close_session(session.session)
+        await client.revoke_session(session.session, force=True)
         await cancelled.wait()
         await running
         assert len(tokens) == 2
@@ -753,7 +753,7 @@ class TestElection:
         first = await elected.get()
         leader = await election.leader()
         assert leader is not None
-        await client.close_session(leader.session)
+        await client.revoke_session(leader.session, force=True)
         assert await elected.get() > first
         election.stop()
         await running

@@ -11,9 +11,8 @@ from contextvars import copy_context
 import pytest
 
 from coterie import AsyncClient, AsyncLock, AsyncSession, Client, LockHeld, LockLost
-from coterie.client.leases import local_locks
+from coterie.errors import NotReentrant
 from coterie.testing.served_node import ServedNode
-from tests.client.proxied_node import ProxiedNode
 from tests.polling import until
 
 
@@ -32,22 +31,47 @@ async def session(client: AsyncClient) -> AsyncSession:
 
 async def reader(session: AsyncSession, wait: float = 30) -> AsyncLock:
     """Acquire the shared lock in another task."""
-    lock = session.lock("prices", shared=True, wait=wait)
-    await asyncio.create_task(lock.acquire())
-    return lock
+    return await asyncio.create_task(session.lock("prices", shared=True, wait=wait).acquire())
 
 
-async def test_the_last_reader_releases_the_grant(
-    client: AsyncClient, session: AsyncSession
-) -> None:
+async def test_each_reader_has_its_own_grant(client: AsyncClient, session: AsyncSession) -> None:
     """Readers that start together, and a later one; none of them may wait."""
     readers = [*await asyncio.gather(*(reader(session, 0) for _ in range(10)))]
     readers.append(await reader(session, 0))
-    [token] = {each.token for each in readers}
     for each in readers:
-        assert (await client.check("prices", token)).valid
+        assert (await client.check("prices", token := each.token)).valid
         await each.release()
-    assert not (await client.check("prices", token)).valid
+        assert not (await client.check("prices", token)).valid
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_nested_reader_does_not_wait_behind_a_writer(
+    served: ServedNode, client: AsyncClient, session: AsyncSession, order: int
+) -> None:
+    lock = session.lock("prices", shared=True)
+    outer = await lock.acquire()
+    writing = asyncio.create_task(client.lock("prices").acquire())
+    await until(lambda: served.node.machine.core.parked)
+    for each in [outer, await lock.acquire()][::order]:
+        assert await each.check()
+        await each.release()
+    assert await writing
+
+
+async def test_nested_readers_are_revoked_together(
+    client: AsyncClient, session: AsyncSession
+) -> None:
+    lock = session.lock("prices", shared=True)
+    readers = [await lock.acquire(), await lock.acquire()]
+    await client.revoke("prices")
+    await until(lambda: all(each.state == "lost" for each in readers))
+    with pytest.raises(NotReentrant):
+        await lock.acquire()
+    for each in readers:
+        assert (await lock.show()).holders
+        with pytest.raises(LockLost):
+            await each.release()
+    assert await session.lock("prices").acquire()
 
 
 @pytest.mark.parametrize("is_own", [True, False])
@@ -58,30 +82,29 @@ async def test_new_readers_wait_behind_a_writer(
     first = await reader(session)
     writer = (session if is_own else await client.session().open()).lock("prices")
     writing = asyncio.create_task(writer.acquire())
-    await until(lambda: is_own or served.node.parked)
+    await until(lambda: served.node.machine.core.parked)
     late = asyncio.create_task(reader(session))
-    with pytest.raises(LockHeld, match="a writer waits"):
+    with pytest.raises(LockHeld):
         await reader(session, 0)
     await first.release()
-    token = await writing
+    token = (await writing).token
     assert not late.done()
     await writer.release()
     assert (await late).token > token
 
 
 async def test_readers_continue_if_the_writer_gives_up(
-    served: ServedNode, client: AsyncClient, session: AsyncSession, monkeypatch: pytest.MonkeyPatch
+    served: ServedNode, client: AsyncClient, session: AsyncSession
 ) -> None:
     """The first reader never leaves."""
-    monkeypatch.setattr(local_locks, "READER_CHECK_S", 0.01)
     first = await reader(session)
     writing = asyncio.create_task((await client.session().open()).lock("prices").acquire())
-    await until(lambda: served.node.parked)
+    await until(lambda: served.node.machine.core.parked)
     late = asyncio.create_task(reader(session))
     with pytest.raises(LockHeld):
         await reader(session, 0)
     writing.cancel()
-    assert (await late).token == first.token
+    assert (await late).token > first.token
 
 
 @pytest.mark.parametrize("force", [False, True])
@@ -90,7 +113,7 @@ async def test_a_revocation_reaches_all_readers(
 ) -> None:
     """A new reader does not get the revoked grant."""
     readers = [await reader(session) for _ in range(3)]
-    token = readers[0].token
+    token = readers[-1].token
     await client.revoke("prices", force=force)
     await until(lambda: all(each.state == "lost" for each in readers))
     late = asyncio.create_task(reader(session))
@@ -101,36 +124,24 @@ async def test_a_revocation_reaches_all_readers(
     assert (await late).token > token
 
 
-async def test_a_loss_that_one_reader_finds_reaches_all() -> None:
-    """There are no pushes."""
-    async with (
-        ProxiedNode() as server,
-        AsyncClient(server.endpoint) as client,
-        client.session() as session,
-    ):
-        first, second = await reader(session), await reader(session)
-        server.release("prices")
-        with pytest.raises(LockHeld):
-            await reader(session, 0)
-        assert not await first.check()
-        assert second.state == "lost"
-
-
 @pytest.mark.parametrize("shared", [False, True])
 async def test_a_thread_cannot_acquire_its_own_lock(served: ServedNode, shared: bool) -> None:
-    """It would wait for itself; a reader would as soon as a writer is between."""
+    """It would wait for itself."""
 
     def twice() -> None:
         with Client(served.endpoint) as client, client.session() as session:
             lock = session.lock("prices", shared=shared, wait="1s")
-            with lock, pytest.raises(RuntimeError, match="this thread already holds the lock"):
-                lock.acquire()
+            with lock:
+                for again in (session.lock("prices"), session.locks("a", "prices")):
+                    with pytest.raises(NotReentrant, match="this thread already holds the lock"):
+                        again.acquire()
+                    with pytest.raises(LockHeld):
+                        again.acquire(0)
 
     await asyncio.to_thread(twice)
 
 
 async def test_a_loss_cancels_all_readers_of_one_object(client: AsyncClient) -> None:
-    """They have the same token, which must not identify their uses."""
     lock, inside = client.lock("prices", shared=True), []
 
     async def read() -> None:
@@ -174,7 +185,7 @@ async def test_a_refusal_behind_a_waiting_task_names_the_holder(
     """The first task of the session only waits, so it is not the holder."""
     async with client.session() as other, other.lock("prices", note="import") as held:
         first = asyncio.create_task(client.lock("prices").acquire())
-        await until(lambda: served.node.parked)
+        await until(lambda: served.node.machine.core.parked)
         with pytest.raises(LockHeld, match=f"held by session {other.id}") as caught:
             await client.lock("prices", wait=0).acquire()
         refusal = caught.value
@@ -197,6 +208,6 @@ async def test_a_reused_thread_waits_for_the_lock_of_its_earlier_call(served: Se
                 second = copy_context()
                 second.run(request.enter_context, client.lock("rates"))
                 with pytest.raises(LockHeld):
-                    second.run(lock.acquire)
+                    second.run(lock.acquire, "10ms")
 
     await asyncio.to_thread(serve)
