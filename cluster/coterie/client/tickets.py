@@ -77,7 +77,7 @@ class AsyncResource(BaseObject):
             >>> await client.resource("phones").add("pixel-7")
             >>> await client.resource("phones").remove("pixel-7")
         """
-        await self._connection.call(operations.remove_ticket(self.name, ticket))
+        await self._connection.call(operations.delete_ticket(self.name, ticket))
 
     async def drain(self, ticket: str) -> None:
         """Let the holder of a ticket finish, and grant it to no other claim. It needs the right `admin`.
