@@ -397,6 +397,7 @@ def node_settings(config: Config, memory_max: int) -> NodeSettings:
         version=__version__,
         fronts=_advertised(config),
         access=config.access,
+        key_min_age_ms=config.idempotency_key_min_age_ms,
         memory_max=memory_max,
         segment_bytes=config.segment_bytes,
         finish_upgrade_after=config.finish_upgrade_after_ms / 1000 or None,

@@ -82,7 +82,7 @@ async def test_a_closed_connection_ends_only_the_poll(case: Case) -> None:
 
 async def test_a_poll_gets_the_reason_for_the_end_of_the_wait(case: Case) -> None:
     polling = await case.poll(2, "100ms")
-    await case.api.advance(200)
+    await case.api.advance(1_000)
     assert (await polling).code == case.refusal
     assert (await case.acquire(2, wait="1s")).code == "hold_ended"
     polling = await case.poll(3)

@@ -134,7 +134,10 @@ class AllWalk:
         principal = rng.choice(PRINCIPALS)
         if rng.random() < 0.15:
             number = rng.getrandbits(40)
-            key = f"key-{number:x} {'abc'[number % 3]}"
+            name = (
+                f"key-{number:x}" if number % 2 else f"~{number % 5}:{machine.index}{self.seq:04}"
+            )
+            key = f"{name} {'abc'[number % 3]}"
             request = LogRequest(self.seq, command, key, b"print", principal=principal)
             self.keyed = [*self.keyed[-5:], request]
             return request

@@ -17,7 +17,7 @@ NOT_REPLICATED = {
     "Accounts": {"pool"},
     "EntryBudget": {"_index", "count"},
     # Of this node.
-    "Machine": {"history"},
+    "Machine": {"history", "_key_min_age_ms"},
     "LockTable": {"history"},
     "LockGrant": {"wall_ms"},
     "Slots": {"missed"},

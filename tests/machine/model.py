@@ -246,7 +246,6 @@ class Model:
     def remember_key(self, key: str, fingerprint: bytes | None, outcome: Outcome) -> None:
         """Store the outcome of a key."""
         self.keys.append((key, fingerprint, self.time_ms, outcome))
-        self.keys = self.keys[-limits.IDEMPOTENCY_KEYS_MAX :]
 
     def end(self, session: ModelSession) -> list[str]:
         """End a session, and return the locks that may be granted."""

@@ -327,10 +327,8 @@ LOW_LIMITS = {
     "PARKED_MAX": 6,
     "REPEATED_GRANTS_MAX": 2,
     "HOLD_RANGES_MAX": 3,
-    "POSITIONS_FORGOTTEN_PER_ENTRY_MAX": 1,
     "EVENTS_KEPT_MAX": 20,
-    "IDEMPOTENCY_KEYS_MAX": 5,
-    "IDEMPOTENCY_BYTES_MAX": 200,
+    "KEYS_MEMORY_MAX": 4_000,
     "IDEMPOTENCY_KEY_MS": 50,
     "KEYS_FORGOTTEN_PER_ENTRY_MAX": 1,
     "RECORDS_PER_ROW_MAX": 3,
@@ -418,7 +416,7 @@ def test_the_walks_cover_all_primitives(seed: int) -> None:
             walk.read(answers)
             met.update(type(answer.outcome).__name__ for answer in answers)
             full += sum(
-                count > 3 for id, count in before.items() if machine.sessions.get(id) is None
+                count > 2 for id, count in before.items() if machine.sessions.get(id) is None
             )
     wanted = (
         "LockGranted LocksGranted UnitsGranted TicketClaimed TicketIssued TurnAccepted RoomJoined "

@@ -15,7 +15,7 @@ from coterie.api.locks import AcquireLock, AcquireLocks, LockHeld, ReleaseLock, 
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import Command, MemoryShareUsed, Occupied, Queued, QueueFull
 from coterie.api.semaphores import AcquireSemaphore, RevokeUnits, SetSemaphore
-from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, RevokeSession, SessionRenewed
+from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession, SessionRenewed
 from coterie.api.tickets import ClaimTicket, IssuePermanentTicket, RevokeClaim
 from coterie.machine.explain import deadlocks
 from coterie.machine.holds import Acquire, release_by_number, releases_by_token
@@ -205,9 +205,11 @@ def test_a_revoked_session_loses_its_waits_and_acquires_nothing(
     assert case.do(KeepAlive(case.a, revoked=(refusal.grants[0].hold,))) == refusal
 
 
-def test_a_full_memory_refuses_neither_repeats_nor_releases(case: Case) -> None:
+def test_a_full_memory_refuses_neither_repeats_nor_releases(
+    case: Case, monkeypatch: pytest.MonkeyPatch
+) -> None:
     grant = case.acquire(case.a, 1)
-    case.drive.ask(*[OpenSession("s", LONG_MS, meta=b"1" * 4_000)] * 500)
+    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", 0)
     case.drive.memory_pool = 1
     assert isinstance(case.acquire(case.a, 2), MemoryShareUsed)
     assert case.acquire(case.a, 1) == grant

@@ -75,7 +75,6 @@ def test_the_machine_keeps_its_limits_as_the_model_does(
     monkeypatch.setattr(limits, "WAITERS_PER_LOCK_MAX", 2)
     monkeypatch.setattr(limits, "MULTI_WAITS_PER_SESSION_MAX", 1)
     monkeypatch.setattr(limits, "PARKED_MAX", 3)
-    monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 4)
     monkeypatch.setattr(limits, "IDEMPOTENCY_KEY_MS", 60)
     monkeypatch.setattr(limits, "RECORDS_PER_ROW_MAX", 3)
     walk, machine, model = Walk(walk_rng(seed, 1000 + number)), Machine(), Model()

@@ -106,6 +106,9 @@ class Batched(Outcome, frozen=True, tag=150):
     def changed_nothing(self) -> bool:
         return all(outcome.changed_nothing for outcome in self.outcomes)
 
+    def without_payloads(self) -> Batched:
+        return Batched(tuple([outcome.without_payloads() for outcome in self.outcomes]))
+
     def granted(self) -> tuple[GrantId, ...]:
         return tuple(grant for outcome in self.outcomes for grant in outcome.granted())
 

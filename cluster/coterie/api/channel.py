@@ -64,8 +64,6 @@ class NodeDraining(msgspec.Struct, frozen=True):
 PUSHES: Final[Mapping[str, type[msgspec.Struct]]] = {
     "expiring": SessionExpiring,
     "draining": NodeDraining,
-    **dict.fromkeys(
-        ("expired", "closed", "granted", "released", "revoked", "removed", "lost"), WatchEvent
-    ),
+    **dict.fromkeys(("expired", "closed", "revoked", "removed", "lost"), WatchEvent),
 }
 """The data of the pushes with the id 0, by name."""

@@ -11,6 +11,7 @@ from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple, TypeAli
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.failures import AttemptError, Failure, LastError
@@ -585,6 +586,9 @@ class Reserved(Outcome, frozen=True, tag=81):
     def changed_nothing(self) -> bool:
         return not self.jobs
 
+    def without_payloads(self) -> Reserved:
+        return Reserved(tuple([replace(one, body=b"") for one in self.jobs]))
+
     def granted(self) -> tuple[GrantId, ...]:
         return tuple(GrantId("job", str(one.job), one.token) for one in self.jobs)
 
@@ -595,6 +599,9 @@ class OneReserved(Outcome, frozen=True, tag=82):
     flatten: ClassVar[str] = "reservation"
 
     reservation: Reservation
+
+    def without_payloads(self) -> OneReserved:
+        return OneReserved(replace(self.reservation, body=b""))
 
     def granted(self) -> tuple[GrantId, ...]:
         return Reserved((self.reservation,)).granted()

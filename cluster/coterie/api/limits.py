@@ -195,15 +195,18 @@ EVENT_BYTES_MIN = 4 * 1024 * 1024
 SHOWN_MAX = 10_000
 """Holders in the view of a lock or a semaphore; grants and waits in one page of a session."""
 
-IDEMPOTENCY_KEYS_MAX = 200_000
-IDEMPOTENCY_BYTES_MAX = 256 * 1024 * 1024
-"""Total size of the outcomes of all keys. Those of reservations contain the jobs."""
-
 IDEMPOTENCY_KEY_MS = 24 * 60 * 60 * 1000
 """Cluster time for which the outcome of an Idempotency-Key is stored."""
 
+KEY_MIN_AGE_MS = 10 * 60 * 1000
+"""Default of the time for which it is stored even if there is no room for new ones."""
+
+SLOT_MS = 30 * 60 * 1000
+"""Cluster time for which an unused slot keeps its outcome. Clients repeat a call for half of it."""
+
+KEYS_FORGOTTEN_PER_REQUEST_MAX = 100
 KEYS_FORGOTTEN_PER_ENTRY_MAX = 1_000
-"""Expired keys to drop per log entry, which limits the duration of a step."""
+"""Old keys to drop for a new one, and expired keys per log entry. This limits the duration of a step."""
 
 SESSIONS_PER_KEEPALIVE_MAX = 10_000
 
@@ -246,4 +249,5 @@ SHORT_ERROR_TYPE_LENGTH = 40
 
 KEYS_PART = 4
 KEYS_MEMORY_MIN = 8 * 1024 * 1024
-"""Idempotency-Keys use at most this part of the memory that principals share."""
+KEYS_MEMORY_MAX = 128 * 1024 * 1024
+"""Idempotency-Keys use this part of the memory that principals share, within these bounds. So do slots."""

@@ -100,6 +100,11 @@ class Revoked(Refusal, frozen=True, tag=182):
     session: str
     grants: tuple[RevokedGrant, ...]
 
+    def without_payloads(self) -> Revoked:
+        return Revoked(
+            self.session, self.grants[:1]
+        )  # Only renewals get more, and are executed again.
+
     def reason(self) -> dict[str, object]:
         return {"session": self.session, "grants": [grant._asdict() for grant in self.grants]}
 

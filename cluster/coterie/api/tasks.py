@@ -10,6 +10,7 @@ from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple, TypeAli
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.failures import AttemptError, Failure, LastError
@@ -584,6 +585,9 @@ class Worked(Outcome, frozen=True, tag=123):
     share: int
     tasks: tuple[AssignedTask, ...]
     given_back: tuple[TaskToken, ...]
+
+    def without_payloads(self) -> Worked:
+        return replace(self, tasks=(), given_back=())  # A repeat is executed again.
 
     def granted(self) -> tuple[GrantId, ...]:
         return tuple(GrantId("task", self.pool, task.token) for task in self.tasks)

@@ -11,6 +11,7 @@ from urllib.parse import quote
 
 import msgspec
 from msgspec import Meta
+from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.holds import HoldNumber, Poll, WasRevoked
@@ -370,6 +371,10 @@ class TicketClaimed(Outcome, frozen=True, tag=42):
     @property
     def labels(self) -> dict[str, str]:
         return dict(self.pairs)
+
+    def without_payloads(self) -> TicketClaimed:
+        tickets = self.tickets and tuple(replace(one, data=None, pairs=()) for one in self.tickets)
+        return replace(self, data=None, pairs=(), tickets=tickets)
 
     def all(self) -> Sequence[TicketClaimed | ClaimedTicket]:
         """Return each ticket, with or without a count."""

@@ -17,6 +17,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, NamedTuple
 
+from coterie.api import limits
 from coterie.config.values import (
     ADDRESS,
     FILE,
@@ -293,6 +294,11 @@ class Config:
     )
     segment_bytes: int = setting(
         size(4_096, 2**32), 64 * 2**20, "size of one log file", is_hidden=True
+    )
+    idempotency_key_min_age_ms: int = setting(
+        duration_ms(1_000, limits.IDEMPOTENCY_KEY_MS),
+        limits.KEY_MIN_AGE_MS,
+        "keep each Idempotency-Key at least this long, and refuse new ones if there is no room",
     )
     request_timeout_ms: int = setting(
         duration_ms(100, 600_000),

@@ -119,7 +119,7 @@ def _waits(machine: Machine) -> Rules:
     yield "cluster", rules
     for entry in entries:
         waits = entry.parked.values()
-        stored = (core.requests.keys.get(wait.key or "") for wait in waits)
+        stored = (core.requests.keys.by_name.get(wait.key or "") for wait in waits)
         rules = {
             "requests or a hold wait in it": bool(waits)
             and all(bool(wait.requests) != bool(wait.hold) for wait in waits),

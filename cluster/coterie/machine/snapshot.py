@@ -35,7 +35,8 @@ from coterie.api.schema.levels import LevelNotSupported
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS
 from coterie.machine.kernel.entry import RequestId
-from coterie.machine.kernel.outcomes import Key, OriginOutcomes, size_of
+from coterie.machine.kernel.keys import Key
+from coterie.machine.kernel.outcomes import OriginOutcomes, size_of
 from coterie.machine.kernel.primitive import Layout, Record, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.kernel.sessions import Session
@@ -115,11 +116,12 @@ class _AnswerRecord(Record):
 
 
 class _KeyRecord(Record):
-    text: str
+    name: str
     fingerprint: bytes | None
     settled_ms: int
     position: int
     outcome: _StoredOutcome
+    number: int
 
 
 class _ReceiversRecord(Record):
@@ -256,7 +258,7 @@ def _answers(core: Core, level: int) -> WeightedRows:
 
 
 def _keys(core: Core, level: int) -> WeightedRows:
-    for key in core.requests.keys.values():
+    for key in chain(core.requests.keys.by_name.values(), core.requests.slots.by_name.values()):
         yield weight_of(key.size), _KEY.dump(key, outcome=_plain(key.outcome, level))
 
 
@@ -422,7 +424,7 @@ def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> Non
     for answers in origins.values():
         answers.undelivered = OrderedDict(sorted(answers.undelivered.items(), key=itemgetter(1)))
     for key in reader.records("keys", _KeyRecord):
-        core.requests.add_key(_KEY.load(key, size=size_of(key.outcome)))
+        core.requests.table_of(key.name).add(_KEY.load(key, size=size_of(key.outcome)))
 
 
 def _load_receivers(core: Core, reader: _Reader) -> None:

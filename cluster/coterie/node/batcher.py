@@ -20,6 +20,7 @@ from collections.abc import Sequence
 from typing import NamedTuple, TypeAlias
 
 from coterie.api.contract import COMMANDS
+from coterie.api.limits import KEY_MIN_AGE_MS
 from coterie.machine.kernel.entry import Origin
 from coterie.wire import batch, cbor
 from coterie.wire.batch import EncodedGroup
@@ -200,12 +201,19 @@ class Batcher:
             self._acks[origin] = max(ack, known[0]), max(delivered, known[1])
         return refused
 
-    def seal(self, now_ms: int, wall_ms: int, *, memory_pool: int = 0) -> Sealed:
+    def seal(
+        self,
+        now_ms: int,
+        wall_ms: int,
+        *,
+        memory_pool: int = 0,
+        key_min_age_ms: int = KEY_MIN_AGE_MS,
+    ) -> Sealed:
         """Create an entry from queued requests, up to its limits. A request that exceeds them is the only
         one of its queue. If the queues are empty, the entry contains only the time.
 
         Args:
-            memory_pool: see `batch.encode`.
+            memory_pool, key_min_age_ms: see `batch.encode`.
         """
         groups: dict[Origin, list[ForwardedRequest]] = {}
         group: list[ForwardedRequest] = []
@@ -227,7 +235,9 @@ class Batcher:
         for origin, group in groups.items():
             ack, delivered = self._acks.get(origin, (0, 0))
             encoded.append(EncodedGroup(origin, ack, group, delivered))
-        payload = batch.encode(now_ms, wall_ms, encoded, memory_pool=memory_pool)
+        payload = batch.encode(
+            now_ms, wall_ms, encoded, memory_pool=memory_pool, key_min_age_ms=key_min_age_ms
+        )
         if not len(self):
             self._acks.clear()
         return Sealed(payload, count, work)

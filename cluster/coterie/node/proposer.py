@@ -158,6 +158,7 @@ class Proposer:
             self._cluster_clock.now_ms(self._round_at),
             self._wall_clock.now_ms(),
             memory_pool=self._capacity.pool if self._settings.access else 0,
+            key_min_age_ms=self._settings.key_min_age_ms,
         )
         self.pace.add(self._engine.last_index + 1, sealed, self._round_at)
         self._counters.entries_sealed += 1

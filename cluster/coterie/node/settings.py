@@ -7,6 +7,7 @@ from bisect import bisect_left
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
+from coterie.api.limits import KEY_MIN_AGE_MS
 from coterie.api.schema import levels
 from coterie.peers.transport import TransportTimeouts
 from coterie.replication.engine import EngineSettings
@@ -26,6 +27,7 @@ class NodeSettings:
         http: address of this node's HTTP API for clients.
         fronts: address of every enabled front, by name.
         access: clients need access tokens, and their principals share the memory.
+        key_min_age_ms: for which Idempotency-Keys are kept while this node is the leader.
         memory_max: the memory limit in bytes; 0 if there is none.
         forward_bytes_max: total size of requests that another leader has received and not answered.
         inbox_bytes_max: total size of frames from peers that may wait for the next round.
@@ -53,6 +55,7 @@ class NodeSettings:
     version: str = ""
     fronts: dict[str, str] = field(default_factory=dict)
     access: bool = False
+    key_min_age_ms: int = KEY_MIN_AGE_MS
     memory_max: int = 0
     engine: EngineSettings = field(default_factory=EngineSettings)
     segment_bytes: int = 64 << 20

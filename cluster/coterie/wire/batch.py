@@ -19,6 +19,7 @@ from typing import Annotated
 
 import msgspec
 
+from coterie.api.limits import KEY_MIN_AGE_MS
 from coterie.api.schema import levels
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.wire import cbor, commands
@@ -67,6 +68,7 @@ class _Envelope(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fie
     wall_ms: _TimeMs
     groups: tuple[_Group, ...]
     memory_pool: Count = 0
+    key_min_age_ms: Count = KEY_MIN_AGE_MS
 
 
 def encode(
@@ -75,16 +77,19 @@ def encode(
     groups: Sequence[EncodedGroup] = (),
     *,
     memory_pool: int = 0,
+    key_min_age_ms: int = KEY_MIN_AGE_MS,
 ) -> bytes:
     """Encode one entry. Without groups, it contains only the time.
 
     Args:
-        memory_pool: see `LogEntry`.
+        memory_pool, key_min_age_ms: see `LogEntry`.
     """
     rows = [
         [*group.origin, group.ack, list(map(_row, group.requests)), group.delivered]
         for group in groups
     ]
+    if key_min_age_ms != KEY_MIN_AGE_MS:
+        return cbor.encode([VERSION, now_ms, wall_ms, rows, memory_pool, key_min_age_ms])
     if memory_pool:
         return cbor.encode([VERSION, now_ms, wall_ms, rows, memory_pool])
     return cbor.encode([VERSION, now_ms, wall_ms, rows])
@@ -123,7 +128,9 @@ def decode(data: bytes | memoryview, codec: commands.Codec | None = None) -> Log
         )
     codec = codec or commands.at(levels.LEVEL)
     groups = tuple([_read(group, codec) for group in envelope.groups])
-    return LogEntry(envelope.now_ms, envelope.wall_ms, groups, envelope.memory_pool)
+    return LogEntry(
+        envelope.now_ms, envelope.wall_ms, groups, envelope.memory_pool, envelope.key_min_age_ms
+    )
 
 
 def _read(group: _Group, codec: commands.Codec) -> Group:

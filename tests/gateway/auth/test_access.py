@@ -221,7 +221,7 @@ async def test_clients_cannot_choose_the_principal_of_a_key(make_api: MakeApi) -
         for caller, job in ((ann, 2 * number - 1), (bob, 2 * number), (ann, 2 * number - 1)):
             call = caller.call("POST /v1/tubes/t/jobs", {"body": "x"}, **{"Idempotency-Key": key})
             assert (await call).body["job"] == job
-    stored = [key.split(" ") for key in api.node.machine.requests.keys]
+    stored = [key.split(" ") for key in api.node.machine.requests.keys.by_name]
     assert {principal for _, principal in stored} == {Principal("ann", ()).mark[1:], mark[1:]}
     assert max(len(" ".join(parts)) for parts in stored) <= 255
     spaced = {"Idempotency-Key": f"1 {mark[1:]}"}

@@ -497,13 +497,13 @@ def test_data_counts_for_the_principal_that_replaces_it(drive: Drive) -> None:
 
 
 def test_keys_get_a_quarter_of_the_pool(drive: Drive, monkeypatch: pytest.MonkeyPatch) -> None:
-    """They do not use up the share of their principal, and do not push out the keys of others."""
+    """One principal gets half of that. They do not use up its share, or push out the keys of others."""
     monkeypatch.setattr(limits, "KEYS_MEMORY_MIN", 0)
     ann, bob = Client(drive, "ann"), Client(drive, "bob")
     first, used = bob.send(PutJob("t", b""), key="first"), ann.used
     for number in range(1_500):
         ann.send(DeleteJob(9), key=str(number))
-    assert drive.machine.requests.key_memory == pytest.approx(POOL / 4, abs=1_000)
+    assert drive.machine.requests.key_memory == pytest.approx(POOL / 8, abs=1_000)
     assert ann.used == used
     assert bob.send(PutJob("t", b""), key="first") == first
 

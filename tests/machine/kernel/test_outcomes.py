@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import functools
-import random
-from collections import Counter
-from unittest import mock
 
 import pytest
 
@@ -26,9 +23,8 @@ from coterie.api.schema.base import (
 from coterie.api.sessions import OpenSession, SessionOpened
 from coterie.client.rpc.requests import new_key
 from coterie.machine.kernel.entry import Group, LogRequest, Origin, RequestId
-from coterie.machine.kernel.outcomes import RequestMemory, size_of
 from tests.machine.drive import Drive
-from tests.machine.snapshots import load_checked, reloaded
+from tests.machine.snapshots import load_checked
 
 DAY_MS = limits.IDEMPOTENCY_KEY_MS
 
@@ -295,7 +291,7 @@ class TestKeys:
         granted = ask(applied=before + 1, node="n2")
         assert isinstance(granted, LockGranted)
         assert ask(applied=before) == ask(applied=drive.machine.index) == granted
-        assert drive.machine.requests.key_bytes == size_of(granted)
+        assert drive.machine.requests.stored("k").outcome == granted
 
     def test_a_delayed_copy_is_refused_after_a_further_attempt_was_withdrawn(self) -> None:
         """The client knows that the first attempt was refused, and has given up the second one."""
@@ -349,90 +345,6 @@ class TestKeys:
         assert drive.one(acquire, key="k", fingerprint=b"f", now_ms=late) == refused
         later = DAY_MS + 1000
         assert isinstance(drive.one(acquire, key="k", fingerprint=b"f", now_ms=later), Queued)
-
-    def test_too_many_keys_push_out_the_oldest(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """The oldest outcomes are dropped first; keys of waiting requests remain."""
-        monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 2)
-        drive = Drive()
-        first, second = drive.open(1000, 1000)
-        drive.ask(AcquireLock(first, "door"))
-        acquire = AcquireLock(second, "door", wait_ms=500)
-        drive.ask(acquire, key="parked", fingerprint=b"f")
-        for key in ("a", "b", "c"):
-            drive.ask(PutJob("mail", b""), key=key, fingerprint=b"f")
-        assert drive.machine.counts().keys == 2
-        assert list(drive.machine.requests.keys) == ["b", "c"]
-        assert drive.one(acquire, node="n2", key="parked", fingerprint=b"f") == Queued("door", 1)
-
-    def test_large_answers_push_out_the_oldest(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """Outcomes contain reserved jobs, and have the same size after a load."""
-        monkeypatch.setattr(limits, "IDEMPOTENCY_BYTES_MAX", 3_000)
-        drive = Drive()
-        for key in ("a", "b", "c", "d"):
-            drive.ask(PutJob("mail", b"x" * 1_000))
-            drive.ask(ReserveJobs(("mail",)), key=key, fingerprint=b"f")
-        assert list(drive.machine.requests.keys) == ["c", "d"]
-        size = drive.machine.requests.key_bytes
-        loaded = reloaded(drive.machine)
-        assert loaded.requests.key_bytes == size > 2_000
-        drive.ask(PutJob("mail", b"x" * 5_000))
-        drive.ask(ReserveJobs(("mail",)), key="large", fingerprint=b"f")
-        assert list(drive.machine.requests.keys) == ["large"]
-        drive.at(2 * DAY_MS)
-        assert drive.machine.requests.key_bytes == 0
-
-    def test_a_client_with_many_keys_does_not_push_out_those_of_others(
-        self, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        """The oldest key of the principal with the most keys is dropped."""
-        monkeypatch.setattr(limits, "IDEMPOTENCY_KEYS_MAX", 6)
-        drive = Drive()
-        for key in ("1 ann", "2 ann", "3", *(f"{number} bob" for number in range(10)), "4 ann"):
-            drive.ask(PutJob("mail", b""), key=key, fingerprint=b"f")
-            drive = Drive(load_checked(drive.machine.dump()))
-            drive.seqs["n1", 1] = 100 + drive.machine.index
-        assert list(drive.machine.requests.keys) == [
-            "1 ann",
-            "2 ann",
-            "3",
-            "8 bob",
-            "9 bob",
-            "4 ann",
-        ]
-
-    def test_a_client_with_large_outcomes_does_not_push_out_those_of_others(
-        self, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        """The principal with the most bytes loses its oldest key, even if another one has more keys."""
-        monkeypatch.setattr(limits, "IDEMPOTENCY_BYTES_MAX", 3_000)
-        drive = Drive()
-        for number in range(5):
-            drive.ask(PutJob("other", b""), key=f"{number} ann", fingerprint=b"f")
-        for number in range(5):
-            drive.ask(PutJob("mail", b"x" * 1_000))
-            drive.ask(ReserveJobs(("mail",)), key=f"{number} bob", fingerprint=b"f")
-        kept = [*(f"{number} ann" for number in range(5)), "3 bob", "4 bob"]
-        assert list(drive.machine.requests.keys) == kept
-
-    def test_the_principal_with_the_most_keys_is_found(self, seed: int) -> None:
-        """As by a search through all keys. A repeat after a refusal makes its key the newest one."""
-        rng, memory = random.Random(seed), RequestMemory()
-        keys: dict[str, None] = {}
-        with mock.patch.object(limits, "IDEMPOTENCY_KEYS_MAX", 40):
-            for step in range(20_000):
-                weight = rng.choice((1, 3, 9))
-                key = f"{rng.randrange(30)} {rng.choice('abcdefghi'[:weight])}"
-                keys.pop(key, None)
-                if len(keys) == 40:
-                    counts = Counter(known[-1] for known in keys)
-                    most = min(counts, key=lambda name: (-counts[name], name))
-                    del keys[next(known for known in keys if known[-1] == most)]
-                keys[key] = None
-                memory.settle_key(key, None, Void(), step, step)
-                assert list(memory.keys) == list(keys)
-        memory.forget_keys(10 * DAY_MS)
-        assert not memory.keys
-        assert memory.key_bytes == 0
 
     def test_old_keys_leave_in_bounded_steps(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """An entry drops a limited number of keys."""

@@ -20,7 +20,8 @@ from typing import (
 
 import msgspec
 
-from coterie.api.schema.fields import Count, Name, Token
+from coterie.api.schema.durations import roughly
+from coterie.api.schema.fields import Count, Ms, Name, Token
 
 S = TypeVar("S", bound=msgspec.Struct)
 
@@ -169,6 +170,10 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def granted(self) -> tuple[GrantId, ...]:
         """Return the grants that the response gives to the client."""
         return ()
+
+    def without_payloads(self) -> Outcome:
+        """Return it as it is stored for a key: without the data that a repeat gets from the state."""
+        return self
 
 
 def declared(kind: type[S], *modules: ModuleType) -> tuple[type[S], ...]:
@@ -435,6 +440,30 @@ class KeyReused(Refusal, frozen=True, tag=16):
         return (
             f'Idempotency-Key "{key}" was used for another request; '
             "use a new key for a new request, and the same body for a repeat"
+        )
+
+
+class KeysFull(Refusal, frozen=True, tag=189):
+    """There is no room for another Idempotency-Key, because none is older than `min_age_ms`."""
+
+    code: ClassVar[str] = "idempotency_keys_full"
+    http_statuses: ClassVar[tuple[int, ...]] = (429,)
+    retryable: ClassVar[bool] = True
+    retry_after_s: ClassVar[int | None] = 1
+    internal: ClassVar[tuple[str, ...]] = ("is_slot",)
+
+    min_age_ms: Ms
+    is_slot: bool
+
+    def detail(self) -> str:
+        advice = (
+            "use one client, or one slot, for many calls"
+            if self.is_slot
+            else "send batches, or lower the setting idempotency_key_min_age_ms"
+        )
+        return (
+            f"too many Idempotency-Keys in the last {roughly(self.min_age_ms)}; try again later, and "
+            f"{advice}"
         )
 
 

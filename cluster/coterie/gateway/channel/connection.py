@@ -348,8 +348,6 @@ class ChannelExchange(Exchange):
         self.size = size
         self._id = id
         self._urgent_work = 0
-        # The fencing token in the request.
-        self._token: int | None = None
         self._opens_session = False
 
     def _on_identified(self) -> None:
@@ -358,7 +356,6 @@ class ChannelExchange(Exchange):
 
     def _submit(self, command: Command, key: str | None, fingerprint: bytes | None) -> None:
         super()._submit(command, key, fingerprint)
-        self._token = getattr(command, "token", None)
         self._opens_session = command.opens_session
         if command.is_urgent and not self.waits:
             self._urgent_work = min(command.work, _URGENT_WORK_MAX // 2)
@@ -399,10 +396,7 @@ class ChannelExchange(Exchange):
             channel.pushes.subscribe(session, channel, principal)
 
     def _send(self, response: Response, index: int) -> None:
-        channel, token = self.channel, response.token or self._token
-        if token and channel.sessions and response.status < 300:
-            channel.pushes.responded(channel, index, token)
-        channel.respond(self._id, response, index)
+        self.channel.respond(self._id, response, index)
 
     async def _send_events(self, events: AsyncIterator[bytes]) -> None:
         channel = self.channel

@@ -13,10 +13,8 @@ from msgspec.structs import replace
 from sortedcontainers import SortedList
 
 from coterie.api.channel import SESSIONS_MAX, SessionExpiring
-from coterie.api.primitives import HELD_KINDS
 from coterie.gateway.context import Context, Credentials
 from coterie.gateway.events.matching import event_fields
-from coterie.machine.kernel.events import Event
 from coterie.net.http import HttpConnection
 
 PUSHES_MAX: Final = 2_000
@@ -27,7 +25,6 @@ _WARNING_PART: Final = 3
 
 _ENDS: Final = frozenset({"expired", "closed"})
 _LOSSES: Final = frozenset({"expired", "closed", "ending", "lost", "revoked", "removed"})
-_CHANGES: Final = frozenset({"granted", "released"})
 
 
 class Subscriber(Protocol):
@@ -59,8 +56,6 @@ class SessionPushes:
         self._subscriptions: dict[str, _Subscription] = {}
         # Pairs of `check_ms` and session.
         self._checks = SortedList()
-        # Log position and token of the responses since the last examination.
-        self._responded: dict[tuple[int, int], Subscriber] = {}
         self._seen = 0
         self.close = self._node.on_applied(self._on_applied)
 
@@ -88,11 +83,6 @@ class SessionPushes:
             if subscription.check_ms is not None:
                 self._checks.remove((subscription.check_ms, session))
 
-    def responded(self, channel: Subscriber, index: int, token: int) -> None:
-        """Do not push a grant or a release that the channel has got as a response."""
-        if index > self._seen:
-            self._responded[index, token] = channel
-
     def _on_applied(self) -> None:
         if self._subscriptions:
             self._scheduler.after_responses(self._examine)
@@ -103,7 +93,7 @@ class SessionPushes:
         for index, events in machine.history.after(self._seen):
             for seq, event in enumerate(events):
                 subscription = self._subscriptions.get(event.session or "")
-                if subscription is not None and self._is_news(subscription, index, event):
+                if subscription is not None and event.what in _LOSSES:
                     if event.what == "ending":
                         # Its grants go to other sessions from now on, so its client must stop now.
                         event = replace(event, what=dict(event.more)["why"], more=())
@@ -114,16 +104,10 @@ class SessionPushes:
                     if is_end:
                         self.unsubscribe(event.name)
         self._seen = machine.index
-        self._responded.clear()
         for _ in range(PUSHES_MAX):
             if not self._checks or self._checks[0][0] > machine.now_ms:
                 break
             self._check(self._checks.pop(0)[1])
-
-    def _is_news(self, subscription: _Subscription, index: int, event: Event) -> bool:
-        if event.what in _CHANGES and event.kind in HELD_KINDS:
-            return self._responded.get((index, event.token)) is not subscription.channel
-        return event.what in _LOSSES
 
     def _check(self, id: str) -> None:
         """Warn if the session is expiring; otherwise schedule the next check."""

@@ -114,7 +114,7 @@ class Principal:
         if not self.mark:
             return key
         if len(key) > _SCOPED_KEY_LENGTH_MAX:
-            # The first character can have a meaning; see `machine/kernel/outcomes.py`.
+            # The first character can have a meaning; see `machine/kernel/keys.py`.
             key = key[0] + hashlib.sha256(key.encode()).hexdigest()
         return f"{key} {self.mark[1:]}"
 

@@ -136,6 +136,7 @@ class Write(Route):
             *COMMON_CODES,
             *CLUSTER_CODES,
             "idempotency_key_reused",
+            "idempotency_keys_full",
             "memory_full",
             "memory_share_exceeded",
             "disk_full",

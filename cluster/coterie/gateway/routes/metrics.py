@@ -85,6 +85,12 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
             yield MetricValue(name, meaning, peer.clock_skew_ms / 1000, {"peer": peer.id})
     for kind, count in msgspec.structs.asdict(node.machine.counts()).items():
         yield MetricValue(f"coterie_machine_{kind}", f"Replicated state: {_words(kind)}.", count)
+    oldest = node.machine.requests.keys.oldest
+    yield MetricValue(
+        "coterie_oldest_idempotency_key_age_seconds",
+        "Age of the oldest Idempotency-Key that is stored, in cluster time.",
+        0 if oldest is None else (node.machine.now_ms - oldest.settled_ms) / 1000,
+    )
     yield _counter(
         "coterie_task_slots_missed",
         "Scheduled runs that were skipped because they were too late.",

@@ -486,12 +486,7 @@ class Core:
             self.answers.append(RequestOutcome(request_id, outcome))
         if parked.key is not None:
             self.requests.settle_key(
-                parked.key,
-                parked.fingerprint,
-                outcome,
-                self.now_ms,
-                self.tokens.index,
-                pool=self.accounts.pool,
+                parked.key, parked.fingerprint, outcome, self.now_ms, self.tokens.index
             )
 
     def _decide(self, session_id: str, number: int, outcome: Outcome) -> None:

@@ -6,6 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from coterie.api.limits import KEY_MIN_AGE_MS
 from coterie.api.schema.base import Command, Outcome
 
 
@@ -68,12 +69,14 @@ class LogEntry(msgspec.Struct, frozen=True):
         wall_ms: wall clock of the leader in ms since 1970, for schedules and dates.
         groups: requests by origin, in the order the leader received them.
         memory_pool: bytes that principals share; 0 if there is no limit. See `accounts.py`.
+        key_min_age_ms: the leader's setting for the minimum age of Idempotency-Keys. See `keys.py`.
     """
 
     now_ms: int
     wall_ms: int
     groups: tuple[Group, ...] = ()
     memory_pool: int = 0
+    key_min_age_ms: int = KEY_MIN_AGE_MS
 
 
 class RequestOutcome(msgspec.Struct, frozen=True, array_like=True, gc=False):

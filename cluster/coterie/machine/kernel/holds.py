@@ -27,7 +27,7 @@ class Hold:
     Attributes:
         kind, name: of its object. The name is empty for several locks.
         fingerprint: digest of the modes, counts and other names in its acquire.
-        grant: the response to its acquire.
+        grant: the response to its acquire, without the data of tickets.
         tokens: those of the grant that the session has not released. They may be revoked.
     """
 
@@ -93,7 +93,7 @@ class SessionHolds:
             hold.wait = None
             self._remove(hold)
         if grants := outcome.granted():
-            hold.grant, hold.tokens = outcome, [grant.token for grant in grants]
+            hold.grant, hold.tokens = outcome.without_payloads(), [grant.token for grant in grants]
             self.add(hold)
 
     def on_released(self, token: int) -> None:

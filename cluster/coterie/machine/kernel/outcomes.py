@@ -8,38 +8,30 @@ that one long wait does not keep all later outcomes in memory. The outcome of a 
 its origin has applied the entry that contains it, because a disconnected node may have to read it from
 a snapshot.
 
-A key is stored for a day of cluster time, or until there are too many for the limits or for the memory. Then
-the principal that stores the most loses its oldest key, so that one client cannot push out the keys of
-others. Keys do not count in accounts, because their principal could not delete them. The gateway adds
-the principal to a key after a space, which the keys of clients cannot contain. An outcome that changed
-nothing, such as a refusal, is repeated only for copies of the request that were sent before it: a
-client that repeats the request later gets a new attempt. Keys that begin with FINAL keep any outcome.
+`keys.py` has the tables of keys. An outcome that changed nothing, such as a refusal, is repeated only for copies
+of the request that were sent before it: a client that repeats the request later gets a new attempt. A slot keeps
+any outcome.
 Renewals are never answered from storage, and `repeats.py` updates other outcomes.
 Source: Ongaro's thesis 6.3 (linearizable semantics); Lee et al., RIFL (2015).
 """
 
 from __future__ import annotations
 
-import math
-from collections import OrderedDict, defaultdict, deque
+from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from heapq import heapify, heappop, heappush, heapreplace
 from operator import itemgetter
-from typing import Final
 
 import msgspec
 
 from coterie.api import limits
 from coterie.api.schema import levels
-from coterie.api.schema.base import Outcome
+from coterie.api.schema.base import KeyReused, KeysFull, Outcome
 from coterie.machine.kernel.entry import Group, Origin, RequestId
+from coterie.machine.kernel.keys import SLOT, Key, KeyTable, split
 from coterie.machine.kernel.waits import Parked
 
 _encode = msgspec.msgpack.Encoder().encode
-
-
-FINAL: Final = "~"
 
 
 @dataclass(slots=True, eq=False)
@@ -61,61 +53,6 @@ class OriginOutcomes:
     def has_waits(self) -> bool:
         """Whether any of its requests waits."""
         return any(isinstance(answer, Parked) for answer in self.by_seq.values())
-
-
-class Key(msgspec.Struct, frozen=True, gc=False):
-    """Outcome of the first request with an Idempotency-Key, with its time and log position."""
-
-    text: str
-    fingerprint: bytes | None
-    settled_ms: int
-    position: int
-    outcome: Outcome
-    size: int
-
-
-class Amounts:
-    """How much each principal stores.
-
-    Finding the largest amount does not need a look at all principals: the heap has an item for each of
-    them, with its amount or a former, larger one. It is empty until it is first used.
-    """
-
-    __slots__ = ("_heap", "of")
-
-    def __init__(self) -> None:
-        self.of: dict[str, int] = {}
-        self._heap: list[tuple[int, str]] = []
-
-    def change(self, principal: str, by: int) -> None:
-        """Change the amount of a principal."""
-        amount = self.of.get(principal, 0) + by
-        if not amount:
-            del self.of[principal]
-            return
-        self.of[principal] = amount
-        if by > 0 and self._heap:
-            heappush(self._heap, (-amount, principal))
-            if len(self._heap) > 2 * len(self.of) + 1_000:
-                self._heap.clear()
-
-    def largest(self) -> str:
-        """Return the principal with the largest amount; of several, the first by name."""
-        if len(self.of) == 1:
-            return next(iter(self.of))
-        heap = self._heap
-        if not heap:
-            heap += [(-amount, principal) for principal, amount in self.of.items()]
-            heapify(heap)
-        while True:
-            former, principal = heap[0]
-            amount = self.of.get(principal, 0)
-            if amount == -former:
-                return principal
-            if amount:
-                heapreplace(heap, (-amount, principal))
-            else:
-                heappop(heap)
 
 
 class Receivers:
@@ -153,33 +90,32 @@ class RequestMemory:
 
     Attributes:
         origins: by node.
-        keys: Idempotency-Keys with an outcome, oldest first.
-        key_bytes: total size of their outcomes.
-        key_memory: their estimated memory.
+        keys: the Idempotency-Keys of users.
+        slots: those of client libraries.
     """
 
-    __slots__ = (
-        "_by_principal",
-        "_bytes",
-        "_counts",
-        "_waiting_keys",
-        "key_bytes",
-        "key_memory",
-        "keys",
-        "origins",
-    )
+    __slots__ = ("_waiting_keys", "keys", "origins", "slots")
 
     def __init__(self) -> None:
         self.origins: dict[str, OriginOutcomes] = {}
-        # A plain dict becomes slow if its first item is removed again and again.
-        self.keys: OrderedDict[str, Key] = OrderedDict()
-        self.key_bytes = 0
-        self.key_memory = 0
+        self.keys = KeyTable()
+        self.slots = KeyTable()
         self._waiting_keys: dict[str, Parked] = {}
-        # Oldest first, and with some that have been dropped.
-        self._by_principal: defaultdict[str, deque[Key]] = defaultdict(deque)
-        self._counts = Amounts()
-        self._bytes = Amounts()
+
+    @property
+    def key_memory(self) -> int:
+        """Estimated bytes of keys and slots."""
+        return self.keys.memory + self.slots.memory
+
+    def table_of(self, key: str) -> KeyTable:
+        """Return the table in which a key belongs."""
+        return self.slots if key.startswith(SLOT) else self.keys
+
+    def stored(self, key: str) -> Key | None:
+        """Return the record of a key, or of a later call in its slot."""
+        name, number = split(key)
+        settled = self.table_of(key).by_name.get(name)
+        return settled if settled is not None and settled.number >= number else None
 
     def admit(self, group: Group) -> tuple[OriginOutcomes | None, list[tuple[RequestId, Parked]]]:
         """Return the outcomes of a group's origin, after dropping those that it has received.
@@ -241,13 +177,15 @@ class RequestMemory:
         parked = self._waiting_keys.get(key)
         if parked is not None:
             return parked.fingerprint, parked
-        settled = self.keys.get(key)
+        settled = self.stored(key)
         if settled is None:
             return None
+        if settled.number != split(key)[1]:
+            return settled.fingerprint, KeyReused(key)
         is_over = (
             settled.outcome.changed_nothing
             and applied >= settled.position
-            and not key.startswith(FINAL)
+            and not key.startswith(SLOT)
         )
         return settled.fingerprint, None if is_over else settled.outcome
 
@@ -263,89 +201,38 @@ class RequestMemory:
         if parked.key is not None:
             del self._waiting_keys[parked.key]
 
-    def settle_key(
-        self,
-        key: str,
-        fingerprint: bytes | None,
-        outcome: Outcome,
-        now_ms: int,
-        index: int,
-        *,
-        pool: int = 0,
-    ) -> None:
-        """Store the outcome of the first request with a key, after making room for it.
+    def make_room(self, key: str, now_ms: int, pool: int, age_ms: int) -> KeysFull | None:
+        """Drop old keys if a new one needs their room; return the refusal if they are too young.
 
         Args:
-            pool: the memory that principals share, of which keys get a part; 0 if there is no limit.
+            pool: the memory that principals share, of which each table gets a part; 0 if there is no limit.
+            age_ms: the minimum age of the keys of users.
         """
+        size, table = limits.KEYS_MEMORY_MAX, self.table_of(key)
+        if pool:
+            size = min(size, max(pool // limits.KEYS_PART, limits.KEYS_MEMORY_MIN))
+        if 2 * table.memory + 2 < size:
+            return None  # Most requests end here: no principal has its share.
+        if table is self.slots:
+            age_ms = limits.SLOT_MS
+        if table.make_room(split(key)[0], size, now_ms - age_ms):
+            return None
+        return KeysFull(age_ms, table is self.slots)
+
+    def settle_key(
+        self, key: str, fingerprint: bytes | None, outcome: Outcome, now_ms: int, index: int
+    ) -> None:
+        """Store the outcome of the first request with a key."""
         self._waiting_keys.pop(key, None)
-        if key in self.keys:
-            self._forget_key(key)
-        settled = Key(key, fingerprint, now_ms, index, outcome, size_of(outcome))
-        room = pool // limits.KEYS_PART if pool else math.inf
-        if self.key_memory > room:
-            # If the pool has shrunk, each request drops only a few more keys.
-            room = max(room, limits.KEYS_MEMORY_MIN, self.key_memory - _memory_of(settled) - 10_000)
-        # An outcome contains all jobs that were reserved, so it may be large.
-        while self.keys:
-            if len(self.keys) >= limits.IDEMPOTENCY_KEYS_MAX:
-                amounts = self._counts
-            elif (
-                self.key_bytes + settled.size > limits.IDEMPOTENCY_BYTES_MAX
-                or self.key_memory > room
-            ):
-                amounts = self._bytes
-            else:
-                break
-            self._forget_key(self._by_principal[amounts.largest()][0].text)
-        self.add_key(settled)
-
-    def add_key(self, settled: Key) -> None:
-        """Add a key with its outcome as the newest one."""
-        principal, memory = _principal_of(settled.text), _memory_of(settled)
-        self.keys[settled.text] = settled
-        self.key_bytes += settled.size
-        self.key_memory += memory
-        self._by_principal[principal].append(settled)
-        self._counts.change(principal, 1)
-        self._bytes.change(principal, memory)
-
-    def _forget_key(self, key: str) -> None:
-        settled = self.keys.pop(key)
-        principal, memory = _principal_of(key), _memory_of(settled)
-        self.key_bytes -= settled.size
-        self.key_memory -= memory
-        self._counts.change(principal, -1)
-        self._bytes.change(principal, -memory)
-        count, stored = self._counts.of.get(principal, 0), self._by_principal[principal]
-        if not count:
-            del self._by_principal[principal]
-            return
-        while self.keys.get(stored[0].text) is not stored[0]:
-            stored.popleft()
-        if len(stored) > 2 * count + 100:
-            live = [one for one in stored if self.keys.get(one.text) is one]
-            self._by_principal[principal] = deque(live)
+        (name, number), stored = split(key), outcome.without_payloads()
+        self.table_of(key).add(
+            Key(name, fingerprint, now_ms, index, stored, number, size_of(stored))
+        )
 
     def forget_keys(self, now_ms: int) -> None:
-        """Drop expired keys, at most a fixed number per log entry."""
-        keys, left = self.keys, limits.KEYS_FORGOTTEN_PER_ENTRY_MAX
-        while keys and left:
-            key = next(iter(keys))
-            if keys[key].settled_ms + limits.IDEMPOTENCY_KEY_MS > now_ms:
-                return
-            self._forget_key(key)
-            left -= 1
-
-
-def _principal_of(key: str) -> str:
-    """Return the mark of the principal that has sent a key; empty if it had no token."""
-    return key.partition(" ")[2]
-
-
-def _memory_of(key: Key) -> int:
-    """Return the estimated memory of a key. Small values need several times their encoded size."""
-    return 600 + 4 * key.size
+        """Drop expired keys and slots."""
+        self.keys.expire(now_ms - limits.IDEMPOTENCY_KEY_MS)
+        self.slots.expire(now_ms - limits.SLOT_MS)
 
 
 def size_of(outcome: Outcome) -> int:

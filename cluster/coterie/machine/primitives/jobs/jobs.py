@@ -519,15 +519,15 @@ class Jobs(WallTimePrimitive):
         return Cancelled(job.id, True, "gone", None)
 
     def _refresh(self, reserved: Reserved) -> Reserved | None:
-        """Return the jobs that are still reserved, with their remaining times."""
+        """Return the jobs that are still reserved, with their bodies and remaining times."""
         core, jobs = self._core, []
         for one in reserved.jobs:
             job = self.store.jobs.get(one.job)
             hold = None if job is None else job.hold
-            if hold is None or hold.token != one.token:
+            if job is None or hold is None or hold.token != one.token:
                 continue
             if hold.session is None or core.sessions.get(hold.session) is not None:
-                jobs.append(replace(one, ttr_ms=hold.deadline_ms - core.now_ms))
+                jobs.append(replace(one, body=job.body, ttr_ms=hold.deadline_ms - core.now_ms))
         return Reserved(tuple(jobs)) if jobs else None
 
     def _refresh_one(self, reserved: OneReserved) -> OneReserved | None:

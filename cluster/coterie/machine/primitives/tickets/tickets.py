@@ -545,6 +545,9 @@ class Tickets(Primitive):
         is_held = session is not None and all(
             session.owned.get((KIND, outcome.name, part)) == token for part, token in tokens.items()
         )
+        if is_held and isinstance(outcome, TicketClaimed):
+            tickets = [self.resources[outcome.name].tickets[one.ticket] for one in outcome.all()]
+            return _claimed(outcome.name, tickets, is_list=outcome.tickets is not None)
         return outcome if is_held else None
 
     def _previous_issues(self, ticket: Ticket, session: str) -> tuple[Offer, ...]:

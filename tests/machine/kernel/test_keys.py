@@ -1,0 +1,112 @@
+"""How long Idempotency-Keys stay, and slots."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+
+from coterie.api import limits
+from coterie.api.batch import Batch
+from coterie.api.jobs import DeleteJob, JobDeleted, JobPut, PutJob, ReserveJobs
+from coterie.api.schema.base import KeyReused, KeysFull, Queued
+from coterie.api.semaphores import ReleaseSemaphore
+from coterie.api.tickets import ClaimTicket, IssuePermanentTicket
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
+from coterie.machine.kernel.keys import Amounts
+from coterie.wire import batch
+from tests.machine.drive import Drive
+from tests.machine.snapshots import load_checked
+
+PUT, AGE_MS = PutJob("mail", b""), limits.KEY_MIN_AGE_MS
+
+
+@pytest.fixture
+def drive(monkeypatch: pytest.MonkeyPatch) -> Drive:
+    """Return a state whose tables have room for about 30 keys."""
+    monkeypatch.setattr(limits, "KEYS_MEMORY_MAX", 20_000)
+    return Drive()
+
+
+def flood(drive: Drive, pattern: str, **options: Any) -> int:
+    """Put 100 jobs with new keys, and return how many were accepted."""
+    outcomes = [drive.one(PUT, key=pattern.format(number), **options) for number in range(100)]
+    assert all(isinstance(one, JobPut | KeysFull) for one in outcomes)
+    drive.machine = load_checked(drive.machine.dump())
+    return sum(isinstance(one, JobPut) for one in outcomes)
+
+
+def test_a_young_key_stays_and_new_ones_are_refused(drive: Drive) -> None:
+    first = drive.one(PUT, key="order-4711")
+    accepted = flood(drive, "a{}", now_ms=AGE_MS - 1)
+    assert 20 < accepted == len(drive.machine.jobs) - 1 < 40
+    assert drive.one(PUT, key="order-4711") == first
+    assert flood(drive, "b{}", now_ms=AGE_MS) == 1
+
+
+def test_the_entry_has_the_minimum_age(drive: Drive) -> None:
+    flood(drive, "{}")
+    age_ms = batch.decode(batch.encode(0, 0, key_min_age_ms=1_000)).key_min_age_ms
+    groups = (Group(Origin("n2", 1), 0, (LogRequest(1, PUT, "new"),)),)
+    [answer] = drive.machine.apply(999, LogEntry(1_000, 0, groups, key_min_age_ms=age_ms))
+    assert isinstance(answer.outcome, JobPut)
+
+
+@pytest.mark.parametrize("prefix", ["", "~"])
+def test_a_flood_affects_only_its_principal(drive: Drive, prefix: str) -> None:
+    first = drive.one(PUT, key=f"{prefix}1 ann")
+    assert 10 < flood(drive, prefix + "{} bob", now_ms=2 * AGE_MS) < 20
+    assert drive.one(PUT, key=f"{prefix}1 ann") == first
+    assert flood(drive, prefix + "a{} ann") > 5
+
+
+def test_a_full_table_refuses_no_release_that_is_safe_to_repeat(drive: Drive) -> None:
+    flood(drive, "{}")
+    assert isinstance(drive.one(DeleteJob(1), key="done"), JobDeleted)
+    assert isinstance(drive.one(ReleaseSemaphore("1-s", "x", 1, units=1), key="part"), KeysFull)
+
+
+@pytest.mark.parametrize("key", ["k", "~a:1"])
+def test_a_repeat_has_payloads_that_its_key_does_not_store(drive: Drive, key: str) -> None:
+    (session,) = drive.open(1_000)
+    drive.ask(PutJob("mail", b"x" * 50_000), IssuePermanentTicket("lab", "t", b"y" * 50_000))
+    both = Batch((ReserveJobs(("mail",)), ClaimTicket(session, "lab", count=1)))
+    first = drive.one(both, key=key)
+    assert len(first.granted()) == 2
+    assert drive.machine.requests.key_memory < 2_000
+    assert drive.one(both, key=key) == first
+
+
+def test_calls_in_a_slot_need_no_more_room(drive: Drive) -> None:
+    first = drive.one(PUT, key="order-4711")
+    assert flood(drive, "~a:{} ann", now_ms=2 * AGE_MS) == 100
+    assert drive.machine.counts().slots == 1
+    assert drive.one(PUT, key="order-4711") == first
+    assert drive.one(PUT, key="~a:99 ann").job == 101
+    assert drive.one(PUT, key="~a:98 ann") == KeyReused("~a:98 ann")
+    assert drive.one(PUT, key="~a:98 bob").job == 102
+
+
+def test_slots_end_only_by_their_age(drive: Drive) -> None:
+    first = drive.one(PUT, key="~a:1")
+    assert flood(drive, "~b{}:1", now_ms=limits.SLOT_MS - 1) < 40
+    assert drive.one(PUT, key="~a:1") == first
+    assert isinstance(drive.one(PUT, key="~a:2"), JobPut)
+    drive.at(2 * limits.SLOT_MS)
+    assert drive.machine.requests.key_memory == 0
+
+
+def test_the_end_of_an_earlier_wait_does_not_replace_a_later_call(drive: Drive) -> None:
+    assert isinstance(drive.one(ReserveJobs(("other",), wait_ms=100), key="~a:1"), Queued)
+    second = drive.one(PUT, key="~a:2")
+    assert drive.one(PUT, key="~a:2", now_ms=100) == second
+
+
+def test_the_largest_amount_is_found(seed: int) -> None:
+    rng, amounts = random.Random(seed), Amounts()
+    amounts.change("z", 1)
+    for _ in range(5_000):
+        principal = rng.choice("abcdefghi")
+        amounts.change(principal, rng.randint(-amounts.of.get(principal, 0), 5) or 1)
+        assert amounts.largest() == max(sorted(amounts.of), key=amounts.of.__getitem__)
