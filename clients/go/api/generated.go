@@ -2990,6 +2990,13 @@ type JobsRetried struct {
 	Left    int64  `json:"left"`
 }
 
+// KeysFull is a schema of the API. There is no room for another Idempotency-Key, because none is older
+// than `min_age_ms`.
+type KeysFull struct {
+	// milliseconds
+	MinAgeMs int64 `json:"min_age_ms"`
+}
+
 // LastError is a schema of the API. The last failed attempt.
 //
 // `type`: class of the error, or `time_to_run_exceeded` or `session_expired`; `released` or `buried`
@@ -4698,6 +4705,9 @@ const ErrWithdrawn Code = "withdrawn"
 
 // ErrIdempotencyKeyReused is the code of a problem document.
 const ErrIdempotencyKeyReused Code = "idempotency_key_reused"
+
+// ErrIdempotencyKeysFull is the code of a problem document. Its details are a [KeysFull].
+const ErrIdempotencyKeysFull Code = "idempotency_keys_full"
 
 // ErrHoldEnded is the code of a problem document. Its details are a [HoldEnded].
 const ErrHoldEnded Code = "hold_ended"

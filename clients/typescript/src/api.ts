@@ -59,6 +59,11 @@ export type QueueFull = {
 export type Withdrawn = {};
 /** The idempotency key belongs to another request. */
 export type KeyReused = {};
+/** There is no room for another Idempotency-Key, because none is older than `min_age_ms`. */
+export type KeysFull = {
+  /** milliseconds */
+  min_age_ms: number;
+};
 /** The hold has ended. */
 export type HoldEnded = {
   hold: number;
@@ -2970,6 +2975,9 @@ export type WithdrawnProblem = ProblemDocument & Withdrawn & {
 export type IdempotencyKeyReusedProblem = ProblemDocument & KeyReused & {
   code?: "idempotency_key_reused";
 };
+export type IdempotencyKeysFullProblem = ProblemDocument & KeysFull & {
+  code?: "idempotency_keys_full";
+};
 export type HoldEndedProblem = ProblemDocument & HoldEnded & {
   code?: "hold_ended";
 };
@@ -3120,6 +3128,7 @@ export interface Problems {
   "queue_full": QueueFullProblem;
   "withdrawn": WithdrawnProblem;
   "idempotency_key_reused": IdempotencyKeyReusedProblem;
+  "idempotency_keys_full": IdempotencyKeysFullProblem;
   "hold_ended": HoldEndedProblem;
   "hold_mismatch": HoldMismatchProblem;
   "revoked": RevokedProblem;

@@ -339,6 +339,14 @@ class IdempotencyKeyReused(KnownRefusal):
     code = "idempotency_key_reused"
 
 
+class IdempotencyKeysFull(KnownRefusal):
+    """There is no room for another Idempotency-Key, because none is older than `min_age_ms`."""
+
+    code = "idempotency_keys_full"
+    member_names = ("min_age_ms",)
+    min_age_ms: int
+
+
 class HoldEnded(KnownRefusal):
     """The hold has ended."""
 
@@ -818,6 +826,7 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         QueueFull,
         Withdrawn,
         IdempotencyKeyReused,
+        IdempotencyKeysFull,
         HoldEnded,
         HoldMismatch,
         Revoked,
