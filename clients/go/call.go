@@ -36,20 +36,25 @@ type Response struct {
 func Call[R any](ctx context.Context, c *Client, op api.Operation[R]) (*R, error) {
 	request, result := op.Request()
 	response, err := c.Do(ctx, request)
+	// The hold of an acquire still waits, which must not look like a grant.
+	for err == nil && response.Status == http.StatusAccepted {
+		response, err = c.Do(ctx, request)
+	}
 	return decode(response, err, result)
 }
 
 // Do sends a request in its untyped form; [Call] is usually more convenient.
 //
 // After a failure, it repeats the request at other nodes, until its wait and [Config.Timeout] have
-// passed. A write takes effect only once, because all attempts have the same idempotency key.
+// passed. A write takes effect only once, because all attempts have the same idempotency key. The
+// exception is a request that opens a session, such as an acquire with TTL: each attempt opens another.
 // Sessions and grants that result from a request are not renewed or released by the client.
 func (c *Client) Do(ctx context.Context, request api.Request) (*Response, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, request.Wait+c.config.Timeout, ErrUnavailable)
 	defer cancel()
 	for {
 		response, err := c.send(ctx, withKey(request), attemptTimeout)
-		// A failed node has removed the request from its queue. A new key keeps the position.
+		// A failed node has removed the request from its queue.
 		if !errors.Is(err, api.ErrWithdrawn) || request.IdempotencyKey != "" {
 			return response, err
 		}
@@ -119,10 +124,14 @@ func (c *Client) unreachableHint() string {
 		" (Config.Endpoints or COTERIE_ENDPOINTS), or start one on this machine with: coterie dev"
 }
 
-// insist repeats a write until its outcome is final, or ctx is done. Unlike send, it also outlasts
-// the refusals of a node, such as that of a token that is being replaced.
+// insist gives a write an idempotency key, and repeats it.
 func (c *Client) insist(ctx context.Context, request api.Request) (*Response, error) {
-	request = withKey(request)
+	return c.repeat(ctx, withKey(request))
+}
+
+// repeat sends a request until its outcome is final, or ctx is done. Unlike send, it also outlasts
+// the refusals of a node, such as that of a token that is being replaced.
+func (c *Client) repeat(ctx context.Context, request api.Request) (*Response, error) {
 	for {
 		response, err := c.send(ctx, request, attemptTimeout)
 		problem, ok := errors.AsType[*Error](err)
@@ -132,7 +141,7 @@ func (c *Client) insist(ctx context.Context, request api.Request) (*Response, er
 	}
 }
 
-// settle returns the outcome of a request that was abandoned, so that the caller can give back what
+// settle returns the outcome of a reserve that was abandoned, so that the caller can give back what
 // it was granted. withoutWait is the same request without its wait.
 func (c *Client) settle(ctx context.Context, request, withoutWait api.Request) (*Response, error) {
 	// If the cluster has not seen the key, this binds it, so that a late copy has no effect.

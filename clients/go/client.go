@@ -67,7 +67,7 @@ func (c *Client) Close() error {
 		s.lease.cancel(ErrClosed)
 		// A handler that has not returned may still use the session of its service.
 		if !s.isOfService {
-			closes.Go(func() { errs[i] = s.Close() })
+			closes.Go(func() { errs[i] = s.close() })
 		}
 	}
 	closes.Wait()

@@ -20,7 +20,6 @@ type options struct {
 	priority int64
 	note     string
 	labels   map[string]string
-	count    int64 // of tickets; 0: one
 }
 
 // MaxWait limits the time in the queue; 0 means not to wait. After that time, the error is a refusal
@@ -91,14 +90,14 @@ func (a acquirer) RLock(ctx context.Context, name string, opts ...Option) (*Gran
 
 func wantLock(name, mode string, o options) want {
 	return want{
-		options: o, name: fmt.Sprintf("lock %q", name), takesTurns: true, isShared: mode == "shared",
-		acquire: func(session string, wait time.Duration) api.Request {
+		options: o, name: fmt.Sprintf("lock %q", name),
+		acquire: func(secret string, hold *int64, wait, poll time.Duration) api.Request {
 			return requestOf(api.AcquireLock{
-				Name: name, Session: session, Wait: wait, Mode: mode, Priority: o.priority, Note: o.note,
+				Name: name, Session: secret, Hold: hold, Wait: wait, Poll: poll, Mode: mode, Priority: o.priority, Note: o.note,
 			})
 		},
-		release: func(session string, g granted) api.Request {
-			return requestOf(api.ReleaseLock{Name: name, Session: session, Token: g.Token})
+		release: func(secret string, hold *int64) api.Request {
+			return requestOf(api.ReleaseLock{Name: name, Session: secret, Hold: hold})
 		},
 	}
 }
@@ -112,13 +111,13 @@ func (a acquirer) Acquire(ctx context.Context, semaphore string, units int64, op
 	o := optionsOf(opts)
 	return a.getWithoutLabels(ctx, want{
 		options: o, name: fmt.Sprintf("semaphore %q", semaphore),
-		acquire: func(session string, wait time.Duration) api.Request {
+		acquire: func(secret string, hold *int64, wait, poll time.Duration) api.Request {
 			return requestOf(api.AcquireSemaphore{
-				Name: semaphore, Session: session, Wait: wait, Units: units, Priority: o.priority, Note: o.note,
+				Name: semaphore, Session: secret, Hold: hold, Wait: wait, Poll: poll, Units: units, Priority: o.priority, Note: o.note,
 			})
 		},
-		release: func(session string, g granted) api.Request {
-			return requestOf(api.ReleaseSemaphore{Name: semaphore, Session: session, Token: g.Token})
+		release: func(secret string, hold *int64) api.Request {
+			return requestOf(api.ReleaseSemaphore{Name: semaphore, Session: secret, Hold: hold})
 		},
 	})
 }
@@ -144,22 +143,19 @@ func (a acquirer) Claim(ctx context.Context, resource string, opts ...Option) (*
 // ClaimSeveral claims up to 16 tickets in one step, all or none, so that callers cannot deadlock.
 func (a acquirer) ClaimSeveral(ctx context.Context, resource string, count int64, opts ...Option) (*Claim, error) {
 	o := optionsOf(opts)
-	o.count = count
-	claim := api.ClaimTicket{Name: resource, Another: true, Labels: o.labels, Priority: o.priority, Note: o.note}
+	claim := api.ClaimTicket{Name: resource, Labels: o.labels, Priority: o.priority, Note: o.note}
 	if count != 1 {
 		claim.Count = &count
 	}
 	grant, err := a.get(ctx, want{
 		options: o, name: fmt.Sprintf("ticket of %q", resource),
-		acquire: func(session string, wait time.Duration) api.Request {
+		acquire: func(secret string, hold *int64, wait, poll time.Duration) api.Request {
 			claim := claim
-			claim.Session, claim.Wait = session, wait
+			claim.Session, claim.Hold, claim.Wait, claim.Poll = secret, hold, wait, poll
 			return requestOf(claim)
 		},
-		release: func(session string, g granted) api.Request {
-			// The ticket of a grant that ended before its response is unknown; only the token counts then.
-			ticket := cmp.Or(g.Ticket, resource)
-			return requestOf(api.ReleaseTicket{Name: resource, Session: session, Ticket: ticket, Token: g.Token})
+		release: func(secret string, hold *int64) api.Request {
+			return requestOf(api.ReleaseTicket{Name: resource, Session: secret, Hold: hold})
 		},
 	})
 	if err != nil {
@@ -174,19 +170,42 @@ func (a acquirer) ClaimSeveral(ctx context.Context, resource string, count int64
 
 // Issue offers a ticket of a resource to other sessions, with optional data such as an address.
 // Releasing the grant withdraws the ticket. The grant is lost if another session issues the same
-// ticket. To replace the data, send [api.IssueTicket] with [Call].
+// ticket; without a WebSocket, only the release reports that.
+// To replace the data, send [api.IssueTicket] with [Call].
 func (s *Session) Issue(ctx context.Context, resource, ticket string, data any, opts ...Option) (*Grant, error) {
 	o := optionsOf(opts)
 	if !o.deadline.IsZero() || o.priority != 0 || o.note != "" {
 		return nil, errors.New("coterie: options MaxWait, Priority and Note have no effect on Issue; use only Labels")
 	}
-	return s.acquire(ctx, want{
-		options: optionsOf([]Option{MaxWait(0)}), name: fmt.Sprintf("ticket %q of %q", ticket, resource), takesTurns: true,
-		acquire: func(session string, _ time.Duration) api.Request {
-			return requestOf(api.IssueTicket{Name: resource, Session: session, Ticket: ticket, Data: data, Labels: o.labels})
-		},
-		release: func(session string, _ granted) api.Request {
-			return requestOf(api.RemoveTicket{Name: resource, Session: session, Ticket: ticket})
-		},
-	})
+	c, name := s.client, fmt.Sprintf("ticket %q of %q", ticket, resource)
+	if err := s.Err(); err != nil {
+		return nil, err
+	}
+	// A removal has no number, so it would also withdraw the ticket of a second caller.
+	if _, exists := s.issued.LoadOrStore(name, nil); exists {
+		return nil, fmt.Errorf("coterie: session %s has already issued %s; release it first", s.id, name)
+	}
+	issue := withKey(requestOf(api.IssueTicket{Name: resource, Session: s.secret, Ticket: ticket, Data: data, Labels: o.labels}))
+	remove := withKey(requestOf(api.RemoveTicket{Name: resource, Session: s.secret, Ticket: ticket}))
+	ctx, cancel := either(ctx, s.lease.ctx)
+	defer cancel()
+	response, err := c.Do(ctx, issue)
+	result, err := decode(response, err, new(granted))
+	if err != nil {
+		if isDefinite(err) {
+			s.issued.Delete(name)
+		} else {
+			c.background.start(func() {
+				defer s.issued.Delete(name)
+				// After a response, a late copy cannot issue the ticket again.
+				if _, err := c.repeat(s.unclosed, issue); err == nil {
+					c.repeat(s.unclosed, remove)
+				}
+			})
+		}
+		return nil, cmp.Or(s.check(err), err)
+	}
+	grant := s.track(name, -result.Token)
+	s.handOver(grant, *result, func() error { defer s.issued.Delete(name); return s.giveBack(grant, remove) })
+	return grant, nil
 }

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"coterie/api"
@@ -18,25 +18,21 @@ import (
 type Session struct {
 	acquirer
 	client      *Client
-	id          string
+	id, secret string
 	token       int64
 	lease       *lease
 	isOfService bool
 	close       func() error
 	// unclosed limits the requests that clean up. They continue when the lease has ended.
 	unclosed context.Context
-	removed  signal
+	unused signal
+	numbers atomic.Int64 // the last number of a hold
+	issued sync.Map // the names of its tickets, until their removal has a response
 
-	mu       sync.Mutex
-	grants   map[int64]*Grant
-	turns    map[string]*turn
-	losses   map[int64]loss // of tokens whose responses may still be on their way
-	revision int64          // the holds_revision at which grants was last compared with the cluster
-}
-
-type loss struct {
-	at  time.Time
-	how string
+	mu sync.Mutex
+	// grants has each hold by its number, from before its acquire until its release has a response.
+	grants map[int64]*Grant
+	inUse int // grants that the application has not released
 }
 
 type sessionSpec struct {
@@ -53,16 +49,20 @@ func (c *Client) NewSession(ctx context.Context, ttl time.Duration) (*Session, e
 func (c *Client) openSession(ctx context.Context, spec sessionSpec) (*Session, error) {
 	ctx, cancel := either(ctx, c.closing)
 	defer cancel()
-	sent := time.Now()
-	opened, err := Call(ctx, c, api.OpenSession{TTL: cmp.Or(spec.ttl, c.config.TTL), Name: c.config.Name})
+	limited, cancel := context.WithTimeoutCause(ctx, c.config.Timeout, ErrUnavailable)
+	defer cancel()
+	// Each attempt opens another session. One whose response is lost holds nothing, and expires.
+	request, opened := api.OpenSession{TTL: cmp.Or(spec.ttl, c.config.TTL), Name: c.config.Name}.Request()
+	response, err := c.send(limited, request, attemptTimeout)
+	opened, err = decode(response, err, opened)
 	if err != nil {
 		return nil, err
 	}
 	s := &Session{
-		client: c, id: opened.Session, token: opened.Token, isOfService: spec.isOfService, removed: newSignal(),
-		grants: map[int64]*Grant{}, turns: map[string]*turn{}, losses: map[int64]loss{},
+		client: c, id: opened.ID, secret: opened.Session, token: opened.Token,
+isOfService: spec.isOfService, unused: newSignal(), grants: map[int64]*Grant{},
 	}
-	first := term{sent, milliseconds(opened.ExpiresInMs)}
+	first := term{response.sent, milliseconds(opened.ExpiresInMs)}
 	if first, err = c.renewBeforeUse(ctx, first, first.ttl/2, s.renew); err != nil {
 		return nil, err
 	}
@@ -84,8 +84,15 @@ func (c *Client) openSession(ctx context.Context, spec sessionSpec) (*Session, e
 	return s, nil
 }
 
-// ID returns the id of the session, for operations that are sent with [Call].
+// ID returns the public id of the session, which allows reading and revoking it.
 func (s *Session) ID() string { return s.id }
+
+// Secret returns the value of Session in operations that act for the session; see [Call]. Keep it
+// out of logs. Leave their Hold empty, because the client counts the numbers.
+func (s *Session) Secret() string { return s.secret }
+
+// String returns the id, so that printing a session does not show its secret.
+func (s *Session) String() string { return s.id }
 
 // Context returns a context that is cancelled when the session is lost or closed. Its cause matches
 // [ErrLost] or [ErrClosed].
@@ -98,16 +105,20 @@ func (s *Session) Err() error { return s.lease.err() }
 // Close cancels the contexts of the session and its grants, and ends the session. Other clients can
 // then acquire the grants at once, so stop the work under them first.
 //
-// If the cluster does not respond within a few seconds, Close returns [ErrUnavailable], and
-// continues in the background.
+// If the session was lost, the error matches [ErrLost]. If the cluster does not respond within a few
+// seconds, Close returns [ErrUnavailable], and continues in the background.
 func (s *Session) Close() error {
+	loss := s.Err()
 	s.lease.cancel(ErrClosed)
-	return s.close()
+	if err := s.close(); !errors.Is(loss, ErrLost) {
+		return err
+	}
+	return loss
 }
 
 func (s *Session) delete() error {
 	c := s.client
-	_, err := c.insist(c.ctx, requestOf(api.CloseSession{Session: s.id}))
+	_, err := c.repeat(c.ctx, requestOf(api.CloseSession{ID: s.id, Session: s.secret}))
 	c.mu.Lock()
 	delete(c.sessions, s.id)
 	c.mu.Unlock()
@@ -120,9 +131,9 @@ func (s *Session) delete() error {
 // closeAfterLoss closes the session when it is lost and all its grants are released.
 func (s *Session) closeAfterLoss() {
 	<-s.lease.ctx.Done()
-	for s.hasGrants() {
+	for s.isInUse() {
 		select {
-		case <-s.removed:
+		case <-s.unused:
 		case <-s.unclosed.Done():
 			return
 		}
@@ -131,18 +142,11 @@ func (s *Session) closeAfterLoss() {
 }
 
 func (s *Session) renew(ctx context.Context, timeout time.Duration) (term, error) {
-	response, err := s.client.send(ctx, requestOf(api.RenewSession{Session: s.id}), timeout)
+	op := api.RenewSession{ID: s.id, Session: s.secret, Revoked: s.revokedNumbers()}
+	response, err := s.client.send(ctx, requestOf(op), timeout)
 	renewed, err := decode(response, err, new(api.SessionRenewed))
 	if err != nil {
 		return term{}, s.refused(err)
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	maps.DeleteFunc(s.losses, func(_ int64, l loss) bool { return time.Since(l.at) > pollMax+s.client.config.Timeout })
-	if renewed.HoldsRevision != s.revision && len(s.grants) > 0 {
-		s.revision = renewed.HoldsRevision
-		grants := maps.Clone(s.grants)
-		s.client.background.start(func() { s.compare(grants) })
 	}
 	return term{response.sent, milliseconds(renewed.ExpiresInMs)}, nil
 }
@@ -158,7 +162,7 @@ func (s *Session) refused(err error) error {
 		if grant.Token == s.token {
 			return lost("session %s %s", s.id, withReason("was revoked", grant.Reason))
 		}
-		s.lose(grant.Token, withReason("was revoked", grant.Reason))
+		s.revoke(grant.Hold, grant.Reason)
 	}
 	return err
 }
@@ -172,31 +176,6 @@ func (s *Session) check(refusal error) error {
 	return s.Err()
 }
 
-// compare stops the holders of grants that the cluster does not have any more, because another
-// client has released them or has taken them over. It does not depend on pushes.
-func (s *Session) compare(grants map[int64]*Grant) {
-	for after := ""; ; {
-		page, err := Call(s.lease.ctx, s.client, api.GetSession{Session: s.id, After: after})
-		if err != nil {
-			s.mu.Lock()
-			s.revision = -1
-			s.mu.Unlock()
-			return
-		}
-		for _, hold := range page.Holds {
-			if grant := grants[hold.Token]; grant != nil && hold.Units >= grant.details.Units {
-				delete(grants, hold.Token)
-			}
-		}
-		if after = page.Next; after == "" {
-			break
-		}
-	}
-	for token := range grants {
-		s.lose(token, "was taken away")
-	}
-}
-
 func (s *Session) pushed(name string, data api.WatchEvent) {
 	switch {
 	case name == "expiring":
@@ -208,7 +187,8 @@ func (s *Session) pushed(name string, data api.WatchEvent) {
 		s.lease.cancel(lost("session %s %s", s.id, withReason("was revoked", data.Reason)))
 	case name == "revoked":
 		s.lose(*data.Token, withReason("was revoked", data.Reason))
-	case name == "released", name == "removed", name == "lost":
+		s.lease.renewSoon() // its refusal has the number
+	case name == "removed", name == "lost":
 		s.lose(*data.Token, "was taken away")
 	}
 }
@@ -220,48 +200,90 @@ func withReason(text, reason string) string {
 	return text + " (" + reason + ")"
 }
 
-// lose stops the holder of a token. The grant stays in the session until the holder releases it.
+// lose stops the holder of a token.
 func (s *Session) lose(token int64, how string) {
+	var found *Grant
 	s.mu.Lock()
-	grant := s.grants[token]
-	if grant == nil {
-		s.losses[token] = loss{time.Now(), how}
+	for _, grant := range s.grants {
+		if grant.details.has(token) {
+			found = grant
+		}
 	}
 	s.mu.Unlock()
-	if grant != nil && grant.ctx.Err() == nil {
-		grant.lose(how)
+	if found != nil {
+		s.stop(found, how)
+	}
+}
+
+// revoke stops the holder of a number. Only then may renewals name it.
+func (s *Session) revoke(number int64, reason string) {
+	s.mu.Lock()
+	grant := s.grants[number]
+	isNew := grant != nil && !grant.isRevoked
+	s.mu.Unlock()
+	if isNew {
+		s.stop(grant, withReason("was revoked", reason))
+		s.mu.Lock()
+		grant.isRevoked = true
+		s.mu.Unlock()
+		s.lease.renewSoon()
+	}
+}
+
+func (s *Session) stop(grant *Grant, how string) {
+	if grant.ctx.Err() == nil {
+		grant.cancel(lost("%s %s", grant.name, how))
 		s.client.config.Logger.Warn("coterie: lost a grant", "error", context.Cause(grant.ctx))
 	}
 }
 
-// add starts to track a grant. It may be lost already.
-func (s *Session) add(grant *Grant) {
+func (s *Session) revokedNumbers() (numbers []int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	grant.held = s.lease.hold()
-	for _, token := range grant.tokens() {
-		s.grants[token], s.revision = grant, -1
-		if l, ok := s.losses[token]; ok {
-			grant.lose(l.how)
+	for number, grant := range s.grants {
+		if grant.isRevoked {
+			numbers = append(numbers, number)
 		}
 	}
+	return numbers
 }
 
-// remove forgets a grant whose holder has stopped. It returns why the grant was lost, or nil.
-func (s *Session) remove(grant *Grant) error {
+// track returns the grant for a number. It can be lost even before its response arrives.
+func (s *Session) track(name string, number int64) *Grant {
 	s.mu.Lock()
-	for _, token := range grant.tokens() {
-		delete(s.grants, token)
-	}
-	s.mu.Unlock()
+	defer s.mu.Unlock()
+	s.grants[number] = &Grant{held: s.lease.hold(), name: name, number: number}
+	return s.grants[number]
+}
+
+// forget drops a grant that the cluster does not have any more.
+func (s *Session) forget(grant *Grant) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.grants, grant.number)
+}
+
+// beginUse notes that work depends on a grant, which keeps a lost session open.
+func (s *Session) beginUse(grant *Grant, details granted) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	grant.details = details
+	s.inUse++
+}
+
+// endUse notes that the work has stopped. It returns why the grant was lost, or nil.
+func (s *Session) endUse(grant *Grant) error {
 	err := grant.Err()
 	grant.cancel(ErrReleased)
-	s.removed.send()
+	s.mu.Lock()
+	s.inUse--
+	s.mu.Unlock()
+	s.unused.send()
 	return err
 }
 
-func (s *Session) hasGrants() bool {
+func (s *Session) isInUse() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return len(s.grants) > 0
+	return s.inUse > 0
 }

@@ -93,7 +93,7 @@ func (r *runner) run(ctx, accepting context.Context) error {
 		r.attempts.Wait()
 		// Unlike the end of the session, this does not count as a failure of tasks that never started.
 		s.client.finish(func() error {
-			_, err := s.client.insist(s.unclosed, requestOf(api.LeavePool{Pool: r.config.Pool, Session: s.id}))
+			_, err := s.client.insist(s.unclosed, requestOf(api.LeavePool{Pool: r.config.Pool, Session: s.secret}))
 			return err
 		})
 	}()
@@ -101,7 +101,7 @@ func (r *runner) run(ctx, accepting context.Context) error {
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		running, stopping := r.count()
-		op := api.TakeTasks{Pool: r.config.Pool, Session: s.id, Only: r.config.Only, Confirm: true, Limit: new(int64)}
+		op := api.TakeTasks{Pool: r.config.Pool, Session: s.secret, Only: r.config.Only, Confirm: true, Limit: new(int64)}
 		limit, stopped := ctx, accepting.Done()
 		if accepting.Err() == nil {
 			*op.Limit = int64(max(r.config.Concurrency-stopping, 0))
@@ -188,14 +188,14 @@ func (r *runner) take(ctx, limit context.Context, op api.TakeTasks) error {
 func (r *runner) giveBack(ctx context.Context, task api.HeldTask) {
 	if run := r.runs[task.Token]; run == nil || run.isDone() {
 		// After a failure, the next response lists the task again.
-		Call(ctx, r.session.client, api.ReleaseTasks{Pool: r.config.Pool, Session: r.session.id, Tasks: []api.HeldTask{task}})
+		Call(ctx, r.session.client, api.ReleaseTasks{Pool: r.config.Pool, Session: r.session.secret, Tasks: []api.HeldTask{task}})
 	}
 }
 
 func (r *runner) start(ctx context.Context, a api.AssignedTask) {
 	s := r.session
-	grant := &Grant{name: fmt.Sprintf("task %q", a.ID), details: grantOf(a.Token, "")}
-	s.add(grant)
+	grant := s.track(fmt.Sprintf("task %q", a.ID), -a.Token)
+	s.beginUse(grant, grantOf(a.Token))
 	task := &Task{held: grant.held, ID: a.ID, Data: a.Data, Token: a.Token, Attempt: a.Attempt, Failures: a.Failures}
 	if a.SlotMs != nil {
 		task.Slot = time.UnixMilli(*a.SlotMs)
@@ -209,7 +209,8 @@ func (r *runner) start(ctx context.Context, a api.AssignedTask) {
 		if !r.config.Retries.isExhausted(a.Failures) {
 			outcome = task.attempt(ctx, func(ctx context.Context) error { return r.handle(ctx, task) })
 		}
-		s.remove(grant)
+		s.endUse(grant)
+		defer s.forget(grant)
 		cleanup, cancel := linger(ctx)
 		defer cancel()
 		response, err := s.client.insist(cleanup, r.conclusion(a, outcome))
@@ -226,7 +227,7 @@ func (r *runner) start(ctx context.Context, a api.AssignedTask) {
 // conclusion logs the outcome of an attempt, and returns the request that ends it.
 func (r *runner) conclusion(a api.AssignedTask, outcome error) api.Request {
 	c, retries := r.session.client, r.config.Retries
-	op := api.ReleaseTasks{Pool: r.config.Pool, Session: r.session.id, Tasks: []api.HeldTask{{ID: a.ID, Token: a.Token}}}
+	op := api.ReleaseTasks{Pool: r.config.Pool, Session: r.session.secret, Tasks: []api.HeldTask{{ID: a.ID, Token: a.Token}}}
 	switch outcome {
 	case nil:
 		return requestOf(api.FinishTasks{Pool: op.Pool, Session: op.Session, Tasks: op.Tasks})

@@ -88,7 +88,10 @@ def _operation(method: str, path: str, operation: Schema) -> tuple[str, str] | N
         "required": [each["name"] for each in parameters if each["required"]],
     }
     request = type_of({"allOf": [in_url, body["schema"]]} if body else in_url)
-    response = type_of(content["application/json"]["schema"]) if content else "null"
+    response = "null"
+    if content:
+        schemas = (each["content"]["application/json"]["schema"] for each in successes)
+        response = " | ".join(dict.fromkeys(map(type_of, schemas)))
     call = f"{method.upper()} {path}"
     route: Schema = {"call": call}
     if query := [each["name"] for each in parameters if each["in"] == "query"]:

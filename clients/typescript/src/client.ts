@@ -106,7 +106,7 @@ export class Client implements AsyncDisposable {
 
   /**
    * Run any operation of the HTTP API, exactly once. The request has the parameters of its path and query, and the
-   * members of its body.
+   * members of its body. If it opens a session, as an acquire with `ttl` does, each attempt opens another one.
    *
    * @example
    * const { holders } = await client.call("getLock", { name: "orders" });

@@ -73,6 +73,16 @@ export function isProblem<Code extends keyof Problems>(
   return error instanceof ProblemError && codes.includes(error.code as Code);
 }
 
+/**
+ * Return whether an error reports a loss. If a block with `await using` throws and its grant was lost, JavaScript
+ * wraps both errors in a `SuppressedError`, so `instanceof LostError` is not enough.
+ */
+export function isLost(error: unknown): boolean {
+  if (error instanceof Error && "suppressed" in error && "error" in error)
+    return isLost(error.error) || isLost(error.suppressed);
+  return error instanceof LostError;
+}
+
 /** Return whether an error is caused by an outage or by load, and not by the request. */
 export function isTemporary(error: unknown): boolean {
   if (error instanceof ProblemError) return error.problem.status === 429 || error.problem.status >= 500;

@@ -15,15 +15,16 @@ export interface Held {
   readonly token: number;
 }
 
-export interface LeaseOptions<Renewed> {
+type Renewed = { expires_in_ms: number };
+
+export interface LeaseOptions {
   /** For messages, such as `session 7-5be1`. */
   subject: string;
   ttlMs: number;
   /** When the request that has created the lease was sent. */
   sentAt: number;
   marginMaxMs?: number;
-  renewal: Operation<Renewed>;
-  onRenewed?(renewed: Renewed): void;
+  renewal(): Operation<Renewed>;
   onError?(error: unknown): void;
 }
 
@@ -43,9 +44,9 @@ export function usableMs(ttlMs: number, marginMaxMs = Infinity): number {
  * It is lost shortly before the TTL has passed since the last successful renewal was *sent*. The cluster counts from
  * a later time, so no other client can hold the same yet. A loss is final.
  */
-export class Lease<Renewed extends { expires_in_ms: number } = { expires_in_ms: number }> {
+export class Lease {
   readonly #connection: Connection;
-  readonly #options: LeaseOptions<Renewed>;
+  readonly #options: LeaseOptions;
   readonly #scope: Scope;
   readonly #wakeup = new Wakeup();
   #intervalMs = 0;
@@ -54,7 +55,7 @@ export class Lease<Renewed extends { expires_in_ms: number } = { expires_in_ms: 
   #responseMs = 0;
   #lastError: unknown;
 
-  constructor(connection: Connection, options: LeaseOptions<Renewed>) {
+  constructor(connection: Connection, options: LeaseOptions) {
     this.#connection = connection;
     this.#options = options;
     this.#scope = new Scope(connection.closed);
@@ -98,7 +99,7 @@ export class Lease<Renewed extends { expires_in_ms: number } = { expires_in_ms: 
         // A node that hangs must leave time for the others, but slow responses must not be dropped.
         const attemptMs = Math.max(this.#intervalMs, 2 * this.#responseMs);
         const options = { signal: this.signal, attemptMs, timeoutMs: Infinity };
-        this.#renewed(await this.#connection.send(this.#options.renewal, options));
+        this.#renewed(await this.#connection.send(this.#options.renewal(), options));
       } catch (error) {
         this.#lastError = error;
         this.#renewAt = now() + this.#intervalMs / 2;
@@ -113,7 +114,6 @@ export class Lease<Renewed extends { expires_in_ms: number } = { expires_in_ms: 
     this.#lastError = undefined;
     this.#responseMs = now() - sentAt;
     this.#extend(body.expires_in_ms, sentAt);
-    this.#options.onRenewed?.(body);
   }
 
   #extend(ttlMs: number, sentAt: number): void {
@@ -151,7 +151,8 @@ export class Hold {
   constructor(
     lease: Pick<Lease, "isHeld" | "signal">,
     readonly subject: string,
-    readonly token: number,
+    /** One for each ticket, or the only one; none while the hold waits. */
+    public tokens: number[] = [],
   ) {
     this.#lease = lease;
     this.#unsubscribe = onAbort(lease.signal, () =>
@@ -177,7 +178,7 @@ export class Hold {
   expose<Members extends object>(members: Members): Held & Members {
     const token = () => {
       if (!this.isHeld()) throw this.signal.reason;
-      return this.token;
+      return this.tokens[0]!;
     };
     return {
       ...members,

@@ -50,8 +50,9 @@ export function operation<Name extends OperationName>(
   }
   const body = members.size > 0 ? Object.fromEntries(members) : undefined;
   const encoded = rawOperation<ResponseOf<Name>>(query?.length ? `${path}?${query.join("&")}` : path, body);
-  // A late copy must not undo a later change of the TTL.
-  return route.renews && !members.has("ttl") ? { ...encoded, repeatable: true } : encoded;
+  // The cluster ignores the keys of these requests.
+  const needsNoKey = route.renews || members.has("hold") || name === "openSession";
+  return needsNoKey ? { ...encoded, repeatable: true } : encoded;
 }
 
 /** Encode an operation that is given by method and path. */

@@ -1,25 +1,23 @@
-import type { ClaimedTicket, LockHeldProblem, TicketClaimed } from "./api.js";
-import { isProblem, isRefusal, LostError, messageOf, ProblemError } from "./errors.js";
+import type { ClaimedTicket, HoldWaiting, TicketClaimed } from "./api.js";
+import { CoterieError, isProblem, isRefusal, LostError, messageOf } from "./errors.js";
 import type { Held, Hold } from "./lease.js";
-import { fromPayload, type Operation, operation, toPayload } from "./operations.js";
+import { fromPayload, newKey, type Operation, operation, toPayload } from "./operations.js";
 import { checkOptions, checkType } from "./options.js";
 import { CLEAN_UP_MS } from "./rpc/connection.js";
-import { poll } from "./rpc/waits.js";
-import { type HoldOptions, type SessionState, tokensOf } from "./session-state.js";
-import { abortable, Scope, settled, sleep } from "./signals.js";
-import { now } from "./time.js";
-import { Turns } from "./turns.js";
+import { LATE_MS, POLL_MS } from "./rpc/waits.js";
+import type { SessionState } from "./session-state.js";
+import { abortable, Scope, settled } from "./signals.js";
+import { now, toDuration } from "./time.js";
 
-/** Even without a wait, a caller waits this long for a request of another caller in its session. */
-const LOCAL_WAIT_MS = 1000;
-const POLL_INTERVAL_MIN_MS = 100;
+/** The longest wait of one hold that the cluster allows. */
+const WAIT_MAX_MS = 365 * 86_400_000;
 
 /** A lock, units of a semaphore, or a ticket. Release it when the work has stopped, also after a loss. */
 export interface Grant extends Held, AsyncDisposable {
   /**
    * Release it. Further calls do nothing. In an outage, this returns after 3 s, and continues in the background.
    *
-   * @throws {LostError} if only the release shows that another process has ended the grant
+   * @throws {LostError} if it was lost at any time, after releasing it. So does the end of `await using`
    * @throws {TypeError} if a grant of several units or tickets gets an argument: it has no partial release
    */
   release(): Promise<void>;
@@ -79,36 +77,44 @@ export interface IssueOptions {
   signal?: AbortSignal;
 }
 
-/** The requests for one kind of grant. */
-interface Kind<Granted> extends HoldOptions {
+/** The members that name a hold in its requests. */
+type HoldName = { session: string; hold: number };
+
+/** The requests for one kind of hold. */
+interface Kind<Granted> {
   subject: string;
-  acquire(wait: string | undefined): Operation<Granted>;
-  /** `granted` is missing if the grant has ended before its response. */
-  release(token: number, granted?: Granted): Promise<unknown>;
+  acquire(members: HoldName & { wait?: string; poll?: string }): Operation<Granted | HoldWaiting>;
+  release(members: HoldName): Operation<object>;
 }
 
-/** A lock that the session may hold, from its acquire until the outcome of its release is known. */
-interface UsedLock {
-  shared: boolean;
-  /** One for each caller. Readers use the same token. */
-  holds: Set<Hold>;
-  released: Promise<void>;
-  onReleased(): void;
+type Tokens = { token: number; tickets?: { token: number }[] | null };
+
+/** A hold for the application, and the function that sends its release. */
+interface Acquired {
+  hold: Hold;
+  send(): Promise<object>;
 }
 
 /** A session is renewed in the background. Its grants are lost when it ends. Create it with `Client.session`. */
 export class Session implements AsyncDisposable {
   readonly #state: SessionState;
-  readonly #turns = new Turns();
-  readonly #locks = new Map<string, UsedLock>();
+  /** Its tickets, until their removal has a response. */
+  readonly #issued = new Set<string>();
+  #lastNumber = 0;
 
   /** @internal */
   constructor(state: SessionState) {
     this.#state = state;
   }
 
+  /** The public id, which allows reading and revoking the session. */
   get id(): string {
     return this.#state.id;
+  }
+
+  /** The value of `session` in operations that act for it, which must not have `hold`. Keep it out of logs. */
+  get secret(): string {
+    return this.#state.secret;
   }
 
   /** Aborted with a `LostError` or a `ClosedError` when the session has ended. */
@@ -123,108 +129,75 @@ export class Session implements AsyncDisposable {
     checkType("name", name, "string");
     if (arguments.length > 2) throw new TypeError("lock takes no callback; use `await using`");
     const { shared = false, priority, note } = options;
-    const [session, mode] = [this.id, shared ? "shared" : "exclusive"] as const;
-    const kind: Kind<{ token: number }> = {
+    const mode = shared ? "shared" : "exclusive";
+    const acquired = await this.#acquire<Tokens>(options, {
       subject: `lock "${name}"`,
-      acquire: (wait) => operation("acquireLock", { name, session, mode, priority, note, wait }),
-      release: (token) => this.#state.release(operation("releaseLock", { name, session, token })),
-    };
-    const until = deadlineOf(options);
-    using scope = new Scope(options.signal, this.signal);
-
-    // The cluster would give the same grant to all callers in a session.
-    using local = new Scope(scope.signal);
-    const isBlocked = this.#holder(name) && !(shared && this.#locks.get(name)?.shared);
-    local.abortAfter(Math.max(until - now(), isBlocked ? 0 : LOCAL_WAIT_MS), () => this.#localRefusal(name));
-    using _turn = await this.#turns.take(name, local.signal);
-    let used = this.#locks.get(name);
-    let hold = shared && used?.shared ? await this.#join(name, scope.signal) : undefined;
-    if (!used || !hold) {
-      if (used) await abortable(used.released, local.signal);
-      used = this.#use(name, shared);
-      ({ hold } = await this.#acquire(kind, until, scope.signal, used.onReleased));
-      used.holds.add(hold);
-    }
-
-    const { holds, onReleased } = used;
-    return this.#expose(hold, {}, async (token) => {
-      holds.delete(hold);
-      if (holds.size === 0) await kind.release(token).finally(onReleased);
+      acquire: (hold) => operation("acquireLock", { name, ...hold, mode, priority, note }),
+      release: (hold) => operation("releaseLock", { name, ...hold }),
     });
+    return this.#expose(acquired, {});
   }
 
   /** Acquire units of a semaphore. Create it first, with the operation `setSemaphore`. */
   async semaphore(name: string, options: SemaphoreOptions = {}): Promise<Grant> {
     checkOptions("semaphore", options);
     const { units, priority, note } = options;
-    const session = this.id;
-    const kind: Kind<{ token: number }> = {
+    const acquired = await this.#acquire<Tokens>(options, {
       subject: `semaphore "${name}"`,
-      units,
-      acquire: (wait) => operation("acquireSemaphore", { name, session, units, priority, note, wait }),
-      release: (token) => this.#state.release(operation("releaseSemaphore", { name, session, token })),
-    };
-    using scope = new Scope(options.signal, this.signal);
-    const { hold } = await this.#acquire(kind, deadlineOf(options), scope.signal);
-    return this.#expose(hold, {}, (token) => kind.release(token), units);
+      acquire: (hold) => operation("acquireSemaphore", { name, ...hold, units, priority, note }),
+      release: (hold) => operation("releaseSemaphore", { name, ...hold }),
+    });
+    return this.#expose(acquired, {}, units);
   }
 
   /** Claim a ticket of a resource, or several. The claim is lost when an issuer withdraws its ticket, or ends. */
   async claim(resource: string, options: ClaimOptions = {}): Promise<Claim> {
     checkOptions("claim", options);
     const { ticket, labels, count, priority, note } = options;
-    const target = { name: resource, session: this.id };
-    const wanted = { ...target, ticket, labels, count, priority, note, another: true };
-    const kind: Kind<TicketClaimed> = {
+    const wanted = { name: resource, ticket, labels, count, priority, note };
+    const { granted, ...acquired } = await this.#acquire<TicketClaimed>(options, {
       subject: `ticket of "${resource}"`,
-      count,
-      acquire: (wait) => operation("claimTicket", { ...wanted, wait }),
-      release: async (first, granted) => {
-        const known = granted ? (granted.tickets ?? [granted]) : await this.#claimed();
-        const releases = tokensOf(first, kind).map((token) => {
-          // If the ticket has ended before the response, only the token counts.
-          const ticket = known.find((each) => each.token === token)?.ticket ?? resource;
-          return this.#state.release(operation("releaseTicket", { ...target, token, ticket }));
-        });
-        const failures = (await Promise.allSettled(releases)).filter((each) => each.status === "rejected");
-        const failure = failures.find(({ reason }) => !isRefusal(reason)) ?? failures[0];
-        if (failure) throw failure.reason;
-      },
-    };
-    using scope = new Scope(options.signal, this.signal);
-    const { hold, granted } = await this.#acquire(kind, deadlineOf(options), scope.signal);
+      acquire: (hold) => operation("claimTicket", { ...wanted, ...hold }),
+      release: (hold) => operation("releaseTicket", { name: resource, ...hold }),
+    });
     const members = { ...ticketOf(granted), tickets: (granted.tickets ?? [granted]).map(ticketOf) };
-    return this.#expose(hold, members, (token) => kind.release(token, granted), count);
-  }
-
-  /** Return the tickets that the cluster has for this session. */
-  async #claimed(): Promise<{ token: number; ticket?: string }[]> {
-    const holds = await this.#state.holds((read) => this.#state.release(read));
-    return holds.map(({ token, part }) => ({ token, ticket: part?.replace(/^claimed:/, "") }));
+    return this.#expose(acquired, members, count);
   }
 
   /**
    * Issue a ticket that other sessions can claim. Its release withdraws it. It is lost if another session issues
-   * it. To change its data, call the operation `issueTicket`.
+   * it; without a WebSocket, only the release reports that. To change its data, call the operation `issueTicket`.
    */
   async issue(resource: string, ticket: string, data?: unknown, options: IssueOptions = {}): Promise<Grant> {
     checkOptions("issue", options);
-    const target = { name: resource, ticket, session: this.id };
-    const kind: Kind<{ token: number }> = {
-      subject: `ticket "${ticket}" of "${resource}"`,
-      passive: true,
-      acquire: () => operation("issueTicket", { ...target, data: toPayload(data), labels: options.labels }),
-      release: () => this.#state.release(operation("removeTicket", target)),
-    };
+    const [state, subject] = [this.#state, `ticket ${JSON.stringify(ticket)} of "${resource}"`];
+    const target = { name: resource, ticket, session: this.secret };
+    const issue = operation("issueTicket", { ...target, data: toPayload(data), labels: options.labels });
+    const remove = (number?: number) => state.release(operation("removeTicket", target), number);
+    // A removal has no number, so it would also withdraw the ticket of a second caller.
+    if (this.#issued.has(subject))
+      throw new RangeError(`session ${this.id} has already issued ${subject}; release it first`);
+    this.#issued.add(subject);
+    const onRemoved = () => this.#issued.delete(subject);
     using scope = new Scope(options.signal, this.signal);
-    // A release has no token, so it would also withdraw the ticket of a second caller.
-    const inUse = () =>
-      new RangeError(`session ${this.id} has already issued ${kind.subject}; release it first`);
-    using local = new Scope(scope.signal).abortAfter(LOCAL_WAIT_MS, inUse);
-    const turn = await this.#turns.take(`${resource}\n${ticket}`, local.signal);
-    const onReleased = () => turn[Symbol.dispose]();
-    const { hold } = await this.#acquire(kind, now(), scope.signal, onReleased);
-    return this.#expose(hold, {}, (token) => kind.release(token).finally(onReleased));
+    const idempotencyKey = newKey();
+    let wasSent = false;
+    try {
+      const onSent = () => (wasSent = true);
+      const { body } = await state.connection.send(issue, { idempotencyKey, signal: scope.signal, onSent });
+      const hold = state.track(subject, -body.token);
+      hold.tokens = [body.token];
+      return this.#expose({ hold, send: () => remove(-body.token).finally(onRemoved) }, {});
+    } catch (error) {
+      state.onError(error);
+      if (wasSent && !isDefinite(error)) {
+        // After a response, a late copy cannot issue the ticket again.
+        const issued = state.connection.persist(issue, { idempotencyKey, signal: state.closed });
+        void state.cleanUp(subject, issued.then(() => remove()).finally(onRemoved));
+      } else onRemoved();
+      scope.signal.throwIfAborted();
+      throw error;
+    }
   }
 
   /** End the session, and release all its grants. In an outage, this returns after 3 s. */
@@ -232,88 +205,82 @@ export class Session implements AsyncDisposable {
     await settled(this.#state.close(), CLEAN_UP_MS);
   }
 
-  [Symbol.asyncDispose](): Promise<void> {
-    return this.close();
+  /** Close it, and throw `LostError` if it was lost. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    const { reason } = this.signal;
+    await this.close();
+    if (reason instanceof LostError) throw reason;
   }
 
-  /** Wait for a grant. After a failure, `onReleased` is called as soon as the session certainly has no such grant. */
-  async #acquire<Granted extends { token: number }>(
-    kind: Kind<Granted>,
-    until: number,
-    signal: AbortSignal,
-    onReleased?: () => void,
-  ): Promise<{ hold: Hold; granted: Granted }> {
-    const state = this.#state;
-    let cleanUp: Promise<unknown> = Promise.resolve();
-    /** Release a grant that no caller gets. One that has ended needs it too, if it was revoked by force. */
-    const undo = (outcome: Promise<{ body: Granted }>) => {
-      const release = outcome.then(
-        ({ body }) => kind.release(body.token, body),
-        (error: unknown) =>
-          isProblem(error, "grant_ended") ? kind.release(error.problem.token) : Promise.reject(error),
-      );
-      cleanUp = state.cleanUp(kind.subject, release);
-    };
-    const pollOnce = async () => {
-      const outcome = poll(state.connection, {
-        operation: kind.acquire,
-        until,
-        signal,
-        onAbandoned: undo,
-        searchSignal: state.closed,
-      });
-      try {
-        const { body: granted } = await outcome;
-        const hold = state.hold(kind.subject, granted.token, kind);
-        if (hold.isHeld() && !signal.aborted) return { hold, granted };
-        state.drop(hold);
-      } catch (error) {
-        state.onError(error);
-        if (!isProblem(error, "grant_ended")) {
-          signal.throwIfAborted();
-          const isOccupied =
-            isProblem(error, "lock_held", "semaphore_full", "no_ticket_free") && now() < until;
-          if (isOccupied || isProblem(error, "withdrawn")) return undefined;
-          throw error;
-        }
-      }
-      undo(outcome);
-      return undefined;
-    };
-
-    try {
-      for (;;) {
-        const nextAt = Math.min(until, now() + POLL_INTERVAL_MIN_MS);
-        const acquired = await state.acquiring(pollOnce);
-        if (acquired) return acquired;
-        await abortable(cleanUp, signal);
-        await sleep(nextAt - now(), signal);
-      }
-    } catch (error) {
-      void cleanUp.then(onReleased);
-      throw error;
+  async #acquire<Granted extends Tokens>(options: WaitOptions, kind: Kind<Granted>): Promise<Acquired & { granted: Granted }> {
+    const until = deadlineOf(options);
+    using scope = new Scope(options.signal, this.signal);
+    for (;;) {
+      scope.signal.throwIfAborted();
+      const acquired = await this.#acquireHold(kind, until, scope.signal);
+      if (acquired) return acquired;
     }
   }
 
-  #expose<Members extends object>(
-    hold: Hold,
-    members: Members,
-    send: (token: number) => Promise<unknown>,
-    parts = 1,
-  ): Grant & Members {
+  /** Acquire with a new number. Return nothing if it brings neither a usable grant nor a refusal for the caller. */
+  async #acquireHold<Granted extends Tokens>(kind: Kind<Granted>, until: number, signal: AbortSignal): Promise<(Acquired & { granted: Granted }) | undefined> {
+    const state = this.#state;
+    const name = { session: this.secret, hold: ++this.#lastNumber };
+    const release = kind.release(name);
+    const send = () => state.release(release, name.hold);
+    const hold = state.track(kind.subject, name.hold);
+    const isCapped = until - now() > WAIT_MAX_MS;
+    using scope = new Scope(signal, hold.signal);
+    let [mayExist, hasWaited] = [false, false];
+    let failure: { error: unknown } | undefined;
+    try {
+      // The cluster does not count the time without a leader, so the hold may still wait after `until`.
+      do {
+        const waitMs = Math.max(0, Math.min(until - now(), WAIT_MAX_MS));
+        const pollMs = waitMs && Math.min(waitMs + LATE_MS, POLL_MS);
+        const times = waitMs ? { wait: toDuration(waitMs), poll: toDuration(pollMs) } : {};
+        const { timeoutMs } = state.connection;
+        const { body } = await state.connection.send(
+          { ...kind.acquire({ ...name, ...times }), waitMs: pollMs },
+          { timeoutMs: timeoutMs + Math.max(0, waitMs - pollMs), signal: scope.signal, onSent: () => (mayExist = true) },
+        );
+        if ("token" in body) {
+          if (!hold.isHeld() || signal.aborted) break;
+          state.use(hold, (body.tickets ?? [body]).map(({ token }) => token));
+          return { hold, send, granted: body };
+        }
+        hasWaited = true;
+      } while (now() < until);
+    } catch (error) {
+      state.onError(error);
+      if (isRefusal(error)) mayExist = isProblem(error, "revoked");
+      else if (isDefinite(error)) mayExist = hasWaited;
+      const isOccupied = isProblem(error, "lock_held", "semaphore_full", "no_ticket_free");
+      if (hold.isHeld() && !isProblem(error, "hold_ended") && !(isOccupied && isCapped)) failure = { error };
+    }
+    state.drop(hold);
+    if (!mayExist) state.forget(name.hold);
+    const released = mayExist ? state.cleanUp(kind.subject, send()) : Promise.resolve();
+    if (failure) throw failure.error;
+    // The next hold should not wait for this one.
+    await abortable(settled(released, CLEAN_UP_MS), signal);
+    return undefined;
+  }
+
+  #expose<Members extends object>({ hold, send }: Acquired, members: Members, parts = 1): Grant & Members {
     let released: Promise<void> | undefined;
     const releaseOnce = async () => {
-      const wasHeld = hold.isHeld();
-      let refusal: unknown;
+      let loss: unknown = hold.isHeld() ? undefined : hold.signal.reason;
+      const lose = (why: string, cause?: unknown) =>
+        (loss ??= new LostError(`${hold.subject} was lost before its release: ${why}`, { cause }));
       this.#state.drop(hold);
-      const sent = send(hold.token);
-      sent.catch((error: unknown) => (refusal = error));
+      const sent = send();
+      sent.then(
+        (body) => "revoked" in body && body.revoked && lose("it was revoked"),
+        (error: unknown) => isRefusal(error) && lose(messageOf(error), error),
+      );
       await settled(this.#state.cleanUp(hold.subject, sent), CLEAN_UP_MS);
-      if (wasHeld && isRefusal(refusal)) {
-        throw new LostError(`${hold.subject} was lost before its release: ${messageOf(refusal)}`, {
-          cause: refusal,
-        });
-      }
+      if (loss) throw loss;
     };
     const release = async (part?: unknown) => {
       // With one part, an argument does no harm, and may come from the use as a callback.
@@ -323,55 +290,10 @@ export class Session implements AsyncDisposable {
     };
     return hold.expose({ ...members, release, [Symbol.asyncDispose]: release });
   }
+}
 
-  #use(name: string, shared: boolean): UsedLock {
-    let resolve!: () => void;
-    const released = new Promise<void>((each) => (resolve = each));
-    const onReleased = () => {
-      this.#locks.delete(name);
-      resolve();
-    };
-    const used = { shared, holds: new Set<Hold>(), released, onReleased };
-    this.#locks.set(name, used);
-    return used;
-  }
-
-  #holder(name: string): Hold | undefined {
-    const [first] = this.#locks.get(name)?.holds ?? [];
-    return first;
-  }
-
-  /** Use the grant of other readers, unless a writer waits: it would never get the lock if readers kept joining. */
-  async #join(name: string, signal: AbortSignal): Promise<Hold | undefined> {
-    const { body } = await this.#state.connection.send(operation("getLock", { name, entries: 1 }), {
-      signal,
-    });
-    const other = this.#holder(name);
-    if (body.queue_length > 0 || !other?.isHeld()) return undefined;
-    const hold = this.#state.hold(other.subject, other.token);
-    this.#locks.get(name)?.holds.add(hold);
-    return hold;
-  }
-
-  #localRefusal(name: string): ProblemError<LockHeldProblem> {
-    const token = this.#holder(name)?.token;
-    return new ProblemError({
-      type: "urn:coterie:problem:lock_held",
-      title: "The lock is held",
-      status: 409,
-      code: "lock_held",
-      detail: `another caller in session ${this.id} ${token ? "holds" : "is acquiring or releasing"} lock "${name}"`,
-      definite: true,
-      retryable: true,
-      name,
-      holder: token ? this.id : null,
-      holder_token: token ?? null,
-      holder_note: null,
-      held_for_ms: 0,
-      queue_length: 0,
-      position: 1,
-    });
-  }
+function isDefinite(error: unknown): boolean {
+  return error instanceof CoterieError && error.definite;
 }
 
 function ticketOf({ ticket, token, issuer, data, labels = {} }: ClaimedTicket): Ticket {

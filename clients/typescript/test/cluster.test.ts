@@ -5,7 +5,7 @@ import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
-import { Client, ClosedError, type Held, isProblem, type Job, LostError } from "@coterie/client";
+import { Client, ClosedError, type Held, isLost, isProblem, type Job, LostError } from "@coterie/client";
 
 process.on("warning", (warning) => assert.fail(warning));
 
@@ -40,12 +40,12 @@ test("a body that is nested too deeply is refused, and does not close the channe
   await assert.rejects(client.put("deep", body), (error) => isProblem(error, "bad_request"));
 });
 
-test("readers in one session share a grant, but do not pass a writer", async () => {
+test("readers in one session have their own grants, and do not pass a writer", async () => {
   await using client = new Client(patient);
   await using other = new Client(patient);
   const read = () => client.lock("readers", { shared: true, waitMs: 0 });
   const [first, second] = await Promise.all([read(), read()]);
-  assert.equal(first.token, second.token);
+  assert.notEqual(first.token, second.token);
   const writer = other.lock("readers");
   await until(async () => (await client.call("getLock", { name: "readers" })).queue_length === 1);
   await assert.rejects(read(), (error) => isProblem(error, "lock_held"));
@@ -61,17 +61,32 @@ test("a revocation ends only its own grant", async () => {
   await client.call("revokeLock", { name: "revoked" });
   await lost(revoked);
   assert.throws(() => revoked.token, LostError);
-  await revoked.release();
+  await assert.rejects(revoked.release(), LostError);
   assert.equal((await client.call("checkLock", { name: "kept", token: kept.token })).valid, true);
 });
 
 test("a grant is lost when the machine has slept for its TTL", async (t) => {
   await using client = new Client(patient);
-  await using lock = await client.lock("sleep");
+  const lock = await client.lock("sleep");
   const wallClock = Date.now;
   t.mock.method(Date, "now", () => wallClock() + 600_000);
   assert.throws(() => lock.token, LostError);
   assert.equal(lock.signal.aborted, true);
+});
+
+test("the end of a block reports a loss that no timer has noticed", async (t) => {
+  await using client = new Client(patient);
+  const wallClock = Date.now;
+  let blockedMs = 0;
+  t.mock.method(Date, "now", () => wallClock() + blockedMs);
+  const block = async (acquire: () => Promise<AsyncDisposable>, error?: Error) => {
+    await using _held = await acquire();
+    blockedMs += 600_000;
+    if (error) throw error;
+  };
+  await assert.rejects(block(() => client.lock("blocked")), LostError);
+  await assert.rejects(block(() => client.session()), LostError);
+  await assert.rejects(block(() => client.lock("blocked"), new Error("no")), isLost);
 });
 
 test("a ticket is issued once in a session, and withdrawn after a cancel", async () => {

@@ -104,7 +104,7 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
       return { token: (grants.get(of) ?? functions.get(command.token)!.held).token };
     case "release":
       silencers.get(of)?.();
-      return grants.get(of)?.release() ?? sessions.get(of)?.close();
+      return grants.get(of)?.[Symbol.asyncDispose]() ?? sessions.get(of)?.close();
     case "put": {
       const options = { ttrMs: command.ttr_ms, delayMs: command.delay_ms, key: command.key, signal };
       return { job: (await client.put(command.tube, command.body, options)).job };

@@ -12,7 +12,6 @@ import { serverSentEvents } from "../src/rpc/http.js";
 import { Session } from "../src/session.js";
 import { onAbort, Scope } from "../src/signals.js";
 import { after, backoffMs, fromDuration, now } from "../src/time.js";
-import { Turns } from "../src/turns.js";
 import { Cursor } from "../src/watch.js";
 
 test("the members of a request go to path, query and body", () => {
@@ -27,9 +26,9 @@ test("the members of a request go to path, query and body", () => {
 test("only reads and renewals need no key", () => {
   assert.equal(operation("getLock", { name: "a" }).repeatable, true);
   assert.equal(operation("touchJob", { job: 1, token: 1 }).repeatable, true);
-  assert.equal(operation("openSession", { ttl: "1s" }).repeatable, false);
-  assert.equal(operation("renewSession", { session: "a" }).repeatable, true);
-  assert.equal(operation("renewSession", { session: "a", ttl: "1s" }).repeatable, false);
+  assert.equal(operation("renewSession", { id: "a", session: "b", ttl: "1s" }).repeatable, true);
+  assert.equal(operation("releaseLock", { name: "a", session: "b", hold: 1 }).repeatable, true);
+  assert.equal(operation("releaseLock", { name: "a", session: "b", token: 1 }).repeatable, false);
 });
 
 test("the wait of an operation is found in its body or its query", () => {
@@ -108,22 +107,6 @@ test("a signal gets one listener, and a scope follows it only until its end", ()
   assert.deepEqual([ended.signal.aborted, active.signal.reason], [false, "why"]);
 });
 
-test("turns are taken in order, also after a waiter has left", async () => {
-  const [turns, cancel, { signal }] = [new Turns(), new AbortController(), new AbortController()];
-  const order: string[] = [];
-  const first = await turns.take("a", signal);
-  const cancelled = turns.take("a", cancel.signal);
-  const others = ["third", "fourth"].map(async (name) => {
-    using _turn = await turns.take("a", signal);
-    order.push(name);
-  });
-  cancel.abort();
-  await assert.rejects(cancelled);
-  order.push("first");
-  first[Symbol.dispose]();
-  await Promise.all(others);
-  assert.deepEqual(order, ["first", "third", "fourth"]);
-});
 
 test("a watch reports lost events only if no node has them", () => {
   const cursor = new Cursor(5, 2);

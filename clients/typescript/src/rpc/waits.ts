@@ -5,11 +5,11 @@ import { now, toDuration } from "../time.js";
 import type { Connection, Result } from "./connection.js";
 
 /** Networks close connections that are silent for long, so a long wait is split into polls. */
-const POLL_MS = 20_000;
+export const POLL_MS = 20_000;
 /** A response may be this much later than the end of the wait. */
-const LATE_MS = 500;
+export const LATE_MS = 500;
 
-/** An operation that waits for a grant. */
+/** An operation that waits on its connection, and has no number: a reserve. */
 export interface Wait<Body> {
   /** Return the operation with this `wait`. */
   operation(wait: string | undefined): Operation<Body>;
@@ -18,13 +18,12 @@ export interface Wait<Body> {
   signal: AbortSignal;
   /**
    * Receives the outcome of a poll that was cancelled, or has failed but may have been granted. It must release
-   * the grant. The search for the outcome ends when `searchSignal` is aborted.
+   * the grant.
    */
   onAbandoned(outcome: Promise<Result<Body>>): void;
-  searchSignal?: AbortSignal;
 }
 
-/** Send one poll of a wait. A waiter that sends the next one within 10 s keeps its position. */
+/** Send one poll of a wait. */
 export async function poll<Body>(connection: Connection, wait: Wait<Body>): Promise<Result<Body>> {
   const leftMs = Math.max(0, wait.until - now());
   const operation = wait.operation(leftMs > 0 ? toDuration(Math.min(leftMs, POLL_MS)) : undefined);
@@ -65,7 +64,7 @@ export async function poll<Body>(connection: Connection, wait: Wait<Body>): Prom
     return { ...(await findOutcome(search.signal)), firstSentAt: startedAt };
   } catch (error) {
     const isKnown = isRefusal(error) || (error instanceof CoterieError && error.definite);
-    if (firstSentAt !== undefined && !isKnown) wait.onAbandoned(findOutcome(wait.searchSignal));
+    if (firstSentAt !== undefined && !isKnown) wait.onAbandoned(findOutcome());
     throw error;
   }
 }

@@ -32,10 +32,12 @@ export async function elect(
   const resigned = new AbortController();
   let failure: { error: unknown } | undefined;
   await loop.repeat(async (signal) => {
-    await using session = new Session(await SessionState.open(loop.connection, { ttlMs, name, signal }));
+    const session = new Session(await SessionState.open(loop.connection, { ttlMs, name, signal }));
+    // The outcome of the handler reports a loss.
+    await using _closing = { [Symbol.asyncDispose]: () => session.close() };
     const grant = await session.lock(lockOf(group), { note, signal });
     const lease = { signal: grant.signal, isHeld: () => !session.signal.aborted && !grant.signal.aborted };
-    const hold = new Hold(lease, `the leadership of "${group}"`, grant.token);
+    const hold = new Hold(lease, `the leadership of "${group}"`, [grant.token]);
     const outcome = await loop.call(hold, lead, hold.expose({}));
     if (outcome.is === "stopped") throw hold.signal.reason;
     if (outcome.is === "failed") failure = outcome;

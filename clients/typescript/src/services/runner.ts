@@ -47,7 +47,7 @@ export async function runInSession<Data>(
 ): Promise<void> {
   const { connection } = loop;
   const session = await SessionState.open(connection, { ttlMs, name, signal: loop.stopping });
-  const target = { pool, session: session.id };
+  const target = { pool, session: session.secret };
   /** By token. A task stays here until a response no longer lists it, so that it is not started twice. */
   const started = new Map<number, { hold: Hold; isRunning: boolean; ended: Promise<void> }>();
   const taskEnded = new Wakeup();
@@ -82,7 +82,8 @@ export async function runInSession<Data>(
       else started.delete(token);
     }
     for (const task of tasks.filter(({ token }) => !started.has(token))) {
-      const hold = session.hold(`task "${task.id}" of "${pool}"`, task.token);
+      const hold = session.track(`task "${task.id}" of "${pool}"`, -task.token);
+ session.use(hold, [task.token]);
       const entry = { hold, isRunning: true, ended: process(task, hold) };
       started.set(task.token, entry);
       void entry.ended.then(() => {
@@ -114,7 +115,8 @@ export async function runInSession<Data>(
         : { is: "failed", error: new Error(`${failures} attempts have failed`) };
     if (outcome.is === "failed") connection.report(`${hold.subject} has failed`, outcome.error);
     session.drop(hold);
-    await settled(session.cleanUp(hold.subject, session.release(endOf(assigned, outcome))), ttlMs);
+    const ended = session.release(endOf(assigned, outcome), -assigned.token);
+    await settled(session.cleanUp(hold.subject, ended), ttlMs);
   }
 
   function endOf({ id, token, failures }: AssignedTask, outcome: Outcome): Operation {
@@ -130,7 +132,7 @@ export async function runInSession<Data>(
   }
 
   try {
-    await loop.repeat((signal) => session.acquiring(() => update(signal)), session.lease.signal);
+    await loop.repeat(update, session.lease.signal);
     session.lease.signal.throwIfAborted();
   } finally {
     await Promise.all([...started.values()].map(({ ended }) => ended));

@@ -80,7 +80,7 @@ export async function work<Body>(
       // Earlier attempts have ended their processes, or have run out of time.
       end = operation("buryJob", { job: id, token });
     } else if (lease) {
-      const hold = new Hold(lease, subject, token);
+      const hold = new Hold(lease, subject, [token]);
       const job = hold.expose({
         id,
         tube,
@@ -119,7 +119,7 @@ export async function work<Body>(
       ttlMs,
       sentAt,
       marginMaxMs: MARGIN_MAX_MS,
-      renewal,
+      renewal: () => renewal,
     });
   }
 
