@@ -89,7 +89,7 @@ $(LONG): long-%: toxiproxy programs
 DRIVER ?= $(BIN)/python clients/conformance/python_driver.py
 
 .PHONY: conformance
-conformance: $(TESTING) ## test a client against the rules for clients (DRIVER="command" ARGS="--only S1")
+conformance: $(TESTING) ## test a client against the rules for clients (DRIVER="command" ARGS="--only L3")
 	@$(BIN)/python clients/conformance $(ARGS) -- $(DRIVER)
 
 .PHONY: unit

@@ -12,6 +12,7 @@ import re
 from typing import Protocol
 
 from benchmarks.exchange import request
+from coterie.api.sessions import id_of
 
 _TOKEN = re.compile(rb'"token": ?(\d+)')
 _SESSION = re.compile(rb'"session": ?"([^"]+)"')
@@ -59,13 +60,19 @@ class CoterieDialect:
         return None if found is None else found[1].decode()
 
     def renew(self, session: str) -> bytes:
-        return request("POST", f"/v1/sessions/{session}/keepalive")
+        return request(
+            "POST",
+            f"/v1/sessions/{id_of(session)}/keepalive",
+            b'{"session":"%b"}' % session.encode(),
+        )
 
     def renewed(self, status: int, body: bytes) -> bool:
         return status == 200
 
     def close(self, session: str) -> bytes:
-        return request("DELETE", f"/v1/sessions/{session}")
+        return request(
+            "POST", f"/v1/sessions/{id_of(session)}/close", b'{"session":"%b"}' % session.encode()
+        )
 
     def acquire(self, session: str, name: str) -> bytes:
         body = b'{"session":"%b"}' % session.encode()

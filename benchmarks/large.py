@@ -29,7 +29,7 @@ from benchmarks.load import repeat
 from coterie.api import limits
 from coterie.api.locks import AcquireLock
 from coterie.api.schema.base import Command
-from coterie.api.sessions import OpenSession
+from coterie.api.sessions import OpenSession, id_of
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.replication.base import NO_OP
@@ -196,7 +196,7 @@ class Run:
 
     async def all_phases(self, expiring: list[str]) -> list[float]:
         """Run the phases, and return the response times of the follower that loads a snapshot."""
-        count, last = len(expiring), f"/v1/sessions/{expiring[-1]}"
+        count, last = len(expiring), f"/v1/sessions/{id_of(expiring[-1])}"
         left_ms = (await self.call("GET", last))["expires_in_ms"]
         await self.phase("only renewals", asyncio.sleep(left_ms / 1000))
         await self.phase(f"{count:,} sessions expire", self.until(self.leader, last, 410))
@@ -208,7 +208,9 @@ class Run:
         os.kill(self.cluster.pid(follower), signal.SIGCONT)
         pauses_s: list[float] = []
         await self.phase("the follower loads a snapshot", self.load(follower, pauses_s))
-        close = self.call("DELETE", f"/v1/sessions/{self.large}")
+        close = self.call(
+            "POST", f"/v1/sessions/{id_of(self.large)}/close", {"session": self.large}
+        )
         await self.phase(f"a session with {count:,} locks is closed", close)
         return pauses_s
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from coterie.api.sessions import id_of
 from coterie.launcher.cluster import LocalCluster, members_on_free_ports
 
 JOBS = 1_000_000
@@ -130,13 +131,13 @@ class Client:
                 snapshot in seconds, and its size in bytes.
         """
         session = self.ask("POST", "/v1/sessions", {"ttl": "1h"})["session"]
-        path = f"/v1/sessions/{session}/keepalive"
+        path = f"/v1/sessions/{id_of(session)}/keepalive"
         calm_gap_s = gap_s = 0.0
         began_s = last_s = time.monotonic()
         due_s: float | None = None
         while True:
-            answered = self.ask("POST", path)
-            assert answered["session"] == session
+            answered = self.ask("POST", path, {"session": session})
+            assert answered["session"] == id_of(session)
             now_s = time.monotonic()
             if due_s is None:
                 calm_gap_s = max(calm_gap_s, now_s - last_s)

@@ -22,10 +22,11 @@ Step: TypeAlias = dict[str, Any]
 
 
 class Variant(msgspec.Struct, forbid_unknown_fields=True):
-    """Variables, first steps, and other members that a variant gives to its case."""
+    """Variables, first steps, sequences, and other members that a variant gives to its case."""
 
     variables: dict[str, Any] = {}
     steps: list[Step] = []
+    sequences: dict[str, list[Step]] = {}
     sets: dict[str, Any] = {}
 
 
@@ -79,7 +80,9 @@ def load() -> list[Case]:
 def _variants_of(case: Case, common: Common) -> Iterator[Case]:
     for chosen in itertools.product(*(common.variants[group].items() for group in case.each)):
         one = msgspec.structs.replace(case, variables=common.variables | case.variables)
+        sequences = dict(common.sequences)
         for name, variant in chosen:
+            sequences |= variant.sequences
             one = msgspec.structs.replace(
                 one,
                 name=f"{one.name}/{name}",
@@ -87,15 +90,15 @@ def _variants_of(case: Case, common: Common) -> Iterator[Case]:
                 steps=variant.steps + one.steps,
                 **variant.sets,
             )
-        yield msgspec.structs.replace(one, steps=list(_flattened(one.steps, common)))
+        yield msgspec.structs.replace(one, steps=list(_flattened(one.steps, sequences)))
 
 
-def _flattened(steps: list[Step], common: Common) -> Iterator[Step]:
+def _flattened(steps: list[Step], sequences: Mapping[str, list[Step]]) -> Iterator[Step]:
     for step in steps:
         if "use" in step:
             if arguments := {name: value for name, value in step.items() if name != "use"}:
                 yield {"set": arguments}
-            yield from _flattened(common.sequences[step["use"]], common)
+            yield from _flattened(sequences[step["use"]], sequences)
         else:
             yield step
 

@@ -28,7 +28,7 @@ def main() -> int:
         description="Test a client library against docs/pages/reference/clients.md.",
     )
     parser.add_argument(
-        "--only", nargs="+", metavar="NAME", help="cases, their variants, or rules such as S1"
+        "--only", nargs="+", metavar="NAME", help="cases, their variants, or rules such as L3"
     )
     parser.add_argument("--list", action="store_true", help="list the cases with their rules")
     parser.add_argument("--jobs", type=int, default=JOBS, help="cases at the same time")

@@ -23,6 +23,7 @@ class Arena:
     Attributes:
         stop: set when workloads must end.
         outside: nodes that do not belong to the cluster now; clients do not use them.
+        secrets: of all sessions, by id. Workloads and histories have only the ids.
     """
 
     def __init__(
@@ -36,6 +37,7 @@ class Arena:
         self.endpoints = {node: tuple(urls) for node, urls in endpoints.items()}
         self.stop = asyncio.Event()
         self.outside: set[str] = set()
+        self.secrets: dict[str, str] = {}
         self._seed = rng.getrandbits(64)
         self._awake = [asyncio.Event() for _ in range(min(counts))]
         for event in self._awake:

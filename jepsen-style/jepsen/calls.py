@@ -35,12 +35,12 @@ def _read(path: str) -> Route:
 
 
 ROUTES: Final[Mapping[str, Route]] = {
-    "session.open": Route("POST", "sessions"),
+    "session.open": Route("POST", "sessions", has_key=False),
     # A renewal counts from the time it was sent, so the response to an earlier one would promise
     # too much.
     "session.keepalive": Route("POST", "sessions/{key}/keepalive", has_key=False),
     "session.keepalive_many": Route("POST", "sessions/keepalive", has_key=False),
-    "session.close": Route("DELETE", "sessions/{key}"),
+    "session.close": Route("POST", "sessions/{key}/close"),
     "session.revoke": Route("POST", "sessions/{key}/revoke"),
     "session.read": _read("sessions/{key}"),
     "lock.acquire": Route("POST", "locks/{key}/acquire"),
@@ -56,7 +56,7 @@ ROUTES: Final[Mapping[str, Route]] = {
     "semaphore.revoke": Route("POST", "semaphores/{key}/revoke"),
     "semaphore.read": _read("semaphores/{key}"),
     "ticket.issue": Route("POST", "resources/{key}/tickets"),
-    "ticket.remove": Route("DELETE", "resources/{key}/tickets/{ticket}?session={session}"),
+    "ticket.remove": Route("POST", "resources/{key}/tickets/{ticket}/remove"),
     "ticket.claim": Route("POST", "resources/{key}/claim"),
     "ticket.release": Route("POST", "resources/{key}/release"),
     "claim.revoke": Route("POST", "resources/{key}/revoke"),
@@ -123,6 +123,8 @@ def request(
     body = _in_api({name: value for name, value in given.items() if name not in used})
     if f == "fifo.make":
         body["name"] = key
+    if f in {"session.keepalive", "session.close"}:
+        body["session"] = key
     if route.method == "GET":
         query = "&".join(f"{name}={quote(str(value), safe='')}" for name, value in body.items())
         path, body = f"{path}?{query}" if query else path, {}
@@ -179,7 +181,7 @@ async def call(
 
 
 def _is_bare(f: str) -> bool:
-    return f in {"session.keepalive", "room.join", "job.kick"}
+    return f in {"room.join", "job.kick"}
 
 
 def _in_api(value: Any) -> Any:

@@ -142,8 +142,22 @@ class Links:
 
     async def send(self, slot: int, node: str, ask: Ask, timeout_s: float = TIMEOUT_S) -> Reply:
         """Send a request once and return the result. Network errors are not raised."""
-        reply = await self._send(slot, node, ask, timeout_s)
+        reply = await self._send(slot, node, self._with_secrets(ask), timeout_s)
+        if isinstance(body := reply.body, dict) and body.keys() >= {"id", "session"}:
+            self.arena.secrets.setdefault(body["id"], body["session"])
+            body["session"] = body.pop("id")
         return reply if self._reply_filter is None else self._reply_filter(ask, reply)
+
+    def _with_secrets(self, ask: Ask) -> Ask:
+        """Return the request with secrets in place of the ids in its body."""
+        if ask.body is None:
+            return ask
+        body, secrets = dict(ask.body), self.arena.secrets
+        if "session" in body:
+            body["session"] = secrets.get(body["session"], body["session"])
+        if "sessions" in body:
+            body["sessions"] = [secrets.get(id, id) for id in body["sessions"]]
+        return replace(ask, body=body)
 
     async def _send(self, slot: int, node: str, ask: Ask, timeout_s: float) -> Reply:
         data = None if ask.body is None else msgspec.json.encode(ask.body)

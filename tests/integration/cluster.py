@@ -36,6 +36,7 @@ from jepsen.ports import claimed_ports
 from jepsen.progress import STILL_S, progress, until
 from jepsen.toxiproxy import Link, Server
 from tests.cli.running import clean_environ, finish
+from tests.sessions import Session, with_secrets
 
 # Timeout of a request. Much longer than under load, so that only hanging requests fail.
 CALL_S = 300.0
@@ -96,7 +97,7 @@ class Line:
     async def ask(self, method: str, path: str, body: object = None) -> None:
         """Send the request."""
         self._sent_s = time.monotonic()
-        data = b"" if body is None else json.dumps(body).encode()
+        data = b"" if body is None else json.dumps(with_secrets(body)).encode()
         head = (
             f"{method} {path} HTTP/1.1\r\nHost: {HOST}\r\nContent-Type: application/json\r\n"
             f"Content-Length: {len(data)}\r\nConnection: close\r\n\r\n"
@@ -417,7 +418,7 @@ class Cluster(LocalCluster):
         async with self._http.request(
             method,
             (url or self.members[node].url) + path,
-            json=body,
+            json=with_secrets(body),
             headers={} if key is None else {"Idempotency-Key": key},
         ) as response:
             data = await response.read()
@@ -442,7 +443,7 @@ class Cluster(LocalCluster):
         """Open a session."""
         reply = await self.ask(node, "POST", "/v1/sessions", {"ttl": ttl})
         assert reply.status == 201, reply
-        return str(reply.body["session"])
+        return Session.of(reply.body["session"])
 
     async def acquire(
         self, node: str, name: str, session: str, *, key: str | None = None, wait: str = "0s"

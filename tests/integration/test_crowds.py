@@ -26,6 +26,7 @@ from tests.integration.crowds import (
     until_freed,
 )
 from tests.integration.history import Traffic
+from tests.sessions import Session
 from tests.walks import scaled
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -177,7 +178,7 @@ async def test_many_sessions_expire_together(cluster: Cluster) -> None:
 async def _end_at_once(cluster: Cluster, lock: str) -> None:
     agent, is_over = Agent(cluster), asyncio.Event()
     opens = [{"call": "POST /v1/sessions", "ttl": f"{SURVIVORS_TTL_S:g}s"}] * 60
-    survivors = [answer["session"] for answer in await _batch(cluster, "n1", opens)]
+    survivors = [Session.of(answer["session"]) for answer in await _batch(cluster, "n1", opens)]
     async with asyncio.TaskGroup() as group:
         for number, session in enumerate(survivors):
             group.create_task(agent.keep(NAMES[number % 3], session, is_over))
@@ -185,7 +186,7 @@ async def _end_at_once(cluster: Cluster, lock: str) -> None:
         while len(agent.sessions) < EXPIRING:
             opens = [{"call": "POST /v1/sessions", "ttl": f"{EXPIRING_TTL_S:g}s"}] * 1_000
             answers = await _batch(cluster, NAMES[len(agent.sessions) // 1_000 % 3], opens)
-            agent.sessions += [answer["session"] for answer in answers]
+            agent.sessions += [Session.of(answer["session"]) for answer in answers]
         expiring = agent.sessions[: len(survivors) + 1]
         held = await settled(
             cluster, "n1", "POST", path_of("locks", lock, "acquire"), {"session": expiring[0]}
@@ -196,7 +197,7 @@ async def _end_at_once(cluster: Cluster, lock: str) -> None:
                 line = await cluster.line(NAMES[number % 3])
                 wanted = {"session": session, "wait": "10m"}
                 await line.ask("POST", path_of("locks", lock, "acquire"), wanted)
-                lines.append(line)
+                lines.append((session, line))
 
         async def are_queued() -> list[str] | None:
             read = await settled(cluster, "n2", "GET", path_of("locks", lock))
@@ -207,7 +208,7 @@ async def _end_at_once(cluster: Cluster, lock: str) -> None:
         queue = await until(are_queued, f"{len(lines)} waiters")
         agent.is_over.set()
         await renewing
-        replies = await asyncio.gather(*(_passed_on(cluster, lock, line) for line in lines))
+        replies = await asyncio.gather(*(_passed_on(cluster, lock, *each) for each in lines))
         is_over.set()
     assert agent.lost == []
     granted = sorted(
@@ -270,7 +271,7 @@ class Agent:
         """Renew a session repeatedly. It must not expire."""
         path, sent_s = path_of("sessions", session, "keepalive"), time.monotonic()
         while not is_over.is_set():
-            reply = await self._cluster.ask(node, "POST", path)
+            reply = await self._cluster.ask(node, "POST", path, {"session": session})
             assert reply.sent_s - sent_s <= SURVIVORS_TTL_S / 2, "a keepalive took too long"
             assert reply.status == 200 or reply.body["retryable"] is True, reply
             sent_s = reply.sent_s
@@ -279,12 +280,12 @@ class Agent:
                     await is_over.wait()
 
 
-async def _passed_on(cluster: Cluster, lock: str, line: Line) -> Reply:
+async def _passed_on(cluster: Cluster, lock: str, session: str, line: Line) -> Reply:
     """Wait for a lock, and release it immediately."""
     reply = await line.answer()
     progress.mark()
     if reply.status == 200:
-        held = {"session": reply.body["session"], "token": reply.body["token"]}
+        held = {"session": session, "token": reply.body["token"]}
         await settled(cluster, "n1", "POST", path_of("locks", lock, "release"), held)
     return reply
 
@@ -293,7 +294,7 @@ async def _opened(cluster: Cluster, node: str, *, ttl: str = "10m") -> str:
     """Open a session."""
     reply = await settled(cluster, node, "POST", path_of("sessions"), {"ttl": ttl})
     assert reply.status == 201, reply
-    return str(reply.body["session"])
+    return Session.of(reply.body["session"])
 
 
 async def _batch(cluster: Cluster, node: str, calls: list[dict[str, Any]]) -> list[dict[str, Any]]:

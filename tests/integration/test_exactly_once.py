@@ -11,6 +11,7 @@ import pytest
 
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster, Reply
+from tests.sessions import UNKNOWN
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -19,7 +20,7 @@ SETTINGS = {"snapshot_entries": SNAPSHOT_ENTRIES}
 
 
 class Scenario:
-    """Requests with keys and their first responses: open, acquire, release, and a refusal."""
+    """Requests with keys and their first responses: put, acquire, release, and a refusal."""
 
     def __init__(self, cluster: Cluster, name: str):
         self.firsts: list[Reply] = []
@@ -30,8 +31,8 @@ class Scenario:
     async def begin(self, node: str) -> None:
         """Send all requests to a node."""
         name, path = self._name, f"/v1/locks/{self._name}"
-        opened = await self._ask(node, "/v1/sessions", {"ttl": "10m", "name": name})
-        session = opened.body["session"]
+        await self._ask(node, f"/v1/tubes/{name}/jobs", {"body": "a"})
+        session = await self._cluster.open_session(node)
         granted = await self._ask(node, f"{path}/acquire", {"session": session})
         held = {"session": session, "token": granted.body["token"]}
         await self._ask(node, f"{path}/release", held)
@@ -58,7 +59,7 @@ class Scenario:
     async def other_bodies(self, node: str) -> None:
         """Use the same keys for other requests, which are refused."""
         for number, (path, body) in enumerate(self._asked):
-            other = body | ({"ttl": "11m"} if "ttl" in body else {"session": "0-0"})
+            other = body | ({"body": "b"} if "body" in body else {"session": UNKNOWN})
             reply = await self._cluster.ask(node, "POST", path, other, key=self._key(number))
             assert (reply.status, reply.code) == (422, "idempotency_key_reused"), reply
             assert (reply.body["definite"], reply.body["retryable"]) == (True, False)
@@ -137,15 +138,8 @@ async def test_repeats_at_a_node_that_loaded_a_snapshot(cluster: Cluster) -> Non
 
 
 async def test_concurrent_repeats_are_one_request(cluster: Cluster) -> None:
-    """Twenty copies through all nodes: one session, and one grant."""
-    body = {"ttl": "10m"}
-    copies = [
-        cluster.ask(NAMES[number % 3], "POST", "/v1/sessions", body, key="copies-open")
-        for number in range(20)
-    ]
-    opened = await asyncio.gather(*copies)
-    assert {reply.status for reply in opened} == {201}
-    [session] = {reply.body["session"] for reply in opened}
+    """Twenty copies through all nodes: one grant."""
+    session = await cluster.open_session("n1")
     copies = [
         cluster.acquire(NAMES[number % 3], "copies", session, key="copies-acquire")
         for number in range(20)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from coterie.client.rpc.requests import path_of
 from tests.integration.cluster import NAMES, Cluster, Reply, started
+from tests.sessions import Session
 
 SESSIONS = 60
 TTLS_MS = (200, 500, 900, 1_500)
@@ -50,7 +51,7 @@ async def _ends(
     opened = await _asked(
         cluster, near, path_of("sessions"), {"ttl": f"{ttl_ms}ms"}, f"{lock}-open"
     )
-    session, sent_s = opened.body["session"], opened.sent_s
+    session, sent_s = Session.of(opened.body["session"]), opened.sent_s
     path = path_of("locks", lock, "acquire")
     held = await _asked(cluster, near, path, {"session": session}, f"{lock}-hold")
     if held.status != 200:

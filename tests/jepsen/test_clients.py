@@ -242,7 +242,7 @@ def test_fields_go_where_the_api_has_them() -> None:
     ask = request("task.put", "p", {"tasks": [task]})
     assert ask.body == {"tasks": [{"id": "x", "schedule": {"every": "1000ms", "overlap": "skip"}}]}
     ask = request("ticket.remove", "r", {"session": "s", "ticket": "t"})
-    assert (ask.path, ask.body) == ("/v1/resources/r/tickets/t?session=s", None)
+    assert (ask.path, ask.body) == ("/v1/resources/r/tickets/t/remove", {"session": "s"})
     ask = request("lock.read", "a", {"consistency": "stale"})
     assert (ask.path, ask.body, ask.is_read) == ("/v1/locks/a?consistency=stale", None, True)
 

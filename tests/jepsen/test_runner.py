@@ -60,7 +60,7 @@ class Openers:
                 kind = Type.OK if response.status == 201 else Type.INFO
         except aiohttp.ClientError as error:
             body, kind = str(error), Type.INFO
-        key = body["session"] if kind is Type.OK else ""
+        key = body["id"] if kind is Type.OK else ""
         arena.recorder.note(process, kind, f, key, body, node=node)
 
 

@@ -185,7 +185,7 @@ async def test_a_node_that_ends_in_the_middle_of_a_request_is_survived(
     async with aiohttp.ClientSession() as http:
         url = f"{bed.members[others[0]].url}/v1/sessions"
         async with http.post(url, json={"ttl": "1h"}) as response:
-            session = (await response.json())["session"]
+            session = (await response.json())["id"]
         if operation is Operation.SEND:
             disk.end_at(operation, Moment.HALF, after=5)
         else:

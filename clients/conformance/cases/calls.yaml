@@ -13,7 +13,7 @@
     - {do: put, tube: $name, body: x, expect: {job: {above: $first.job}}}
 
 - name: delayed-copy-of-refused-acquire
-  rule: C1
+  rule: L7
   steps:
     - {use: rival-acquires}
     - {do: session, ttl_ms: 60000, as: session}
@@ -102,30 +102,46 @@
     - {do: put, tube: $name, body: x, expect: unavailable}
     - {triggered: drop_request, expect: {count: {not: {above: 60}}}}
 
-- name: wait-longer-than-a-node-allows
+- name: wait-longer-than-a-poll
   rule: C7
   steps:
     - {use: rival-acquires}
     - {use: client-waits, ttl_ms: 60000, wait_ms: 7200000}
-    - {cluster: GET /v1/locks/$name, expect: {waiters: [{expires_in_ms: {not: {above: 20000}}}]}}
+    - {cluster: GET /v1/locks/$name, expect: {waiters: [{expires_in_ms: {above: 3600000}}]}}
     - {use: rival-leaves}
     - {reply: grant}
 
 - name: waiter-keeps-its-position
-  rule: C7
+  rule: L7
   each: [transport]
   steps:
     - {use: rival-acquires}
     - {use: client-waits, ttl_ms: 60000, wait_ms: 60000}
-    - {cluster: POST /v1/sessions, body: {ttl: 5m}, as: later}
-    - {cluster: POST /v1/locks/$name/acquire, body: {session: $later.session, wait: 1m}, as: behind, background: true}
-    - {poll: GET /v1/locks/$name, expect: {queue_length: 2}}
+    - {use: later-waits}
     - {fault: hold_request, match: /acquire, times: all}
     - {cut: all}
-    - {poll: GET /v1/locks/$name, expect: {queue_length: 1}}
     - {triggered: hold_request}
+    # The lock is granted while the client has no request at any node.
+    - {use: rival-leaves}
     - {resume: hold_request}
-    - {poll: GET /v1/locks/$name, expect: {waiters: [{session: $session.session}, {}]}}
+    - {reply: grant}
+
+- name: large-waiter-is-not-overtaken
+  rule: C7
+  each: [whole]
+  steps:
+    - {use: new-rival}
+    - {use: other-wants-a-part, other: $rival.session}
+    - {do: session, ttl_ms: 60000, as: session}
+    - {use: client-wants-all}
+    - {poll: GET /v1/$collection/$name, expect: {queue_length: 1}}
+    - {cluster: POST /v1/sessions, body: {ttl: 5m}, as: later}
+    - {use: other-wants-a-part, other: $later.session}
+    # One poll ends by itself, and the next ones with their connections.
+    - {fault: drop_request, match: /$verb, times: 3}
+    - {fault: count, match: /$verb}
+    - {triggered: count}
+    - {cluster: GET /v1/$collection/$name, expect: {waiters: [{session: $session.session}, {session: $later.id}]}}
     - {use: rival-leaves}
     - {reply: grant}
 
@@ -147,6 +163,7 @@
     - {use: client-waits, ttl_ms: 15000, wait_ms: 300000}
     - {do: lock, session: $session.id, name: $name-held, wait_ms: 0, as: held}
     - {do: work, tube: $name, concurrency: 1}
+    - {use: later-waits}
     - {restart: n1}
     - {restart: n2}
     - {restart: n3}
@@ -167,7 +184,7 @@
     - {use: rival-acquires}
 
 - name: another-cluster-behind-an-endpoint
-  rule: C10
+  rule: L10
   each: [transport]
   steps:
     - {do: connect, timeout_ms: 3000}

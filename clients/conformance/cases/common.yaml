@@ -14,6 +14,53 @@ variants:
       steps:
         - {cluster: POST /v1/sessions, body: {ttl: 5m}, as: issuer}
         - {cluster: POST /v1/resources/$name/tickets, body: {session: $issuer.session, ticket: one}}
+  # Something that the client renews with $renewal; $extends matches all requests that extend it.
+  # `client-has-lease` sets $held, and `client-checks` starts the command `check`.
+  lease:
+    session:
+      variables: {renewal: keepalive, extends: keepalive}
+      sequences:
+        client-has-lease: [{use: client-holds}, {set: {held: $grant}}]
+        client-checks: [{do: check, of: $held.id, as: check, background: true}]
+        rival-takes-over: [{use: rival-acquires}]
+        rival-gets-nothing: [{use: rival-waits-in-vain}]
+    job:
+      variables: {renewal: /touch, extends: /touch}
+      sequences:
+        client-has-lease: [{use: client-has-job, ttr_ms: $ttl_ms}, {set: {held: $job}}]
+        client-checks: [{do: check, token: $held.token, as: check, background: true}]
+        rival-takes-over: [{use: rival-reserves}]
+        rival-gets-nothing: [{cluster: POST /v1/tubes/$name/reserve, body: {wait: $wait}, expect: {jobs: []}}]
+    task:
+      variables: {renewal: keepalive, extends: 'keepalive|/work '}
+      sequences:
+        client-has-lease: [{use: client-has-task}, {set: {held: $task}}]
+        client-checks: [{do: check, token: $held.token, as: check, background: true}]
+        rival-takes-over: [{use: rival-gets-task}]
+        rival-gets-nothing:
+          - {use: new-rival}
+          - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: $wait}, expect: {tasks: []}}
+  # The client wants all of an object, and others want a part.
+  whole:
+    writer:
+      sequences:
+        client-wants-all: [{do: lock, session: $session.id, name: $name, wait_ms: 300000, as: grant, background: true}]
+        other-wants-a-part:
+          - {cluster: POST /v1/locks/$name/acquire, body: {session: $other, hold: 1, mode: shared, wait: 5m, poll: 0s}}
+    units:
+      variables: {collection: semaphores}
+      steps:
+        - {cluster: PUT /v1/semaphores/$name, body: {limit: 2}}
+      sequences:
+        client-wants-all: [{do: semaphore, session: $session.id, name: $name, units: 2, wait_ms: 300000, as: grant, background: true}]
+        other-wants-a-part: [{use: other-asks}]
+    tickets:
+      variables: {collection: resources, verb: claim}
+      steps:
+        - {use: three-tickets}
+      sequences:
+        client-wants-all: [{do: claim, session: $session.id, name: $name, count: 3, wait_ms: 300000, as: grant, background: true}]
+        other-wants-a-part: [{use: other-asks}]
   transport:
     channel: {}
     http: {sets: {channel: false}}
@@ -46,6 +93,12 @@ sequences:
     - {cluster: POST /v1/resources/$name/tickets, body: {ticket: a}}
     - {cluster: POST /v1/resources/$name/tickets, body: {ticket: b, labels: {os: linux}}}
     - {cluster: POST /v1/resources/$name/tickets, body: {ticket: c, labels: {os: linux}}}
+  # The session with the secret $other holds the object, or waits for it.
+  other-asks:
+    - {cluster: POST /v1/$collection/$name/$verb, body: {session: $other, hold: 1, wait: 5m, poll: 0s}}
+  later-waits:
+    - {cluster: POST /v1/sessions, body: {ttl: 5m}, as: later}
+    - {use: other-asks, other: $later.session}
   new-rival:
     - {cluster: POST /v1/sessions, body: {ttl: 5m}, as: rival}
   rival-acquires:
@@ -55,7 +108,7 @@ sequences:
     - {use: new-rival}
     - {cluster: POST /v1/$collection/$name/$verb, body: {session: $rival.session, wait: $wait}, expect: $busy}
   rival-leaves:
-    - {cluster: DELETE /v1/sessions/$rival.session}
+    - {cluster: POST /v1/sessions/$rival.id/close, body: {session: $rival.session}}
 
   # The function of $worker has started $job, which was put with $ttr_ms.
   client-has-job:

@@ -26,7 +26,7 @@
     - {reply: stop}
 
 - name: revoked-leader-keeps-the-lock-until-it-returns
-  rule: G9
+  rule: L9
   steps:
     - {use: client-leads, ttl_ms: 300000}
     - {cluster: POST /v1/locks/election%2F$name/revoke}

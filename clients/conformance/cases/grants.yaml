@@ -1,5 +1,5 @@
 - name: lost-response-of-acquire
-  rule: C1
+  rule: L7
   each: [kind]
   steps:
     - {fault: drop_response, match: /$verb}
@@ -7,7 +7,7 @@
     - {use: client-is-holder}
 
 - name: lost-response-of-release
-  rule: C1
+  rule: L8
   each: [kind]
   steps:
     - {use: client-holds, ttl_ms: 300000}
@@ -21,7 +21,7 @@
   steps:
     - {do: session, ttl_ms: 60000, as: session}
     - {fault: drop_response, match: POST .*/tickets}
-    - {fault: drop_response, match: DELETE .*/tickets}
+    - {fault: drop_response, match: /remove}
     - {do: issue, session: $session.id, name: $name, ticket: one, data: x, as: offer}
     - {cluster: GET /v1/resources/$name, expect: {tickets: [{ticket: one, data: x}]}}
     - {do: release, of: $offer.id}
@@ -35,7 +35,7 @@
     - {do: $acquire, name: $name, wait_ms: 300, expect: {code: $busy, definite: true}}
 
 - name: grant-arrives-after-the-loss
-  rule: G1
+  rule: L4
   pushes: false
   steps:
     - {do: session, ttl_ms: 4000, as: session}
@@ -48,7 +48,7 @@
     - {reply: grant, expect: lost}
 
 - name: two-callers-of-a-lock
-  rule: G2
+  rule: L6
   steps:
     - {use: client-holds, ttl_ms: 60000}
     - {do: lock, session: $session.id, name: $name, wait_ms: 0, expect: lock_held}
@@ -58,13 +58,13 @@
     - {cluster: GET /v1/locks/$name, expect: {holders: [{token: $next.token}]}}
 
 - name: two-callers-in-the-own-session
-  rule: G2
+  rule: L6
   steps:
     - {do: lock, name: $name, wait_ms: 0}
     - {do: lock, name: $name, wait_ms: 300, expect: lock_held}
 
 - name: caller-after-a-cancelled-one
-  rule: G2
+  rule: L6
   steps:
     - {do: session, ttl_ms: 300000, as: session}
     - {fault: hold_response, match: /acquire, times: all}
@@ -81,14 +81,14 @@
     - {use: client-is-holder}
 
 - name: writer-after-a-reader
-  rule: G2
+  rule: L6
   steps:
     - {do: session, ttl_ms: 60000, as: session}
     - {do: lock, session: $session.id, name: $name, wait_ms: 0, shared: true}
     - {do: lock, session: $session.id, name: $name, wait_ms: 0, expect: lock_held}
 
 - name: two-readers
-  rule: G2
+  rule: L6
   steps:
     - {do: session, ttl_ms: 60000, as: session}
     - {do: lock, session: $session.id, name: $name, wait_ms: 0, shared: true, as: first}
@@ -101,7 +101,7 @@
     - {use: rival-acquires}
 
 - name: two-callers-of-a-resource
-  rule: G3
+  rule: L6
   steps:
     - {do: session, ttl_ms: 60000, as: session}
     - {do: issue, session: $session.id, name: $name, ticket: one, data: x}
@@ -111,7 +111,7 @@
     - {do: claim, name: $name, wait_ms: 0, expect: no_ticket_free}
 
 - name: two-callers-of-a-semaphore
-  rule: G3
+  rule: L6
   steps:
     - {cluster: PUT /v1/semaphores/$name, body: {limit: 3}}
     - {do: semaphore, name: $name, wait_ms: 0, as: first}
@@ -120,22 +120,8 @@
     - {do: release, of: $first.id}
     - {cluster: GET /v1/semaphores/$name, expect: {holders: [{token: $second.token, units: 2}]}}
 
-- name: delayed-copy-of-release
-  rule: G4
-  steps:
-    - {do: connect, timeout_ms: 3000}
-    - {use: client-holds, ttl_ms: 300000}
-    - {fault: delay_request, match: /release, times: all}
-    - {do: release, of: $grant.id, as: release, background: true}
-    - {triggered: delay_request}
-    # Longer than the timeout of the release. The cluster would return the grant that the copies end.
-    - {do: lock, session: $session.id, name: $name, wait_ms: 5000, expect: lock_held}
-    - {resume: delay_request}
-    - {do: lock, session: $session.id, name: $name, wait_ms: 20000, as: grant}
-    - {use: client-is-holder}
-
 - name: release-outlasts-an-outage
-  rule: G4
+  rule: L8
   each: [kind]
   steps:
     - {do: connect, timeout_ms: 3000}
@@ -147,7 +133,7 @@
     - {use: rival-acquires}
 
 - name: cancel-races-with-the-grant
-  rule: G5
+  rule: L8
   each: [kind, transport]
   steps:
     - {do: session, ttl_ms: 300000, as: session}
@@ -160,7 +146,7 @@
     - {use: rival-acquires}
 
 - name: cancel-overtakes-the-acquire
-  rule: G5
+  rule: L8
   steps:
     - {do: session, ttl_ms: 300000, as: session}
     - {fault: delay_request, match: /acquire, times: all}
@@ -172,7 +158,7 @@
     - {use: rival-acquires}
 
 - name: wait-ends-in-an-outage
-  rule: G5
+  rule: L8
   steps:
     - {do: connect, timeout_ms: 2000}
     - {do: session, ttl_ms: 300000, as: session}
@@ -182,7 +168,7 @@
     - {use: rival-acquires}
 
 - name: acquire-with-unknown-outcome
-  rule: G5
+  rule: L8
   steps:
     - {do: connect, timeout_ms: 3000}
     - {do: session, ttl_ms: 300000, as: session}
@@ -192,7 +178,7 @@
     - {use: rival-acquires}
 
 - name: cancel-leaves-the-queue
-  rule: G6
+  rule: L8
   each: [transport]
   steps:
     - {use: rival-acquires}
@@ -205,7 +191,7 @@
     - {use: client-is-holder}
 
 - name: grant-ends-before-its-response
-  rule: G7
+  rule: L7
   pushes: false
   steps:
     - {do: session, ttl_ms: 60000, as: session}
@@ -213,14 +199,14 @@
     - {fault: hold_request, match: /acquire, times: all}
     - {do: lock, session: $session.id, name: $name, wait_ms: 20000, as: grant, background: true}
     - {triggered: drop_response}
-    - {cluster: POST /v1/locks/$name/release, body: {session: $session.session, token: $drop_response.response.token}}
+    - {cluster: POST /v1/locks/$name/revoke, body: {force: true}}
     - {triggered: hold_request}
     - {resume: hold_request}
     - {reply: grant, expect: {token: {above: $drop_response.response.token}}}
     - {use: client-is-holder}
 
 - name: revoke
-  rule: G9
+  rule: L9
   each: [kind]
   steps:
     - {use: client-holds, ttl_ms: 300000}
@@ -228,22 +214,22 @@
     - {event: lost, id: $grant.id}
     - {do: check, of: $grant.id, expect: lost}
     - {use: rival-waits-in-vain, wait: 1s}
-    - {do: release, of: $grant.id, expect: [ok, lost]}
+    - {do: release, of: $grant.id, expect: lost}
     - {use: rival-acquires}
 
 - name: revoke-without-pushes
-  rule: G8
+  rule: L5
   each: [kind]
   pushes: false
   steps:
     - {use: client-holds, ttl_ms: 300000}
     - {cluster: POST /v1/$collection/$name/revoke}
     - {event: lost, id: $grant.id}
-    - {do: release, of: $grant.id, expect: [ok, lost]}
+    - {do: release, of: $grant.id, expect: lost}
     - {use: rival-acquires}
 
 - name: revoke-by-force
-  rule: G8
+  rule: L5
   each: [pushes]
   steps:
     - {use: client-holds, ttl_ms: 300000}
@@ -251,39 +237,30 @@
     - {event: lost, id: $grant.id}
     - {do: check, of: $grant.id, expect: lost}
 
-- name: push-of-revocation
-  rule: G8
-  steps:
-    - {use: client-holds, ttl_ms: 300000}
-    - {fault: respond, match: keepalive, code: disk_full, times: all}
-    - {triggered: respond}
-    - {cluster: POST /v1/locks/$name/revoke}
-    - {event: lost, id: $grant.id}
-
 - name: revoke-in-the-own-session
-  rule: G9
+  rule: L9
   steps:
     - {do: lock, name: $name, wait_ms: 0, as: grant}
     - {cluster: POST /v1/locks/$name/revoke}
     - {event: lost, id: $grant.id}
     - {use: rival-waits-in-vain, wait: 1s}
-    - {do: release, of: $grant.id, expect: [ok, lost]}
+    - {do: release, of: $grant.id, expect: lost}
     - {use: rival-acquires}
 
 - name: revoke-a-session
-  rule: G9
+  rule: L9
   steps:
     - {use: client-holds, ttl_ms: 300000}
     - {cluster: POST /v1/sessions/$session.session/revoke}
     - {event: lost, id: $session.id}
     - {event: lost, id: $grant.id}
     - {use: rival-waits-in-vain, wait: 1s}
-    - {do: release, of: $grant.id, expect: [ok, lost]}
+    - {do: release, of: $grant.id, expect: lost}
     - {do: release, of: $session.id, expect: [ok, lost]}
     - {use: rival-acquires}
 
 - name: issuer-ends
-  rule: G8
+  rule: L5
   steps:
     - {use: new-rival}
     - {cluster: POST /v1/resources/$name/tickets, body: {session: $rival.session, ticket: one}}
@@ -292,7 +269,7 @@
     - {event: lost, id: $grant.id}
 
 - name: second-of-two-tickets-is-revoked
-  rule: G11
+  rule: S3
   each: [pushes]
   steps:
     - {use: three-tickets}
@@ -301,11 +278,11 @@
     - {cluster: POST /v1/resources/$name/revoke, body: {ticket: c}}
     - {event: lost, id: $grant.id}
     - {cluster: GET /v1/resources/$name, expect: {free_count: 1}}
-    - {do: release, of: $grant.id, expect: [ok, lost]}
+    - {do: release, of: $grant.id, expect: lost}
     - {poll: GET /v1/resources/$name, expect: {free_count: 3}}
 
 - name: one-of-two-tickets-ends-before-the-response
-  rule: G11
+  rule: S3
   pushes: false
   steps:
     - {use: three-tickets}
@@ -321,10 +298,105 @@
     - {do: release, of: $grant.id}
     - {cluster: GET /v1/sessions/$session.session, expect: {holds: [], revoked: []}}
 
-- name: released-by-another-process
-  rule: G10
+- name: delayed-copy-of-release
+  rule: L6
+  each: [kind]
+  steps:
+    - {use: client-holds, ttl_ms: 300000}
+    - {fault: delay_request, match: /release}
+    - {do: release, of: $grant.id}
+    - {do: $acquire, session: $session.id, name: $name, wait_ms: 20000, as: grant}
+    - {resume: delay_request}
+    - {use: client-is-holder}
+
+- name: writer-while-a-reader-waits
+  rule: L6
+  steps:
+    - {use: rival-acquires}
+    - {do: session, ttl_ms: 60000, as: session}
+    - {do: lock, session: $session.id, name: $name, wait_ms: 60000, shared: true, as: reader, background: true}
+    - {poll: GET /v1/locks/$name, expect: {queue_length: 1}}
+    - {do: lock, session: $session.id, name: $name, wait_ms: 60000, as: writer, background: true}
+    - {poll: GET /v1/locks/$name, expect: {queue_length: 2}}
+    - {use: rival-leaves}
+    - {reply: reader}
+    - {do: release, of: $reader.id}
+    - {reply: writer}
+    - {cluster: GET /v1/locks/$name, expect: {holders: [{token: $writer.token, mode: exclusive}]}}
+
+- name: lost-refusal
+  rule: L7
+  each: [kind]
+  steps:
+    - {use: rival-acquires}
+    # The repeat gets hold_ended, which does not name the holder.
+    - {fault: drop_response, match: /$verb}
+    - {do: $acquire, name: $name, wait_ms: 300, expect: {code: $busy, definite: true}}
+
+- name: revocation-ends-only-its-hold
+  rule: S3
+  each: [kind, pushes]
+  steps:
+    - {use: client-holds, ttl_ms: 5000}
+    - {do: lock, session: $session.id, name: $name-other, wait_ms: 0, as: kept}
+    - {cluster: POST /v1/$collection/$name/revoke}
+    # The work does not stop, so the hold ends with the deadline that it had.
+    - {use: rival-acquires}
+    - {event: lost, id: $grant.id, already: true}
+    - {no_event: lost, for_ms: 1000}
+    - {do: release, of: $grant.id, expect: lost}
+    - {do: check, of: $kept.id}
+    - {poll: GET /v1/sessions/$session.session, expect: {holds: [{token: $kept.token}], revoked: []}}
+
+- name: revocation-overtakes-the-grant
+  rule: S3
+  each: [kind]
+  steps:
+    - {do: session, ttl_ms: 10000, as: session}
+    - {fault: hold_response, match: /$verb}
+    - {do: $acquire, session: $session.id, name: $name, wait_ms: 60000, as: grant, background: true}
+    - {triggered: hold_response}
+    - {fault: count, match: '"revoked": \[\d|/release'}
+    - {cluster: POST /v1/$collection/$name/revoke}
+    - {triggered: count}
+    - {resume: hold_response}
+    - {reply: grant, expect: {token: {above: $hold_response.response.token}}}
+    - {use: client-is-holder}
+
+- name: release-reports-a-revocation
+  rule: S4
+  each: [kind]
   pushes: false
   steps:
-    - {use: client-holds, ttl_ms: 60000}
-    - {cluster: POST /v1/locks/$name/release, body: {session: $session.session, token: $grant.token}}
+    - {use: client-holds, ttl_ms: 300000}
+    - {cluster: POST /v1/$collection/$name/revoke, body: {force: true}}
     - {do: release, of: $grant.id, expect: lost}
+
+- name: release-reports-the-end-of-the-session
+  rule: S4
+  pushes: false
+  steps:
+    - {use: client-holds, ttl_ms: 300000}
+    - {cluster: POST /v1/sessions/$session.session/revoke, body: {force: true}}
+    - {do: release, of: $grant.id, expect: lost}
+
+- name: block-ends-after-a-pause
+  rule: S4
+  each: [kind]
+  pushes: false
+  steps:
+    - {use: client-holds, ttl_ms: 4000}
+    - {signal: SIGSTOP}
+    - {use: rival-acquires}
+    - {do: release, of: $grant.id, as: release, background: true}
+    - {signal: SIGCONT}
+    - {reply: release, expect: lost}
+
+- name: push-of-revocation
+  rule: S1
+  steps:
+    - {use: client-holds, ttl_ms: 300000}
+    - {fault: respond, match: keepalive, code: disk_full, times: all}
+    - {triggered: respond}
+    - {cluster: POST /v1/locks/$name/revoke}
+    - {event: lost, id: $grant.id}

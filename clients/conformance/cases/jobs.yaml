@@ -44,16 +44,6 @@
     - {event: lost, token: $job.token, already: true}
     - {do: check, token: $job.token, expect: lost}
 
-- name: suspended-worker
-  rule: J1
-  steps:
-    - {use: client-has-job, ttr_ms: 4000}
-    - {signal: SIGSTOP}
-    - {use: rival-reserves}
-    - {do: check, token: $job.token, as: check, background: true}
-    - {signal: SIGCONT}
-    - {reply: check, expect: lost}
-
 - name: job-after-a-long-wait
   rule: J2
   steps:

@@ -20,7 +20,7 @@
   steps:
     - {use: client-has-task, ttl_ms: 300000}
     - {cluster: GET /v1/pools/$name/tasks/first, as: view}
-    - {cluster: DELETE /v1/sessions/$view.holder}
+    - {cluster: POST /v1/sessions/$view.holder/revoke, body: {force: true}}
     - {event: lost, token: $task.token}
     - {do: finish, token: $task.token, error: stopped}
     - {event: started, expect: {task: first, token: {above: $task.token}}}
@@ -117,7 +117,7 @@
     - {event: started}
 
 - name: stop-races-with-a-task
-  rule: G5
+  rule: T7
   steps:
     - {do: schedule, pool: $name, task: first}
     - {fault: hold_response, match: '/work '}
@@ -139,3 +139,17 @@
     - {do: finish, token: $task.token, error: stopped}
     - {use: rival-gets-task}
     - {reply: stop}
+
+- name: revocation-ends-only-its-task
+  rule: S3
+  each: [pushes]
+  steps:
+    - {use: client-has-task, ttl_ms: 5000}
+    - {do: schedule, pool: $name, task: second}
+    - {event: started, as: kept}
+    - {cluster: POST /v1/pools/$name/revoke, body: {token: $task.token}}
+    - {use: rival-gets-task}
+    - {event: lost, token: $task.token, already: true}
+    - {no_event: lost, for_ms: 1000}
+    - {do: check, token: $kept.token}
+    - {cluster: GET /v1/pools/$name/tasks/second, expect: {token: $kept.token}}

@@ -71,9 +71,10 @@ func (o RenewSessions) Request() (Request, *SessionsRenewed) {
 	return Request{Method: "POST", Path: "/v1/sessions/keepalive", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionsRenewed)
 }
 
-// RenewSession is the operation POST /v1/sessions/{session}/keepalive. Renew a session for its whole
-// TTL. Its deadline never becomes earlier.
+// RenewSession is the operation POST /v1/sessions/{id}/keepalive. Renew a session for its whole TTL.
+// Its deadline never becomes earlier.
 type RenewSession struct {
+	ID string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// the secret of the session: `session` in the response that opened it
@@ -95,7 +96,7 @@ func (o RenewSession) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o RenewSession) Request() (Request, *SessionRenewed) {
-	return Request{Method: "POST", Path: "/v1/sessions/" + escape(o.Session) + "/keepalive", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionRenewed)
+	return Request{Method: "POST", Path: "/v1/sessions/" + escape(o.ID) + "/keepalive", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionRenewed)
 }
 
 // RevokeSession is the operation POST /v1/sessions/{session}/revoke. End a session of another client,
@@ -152,9 +153,10 @@ func (o RevokeSessions) Request() (Request, *SessionsRevoked) {
 	return Request{Method: "POST", Path: "/v1/sessions/revoke", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionsRevoked)
 }
 
-// CloseSession is the operation POST /v1/sessions/{session}/close. Close a session; everything it
-// holds is released before the response.
+// CloseSession is the operation POST /v1/sessions/{id}/close. Close a session; everything it holds is
+// released before the response.
 type CloseSession struct {
+	ID string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// the secret of the session: `session` in the response that opened it
@@ -163,7 +165,7 @@ type CloseSession struct {
 
 // Request implements [Operation].
 func (o CloseSession) Request() (Request, *struct{}) {
-	return Request{Method: "POST", Path: "/v1/sessions/" + escape(o.Session) + "/close", IdempotencyKey: o.IdempotencyKey, Body: o}, new(struct{})
+	return Request{Method: "POST", Path: "/v1/sessions/" + escape(o.ID) + "/close", IdempotencyKey: o.IdempotencyKey, Body: o}, new(struct{})
 }
 
 // GetSession is the operation GET /v1/sessions/{session}. Show a session: its name, its TTL,

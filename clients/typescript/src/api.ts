@@ -2214,6 +2214,7 @@ export type RenewSessionsCommand = {
 /** Renew a session for its whole TTL. Its deadline never becomes earlier. */
 export type RenewSessionCommand = {
   call: "renewSession";
+  id: string;
   /** the secret of the session: `session` in the response that opened it */
   session: string;
   /** renew it for this long, if that is more than its TTL; the TTL does not change */
@@ -2243,6 +2244,7 @@ export type RevokeSessionsCommand = {
 /** Close a session; everything it holds is released before the response. */
 export type CloseSessionCommand = {
   call: "closeSession";
+  id: string;
   /** the secret of the session: `session` in the response that opened it */
   session: string;
 };
@@ -3198,10 +3200,10 @@ export interface Operations {
   };
   /** Renew a session for its whole TTL. Its deadline never becomes earlier. */
   renewSession: {
-    call: "POST /v1/sessions/{session}/keepalive";
+    call: "POST /v1/sessions/{id}/keepalive";
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
-      session: string;
+      id: string;
     } & KeepAlive;
     response: SessionRenewed;
   };
@@ -3222,10 +3224,10 @@ export interface Operations {
   };
   /** Close a session; everything it holds is released before the response. */
   closeSession: {
-    call: "POST /v1/sessions/{session}/close";
+    call: "POST /v1/sessions/{id}/close";
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
-      session: string;
+      id: string;
     } & CloseSession;
     response: null;
   };
@@ -3248,7 +3250,7 @@ export interface Operations {
   acquireLocks: {
     call: "POST /v1/locks/acquire";
     request: {} & AcquireLocksBody;
-    response: LocksGranted;
+    response: LocksGranted | HoldWaiting;
   };
   /** Release several locks: end a `hold` in any state, or all or none of `locks`. */
   releaseLocks: {
@@ -3263,7 +3265,7 @@ export interface Operations {
       /** 1..200 bytes of UTF-8, percent-encoded */
       name: string;
     } & AcquireLockBody;
-    response: LockGranted;
+    response: LockGranted | HoldWaiting;
   };
   /** Release a lock: end a `hold` in any state, or the grant with `token`. */
   releaseLock: {
@@ -3406,7 +3408,7 @@ export interface Operations {
       /** 1..200 bytes of UTF-8, percent-encoded */
       name: string;
     } & AcquireSemaphore;
-    response: UnitsGranted;
+    response: UnitsGranted | HoldWaiting;
   };
   /** Release units: end a `hold` in any state, or the grant with `token`. */
   releaseSemaphore: {
@@ -3505,7 +3507,7 @@ export interface Operations {
       /** 1..200 bytes of UTF-8, percent-encoded */
       name: string;
     } & ClaimBody;
-    response: TicketClaimed;
+    response: TicketClaimed | HoldWaiting;
   };
   /** Release tickets: end a `hold` in any state, or the claim of `ticket` with `token`. */
   releaseTicket: {
@@ -4403,10 +4405,10 @@ export const routes = {
   openSession: {"call": "POST /v1/sessions", "body": true},
   listSessions: {"call": "GET /v1/sessions", "query": ["ids", "principal", "search", "entries", "after", "limit", "consistency"]},
   renewSessions: {"call": "POST /v1/sessions/keepalive", "body": true, "renews": true},
-  renewSession: {"call": "POST /v1/sessions/{session}/keepalive", "body": true, "renews": true},
+  renewSession: {"call": "POST /v1/sessions/{id}/keepalive", "body": true, "renews": true},
   revokeSession: {"call": "POST /v1/sessions/{session}/revoke", "body": true},
   revokeSessions: {"call": "POST /v1/sessions/revoke", "body": true},
-  closeSession: {"call": "POST /v1/sessions/{session}/close", "body": true},
+  closeSession: {"call": "POST /v1/sessions/{id}/close", "body": true},
   getSession: {"call": "GET /v1/sessions/{session}", "query": ["entries", "after", "consistency"]},
   acquireLocks: {"call": "POST /v1/locks/acquire", "body": true},
   releaseLocks: {"call": "POST /v1/locks/release", "body": true},

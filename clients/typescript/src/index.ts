@@ -2,7 +2,15 @@
 
 export type * as Api from "./api.js";
 export { Client, type ClientOptions, type PutOptions, type TaskDefinition } from "./client.js";
-export { ClosedError, CoterieError, isLost, isProblem, LostError, ProblemError, UnavailableError } from "./errors.js";
+export {
+  ClosedError,
+  CoterieError,
+  isLost,
+  isProblem,
+  LostError,
+  ProblemError,
+  UnavailableError,
+} from "./errors.js";
 export type { Held } from "./lease.js";
 export type { OperationName, RequestOf, ResponseOf } from "./operations.js";
 export type { CallOptions } from "./rpc/connection.js";

@@ -54,7 +54,12 @@ export class SessionState {
       subject: `session ${id}`,
       ttlMs,
       sentAt,
-      renewal: () => operation("renewSession", { id, session, revoked: this.#revoked.size > 0 ? [...this.#revoked] : undefined }),
+      renewal: () =>
+        operation("renewSession", {
+          id,
+          session,
+          revoked: this.#revoked.size > 0 ? [...this.#revoked] : undefined,
+        }),
       onError: (error) => this.onError(error),
     });
     connection.nodes.subscribers.set(id, {
@@ -133,8 +138,7 @@ export class SessionState {
 
   /** The cluster may still have a lost session, and other clients wait for its grants. */
   #closeIfUnused(): void {
-    if (this.lease.signal.aborted && this.#used.size === 0)
-      void this.close();
+    if (this.lease.signal.aborted && this.#used.size === 0) void this.close();
   }
 
   #onPush({ name, data }: Push): void {

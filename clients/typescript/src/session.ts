@@ -212,7 +212,10 @@ export class Session implements AsyncDisposable {
     if (reason instanceof LostError) throw reason;
   }
 
-  async #acquire<Granted extends Tokens>(options: WaitOptions, kind: Kind<Granted>): Promise<Acquired & { granted: Granted }> {
+  async #acquire<Granted extends Tokens>(
+    options: WaitOptions,
+    kind: Kind<Granted>,
+  ): Promise<Acquired & { granted: Granted }> {
     const until = deadlineOf(options);
     using scope = new Scope(options.signal, this.signal);
     for (;;) {
@@ -223,7 +226,11 @@ export class Session implements AsyncDisposable {
   }
 
   /** Acquire with a new number. Return nothing if it brings neither a usable grant nor a refusal for the caller. */
-  async #acquireHold<Granted extends Tokens>(kind: Kind<Granted>, until: number, signal: AbortSignal): Promise<(Acquired & { granted: Granted }) | undefined> {
+  async #acquireHold<Granted extends Tokens>(
+    kind: Kind<Granted>,
+    until: number,
+    signal: AbortSignal,
+  ): Promise<(Acquired & { granted: Granted }) | undefined> {
     const state = this.#state;
     const name = { session: this.secret, hold: ++this.#lastNumber };
     const release = kind.release(name);
@@ -242,11 +249,18 @@ export class Session implements AsyncDisposable {
         const { timeoutMs } = state.connection;
         const { body } = await state.connection.send(
           { ...kind.acquire({ ...name, ...times }), waitMs: pollMs },
-          { timeoutMs: timeoutMs + Math.max(0, waitMs - pollMs), signal: scope.signal, onSent: () => (mayExist = true) },
+          {
+            timeoutMs: timeoutMs + Math.max(0, waitMs - pollMs),
+            signal: scope.signal,
+            onSent: () => (mayExist = true),
+          },
         );
         if ("token" in body) {
           if (!hold.isHeld() || signal.aborted) break;
-          state.use(hold, (body.tickets ?? [body]).map(({ token }) => token));
+          state.use(
+            hold,
+            (body.tickets ?? [body]).map(({ token }) => token),
+          );
           return { hold, send, granted: body };
         }
         hasWaited = true;

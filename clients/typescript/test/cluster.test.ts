@@ -84,9 +84,18 @@ test("the end of a block reports a loss that no timer has noticed", async (t) =>
     blockedMs += 600_000;
     if (error) throw error;
   };
-  await assert.rejects(block(() => client.lock("blocked")), LostError);
-  await assert.rejects(block(() => client.session()), LostError);
-  await assert.rejects(block(() => client.lock("blocked"), new Error("no")), isLost);
+  await assert.rejects(
+    block(() => client.lock("blocked")),
+    LostError,
+  );
+  await assert.rejects(
+    block(() => client.session()),
+    LostError,
+  );
+  await assert.rejects(
+    block(() => client.lock("blocked"), new Error("no")),
+    isLost,
+  );
 });
 
 test("a ticket is issued once in a session, and withdrawn after a cancel", async () => {

@@ -23,7 +23,7 @@ test("the members of a request go to path, query and body", () => {
   assert.throws(() => operation("getLock", {}), /name is missing/);
 });
 
-test("only reads and renewals need no key", () => {
+test("reads, renewals and holds need no key", () => {
   assert.equal(operation("getLock", { name: "a" }).repeatable, true);
   assert.equal(operation("touchJob", { job: 1, token: 1 }).repeatable, true);
   assert.equal(operation("renewSession", { id: "a", session: "b", ttl: "1s" }).repeatable, true);
@@ -106,7 +106,6 @@ test("a signal gets one listener, and a scope follows it only until its end", ()
   parent.abort("why");
   assert.deepEqual([ended.signal.aborted, active.signal.reason], [false, "why"]);
 });
-
 
 test("a watch reports lost events only if no node has them", () => {
   const cursor = new Cursor(5, 2);

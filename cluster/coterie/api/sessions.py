@@ -331,7 +331,7 @@ OPERATIONS = (
     write("POST /v1/sessions", OpenSession, SessionOpened, QueueFull, body=OpenSessionBody),
     write("POST /v1/sessions/keepalive", KeepAliveMany, SessionsRenewed, body=KeepAliveManyBody),
     write(
-        "POST /v1/sessions/{session}/keepalive",
+        "POST /v1/sessions/{id}/keepalive",
         KeepAlive,
         SessionRenewed,
         Revoked,
@@ -339,7 +339,7 @@ OPERATIONS = (
     ),
     write("POST /v1/sessions/{session}/revoke", RevokeSession, RevokeStatus),
     write("POST /v1/sessions/revoke", RevokeSessions, SessionsRevoked),
-    write("POST /v1/sessions/{session}/close", CloseSession, SessionClosed),
+    write("POST /v1/sessions/{id}/close", CloseSession, SessionClosed),
     read(
         "GET /v1/sessions/{session}",
         SessionView,

@@ -30,8 +30,13 @@ func (l Locker) Lock(ctx context.Context, job string) (gocron.Lock, error) {
 	// A timer can be a little early, and much later on a busy machine.
 	due := l.Clock.Now().Add(l.Resolution / 20).Truncate(l.Resolution)
 	tick := fmt.Sprintf("gocron/%s/%d", job, due.Unix())
-	// This lock is never released. It outlasts a short job and a killed replica, and ends with its TTL.
-	_, err := coterie.Call(ctx, l.Client, api.AcquireLock{Name: tick, TTL: l.MaxSkew + l.Resolution})
+	// With a session and a number, the acquire can be repeated if its response is lost.
+	opened, err := coterie.Call(ctx, l.Client, api.OpenSession{TTL: l.MaxSkew + l.Resolution})
+	if err != nil {
+		return nil, err
+	}
+	// This lock is never released. It outlasts a short job and a killed replica, and ends with the TTL.
+	_, err = coterie.Call(ctx, l.Client, api.AcquireLock{Name: tick, Session: opened.Session, Hold: new(int64(1))})
 	if err != nil {
 		return nil, err
 	}

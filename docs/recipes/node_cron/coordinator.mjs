@@ -14,9 +14,11 @@ export function coterieCoordinator(client, prefix) {
      * @param ttlMs the option `distributedLease` of the job
      */
     async shouldRun(key, ttlMs) {
+      // With a session and a number, the acquire can be repeated if its response is lost.
+      const { session } = await client.call("openSession", { ttl: `${ttlMs}ms` });
       try {
         // The lock is never released: after a short job, a replica with a late clock would get it too.
-        await client.call("acquireLock", { name: prefix + key, ttl: `${ttlMs}ms` });
+        await client.call("acquireLock", { name: prefix + key, session, hold: 1 });
       } catch (error) {
         if (isProblem(error, "lock_held")) return false;
         throw error;

@@ -9,7 +9,6 @@ import java.time.Duration;
 import java.time.Instant;
 import java.util.List;
 import java.util.Optional;
-import java.util.UUID;
 import java.util.regex.Pattern;
 import net.javacrumbs.shedlock.core.AbstractSimpleLock;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
@@ -19,7 +18,8 @@ import net.javacrumbs.shedlock.support.LockException;
 
 /** Keeps the locks of ShedLock in Coterie. Each has a session whose TTL is {@code lockAtMostFor}. */
 public class CoterieLockProvider implements ExtensibleLockProvider {
-    private static final Pattern SESSION = Pattern.compile("\"session\":\"([^\"]+)\"");
+    /** With a number, an acquire and a release can be repeated at any node. */
+    private static final String HOLD = "\"hold\": 1";
     private static final Duration ATTEMPT = Duration.ofSeconds(2);
     private static final Duration CALL = Duration.ofSeconds(10);
     private static final long TTL_MS_MIN = 100;
@@ -39,50 +39,64 @@ public class CoterieLockProvider implements ExtensibleLockProvider {
     @Override
     public Optional<SimpleLock> lock(LockConfiguration wanted) {
         var name = URLEncoder.encode("shedlock/" + wanted.getName(), StandardCharsets.UTF_8).replace("+", "%20");
-        var granted = call("POST", "/v1/locks/" + name + "/acquire", ttl(wanted.getLockAtMostUntil()));
-        return granted.map(body -> {
-            var session = SESSION.matcher(body).results().findFirst().orElseThrow().group(1);
-            return new Lock(wanted, "/v1/sessions/" + session);
-        });
+        var opened = post("/v1/sessions", timeUntil("ttl", wanted.getLockAtMostUntil())).orElseThrow();
+        var lock = new Lock(wanted, "/v1/locks/" + name, member(opened, "id"), member(opened, "session"));
+        boolean isHeld = false;
+        try {
+            isHeld = lock.send(lock.path + "/acquire", HOLD);
+            return isHeld ? Optional.of(lock) : Optional.empty();
+        } finally {
+            if (!isHeld) lock.close();
+        }
     }
 
     private final class Lock extends AbstractSimpleLock {
-        private final String session;
+        private final String path, id, secret;
 
-        Lock(LockConfiguration configuration, String session) {
+        Lock(LockConfiguration configuration, String path, String id, String secret) {
             super(configuration);
-            this.session = session;
+            this.path = path;
+            this.id = id;
+            this.secret = secret;
         }
 
         @Override
         protected void doUnlock() {
             var until = lockConfiguration.getLockAtLeastUntil();
-            // With the shorter TTL, the lock ends by itself, even if this process does not live until then.
-            if (!until.isAfter(Instant.now()) || !renew(until)) {
-                call("DELETE", session, "");
-            }
+            // The lock stays taken until then, even without its session and this process.
+            if (until.isAfter(Instant.now())) send(path + "/release", HOLD, timeUntil("after", until));
+            close();
         }
 
         @Override
         protected Optional<SimpleLock> doExtend(LockConfiguration wanted) {
-            return renew(wanted.getLockAtMostUntil()) ? Optional.of(new Lock(wanted, session)) : Optional.empty();
+            boolean isHeld = send("/v1/sessions/" + id + "/keepalive", timeUntil("ttl", wanted.getLockAtMostUntil()));
+            return isHeld ? Optional.of(new Lock(wanted, path, id, secret)) : Optional.empty();
         }
 
-        private boolean renew(Instant until) {
-            return call("POST", session + "/keepalive", ttl(until)).isPresent();
+        private void close() {
+            send("/v1/sessions/" + id + "/close");
+        }
+
+        private boolean send(String target, String... members) {
+            var all = new StringBuilder("\"session\": \"" + secret + "\"");
+            for (var member : members) all.append(", ").append(member);
+            return post(target, all.toString()).isPresent();
         }
     }
 
-    private static String ttl(Instant until) {
+    private static String timeUntil(String member, Instant until) {
         long left = Duration.between(Instant.now(), until).toMillis() + 1;
-        return "{\"ttl\": \"" + Math.max(left, TTL_MS_MIN) + "ms\"}";
+        return "\"" + member + "\": \"" + Math.max(left, TTL_MS_MIN) + "ms\"";
+    }
+
+    private static String member(String json, String name) {
+        return Pattern.compile("\"" + name + "\":\"([^\"]+)\"").matcher(json).results().findFirst().orElseThrow().group(1);
     }
 
     /** Returns the body of a success; nothing if the lock is held by another session, revoked or lost. */
-    private Optional<String> call(String method, String path, String body) {
-        // With one key for all attempts, the request takes effect once.
-        var request = HttpRequest.newBuilder().timeout(ATTEMPT).header("Idempotency-Key", "~" + UUID.randomUUID())
-                .method(method, HttpRequest.BodyPublishers.ofString(body));
+    private Optional<String> post(String path, String members) {
+        var request = HttpRequest.newBuilder().timeout(ATTEMPT).POST(HttpRequest.BodyPublishers.ofString("{" + members + "}"));
         Optional.ofNullable(accessToken).ifPresent(token -> request.header("Authorization", "Bearer " + token));
         Optional.ofNullable(cluster).ifPresent(id -> request.header("Coterie-Cluster", id));
         long deadline = System.nanoTime() + CALL.toNanos();
@@ -112,6 +126,6 @@ public class CoterieLockProvider implements ExtensibleLockProvider {
             Thread.currentThread().interrupt();
             throw new LockException(error);
         }
-        throw new LockException(method + " " + path + " failed: " + failure);
+        throw new LockException("POST " + path + " failed: " + failure);
     }
 }

@@ -16,6 +16,7 @@ from typing import Final
 
 import aiohttp
 
+from coterie.api.sessions import id_of
 from jepsen.history import Recorder, Type
 from jepsen.nemeses.base import NEMESIS
 from jepsen.testbed import Testbed
@@ -87,9 +88,9 @@ async def _first_served(
     served: asyncio.Future[float] = asyncio.get_running_loop().create_future()
 
     async def ask(node: str) -> None:
-        url = f"{bed.members[node].url}/v1/sessions/{session}/keepalive"
+        url = f"{bed.members[node].url}/v1/sessions/{id_of(session)}/keepalive"
         with contextlib.suppress(aiohttp.ClientError, TimeoutError, OSError):
-            async with http.post(url) as response:
+            async with http.post(url, json={"session": session}) as response:
                 await response.read()
                 if response.status == 200 and not served.done():
                     served.set_result(time.monotonic())

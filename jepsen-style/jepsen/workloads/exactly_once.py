@@ -116,7 +116,6 @@ class ExactlyOnce(Workload):
     def _request(self, client: Client, session: str, name: str) -> Sent:
         arena, rng = client.arena, client.rng
         kinds: tuple[tuple[str, str, dict[str, Any]], ...] = (
-            ("session.open", "", {"ttl_ms": TTL_MS}),
             (
                 "lock.acquire",
                 self._object_name(arena, f"lock/{rng.randrange(20)}"),
@@ -141,10 +140,6 @@ class ExactlyOnce(Workload):
         return Sent(f, key, client.new_key(), fields)
 
     async def _send(self, client: Client, sent: Sent, retry_s: float) -> None:
-        reply = await call(
+        await call(
             client, sent.f, sent.key, retry_s=retry_s, request_id=sent.request_id, **sent.fields
         )
-        if sent.f == "session.open" and reply.is_ok:
-            session = str(reply.body["session"])
-            if session not in self._sessions:
-                self._sessions.append(session)

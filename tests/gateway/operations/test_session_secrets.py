@@ -50,14 +50,14 @@ async def test_no_operation_acts_for_a_session_without_its_secret(api: Api) -> N
     for route in (route for route in NATIVE_ROUTES if isinstance(route, Write)):
         assert not MEMBERS & {query.name for query in route.query}
         members = MEMBERS.intersection(route.body.__struct_fields__)
-        if not members and "{session}" in route.path:
+        if not members and "/sessions/{" in route.path:
             without_secret.append(route.operation)
         for member in members:
             example = examples[route.operation]
-            path = (
-                route.path.format(session=victim) if "{session}" in route.path else example.target
-            )
-            body = {k: v for k, v in (example.body or {}).items() if k not in {"ttl", "wait"}}
+            path = route.path.format(id=victim) if "{id}" in route.path else example.target
+            body = {
+                k: v for k, v in (example.body or {}).items() if k not in {"ttl", "wait", "poll"}
+            }
             call = f"{route.method} {path}"
             for forged in forgeries(victim.secret):
                 body[member] = forged if member == "session" else [victim, forged]

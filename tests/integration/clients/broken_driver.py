@@ -70,7 +70,7 @@ def does_not_pause(_: Any, backoff: Backoff) -> int:
     return 0
 
 
-@mistake("C10", "another-cluster-behind-an-endpoint/http", "second", KnownCluster, "accepts")
+@mistake("L10", "another-cluster-behind-an-endpoint/http", "second", KnownCluster, "accepts")
 def ignores_the_cluster_id(_: Any, cluster: KnownCluster, id: str | None) -> bool:
     cluster.id = None
     return True
@@ -86,18 +86,18 @@ def trusts_any_certificate(new_client: Any, *args: Any, **options: Any) -> Any:
     return new_client(*args, **options | {"tls": ssl._create_unverified_context()})
 
 
-@mistake("S1", "slow-response-of-renewal", "already", KeepaliveBatcher, "renew")
+@mistake("L3", "slow-response-of-renewal", "already", KeepaliveBatcher, "renew")
 async def counts_from_the_response(renew: Any, *args: Any, within_ms: int) -> Any:
     # The SDK would give one node only half of the time.
     return replace(await renew(*args, within_ms=2 * within_ms), sent_ms=now_ms())
 
 
-@mistake("S1", "silence/lock", "already", Lease, "state")
+@mistake("L3", "silence/lock", "already", Lease, "state")
 def waits_for_a_refusal(state: Any, lease: Lease, now: int) -> str:
     return state(lease, 0)
 
 
-@mistake("S2", "suspended-process", '"reply": "check"', Driver, "new_client")
+@mistake("L4", "suspended-process", '"reply": "check"', Driver, "new_client")
 def clock_stops_with_the_process(new_client: Any, *args: Any, **options: Any) -> Any:
     last_ms = counted_ms = now_ms()
 
@@ -109,33 +109,33 @@ def clock_stops_with_the_process(new_client: Any, *args: Any, **options: Any) ->
     return new_client(*args, **options, clock=clock)
 
 
-@mistake("S5", "errors-do-not-renew", "already", Lease, "renewal_failed")
+@mistake("L3", "errors-do-not-renew", "already", Lease, "renewal_failed")
 def any_response_renews(_: Any, lease: Lease, now: int, refusal: str | None = None) -> None:
     lease.renewed(Renewal(lease.ttl_ms, now), now)
 
 
-@mistake("G2", "two-callers-of-a-lock", "lock_held", AsyncLock, "_exclusive_names")
+@mistake("L6", "two-callers-of-a-lock", "lock_held", AsyncLock, "_exclusive_names")
 def callers_share_a_lock(_: Any, lock: AsyncLock) -> tuple[str, ...]:
     return ()
 
 
-@mistake("G3", "two-callers-of-a-resource", '"ticket": "two"', operations, "claim_ticket")
+@mistake("L6", "two-callers-of-a-resource", '"ticket": "two"', operations, "claim_ticket")
 def callers_share_a_ticket(claim: Any, *args: Any, **fields: Any) -> Any:
     return claim(*args, **fields | {"another": None})
 
 
-@mistake("G4", "delayed-copy-of-release", "lock_held", HeldBySession, "_send_release")
+@mistake("L8", "delayed-copy-of-release", "lock_held", HeldBySession, "_send_release")
 async def gives_up_a_release(_: Any, held: HeldBySession, grant: Any) -> None:
     with contextlib.suppress(CoterieError):
         await held._connection.call(held._release_request(grant))
 
 
-@mistake("G5", "cancel-races-with-the-grant/lock/http", "30s", HeldBySession, "_release_unused")
+@mistake("L8", "cancel-races-with-the-grant/lock/http", "30s", HeldBySession, "_release_unused")
 async def forgets_a_cancelled_acquire(_: Any, held: HeldBySession, request: Any) -> None:
     return
 
 
-@mistake("G9", "revoke/lock", "lock_held", HeldBySession, "_lose")
+@mistake("L9", "revoke/lock", "lock_held", HeldBySession, "_lose")
 def releases_a_revoked_grant_at_once(lose: Any, held: HeldBySession, reason: str) -> None:
     lose(held, reason)
     held._connection.in_background(held._send_release(held._grant))

@@ -21,13 +21,19 @@ from tests.integration.clients.suite import SUITE
 from tests.integration.cluster import started
 
 CASES = {case.name: case for case in catalog.load()}
-# Drivers have no commands for grants with their own TTL, FIFO queues and rooms.
-UNTESTED = ("L", "F", "R")
+# Drivers have no commands for FIFO queues and rooms.
+UNTESTED = ("F", "R")
 
 
 def test_each_case_has_its_own_name_and_a_rule_of_the_page() -> None:
     assert len(CASES) == len(catalog.load())
     assert {case.rule for case in CASES.values()} <= catalog.rules().keys()
+
+
+def test_the_page_begins_with_ten_rules_for_locks() -> None:
+    rules = list(catalog.rules())
+    assert rules[:10] == [rule for rule in rules if rule.startswith("L")]
+    assert set(rules[:10]) <= {case.rule for case in CASES.values()}
 
 
 def test_each_must_has_a_case() -> None:
@@ -36,7 +42,7 @@ def test_each_must_has_a_case() -> None:
         for rule, text in catalog.rules().items()
         if "MUST" in text and not rule.startswith(UNTESTED)
     }
-    assert "S1" in musts
+    assert "L3" in musts
     assert musts - {case.rule for case in CASES.values()} == set()
 
 

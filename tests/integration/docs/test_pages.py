@@ -147,11 +147,11 @@ def describe(block: Block, shown: str, printed: str) -> str:
 
 
 async def end_all_sessions(cluster: Cluster) -> None:
-    """Close all sessions, so that pages do not affect each other."""
+    """End all sessions, so that pages do not affect each other."""
     async with AsyncClient([cluster.members[name].url for name in NAMES]) as client:
         while sessions := await listed(client):
             for session in sessions:
-                await client.close_session(session)
+                await client.revoke_session(session, force=True)
 
 
 async def listed(client: AsyncClient) -> list[str]:

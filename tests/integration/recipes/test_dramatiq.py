@@ -51,5 +51,5 @@ async def test_workers_share_a_pool(cluster: Cluster, tmp_path: Path) -> None:
             await first.end()
             # Instead of waiting for its TTL.
             [holder] = (await client.semaphore("warehouse").show()).holders
-            await client.close_session(holder.session)
+            await client.revoke_session(holder.session, force=True)
             await second.until_printed("exporting stock")

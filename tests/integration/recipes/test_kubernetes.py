@@ -61,7 +61,7 @@ async def test_another_pod_takes_over(cluster: Cluster, tmp_path: Path) -> None:
         del pods[pod]
         assert await leaders() == []
         [holder] = (await client.lock("election/reports").show()).holders
-        await client.close_session(holder.session)
+        await client.revoke_session(holder.session, force=True)
 
         [(_, third)] = await until(leaders, "the third leader")
         assert first < second < third

@@ -74,7 +74,7 @@ async def test_the_times_of_a_lock_and_a_failover(cluster: Cluster, java: list[s
         async def ttl_s() -> float:
             [holder] = (await client.call(operations.list_sessions())).body["sessions"]
             assert [held["name"] for held in holder["holds"]] == [LOCK]
-            return float(holder["ttl_ms"] / 1000)
+            return float(holder["expires_in_ms"] / 1000)
 
         assert await first("lock 600 0") == "done"
         assert 60 < await ttl_s() <= 601

@@ -83,7 +83,7 @@ export async function runInSession<Data>(
     }
     for (const task of tasks.filter(({ token }) => !started.has(token))) {
       const hold = session.track(`task "${task.id}" of "${pool}"`, -task.token);
- session.use(hold, [task.token]);
+      session.use(hold, [task.token]);
       const entry = { hold, isRunning: true, ended: process(task, hold) };
       started.set(task.token, entry);
       void entry.ended.then(() => {

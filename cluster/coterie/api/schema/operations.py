@@ -172,17 +172,12 @@ def read(
     )
 
 
-def is_from_path(command: type[Command], field: str, path: str) -> bool:
-    """Return whether a field of a command comes from the path. A secret comes from the body."""
-    return f"{{{field}}}" in path and not (field == "session" and command.needs_secret)
-
-
 def _body_of(command: type[Command], path: str) -> type[Body]:
     hints = get_type_hints(command, include_extras=True)
     fields: list[Any] = []
     for field in msgspec.structs.fields(command):
         name, kind = field.name, hints[field.name]
-        if is_from_path(command, name, path) or name in command.internal:
+        if f"{{{name}}}" in path or name in command.internal:
             continue
         if name.endswith("_ms"):
             name, kind = name.removesuffix("_ms"), _duration(kind)

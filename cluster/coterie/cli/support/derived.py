@@ -58,7 +58,9 @@ def _complete(verb: Verb, by_call: Mapping[str, Operation]) -> Verb:
 
 
 def _parameters(operation: Operation, by_call: Mapping[str, Operation]) -> Iterator[CliParameter]:
-    head, *rest = operation.path.split("/{")
+    # One argument, the secret, gives both the id in the path and `session` in the body.
+    path = operation.path.replace("/sessions/{id}", "/sessions/{session}")
+    head, *rest = path.split("/{")
     for at, segment in enumerate(rest):
         name = segment.partition("}")[0]
         # The names of /v1/locks/{name} are listed by /v1/locks.
@@ -67,7 +69,7 @@ def _parameters(operation: Operation, by_call: Mapping[str, Operation]) -> Itera
     info = inspect.type_info(operation.body)
     assert isinstance(info, inspect.StructType)
     for field in info.fields:
-        if f"{{{field.name}}}" in operation.path or field.name in _FOR_LIBRARIES:
+        if f"{{{field.name}}}" in path or field.name in _FOR_LIBRARIES:
             continue
         if field.name == "session":
             yield replace(SESSION, is_required=field.required)

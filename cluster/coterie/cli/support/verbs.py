@@ -401,7 +401,7 @@ def _request(verb: Verb, values: FieldValues, key: str | None, is_stale: bool) -
         if (session := locations[location].get("session")) is not None:
             locations[location]["session"] = id_of(session)
             if verb.operation in {operations.renew_session, operations.close_session}:
-                locations["body"]["session"] = session
+                locations["path"]["id"], locations["body"]["session"] = id_of(session), session
     body: FieldValues | None = locations["body"]
     if verb.make_body is not None:
         body = verb.make_body(locations["body"])

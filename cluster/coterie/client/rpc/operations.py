@@ -6,12 +6,10 @@ from coterie.client.rpc.requests import Operation, Result
 
 open_session = Operation("POST /v1/sessions", responses.SessionOpened, "write")
 renew_sessions = Operation("POST /v1/sessions/keepalive", responses.SessionsRenewed, "renewal")
-renew_session = Operation(
-    "POST /v1/sessions/{session}/keepalive", responses.SessionRenewed, "renewal"
-)
+renew_session = Operation("POST /v1/sessions/{id}/keepalive", responses.SessionRenewed, "renewal")
 revoke_session = Operation("POST /v1/sessions/{session}/revoke", responses.RevokeStatus, "write")
 revoke_sessions = Operation("POST /v1/sessions/revoke", Result, "write")
-close_session = Operation("POST /v1/sessions/{session}/close", Result, "write")
+close_session = Operation("POST /v1/sessions/{id}/close", Result, "write")
 get_session = Operation("GET /v1/sessions/{session}", responses.SessionView, "read")
 list_sessions = Operation("GET /v1/sessions", Result, "read")
 acquire_locks = Operation("POST /v1/locks/acquire", responses.LocksGranted, "write")

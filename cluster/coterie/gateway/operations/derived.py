@@ -15,7 +15,7 @@ import msgspec
 
 from coterie.api.schema.base import Command, Outcome
 from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN, Name, SessionId
-from coterie.api.schema.operations import Operation, is_from_path, without_none
+from coterie.api.schema.operations import Operation, without_none
 from coterie.gateway.operations.parsing import (
     ParsedRequest,
     bad_request,
@@ -128,10 +128,7 @@ def command_maker(command: type[Command], path: str) -> Make:
     fields = msgspec.structs.fields(command)
     public = [field for field in fields if field.name not in command.internal]
     assert fields[: len(public)] == tuple(public), "internal fields come last"
-    sources = [
-        _source_of(field, hints[field.name], is_from_path(command, field.name, path))
-        for field in public
-    ]
+    sources = [_source_of(field, hints[field.name], path) for field in public]
     may_open_session = command.may_open_session
     if may_open_session:
         sources[0] = sources[0]._replace(default="")
@@ -184,7 +181,8 @@ class _Source(NamedTuple):
     default: Any
 
 
-def _source_of(field: msgspec.structs.FieldInfo, kind: Any, is_in_path: bool) -> _Source:
+def _source_of(field: msgspec.structs.FieldInfo, kind: Any, path: str) -> _Source:
+    is_in_path = f"{{{field.name}}}" in path
     member = field.name.removesuffix("_ms")
     kind = without_none(kind)
     check: Callable[[Any, str], Any] | None = None

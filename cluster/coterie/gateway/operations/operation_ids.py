@@ -11,7 +11,7 @@ _VERBS: Final = {"GET": "get", "PUT": "set", "DELETE": "delete"}
 _IRREGULAR: Final = {
     "POST /v1/sessions": "openSession",
     "POST /v1/sessions/keepalive": "renewSessions",
-    "POST /v1/sessions/{session}/keepalive": "renewSession",
+    "POST /v1/sessions/{id}/keepalive": "renewSession",
     "GET /v1/lock-history": "listLockHistory",
     "POST /v1/resources/{name}/tickets": "issueTicket",
     "POST /v1/resources/{name}/claim": "claimTicket",

@@ -48,7 +48,7 @@ def with_ids(command: Command, request: ParsedRequest) -> Command:
     if secret is None or command.opens_session or not command.needs_secret:
         return command
     id = _checked_id(secret, "session")
-    if request.path.get("session", id) != id:
+    if request.path.get("id", id) != id:
         raise bad_request("session", f"is the secret of session {id}; use this id in the path")
     return replace(command, session=id)
 

@@ -111,6 +111,6 @@ ROUTES = routes(
     },
     more={
         "POST /v1/sessions/keepalive": {"lane": Lane.KEEPALIVE},
-        "POST /v1/sessions/{session}/keepalive": {"lane": Lane.KEEPALIVE},
+        "POST /v1/sessions/{id}/keepalive": {"lane": Lane.KEEPALIVE},
     },
 )
