@@ -30,6 +30,7 @@ from coterie.api import limits
 from coterie.api.locks import AcquireLock
 from coterie.api.schema.base import Command
 from coterie.api.sessions import OpenSession, id_of
+from coterie.gateway.operations.session_secrets import nonce_of
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.replication.base import NO_OP
@@ -66,7 +67,7 @@ class LargeCluster(Coterie):
 
 
 def write_state(folder: Path, addresses: dict[str, str], size: int) -> list[str]:
-    """Write the data folders, and return the sessions. The first tenth has a short TTL."""
+    """Write the data folders, and return the secrets of the sessions. The first tenth has a short TTL."""
     gc.disable()
     machine = Machine()
     numbers = itertools.count(1)
@@ -79,7 +80,8 @@ def write_state(folder: Path, addresses: dict[str, str], size: int) -> list[str]
 
     count = min(size, limits.SESSIONS_MAX - SPARE)
     apply(
-        OpenSession(f"{n:016x}", EXPIRY_MS if n < size // 10 else TTL_MS + n) for n in range(count)
+        OpenSession(nonce_of(f"{n:032x}"), EXPIRY_MS if n < size // 10 else TTL_MS + n)
+        for n in range(count)
     )
     sessions = [session.id for session in machine.sessions]
     apply(AcquireLock(session, f"held/{n}") for n, session in enumerate(sessions))
@@ -87,7 +89,7 @@ def write_state(folder: Path, addresses: dict[str, str], size: int) -> list[str]
     members = Members("bench", {node: Member(at, node) for node, at in addresses.items()})
     for node in addresses:
         write_folder(folder / node, machine, members)
-    return sessions
+    return [f"{id}.{n:032x}" for n, id in enumerate(sessions)]
 
 
 def write_folder(folder: Path, machine: Machine, members: Members) -> None:

@@ -571,9 +571,9 @@ async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) ->
             opened = client.call(
                 Request("POST", "/v1/sessions", body={"ttl": "1h", "name": "stuck"})
             )
-            session = opened.body["session"]
+            session, secret = opened.body["id"], opened.body["session"]
             for name in ("ours", "theirs"):
-                client.call(Request("POST", f"/v1/locks/{name}/acquire", body={"session": session}))
+                client.call(Request("POST", f"/v1/locks/{name}/acquire", body={"session": secret}))
         main, banner = page.get_by_role("main"), page.get_by_role("banner")
 
         await page.goto(f"{url}#/locks")

@@ -12,15 +12,17 @@ import re
 import zlib
 from collections import deque
 from typing import Any
+from urllib.parse import quote
 
 import schemathesis
 
+from coterie.api.sessions import id_of
 from coterie.wire import cbor
 
 NAMES = ("orders", "mail", "b ü")
 WAITS = ("0", "20ms", "0.035")
 DURATIONS = re.compile(
-    "wait|ttl|delay|ttr|for|every|start|jitter|catchup_window|window_interval|.*_timeout"
+    "wait|poll|after|ttl|delay|ttr|for|every|start|jitter|catchup_window|window_interval|.*_timeout"
 )
 """These fields also accept a number of seconds, although their schema is a string."""
 KEPT = 6
@@ -48,9 +50,10 @@ BEYOND_SCHEMAS = re.compile(
     "|is not the path of an object; use|is not a path of objects; write"
     "|is null; expected text|is not base64 with padding|base64: is not text"  # payloads have no schema
     "|requires an error: only a failed attempt can be the last one|cannot be used together with delay"
-    "|cannot be used together with session|is missing; send the id of a session, or a ttl"
+    "|cannot be used together with session|is missing; send the secret of a session, or a ttl"
     "|requires (?:an error|a key|a schedule|the token)|cannot be used together with ticket"
-    "|must be random in an acquire with ttl"
+    "|is not the secret of a session|is not allowed in a batch that opens a session"
+    "|cannot be used together with hold|needs hold;|is missing; send it, or the number of the hold"
     "|is missing, and required with (?:the options of a restore|replace)"
     "|schedule: .* is not a duration"  # too many digits
 )
@@ -109,7 +112,11 @@ def before_call(_: Any, case: Any, __: Any) -> None:
     for place in (case.path_parameters, case.query, case.body):
         if isinstance(place, dict):
             _fit(drawn, place, is_text=place is not case.body)
-    if case.operation.path == "/v1/cluster/transfer":
+    if case.operation.path.startswith("/v1/sessions/{id}") and isinstance(case.body, dict):
+        case.path_parameters = {
+            "id": quote(id_of(case.body["session"]), safe="", errors="replace") or "x"
+        }
+    elif case.operation.path == "/v1/cluster/transfer":
         # Leadership transfers would disturb the other requests.
         case.body = {"to": "nobody"}
     elif case.operation.path == "/v1/cluster/members":
@@ -126,14 +133,15 @@ def _fit(drawn: str, values: dict[str, Any], *, is_text: bool) -> None:
     for field, value in list(values.items()):
         lot = _lot(drawn, field)
         pool = _POOLS.get(field, ())
-        # The session of a permanent ticket is empty.
-        known = [one for one in pool if one != "" and (is_text or isinstance(value, type(one)))]
+        known = [one for one in pool if is_text or isinstance(value, type(one))]
         if field == "wait" and value is not None:
             values[field] = WAITS[lot % len(WAITS)]
         elif field in _NAMING and isinstance(value, str) and lot % 8:
             values[field] = NAMES[lot % len(NAMES)]
         elif known and value is not None and lot % 4:
             chosen = known[lot % len(known)]
+            if is_text and field == "session":
+                chosen = id_of(chosen)
             values[field] = str(chosen) if is_text else chosen
 
 
@@ -153,7 +161,8 @@ def after_call(_: Any, case: Any, response: Any) -> None:
             for field, pool in _POOLS.items():
                 value = body.get(field)
                 is_plain = isinstance(value, (str, int)) and not isinstance(value, bool)
-                if is_plain and value not in pool:
+                is_public_id = field == "session" and "." not in str(value)
+                if is_plain and not is_public_id and value not in pool:
                     pool.append(value)
 
 

@@ -24,10 +24,16 @@ _numbers = itertools.count(1)
 
 
 async def settled(
-    cluster: Cluster, node: str, method: str, path: str, body: object = None
+    cluster: Cluster,
+    node: str,
+    method: str,
+    path: str,
+    body: object = None,
+    *,
+    has_key: bool = True,
 ) -> Reply:
     """Send a request until it succeeds: a busy machine can cause elections."""
-    key = None if method == "GET" else f"crowd-{next(_numbers)}"
+    key = None if method == "GET" or not has_key else f"crowd-{next(_numbers)}"
     while True:
         reply = await cluster.ask(node, method, path, body, key=key)
         if reply.status < 500:

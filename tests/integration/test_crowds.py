@@ -102,7 +102,9 @@ async def test_many_watchers(
                 {"call": f"POST /v1/locks/{name}/acquire", "session": session} for name in some
             ]
             await _batch(cluster, other, calls)
-            await settled(cluster, other, "DELETE", path_of("sessions", session))
+            await settled(
+                cluster, other, "POST", path_of("sessions", session, "close"), {"session": session}
+            )
         response = await _events(cluster, node, prefix)
         assert len(response) == 2 * len(names)
 
@@ -139,7 +141,9 @@ async def test_requests_above_the_limit(
         await line.ask("POST", path_of("locks", lock, "acquire"), {"session": session})
         if number % 10 == 9:
             keepalive = keepalives[number // 10]
-            await keepalive.ask("POST", path_of("sessions", session, "keepalive"))
+            await keepalive.ask(
+                "POST", path_of("sessions", session, "keepalive"), {"session": session}
+            )
     cluster.resume("n1")
     renewed = await asyncio.gather(*(line.answer() for line in keepalives))
     assert "overloaded" not in {reply.code for reply in renewed}
@@ -299,7 +303,9 @@ async def _opened(cluster: Cluster, node: str, *, ttl: str = "10m") -> str:
 
 async def _batch(cluster: Cluster, node: str, calls: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Run several commands in a batch, and return the responses, which must be successful."""
-    reply = await settled(cluster, node, "POST", "/v1/batch", {"commands": calls})
+    reply = await settled(
+        cluster, node, "POST", "/v1/batch", {"commands": calls}, has_key="ttl" not in calls[0]
+    )
     assert reply.status == 200, reply
     answers = reply.body["answers"]
     assert all(answer["status"] < 300 for answer in answers), answers[0]

@@ -201,7 +201,7 @@ class TestDev:
                     back = endpoints[int(str(leader)[1:]) - 1]
                     async with AsyncClient(back, timeout_ms=30_000) as returned:
                         renewed = await returned.keepalive(session.session)
-                    assert renewed.session == session.session
+                    assert renewed.session == session.id
 
     async def test_nodes_end_with_the_command(self, tmp_path: Path) -> None:
         """Even if it is killed."""

@@ -136,14 +136,18 @@ async def test_a_session_expires_after_its_leader_was_killed(cluster: Cluster) -
     waiter = await cluster.open_session(other)
     token = await cluster.granted(near, lock, gone)
     wait = asyncio.create_task(cluster.acquire(other, lock, waiter, wait="5m"))
-    renewed = await cluster.ask(near, "POST", path_of("sessions", gone, "keepalive"))
+    renewed = await cluster.ask(
+        near, "POST", path_of("sessions", gone, "keepalive"), {"session": gone}
+    )
     assert renewed.status == 200, renewed
     await cluster.kill(leader)
     granted = await wait
     assert (granted.status, granted.body["session"]) == (200, waiter), granted
     assert granted.body["token"] > token
     assert granted.responded_s - renewed.sent_s >= ttl_s
-    late = await cluster.ask(near, "POST", path_of("sessions", gone, "keepalive"))
+    late = await cluster.ask(
+        near, "POST", path_of("sessions", gone, "keepalive"), {"session": gone}
+    )
     assert (late.status, late.code) == (410, "session_expired"), late
 
 

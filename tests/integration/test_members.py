@@ -134,8 +134,8 @@ async def test_clients_spread_to_a_learner_and_keep_their_locks(
             async with client.session(ttl="1m") as session, session.lock(f"l{number}") as lock:
                 while (await client.call(operations.get_liveness())).endpoint != learner.url:
                     for _ in range(20):
-                        await client.keepalive(session.id)
-                await client.keepalive(session.id)
+                        await client.keepalive(session.secret)
+                await client.keepalive(session.secret)
                 assert await cluster.holders("n4", f"l{number}") == [(session.id, lock.token)]
             moved.put_nowait(number)
 

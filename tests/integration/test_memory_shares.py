@@ -66,11 +66,12 @@ class Tenant:
 
     async def work(self) -> None:
         while True:
-            session = (await self.call("POST /v1/sessions", {"ttl": "60s"})).get("session")
+            opened = await self.call("POST /v1/sessions", {"ttl": "60s"})
+            session = opened.get("session")
             await self.call("POST /v1/locks/mine/acquire", {"session": session})
             job = await self.call("POST /v1/tubes/mine/jobs", {"body": "x" * 1_000})
             await self.call(f"DELETE /v1/jobs/{job.get('job')}")
-            await self.call(f"POST /v1/sessions/{session}/close", {"session": session})
+            await self.call(f"POST /v1/sessions/{opened.get('id')}/close", {"session": session})
 
 
 @pytest.mark.floods

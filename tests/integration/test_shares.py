@@ -34,7 +34,7 @@ from tests.gateway.examples import ExampleRequest
 from tests.integration.cluster import NAMES, Cluster, started
 from tests.integration.flooder import Flood, Run, flooder
 from tests.integration.test_memory_shares import MEMORY_MAX, peak_bytes
-from tests.sessions import Session
+from tests.sessions import Session, with_secrets
 
 pytestmark = [pytest.mark.floods, pytest.mark.asyncio(loop_scope="module")]
 
@@ -70,7 +70,7 @@ class Arena:
         url = self.cluster.members[node or self.leader].url + target.replace(" ", "%20")
         headers = {"Authorization": f"Bearer {token or self.cluster.root_token}"}
         async with self.http.request(
-            method, yarl.URL(url, encoded=True), json=body, headers=headers
+            method, yarl.URL(url, encoded=True), json=with_secrets(body), headers=headers
         ) as response:
             is_json = response.content_type.endswith("json")
             return response.status, await response.json(content_type=None) if is_json else None
@@ -161,7 +161,7 @@ async def _renew(client: AsyncClient, is_over: asyncio.Event, seconds: list[floa
     async with client.session(ttl=60) as session:
         while not is_over.is_set():
             began = time.monotonic()
-            await client.keepalive(session.id)
+            await client.keepalive(session.secret)
             seconds.append(time.monotonic() - began)
             await _pause(is_over)
 
@@ -281,15 +281,15 @@ async def large_sessions(arena: Arena) -> Sequence[Flood]:
 
 
 async def large_keepalives(arena: Arena) -> Sequence[Flood]:
-    ids = [
-        Session.of((await arena.must(TENANT, "POST /v1/sessions", {"ttl": "1h"}))["session"])
+    secrets = [
+        (await arena.must(TENANT, "POST /v1/sessions", {"ttl": "1h"}))["session"]
         for _ in range(500)
     ]
     flood = partial(arena.flood, "POST /v1/sessions/keepalive", token=TENANT)
     return [
-        flood({"sessions": ids}, connections=1_000),
-        flood({"sessions": ids[:100]}, connections=300, how="channel", in_flight=10),
-        flood({"sessions": ids}, connections=100, how="leaving"),
+        flood({"sessions": secrets}, connections=1_000),
+        flood({"sessions": secrets[:100]}, connections=300, how="channel", in_flight=10),
+        flood({"sessions": secrets}, connections=100, how="leaving"),
     ]
 
 

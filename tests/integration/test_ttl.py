@@ -59,7 +59,9 @@ async def _ends(
     wanted = {"session": waiter, "wait": "10m"}
     wait = asyncio.create_task(_asked(cluster, other, path, wanted, f"{lock}-wait"))
     for _ in range(renewals):
-        renewed = await cluster.ask(near, "POST", path_of("sessions", session, "keepalive"))
+        renewed = await cluster.ask(
+            near, "POST", path_of("sessions", session, "keepalive"), {"session": session}
+        )
         if renewed.status == 200:
             sent_s = renewed.sent_s
     granted = await wait

@@ -13,6 +13,7 @@ type fields struct {
 	TTL     string `json:"ttl,omitempty"`
 	Wait    string `json:"wait,omitempty"`
 	Session string `json:"session,omitempty"`
+	ID      string `json:"id,omitempty"`
 	Token   uint64 `json:"token,omitempty"`
 	Detail  string `json:"detail,omitempty"`
 }
@@ -28,17 +29,18 @@ func newKey() string {
 }
 
 func newWorker(call caller, name string) load.Worker {
-	session := call("POST", "/v1/sessions", newKey(), &fields{TTL: "10m"}).Session
+	opened := call("POST", "/v1/sessions", "", &fields{TTL: "10m"})
+	session, path := opened.Session, "/v1/sessions/"+opened.ID
 	var lock string
 	var token uint64
 	acquire := func() {
 		lock = "/v1/locks/" + load.LockName(name)
 		token = call("POST", lock+"/acquire", newKey(), &fields{Session: session, Wait: "30s"}).Token
 	}
-	worker := load.Worker{Close: func() { call("DELETE", "/v1/sessions/"+session, "", nil) }}
+	worker := load.Worker{Close: func() { call("POST", path+"/close", "", &fields{Session: session}) }}
 	switch load.Plan.Work {
 	case "keepalive":
-		worker.Begin = func() { call("POST", "/v1/sessions/"+session+"/keepalive", "", nil) }
+		worker.Begin = func() { call("POST", path+"/keepalive", "", &fields{Session: session}) }
 	case "read":
 		acquire()
 		worker.Begin = func() { call("GET", lock, "", nil) }

@@ -13,17 +13,17 @@ from msgspec.structs import force_setattr, replace
 
 from conformance.python_driver import Driver
 from coterie.client import jobs
-from coterie.client.leases.grants import HeldBySession
+from coterie.client.leases.grants import HeldBySession, NumberedHold
 from coterie.client.leases.keepalives import KeepaliveBatcher
 from coterie.client.leases.lease import Lease, Renewal
-from coterie.client.locks import AsyncLock
+from coterie.client.leases.session import SessionLease
 from coterie.client.rpc import operations, requests
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.events import EventStream
 from coterie.client.rpc.known_cluster import KnownCluster
 from coterie.client.rpc.retry import Call
-from coterie.errors import CoterieError
+from coterie.errors import CoterieError, LockLost, Refused
 
 
 class Mistake(NamedTuple):
@@ -86,7 +86,7 @@ def trusts_any_certificate(new_client: Any, *args: Any, **options: Any) -> Any:
     return new_client(*args, **options | {"tls": ssl._create_unverified_context()})
 
 
-@mistake("L3", "slow-response-of-renewal", "already", KeepaliveBatcher, "renew")
+@mistake("L3", "slow-response-of-renewal/session", "already", KeepaliveBatcher, "renew")
 async def counts_from_the_response(renew: Any, *args: Any, within_ms: int) -> Any:
     # The SDK would give one node only half of the time.
     return replace(await renew(*args, within_ms=2 * within_ms), sent_ms=now_ms())
@@ -97,7 +97,7 @@ def waits_for_a_refusal(state: Any, lease: Lease, now: int) -> str:
     return state(lease, 0)
 
 
-@mistake("L4", "suspended-process", '"reply": "check"', Driver, "new_client")
+@mistake("L4", "suspended-process/session", '"reply": "check"', Driver, "new_client")
 def clock_stops_with_the_process(new_client: Any, *args: Any, **options: Any) -> Any:
     last_ms = counted_ms = now_ms()
 
@@ -109,36 +109,55 @@ def clock_stops_with_the_process(new_client: Any, *args: Any, **options: Any) ->
     return new_client(*args, **options, clock=clock)
 
 
-@mistake("L3", "errors-do-not-renew", "already", Lease, "renewal_failed")
+@mistake("L3", "errors-do-not-renew/session", "already", Lease, "renewal_failed")
 def any_response_renews(_: Any, lease: Lease, now: int, refusal: str | None = None) -> None:
     lease.renewed(Renewal(lease.ttl_ms, now), now)
 
 
-@mistake("L6", "two-callers-of-a-lock", "lock_held", AsyncLock, "_exclusive_names")
-def callers_share_a_lock(_: Any, lock: AsyncLock) -> tuple[str, ...]:
-    return ()
+@mistake("L6", "two-callers-of-a-lock", "lock_held", operations, "acquire_lock")
+def callers_share_a_number(acquire: Any, *args: Any, **fields: Any) -> Any:
+    return acquire(*args, **fields | {"hold": 1})
 
 
-@mistake("L6", "two-callers-of-a-resource", '"ticket": "two"', operations, "claim_ticket")
-def callers_share_a_ticket(claim: Any, *args: Any, **fields: Any) -> Any:
-    return claim(*args, **fields | {"another": None})
+@mistake("L7", "lost-response-of-acquire/ticket", '"do": "claim"', operations, "claim_ticket")
+def sends_no_number(claim: Any, *args: Any, **fields: Any) -> Any:
+    return claim(*args, **fields | {"hold": None})
 
 
-@mistake("L8", "delayed-copy-of-release", "lock_held", HeldBySession, "_send_release")
-async def gives_up_a_release(_: Any, held: HeldBySession, grant: Any) -> None:
+@mistake("C7", "large-waiter-is-not-overtaken/units", "waiters", HeldBySession, "_wait_for_grant")
+async def splits_its_wait(wait: Any, held: HeldBySession, session: SessionLease, _: int) -> Any:
+    with contextlib.suppress(Refused):
+        return await wait(held, session, now_ms() + 5_000)
+
+
+@mistake("L8", "release-outlasts-an-outage/lock", "30s", NumberedHold, "_send_release")
+async def gives_up_a_release(_: Any, hold: NumberedHold, fields: Any) -> None:
     with contextlib.suppress(CoterieError):
-        await held._connection.call(held._release_request(grant))
+        await hold.session.connection.call(hold.release_request(), timeout_ms=500)
 
 
-@mistake("L8", "cancel-races-with-the-grant/lock/http", "30s", HeldBySession, "_release_unused")
-async def forgets_a_cancelled_acquire(_: Any, held: HeldBySession, request: Any) -> None:
+@mistake("L8", "cancel-races-with-the-grant/lock/http", "30s", NumberedHold, "start_release")
+def forgets_a_cancelled_acquire(_: Any, hold: NumberedHold) -> None:
     return
 
 
-@mistake("L9", "revoke/lock", "lock_held", HeldBySession, "_lose")
-def releases_a_revoked_grant_at_once(lose: Any, held: HeldBySession, reason: str) -> None:
-    lose(held, reason)
-    held._connection.in_background(held._send_release(held._grant))
+@mistake("L9", "revoke/lock", "lock_held", NumberedHold, "lose")
+def releases_a_revoked_grant_at_once(
+    lose: Any, hold: NumberedHold, *args: Any, **options: Any
+) -> None:
+    lose(hold, *args, **options)
+    hold.start_release()
+
+
+@mistake("S3", "revocation-ends-only-its-hold/lock/no-pushes", "already", NumberedHold, "revoke")
+def names_a_revoked_hold_but_goes_on(*_: Any, **options: Any) -> None:
+    return
+
+
+@mistake("S4", "release-reports-a-revocation/lock", '"do": "release"', NumberedHold, "release")
+async def hides_a_loss_at_the_release(release: Any, hold: NumberedHold, **fields: Any) -> None:
+    with contextlib.suppress(LockLost):
+        await release(hold, **fields)
 
 
 @mistake("J2", "job-arrives-after-its-ttr", "second", jobs, "_lease")
