@@ -2,33 +2,22 @@
 
 from __future__ import annotations
 
-from functools import partial
-from typing import Any
-
 import pytest
 
-from coterie.api.locks import AcquireLock
-from coterie.api.schema.base import Command
-from coterie.api.sessions import ChangeTtl
-from coterie.machine.kernel.core import Core
-from coterie.machine.repeats import Repeats
+from coterie.machine.kernel.deadlines import Deadlines
 from coterie.machine.temporary import TemporarySessions
 from tests.simulation.planted import Plant, assert_detected
 
 pytestmark = [pytest.mark.usefixtures("quiet"), pytest.mark.long]
 
 
-def a_repeat_does_not_renew(kind: type[Command], monkeypatch: pytest.MonkeyPatch) -> None:
-    answer = Repeats.answer
-
-    def stored(self: Repeats, command: Command, request: Any, first: Any, age_ms: int) -> Any:
-        return first if type(command) is kind else answer(self, command, request, first, age_ms)
-
-    monkeypatch.setattr(Repeats, "answer", stored)
+def a_grant_gets_less_than_its_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
+    advance = Deadlines.advance
+    monkeypatch.setattr(Deadlines, "advance", lambda *args: advance(*args[:-1], args[-1] - 900))
 
 
 def the_deadline_of_the_wait_stays(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Core, "shorten", lambda self, session: None)
+    monkeypatch.setattr(Deadlines, "advance", lambda *_: None)
 
 
 def the_session_outlasts_its_grant(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -38,8 +27,7 @@ def the_session_outlasts_its_grant(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("plant", "law"),
     [
-        (partial(a_repeat_does_not_renew, AcquireLock), "a lease ends before its session"),
-        (partial(a_repeat_does_not_renew, ChangeTtl), "a lease ends before its session"),
+        (a_grant_gets_less_than_its_ttl, "a lease ends before its session"),
         (the_deadline_of_the_wait_stays, "sessions end in time"),
         (the_session_outlasts_its_grant, "sessions end in time"),
     ],

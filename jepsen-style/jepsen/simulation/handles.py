@@ -5,8 +5,8 @@ units of a semaphore than its limit. A task does so while it is inside its block
 left. That includes the time that it needs to stop after a revocation.
 
 An operator revokes grants and sessions. A grant that was taken by force does not count for one TTL:
-by then, its holder must know. After a release in the name of the holder, it is two TTLs: the next renewal
-still succeeds, and the connection may fail before the client has read what it holds (rule G10 for clients).
+by then, its holder must know. The operator also tries to release and to close with public ids, which must have no
+effect. Polls are short, so that each wait has many; `fairness.py` checks that they keep their positions.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
+from unittest import mock
 
 from structlog.processors import format_exc_info
 from structlog.testing import capture_logs
@@ -25,11 +26,13 @@ from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import Held
 from coterie.client.locks import AsyncCandidacy
+from coterie.client.rpc import polls
 from coterie.client.rpc.requests import Request, new_key, path_of
 from coterie.client.rpc.retry import Policy
 from coterie.client.session import AsyncSession
 from coterie.client.tickets import CLAIMED
 from coterie.errors import CoterieError
+from jepsen.simulation.fairness import note_of_call
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.processes import LANE, ClientProcess, Servers, deterministic
 from jepsen.simulation.world import World
@@ -62,9 +65,8 @@ class Use:
 
 @dataclass(eq=False, slots=True)
 class Force:
-    """A request that takes a grant at once. Its holder must know `ttls` TTLs after the response."""
+    """A request that takes a grant at once. Its holder must know one TTL after the response."""
 
-    ttls: int
     done_us: float = math.inf
 
 
@@ -78,9 +80,9 @@ class Holders:
         self._forces: dict[int | str | None, list[Force]] = {}
 
     @contextlib.contextmanager
-    def forcing(self, target: int | str, ttls: int) -> Iterator[None]:
+    def forcing(self, target: int | str) -> Iterator[None]:
         """Note that the request in this block takes a token or a session by force."""
-        force = Force(ttls)
+        force = Force()
         self._forces.setdefault(target, []).append(force)
         try:
             yield
@@ -97,7 +99,7 @@ class Holders:
         """
         ttl_us = use.handle.lease.ttl_ms * MS / (1 - self._world.plan.drift)
         forces = (*self._forces.get(use.token, ()), *self._forces.get(use.session, ()))
-        return min((force.done_us + force.ttls * ttl_us for force in forces), default=None)
+        return min((force.done_us + ttl_us for force in forces), default=None)
 
     def check(self) -> None:
         """Check the law now."""
@@ -163,10 +165,9 @@ class Program:
 
     async def work(self, handle: Held, targets: dict[str, int], units: float = LIMIT) -> None:
         """Use things, given with their tokens, for a while. If cancelled, take some time to stop."""
-        session = getattr(handle, "_session", None) or getattr(handle, "session", None)
+        session = getattr(handle, "session_id", None)
         uses = [
-            Use(self, handle, target, token, session and session.id, units)
-            for target, token in targets.items()
+            Use(self, handle, target, token, session, units) for target, token in targets.items()
         ]
         self.world.count(f"handles: {handle.kind}s used")
         self.world.log(self.name, f"uses {targets}")
@@ -190,7 +191,7 @@ class Program:
 
     async def hold(self) -> None:
         """Let several tasks of one session acquire things."""
-        turns = [self._lock, self._lock, self._locks, self._units, self._claim]
+        turns = [self._lock, self._lock, self._locks, self._units, self._claim, self._claim_both]
         turns += [self._read] * self.rng.choice((1, 20))
         async with self.session() as session, asyncio.TaskGroup() as group:
             for _ in range(self.rng.randint(1, 4)):
@@ -212,14 +213,18 @@ class Program:
                     await turn(session, rng.choice((0, 1, 10)))
             await self.sleep(0.2)
 
+    def _wait(self, wait_s: float) -> dict[str, Any]:
+        return {"wait": wait_s, "note": note_of_call(self.rng.getrandbits(48), wait_s)}
+
     async def _lock(self, session: AsyncSession | AsyncClient, wait_s: float) -> None:
-        async with session.lock(self.rng.choice("ab"), wait=wait_s) as lock:
+        async with session.lock(self.rng.choice("ab"), **self._wait(wait_s)) as lock:
             await self.work(lock, {f"lock {lock.name}": lock.token})
 
     async def _read(self, session: AsyncSession | AsyncClient, wait_s: float) -> None:
-        async with session.lock(self.rng.choice("aaab"), wait=wait_s, shared=True) as lock:
-            if any(use.token == lock.token for use in self.holders.uses):
-                self.world.count("handles: shared grants joined")
+        async with session.lock(self.rng.choice("aaab"), shared=True, **self._wait(wait_s)) as lock:
+            if self.rng.random() < 0.3:
+                async with session.lock(lock.name, shared=True):
+                    self.world.count("handles: shared grants joined")
             await self.work(lock, {f"lock {lock.name}": lock.token}, 0.01)
 
     async def _locks(self, session: AsyncSession, wait_s: float) -> None:
@@ -229,12 +234,20 @@ class Program:
     async def _units(self, session: AsyncSession | AsyncClient, wait_s: float) -> None:
         if self.rng.random() < 0.3:
             await self.client.semaphore("s").set_limit(LIMIT)
-        async with session.semaphore("s", units=self.rng.randint(1, LIMIT), wait=wait_s) as units:
+        async with session.semaphore(
+            "s", units=self.rng.randint(1, LIMIT), **self._wait(wait_s)
+        ) as units:
             await self.work(units, {"semaphore s": units.token}, units.units)
 
     async def _claim(self, session: AsyncSession | AsyncClient, wait_s: float) -> None:
-        async with session.claim("r", ticket=self.rng.choice((None, "t")), wait=wait_s) as claim:
+        async with session.claim(
+            "r", ticket=self.rng.choice((None, "t")), **self._wait(wait_s)
+        ) as claim:
             await self.work(claim, {f"ticket {claim.ticket}": claim.token})
+
+    async def _claim_both(self, session: AsyncSession | AsyncClient, wait_s: float) -> None:
+        async with session.claim("r", count=2, **self._wait(wait_s)) as claim:
+            await self.work(claim, {f"ticket {one.ticket}": one.token for one in claim.tickets})
 
     async def offer(self) -> None:
         """Issue a ticket, and end it by a revocation or with its session."""
@@ -299,22 +312,21 @@ class Program:
             )
             request = Request("POST", path_of(_COLLECTIONS[kind], name, verb), body, key=new_key())
         elif how == "release":
-            request = Request("DELETE", path_of("sessions", session), key=new_key())
+            request = Request("POST", path_of("sessions", session, "close"), body, key=new_key())
         else:
             request = Request("POST", path_of("sessions", session, verb), body, key=new_key())
         self.world.log(self.name, f"{how}: {target}")
-        # A release in the name of the holder takes the grant at once, like force.
-        forcing = self.holders.forcing(target, ttls=2 if (how, target) == ("release", token) else 1)
-        with contextlib.nullcontext() if how == "revoke" else forcing:
-            await self.client.call(request)
         self.world.count(f"handles: operator's {how}s")
+        with self.holders.forcing(target) if how == "force" else contextlib.nullcontext():
+            await self.client.call(request)
 
 
 @contextlib.contextmanager
 def running(world: World) -> Iterator[None]:
     """Run the programs during a block."""
     rng = world.rng_for("handles")
-    with deterministic(world), capture_logs([format_exc_info]) as logs:
+    short_polls = mock.patch.object(polls, "POLL_MS_MAX", rng.choice((200, 1_000)))
+    with deterministic(world), short_polls, capture_logs([format_exc_info]) as logs:
         servers, holders = Servers(world), Holders(world)
         operator, *programs = (
             Program(world, name, servers, holders) for name in ("operator", "p1", "p2", "p3")

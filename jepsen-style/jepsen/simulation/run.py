@@ -242,6 +242,8 @@ def _simulate(plan: Plan, trace: Trace) -> Result:
     for workload, checker in zip(found, world.timeline.checkers, strict=True):
         for what, number in checker.counts.items():
             world.count(f"{workload.name}: {what}", number)
+    for what, number in world.timeline.fairness.counts.items():
+        world.count(f"fairness: {what}", number)
     result.counts = world.counts
     result.virtual_us = world.now_us
     result.hash = trace.hash

@@ -198,7 +198,7 @@ def _command_of(request: Request, nonce: str) -> Command:
     """Execute a request about sessions as the HTTP server does."""
     body: Any = request.body or {}
     parts = [unquote(part) for part in request.path.split("/")[3:]]
-    if request.method == "DELETE":
+    if parts[1:] == ["close"]:
         return CloseSession(parts[0])
     if not parts:
         return OpenSession(nonce, int(body["ttl"].removesuffix("ms")), name=body["name"])

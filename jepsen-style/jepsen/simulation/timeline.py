@@ -17,11 +17,10 @@ from coterie.api.batch import Batched
 from coterie.api.indirect import Undo
 from coterie.api.jobs import OneReserved, Reserved
 from coterie.api.locks import LockGranted
-from coterie.api.revocations import Revoked, RevokeStatus
+from coterie.api.revocations import RevokeStatus
 from coterie.api.schema.base import Command, GrantEnded, KeyReused, Outcome, Queued, Void, Withdrawn
 from coterie.api.semaphores import UnitsGranted
 from coterie.api.sessions import (
-    ChangeTtl,
     RevokeSession,
     SessionClosed,
     SessionOpened,
@@ -29,6 +28,7 @@ from coterie.api.sessions import (
     SessionsRenewed,
 )
 from coterie.api.tasks import Work, Worked
+from coterie.api.tickets import TicketClaimed
 from coterie.errors import CoterieError
 from coterie.machine.kernel.entry import LogEntry, RequestId, RequestOutcome
 from coterie.machine.kernel.waits import Parked as StandingRequest
@@ -36,6 +36,7 @@ from coterie.machine.machine import Machine
 from coterie.wire import batch as wire_batch
 from coterie.wire import commands
 from jepsen.simulation.checker import Checker, Complain, Entry, NewOutcome, Parked
+from jepsen.simulation.fairness import Fairness
 from jepsen.simulation.invariants import Violation
 
 _REGULAR = b"\x00"
@@ -75,8 +76,8 @@ def _is_repeat(first: Outcome, again: Outcome) -> bool:
             return all(map(_is_repeat, first.outcomes, again.outcomes))
         case _, GrantEnded(kind, name, token):
             return (kind, name, token) in first.granted()
-        case SessionOpened(), Revoked():
-            return first.session == again.session
+        case TicketClaimed(), TicketClaimed():
+            return first.granted() == again.granted()  # The issuer may have changed the data.
         case RevokeStatus(), RevokeStatus():
             return first.holders == again.holders
         case Reserved(), Reserved():
@@ -115,6 +116,7 @@ class Timeline:
         self._drift = drift
         self._served = served
         self.checkers = checkers
+        self.fairness = Fairness(complain)
         self.machine = Machine(level=1)
         self._digests: list[object] = [None, self.machine.digest]
         self._asked: dict[RequestId, int] = {}
@@ -291,8 +293,8 @@ class Timeline:
                 self._commands.setdefault(
                     name, command.command if isinstance(command, Undo) else command
                 )
-                is_renewal = command is not None and command.renews
-                if request.key is not None and not is_renewal and type(command) is not ChangeTtl:
+                ignores_key = command is not None and command.is_idempotent
+                if request.key is not None and not ignores_key:
                     self._keys[name] = request.key, request.applied
 
     def _read(self, index: int, batch: LogEntry, answers: list[RequestOutcome]) -> None:
@@ -341,7 +343,7 @@ class Timeline:
             complain=self._complain,
             tokens=tokens,
         )
-        for checker in self.checkers:
+        for checker in (*self.checkers, self.fairness):
             checker.applied(entry)
         self._arrivals = self.machine.core.arrivals
         self._check_tokens(index, tokens)
@@ -379,7 +381,7 @@ class Timeline:
         """Return new outcomes without repeats, and started and abandoned waits.
 
         Also return new requests for tasks with their sessions. Such a request renews the session
-        when it arrives, even if it has to wait. So does a repeated request to open a session.
+        when it arrives, even if it has to wait.
         """
         working: list[tuple[RequestId, str]] = []
         fresh: list[NewOutcome] = []
@@ -432,22 +434,11 @@ class Timeline:
                     working.append((request, outcome.session))
                 if key is not None:
                     self._by_key[key] = outcome, index
-            else:
-                working += self._repeated(index, request, first, outcome)
+            elif not _is_repeat(first, outcome):
+                self._complain(
+                    "exactly once", f"key {key} had the outcome {first}, now {outcome} at {index}"
+                )
         return fresh, queued, left, working
-
-    def _repeated(
-        self, index: int, request: RequestId, first: Outcome, outcome: Outcome
-    ) -> list[tuple[RequestId, str]]:
-        """Check the outcome of a request with a known key, and return the session that it renews."""
-        if not _is_repeat(first, outcome):
-            key = self._keys[request][0]
-            self._complain(
-                "exactly once", f"key {key} had the outcome {first}, now {outcome} at {index}"
-            )
-        if isinstance(outcome, SessionOpened):
-            return [(request, outcome.session)]
-        return []
 
     def _began_to_wait(self, request: RequestId) -> bool:
         """Return whether a request started a new wait in this entry, instead of joining an old one."""

@@ -1,29 +1,31 @@
-"""Planted bugs that give one grant to two clients, although the state machine has one holder.
+"""Planted bugs that give one grant to two clients, although the state machine has one holder, or cost a position.
 
-Only the law *one holder* can find them, which asks the clients.
+Only the laws that ask the real clients can find them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
 from typing import Any, Final
 
 from coterie.api.sessions import KeepAlive
-from coterie.client.leases.grants import HeldBySession
-from coterie.client.leases.local_locks import LocalHold
+from coterie.client.leases.grants import NumberedHold
+from coterie.client.leases.holds import Hold
 from coterie.client.leases.session import SessionLease
+from coterie.client.rpc import polls
+from coterie.gateway.operations import session_secrets
+from coterie.machine.holds import Holds
 from coterie.machine.kernel.core import Core
 from coterie.machine.primitives.tickets.store import TicketStore
-from coterie.machine.primitives.tickets.tickets import Tickets
-from coterie.machine.repeats import Repeats
 from coterie.machine.revocations import Revocations
 from jepsen.checkers.uses import OneHolder
+from jepsen.simulation import fairness
 from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced
 
 Off = AbstractContextManager[Any]
 
 _HANDLES: Final = Simulated(frozenset({"one holder"}), "calm", "handles", nodes=3, budget=30)
+_FAIR: Final = Simulated(frozenset({fairness.LAW}), "calm", "handles", nodes=3, budget=30)
 _NAIVE: Final = Real(frozenset({OneHolder.name}), "naive", "none", 15.0)
 
 
@@ -31,44 +33,12 @@ def _renewal_from_storage() -> Off:
     return replaced(KeepAlive, renews=False)
 
 
-def _repeat_keeps_ttl() -> Off:
-    return edited(Repeats, "answer", (" or command.opens_session", ""))
-
-
 def _revoke_takes_at_once() -> Off:
     return edited(Revocations, "revoke", ("force=command.force", "force=True"))
 
 
-def _force_is_forgotten() -> Off:
-    return edited(
-        Core,
-        "revoke",
-        (
-            "session.remove_grant(owned_key)",
-            "session.remove_grant(owned_key); del session.revoked[token]",
-        ),
-    )
-
-
 def _claim_ends_with_ticket() -> Off:
     return edited(TicketStore, "drop", ("not claimant.sweep_ms", "False"))
-
-
-def _same_claim_twice() -> Off:
-    return edited(Tickets, "_find", ("if entry.another:", "if entry.another and wanted is None:"))
-
-
-@contextmanager
-def _released_before_the_work_stops() -> Iterator[None]:
-    lose = HeldBySession._lose
-
-    def lose_and_release(self: HeldBySession, reason: str) -> None:
-        lose(self, reason)
-        if self._grant is not None:
-            self._in_background(self._send_release(self._grant), [])
-
-    with replaced(HeldBySession, _lose=lose_and_release):
-        yield
 
 
 def _closed_before_the_work_stops() -> Off:
@@ -76,13 +46,52 @@ def _closed_before_the_work_stops() -> Off:
 
 
 def _first_reader_releases() -> Off:
-    return edited(LocalHold, "leave_to_others", ("len(self._lock.holders) > 1", "False"))
+    return edited(NumberedHold, "start_release", ("len(session.holds[self.number]) > 1", "False"))
+
+
+def _force_is_forgotten() -> Off:
+    taken = "session.remove_grant(owned_key)"
+    return edited(Core, "take_away", (taken, f"{taken}; session.remove_revocation(grant.token)"))
+
+
+def _released_before_the_work_stops() -> Off:
+    def revoke(self: NumberedHold, reason: str | None, *, force: bool) -> None:
+        original(self, reason, force=force)
+        self.session.until_closed(self.session.connection.call(self.release_request()))
+
+    original = Hold.revoke
+    return replaced(Hold, revoke=revoke)
+
+
+def _an_id_is_enough() -> Off:
+    return replaced(session_secrets, _checked_id=lambda secret, field: secret.partition(".")[0])
+
+
+def _release_ends_the_newest() -> Off:
+    return edited(
+        Holds,
+        "_release",
+        ("by_number.get(number)", "by_number.get(max(holds.by_number, default=0))"),
+    )
+
+
+def _a_number_for_each_poll() -> Off:
+    def one_poll(request: Any, clock: Any, until_ms: int) -> Any:
+        left_ms = max(0, until_ms - clock())
+        wait_ms = min(left_ms, polls.POLL_MS_MAX)
+        return (yield request.with_wait(wait_ms, left_ms - wait_ms))
+
+    return replaced(polls, _hold=one_poll)
+
+
+def _a_wait_ends_early() -> Off:
+    return edited(Core, "park", ("self.now_ms + wait_ms", "self.now_ms + min(wait_ms, 200)"))
 
 
 PLANTS = (
     Plant(
         "grants-first-reader",
-        "the first reader that leaves releases the grant of all readers",
+        "a nested reader releases the grant of the outer one",
         "grants",
         _first_reader_releases,
         _HANDLES,
@@ -95,11 +104,25 @@ PLANTS = (
         real=_NAIVE,
     ),
     Plant(
-        "grants-own-ttl",
-        "a repeated acquire with a TTL does not renew its session",
+        "grants-public-id",
+        "the public id of a session is enough to release its grants",
         "grants",
-        _repeat_keeps_ttl,
-        real=_NAIVE,
+        _an_id_is_enough,
+        _HANDLES,
+    ),
+    Plant(
+        "grants-polls",
+        "the SDK uses a new number for each poll",
+        "client",
+        _a_number_for_each_poll,
+        _FAIR,
+    ),
+    Plant(
+        "grants-short-wait",
+        "a hold leaves its queue before its wait is over",
+        "grants",
+        _a_wait_ends_early,
+        _FAIR,
     ),
     Plant(
         "grants-revoke",
@@ -124,10 +147,10 @@ PLANTS = (
         real=_NAIVE,
     ),
     Plant(
-        "grants-another",
-        "two tasks of a session get the same claim",
+        "grants-newest",
+        "a release ends the newest hold of its session",
         "grants",
-        _same_claim_twice,
+        _release_ends_the_newest,
         _HANDLES,
     ),
     Plant(

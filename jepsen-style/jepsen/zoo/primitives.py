@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from coterie.api.batch import Batch
 from coterie.api.fifos import WAITING
 from coterie.api.jobs import Cancelled
-from coterie.api.locks import GrantedLock, LocksGranted
 from coterie.api.rooms import JoinRoom
 from coterie.machine import batch
 from coterie.machine.kernel.core import Core
@@ -25,11 +24,9 @@ from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import Groups, Hold, Job, Tube
 from coterie.machine.primitives.locks import locks as locks_module
-from coterie.machine.primitives.locks import multilocks as multilocks_module
 from coterie.machine.primitives.locks import records as book_module
 from coterie.machine.primitives.locks.locks import Locks
-from coterie.machine.primitives.locks.multilocks import MultiLocks
-from coterie.machine.primitives.locks.records import Lock, LockTable, MultiLockWait, Wants
+from coterie.machine.primitives.locks.records import Lock, LockTable
 from coterie.machine.primitives.rooms.gate import Gate
 from coterie.machine.primitives.rooms.room import Room, WindowStep, WindowTimer
 from coterie.machine.primitives.rooms.rooms import Rooms
@@ -72,44 +69,30 @@ def _release_unchecked() -> Off:
 def _several_overtaken() -> Off:
     """A free lock is granted to any request, although others wait for it and for further locks."""
 
-    def blind(lock: Lock, priority: int, arrival: int) -> int:
-        queue = [place for place in lock.queue if not isinstance(place[2], MultiLockWait)]
-        return sum(place[:2] < (priority, arrival) for place in queue)
+    def is_open(lock: Lock, shared: bool, priority: int, arrival: int) -> bool:
+        ahead = lock.queue[: book_module.rank_of(lock, priority, arrival)]
+        return all(one.is_several for *_, one in ahead) and book_module.is_compatible(lock, shared)
 
-    rank_of = book_module.rank_of
-    return replaced(locks_module, rank_of=lambda *of: min(blind(*of), rank_of(*of)))
+    return replaced(locks_module, is_open=is_open)
 
 
 def _priority_inverted() -> Off:
     """The waiter with the lowest priority is served first."""
-    init: Any = book_module.LockQueueEntry.__init__
-
-    def inverted(self: Any, *fields: Any, **named: Any) -> None:
-        init(self, *fields, **named)
-        if fields:  # Entries of a snapshot have their fields by name, and are inverted already.
-            self.priority = -self.priority
-
-    return replaced(book_module.LockQueueEntry, __init__=inverted)
+    return edited(Locks, "_wait", ("=command.priority", "=-command.priority"))
 
 
 def _held_is_no_obstacle() -> Off:
     """Several locks are granted to the first request in all queues, even if they are held."""
-    return replaced(multilocks_module, _fits=lambda lock, session, shared: True)
+    return edited(
+        Locks,
+        "is_grantable",
+        ("is_compatible(lock, shared)", "(entry.is_several or not lock.holders)"),
+    )
 
 
 def _last_left_out() -> Off:
     """The last of several locks is not granted."""
-    grant = MultiLocks._grant
-
-    def most(self: MultiLocks, session: Session, wants: Wants) -> LocksGranted:
-        given = grant(self, session, wants[:-1] or wants)
-        last = given.locks[-1]
-        rest = tuple(
-            GrantedLock(other, last.token, last.shared) for other, _ in wants[len(given.locks) :]
-        )
-        return LocksGranted((*given.locks, *rest), session.id)
-
-    return replaced(MultiLocks, _grant=most)
+    return edited(Locks, "_grant_several", ("shared in locks", "shared in [*locks][:-1] or locks"))
 
 
 def _dead_keep_a_lock() -> Off:

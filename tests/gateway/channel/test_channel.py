@@ -152,7 +152,7 @@ async def test_a_waiter_leaves_and_returns_to_its_position(any_api: Api, end: st
 
 
 @both_encodings
-async def test_pushes_report_only_news(any_api: Api, protocol: str) -> None:
+async def test_pushes_report_only_losses(any_api: Api, protocol: str) -> None:
     api, channel = any_api, await ChannelClient.open(any_api, protocol)
     own, other = {"session": await channel.session()}, await api.open()
     token = (await channel.call(ACQUIRE, own)).body["token"]
@@ -166,19 +166,10 @@ async def test_pushes_report_only_news(any_api: Api, protocol: str) -> None:
     await api.close_session(other)
     await api.close_session(own["session"])
     assert [(name, data["name"]) for name, data in await channel.pushes()] == [
-        ("granted", "l"),
-        ("released", "l"),
         ("revoked", "r"),
         ("closed", own["session"]),
     ]
     assert not server_side(api)[0].sessions
-
-
-async def test_a_grant_to_a_cancelled_operation_is_pushed(api: Api) -> None:
-    channel = await ChannelClient.open(api)
-    await channel.send([1, ACQUIRE, {"session": await channel.session()}], [1, "cancel"])
-    assert (await channel.next(1))[0] == 499
-    assert (await channel.next(0))[0] == "granted"
 
 
 async def test_the_channel_of_the_last_renewal_is_warned(api: Api) -> None:

@@ -39,7 +39,7 @@ class LockChecker(Checker):
             if isinstance(f.outcome, LockGranted) and f.outcome.name in LOCKS
         ]
         released = {
-            (f.outcome.name, f.command.token)
+            (f.outcome.name, f.command.token or 0)
             for f in entry.fresh
             if isinstance(f.outcome, LockReleased)
             and isinstance(f.command, ReleaseLock)
@@ -74,18 +74,13 @@ class LockChecker(Checker):
         holders = self._holders.setdefault(grant.name, {})
         held = before.get(grant.token)
         if held is not None:
-            if (held.session, held.shared) != (grant.session, grant.shared):
-                self.complain(
-                    "tokens rise", f"{grant} at {entry.index}: the token belonged to {held}"
-                )
+            self.complain("tokens rise", f"{grant} at {entry.index}: the token belonged to {held}")
             return
         entry.gave(grant.token, grant)
         if (grant.name, grant.token) in passing or grant.session in entry.gone:
             # Granted and released in the same entry.
             passing.discard((grant.name, grant.token))
             return
-        for token in [t for t, other in holders.items() if other.session == grant.session]:
-            del holders[token]  # an upgrade replaces the shared grant
         if holders and not (grant.shared and all(h.shared for h in holders.values())):
             self.complain(
                 "mutual exclusion", f"{grant} at {entry.index} while {holders} hold the lock"

@@ -16,10 +16,10 @@ from coterie.api.locks import (
     ReleaseLock,
     ReleaseLocks,
 )
-from coterie.api.schema.base import Command, Outcome
+from coterie.api.schema.base import Outcome
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.checker import Checker, Complain, Entry, Waiter, Waiters
+from jepsen.simulation.checker import Checker, Complain, Entry
 from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
 
@@ -27,12 +27,11 @@ LOCKS = ("sim-east", "sim-north", "sim-south", "sim-west")
 
 
 class MultiLockChecker(Checker):
-    """Check that requests are atomic and in order, mutual exclusion, and reasons for each loss."""
+    """Check that requests are atomic, mutual exclusion, and reasons for each loss."""
 
     def __init__(self, complain: Complain) -> None:
         super().__init__(complain)
         self._held: dict[str, dict[int, str]] = {name: {} for name in LOCKS}
-        self._waiters = Waiters(self, _waiter_of)
 
     def applied(self, entry: Entry) -> None:
         reported: dict[tuple[str, int], str] = {}
@@ -42,7 +41,7 @@ class MultiLockChecker(Checker):
             if isinstance(f.outcome, LocksReleased) and isinstance(f.command, ReleaseLocks):
                 released.update(f.command.locks)
             elif isinstance(f.outcome, LockReleased) and isinstance(f.command, ReleaseLock):
-                released.add((f.command.name, f.command.token))
+                released.add((f.command.name, f.command.token or 0))
         granted = []
         for event in entry.events:
             if event.kind == "lock" and event.name in self._held:
@@ -52,13 +51,13 @@ class MultiLockChecker(Checker):
         for f in entry.fresh:
             if isinstance(f.outcome, LocksGranted) and isinstance(f.command, AcquireLocks):
                 self._all(entry, f.outcome, f.command, granted)
-        self._queue(entry, granted)
         for name, held in self._held.items():
             for session in held.values():
                 if session in entry.gone:
                     self.complain(
                         "no orphaned grants", f"{name} is held by an ended session at {entry.index}"
                     )
+        self.count("waited", len(entry.queued))
         self.check(entry.machine)
 
     def _on_outcome(
@@ -73,9 +72,8 @@ class MultiLockChecker(Checker):
         if event.what == "granted":
             self.count("granted")
             entry.gave(token, event.name)
-            if held and set(held.values()) != {event.session}:
+            if held:
                 self.complain("mutual exclusion", f"{where} while {held} hold it")
-            held.clear()  # a lock that its holder acquires again
             held[token] = event.session or ""
             if reported.get((name, token)) != event.session:
                 self.complain("grants are told", where)
@@ -106,29 +104,6 @@ class MultiLockChecker(Checker):
             if not has and (lock.name, lock.token) not in new | gone:
                 self.complain("all or none", f"{outcome} at {entry.index} without {lock.name}")
 
-    def _queue(self, entry: Entry, granted: list[Event]) -> None:
-        """Check that no lock is granted to a request that arrived later than a waiting one."""
-        standing = self._waiters.follow(entry)
-        new = {(event.name, event.token) for event in granted}
-        # A session with two queue entries gets an outcome for each. The better position counts.
-        served: dict[tuple[str, int], list[Waiter]] = {}
-        for f in entry.fresh:
-            if not isinstance(f.command, AcquireLock | AcquireLocks):
-                continue
-            for grant in _given(f.outcome):
-                if grant in new:
-                    served.setdefault(grant, []).append(self._waiters.served(f, entry))
-        for (name, token), places in served.items():
-            for waiter in standing:
-                if (
-                    waiter.session != places[0].session
-                    and name in waiter.names
-                    and all(waiter.is_before(other) for other in places)
-                ):
-                    self.complain(
-                        "no barging", f"{name} {token} at {entry.index}: {places} overtook {waiter}"
-                    )
-
     def check(self, machine: Machine) -> None:
         """Compare the state machine with the checker."""
         for name, held in self._held.items():
@@ -136,15 +111,6 @@ class MultiLockChecker(Checker):
             found = {one.token: one.session for one in view.holders}
             if found != held:
                 self.complain("locks", f"{name}: found {found}; expected {held}")
-
-
-def _waiter_of(command: Command | None) -> Waiter | None:
-    if isinstance(command, AcquireLocks):
-        names = frozenset(name for name, _ in command.locks)
-        return Waiter(command.session, names, command.priority, tuple(sorted(command.locks)))
-    if isinstance(command, AcquireLock) and command.name in LOCKS:
-        return Waiter(command.session, frozenset((command.name,)), command.priority)
-    return None
 
 
 def _given(outcome: Outcome) -> dict[tuple[str, int], str]:

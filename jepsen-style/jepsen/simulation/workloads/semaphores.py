@@ -6,7 +6,6 @@ reason. The checker also compares its semaphores with the state machine.
 
 from __future__ import annotations
 
-from coterie.api.schema.base import Command
 from coterie.api.semaphores import (
     AcquireSemaphore,
     DeleteSemaphore,
@@ -19,7 +18,7 @@ from coterie.api.semaphores import (
 )
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.checker import Checker, Complain, Entry, Waiter, Waiters
+from jepsen.simulation.checker import Checker, Complain, Entry
 from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
 
@@ -27,20 +26,19 @@ SEMAPHORES = ("sim-dock", "sim-pier")
 
 
 class SemaphoreChecker(Checker):
-    """Check the limit, the order of grants, and reasons for each loss of units."""
+    """Check the limit, and reasons for each loss of units."""
 
     def __init__(self, complain: Complain) -> None:
         super().__init__(complain)
         self._limits: dict[str, int] = {}
         self._held: dict[str, dict[int, tuple[str | None, int]]] = {}
-        self._waiters = Waiters(self, _waiter_of)
 
     def applied(self, entry: Entry) -> None:
         granted = {
             f.outcome.token: f.outcome for f in entry.fresh if isinstance(f.outcome, UnitsGranted)
         }
         released = {
-            f.command.token: f.outcome.units
+            f.command.token or 0: f.outcome.units
             for f in entry.fresh
             if isinstance(f.outcome, UnitsReleased) and isinstance(f.command, ReleaseSemaphore)
         }
@@ -54,7 +52,6 @@ class SemaphoreChecker(Checker):
         for event in entry.events:
             if event.kind == "semaphore":
                 self._on_outcome(entry, event, granted, released)
-        self._queue(entry)
         for name, limit in limits.items():
             self.count("limits set")
             if self._limits.get(name) not in {limit, None}:
@@ -68,6 +65,7 @@ class SemaphoreChecker(Checker):
                         "no orphaned grants",
                         f"{name} is held with token {token} by an ended session",
                     )
+        self.count("waited", len(entry.queued))
         self.check(entry.machine)
 
     def _on_outcome(
@@ -106,18 +104,6 @@ class SemaphoreChecker(Checker):
             if event.what == "lost" and event.session not in entry.gone:
                 self.complain("semaphores", f"{where}, but the session has not ended")
 
-    def _queue(self, entry: Entry) -> None:
-        """Check that no units are granted to a request that arrived later than a waiting one."""
-        standing = self._waiters.follow(entry)
-        for f in entry.fresh:
-            if isinstance(f.outcome, UnitsGranted) and isinstance(f.command, AcquireSemaphore):
-                served = self._waiters.served(f, entry)
-                for waiter in standing:
-                    if waiter.names == served.names and waiter.is_before(served):
-                        self.complain(
-                            "no barging", f"{f.outcome} at {entry.index} overtook {waiter}"
-                        )
-
     def check(self, machine: Machine) -> None:
         """Compare the state machine with the checker."""
         for name in SEMAPHORES:
@@ -130,12 +116,6 @@ class SemaphoreChecker(Checker):
                     "semaphores",
                     f"{name}: found {limit} {found}; expected {self._limits} {self._held}",
                 )
-
-
-def _waiter_of(command: Command | None) -> Waiter | None:
-    if not isinstance(command, AcquireSemaphore):
-        return None
-    return Waiter(command.session, frozenset((command.name,)), command.priority)
 
 
 def turn(client: Client, session: Session) -> Part:

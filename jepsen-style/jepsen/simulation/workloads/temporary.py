@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from coterie.api.locks import AcquireLock, LockGranted, ReleaseLock
 from coterie.api.schema.base import Command
-from coterie.api.sessions import ChangeTtl, KeepAlive, SessionRenewed
+from coterie.api.sessions import KeepAlive, SessionRenewed
 from coterie.node.pending import RequestAnswered
 from jepsen.simulation.checker import Checker, Entry
 from jepsen.simulation.clients import Ask, Client, Part, Pause, Script, Workload
@@ -27,25 +27,24 @@ class TemporaryChecker(Checker):
             if isinstance(outcome, LockGranted) and outcome.name in LOCKS:
                 entry.gave(outcome.token, outcome)
                 self.count("granted")
-            elif isinstance(command, ChangeTtl) and isinstance(outcome, SessionRenewed):
-                self.count("TTLs changed")
+            elif getattr(command, "ttl_ms", None) and isinstance(outcome, SessionRenewed):
+                self.count("extended")
         for session in entry.machine.sessions:
             if not session.is_temporary:
                 continue
             if not session.size:
                 self.complain("sessions end in time", f"{session.id} is empty at {entry.index}")
-            if session.owned and session.deadline_ms > entry.now_ms + session.ttl_ms:
+            if session.owned and session.deadline_ms > entry.now_ms + max(TTLS_MS):
                 self.complain("sessions end in time", f"{session.id} holds beyond its TTL")
 
 
 def _repeat(client: Client, command: Command) -> Part:
-    """Send a command with a key until it has an outcome. Return it, and when its attempt was sent."""
+    """Send a command until it has an outcome. Return it, and when its attempt was sent."""
     rng = client.rng
-    key = f"{client.name}-{rng.getrandbits(64):x}"
     for _ in range(8):
         sent_us = client.world.now_us
         give_up_us = rng.randrange(1, 400 * MS) if rng.random() < 0.2 else None
-        reply = yield Ask(client.host(), command, key, rng.choice((300, 1_000)), give_up_us)
+        reply = yield Ask(client.host(), command, None, rng.choice((300, 1_000)), give_up_us)
         # Some responses are lost on their way to the client.
         if isinstance(reply, RequestAnswered) and rng.random() < 0.8:
             return reply.outcome, sent_us
@@ -68,7 +67,7 @@ def _hold(client: Client, grant: LockGranted, sent_us: int, ttl_ms: int, share: 
 
 
 def live(client: Client) -> Script:
-    """Acquire a lock, renew it or change its TTL a few times, and release or forget it."""
+    """Acquire a lock, renew it or extend it a few times, and release or forget it."""
     rng = client.rng
     ttl_ms, nonce = rng.choice(TTLS_MS), f"{rng.getrandbits(64):016x}"
     wait_ms = 0 if rng.random() < 0.3 else rng.randrange(50, 2_500)
@@ -78,13 +77,12 @@ def live(client: Client) -> Script:
         return
     for _ in range(rng.choice((0, 0, 1, 3))):
         yield from _hold(client, grant, sent_us, ttl_ms, rng.random())
-        renewal: Command = KeepAlive(grant.session)
-        if rng.random() < 0.5:
-            ttl_ms = rng.choice(TTLS_MS)
-            renewal = ChangeTtl(grant.session, ttl_ms)
+        longer_ms = rng.choice((None, *TTLS_MS))
+        renewal = KeepAlive(grant.session, longer_ms)
         renewed, sent_us = yield from _repeat(client, renewal)
         if not isinstance(renewed, SessionRenewed):
             return
+        ttl_ms = renewed.expires_in_ms
     is_forgotten = rng.random() < 0.3
     yield from _hold(client, grant, sent_us, ttl_ms, 1 if is_forgotten else rng.random() / 4)
     if not is_forgotten:

@@ -5,7 +5,6 @@ The checker follows the events, and compares its tickets with those of the machi
 
 from __future__ import annotations
 
-from coterie.api.schema.base import Command
 from coterie.api.tickets import (
     ClaimTicket,
     DeleteTicket,
@@ -24,7 +23,7 @@ from coterie.api.tickets import (
 )
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
-from jepsen.simulation.checker import Checker, Complain, Entry, Waiter, Waiters
+from jepsen.simulation.checker import Checker, Complain, Entry
 from jepsen.simulation.clients import Client, Part, Pause, Session, Workload
 from jepsen.simulation.network import MS
 
@@ -40,7 +39,7 @@ Key = tuple[str, str]
 
 
 class TicketChecker(Checker):
-    """One claimant per ticket, with its data; claims in order; each loss has a reason."""
+    """One claimant per ticket, with its data; each loss has a reason."""
 
     def __init__(self, complain: Complain) -> None:
         super().__init__(complain)
@@ -49,7 +48,6 @@ class TicketChecker(Checker):
         self._data: dict[Key, bytes | None] = {}
         self._offered: dict[tuple[Key, str], bytes | None] = {}
         self._drained: set[Key] = set()
-        self._waiters = Waiters(self, _waiter_of)
 
     def applied(self, entry: Entry) -> None:
         reported: dict[int, tuple[str, str, str | None]] = {}
@@ -68,7 +66,7 @@ class TicketChecker(Checker):
                 self._offered[key, f.outcome.session] = f.command.data
                 data.setdefault(key, set()).add(f.command.data)
         released = {
-            (f.command.name, f.command.ticket, f.command.token)
+            (f.command.name, f.command.ticket or "", f.command.token)
             for f in entry.fresh
             if isinstance(f.outcome, TicketReleased) and isinstance(f.command, ReleaseTicket)
         }
@@ -91,12 +89,12 @@ class TicketChecker(Checker):
                     )
                 if isinstance(f.command, ClaimTicket) and f.command.name == LAB:
                     self._check_devices(f.command, f.outcome)
-        self._queue(entry)
         for key, (session, _) in [*self._issued.items(), *self._claimed.items()]:
             if session in entry.gone:
                 self.complain(
                     "no orphaned grants", f"{key} still belongs to the ended session {session}"
                 )
+        self.count("waited", len(entry.queued))
         self.check(entry.machine)
 
     def _check_devices(self, claim: ClaimTicket, outcome: TicketClaimed) -> None:
@@ -158,26 +156,6 @@ class TicketChecker(Checker):
             # A drain lasts as long as the ticket, which a revoked claim keeps after its issue.
             self._drained.discard(key)
 
-    def _queue(self, entry: Entry) -> None:
-        """Check that no ticket goes to a claim that arrived later than a waiting one."""
-        standing = self._waiters.follow(entry)
-        granted = {e.token for e in entry.events if (e.kind, e.what) == ("ticket", "granted")}
-        for f in entry.fresh:
-            outcome = f.outcome
-            # Other outcomes are repeated claims of a ticket that the session already has.
-            if (
-                isinstance(outcome, TicketClaimed)
-                and isinstance(f.command, ClaimTicket)
-                and outcome.token in granted
-            ):
-                served = self._waiters.served(f, entry)
-                for waiter in standing:
-                    # A claim for several tickets keeps only those that it can use.
-                    rivals = {served.variant} if outcome.name == LAB else {None, outcome.ticket}
-                    could = outcome.name in waiter.names and waiter.variant in rivals
-                    if could and waiter.is_before(served):
-                        self.complain("no barging", f"{outcome} at {entry.index} overtook {waiter}")
-
     def check(self, machine: Machine) -> None:
         """Compare the machine with the events, and check that no claim waits for a free ticket."""
         issued, claimed = {}, {}
@@ -221,13 +199,6 @@ def _is_revoked(machine: Machine, ticket: TicketView) -> bool:
     return claimant is not None and ticket.claim_token in (claimant.revoked or ())
 
 
-def _waiter_of(command: Command | None) -> Waiter | None:
-    if not isinstance(command, ClaimTicket):
-        return None
-    variant = (command.labels, command.count) if command.name == LAB else command.ticket
-    return Waiter(command.session, frozenset((command.name,)), command.priority or 0, variant)
-
-
 def _lab_turn(client: Client, session: Session) -> Part:
     """Add, drain or remove a device, or claim some."""
     rng = client.rng
@@ -247,7 +218,6 @@ def _lab_turn(client: Client, session: Session) -> Part:
         session.id,
         LAB,
         wait_ms=rng.choice((0, rng.randrange(50, 1_500))),
-        another=True,
         labels=rng.choice((None, DEVICES[device])),
         count=rng.choice((None, 2, 2, 3)),
         priority=rng.choice((None, None, -1)),
@@ -286,7 +256,6 @@ def turn(client: Client, session: Session) -> Part:
         name,
         wait_ms=0 if rng.random() < 0.3 else rng.randrange(50, 2_500),
         ticket=ticket if rng.random() < 0.3 else None,
-        another=rng.random() < 0.2,
     )
     give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
     outcome = yield from client.call(command, give_up_us=give_up_us)
