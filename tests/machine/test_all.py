@@ -30,8 +30,6 @@ WALKS = scaled(12)
 MEMORY = frozenset(
     (
         "machine",
-        "used numbers",
-        "holds",
         "asked",
         "origins",
         "answers",
@@ -157,13 +155,13 @@ class Invariants:
             assert event.session not in before or event.what not in {"granted", "reserved"}
 
     def of_revocations(self, machine: Machine) -> None:
-        """Check that no command renews a session while one of its grants stays revoked."""
+        """Check that no command extends a revoked grant or session."""
         before, self.revoked = (
             self.revoked,
             {
-                token: session.deadline_ms
+                token: (session if token == session.token else revocation).deadline_ms
                 for session in machine.sessions
-                for token in session.revoked or ()
+                for token, revocation in (session.revoked or {}).items()
             },
         )
         for token in before.keys() & self.revoked.keys():

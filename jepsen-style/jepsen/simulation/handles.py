@@ -247,7 +247,7 @@ class Program:
 
     async def _claim_both(self, session: AsyncSession | AsyncClient, wait_s: float) -> None:
         async with session.claim("r", count=2, **self._wait(wait_s)) as claim:
-            await self.work(claim, {f"ticket {one.ticket}": one.token for one in claim.tickets})
+            await self.work(claim, {f"ticket {one.name}": one.token for one in claim.tickets})
 
     async def offer(self) -> None:
         """Issue a ticket, and end it by a revocation or with its session."""

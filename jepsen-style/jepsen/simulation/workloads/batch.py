@@ -109,7 +109,7 @@ def turn(client: Client, session: Session) -> Part:
         return  # Forget the locks: the end of the session releases them.
     wrong = int(rng.random() < 0.1)
     releases = [ReleaseLock(session.id, grant.name, grant.token) for grant in grants]
-    last = releases[-1]
+    last = grants[-1]
     releases[-1] = ReleaseLock(last.session, last.name, last.token - wrong)
     outcome = yield from client.call(Batch(tuple(releases), atomic=is_pair))
     if isinstance(outcome, Batched):

@@ -57,7 +57,6 @@ class MultiLockChecker(Checker):
                     self.complain(
                         "no orphaned grants", f"{name} is held by an ended session at {entry.index}"
                     )
-        self.count("waited", len(entry.queued))
         self.check(entry.machine)
 
     def _on_outcome(

@@ -65,7 +65,6 @@ class SemaphoreChecker(Checker):
                         "no orphaned grants",
                         f"{name} is held with token {token} by an ended session",
                     )
-        self.count("waited", len(entry.queued))
         self.check(entry.machine)
 
     def _on_outcome(

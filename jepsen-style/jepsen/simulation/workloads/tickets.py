@@ -94,7 +94,6 @@ class TicketChecker(Checker):
                 self.complain(
                     "no orphaned grants", f"{key} still belongs to the ended session {session}"
                 )
-        self.count("waited", len(entry.queued))
         self.check(entry.machine)
 
     def _check_devices(self, claim: ClaimTicket, outcome: TicketClaimed) -> None:
