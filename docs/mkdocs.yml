@@ -114,6 +114,7 @@ nav:
       - proof.md
   - Concepts:
       - concepts/sessions.md
+      - concepts/holds.md
       - concepts/fencing.md
       - concepts/failover.md
       - concepts/queues.md

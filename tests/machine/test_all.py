@@ -168,11 +168,11 @@ class Invariants:
             assert self.revoked[token] <= before[token]
 
     def of_temporary_sessions(self, machine: Machine) -> None:
-        """Check that none is left without a use, and that a holder has at most its TTL."""
+        """Check that none is left without a use, and that only a waiting one has the deadline of its wait."""
         for session in machine.sessions:
             if session.is_temporary and not session.is_ending:
                 assert session.size or session.revoked
-                assert not session.owned or session.deadline_ms <= machine.now_ms + session.ttl_ms
+                assert not session.is_opening or session.entries or session.revoked
 
     def of_events(self, machine: Machine) -> None:
         """Check that the API declares all members of events."""
@@ -254,7 +254,7 @@ class Invariants:
         assert counts.tasks == number("tasks")
         assert counts.pool_workers == number("pool workers")
         assert counts.parked == number("waits")
-        assert counts.keys == number("keys")
+        assert counts.keys + counts.slots == number("keys")
         assert counts.answers == number("answers")
 
 

@@ -73,8 +73,7 @@ HoldsRevision = Annotated[
         ge=0,
         description=(
             "changes whenever the session acquires or loses something; if it differs from the last "
-            "one, read the session: `holds` also has grants whose responses were lost, and no longer "
-            "has what was taken away"
+            "one, read the session, for example to see whether its tickets were taken over"
         ),
     ),
 ]
