@@ -12,8 +12,7 @@ mtype = {
   secret,         /* other clients cannot release */
   only_longer,    /* a renewal never shortens the deadline */
   kept_deadline,  /* a revoked hold keeps the deadline that it had */
-  naming,         /* a renewal must name every revoked hold, */
-  late_naming,    /* also one that has ended meanwhile */
+  naming,         /* a renewal must name every revoked hold */
   lost_first,     /* the client treats a number as lost before it names it, whatever response follows */
   from_sending    /* the client counts the TTL from the sending of a renewal */
 }
@@ -73,7 +72,7 @@ proctype hold(byte n) {
   :: d_step { HAS(granted & ~revoked, n) ->
        revoked = revoked | ONLY(n); revoked_deadline = (OFF(kept_deadline) -> now : deadline) }
   :: d_step { HAS(granted & revoked, n) && now >= revoked_deadline ->
-       granted = 0; revoked_deadline = 0; revoked = (OFF(late_naming) -> revoked & ~ONLY(n) : revoked) }
+       granted = 0; revoked_deadline = 0 }
   od
 }
 
