@@ -246,7 +246,13 @@ class Client:
         self.rng = self.arena.rng_for(name)
         self.process = self.arena.recorder.process()
         self.node = self.rng.choice(self.arena.nodes)
+        self._holds = 0
         self._avoided: dict[str, float] = {}
+
+    def new_hold(self) -> int:
+        """Return the number for the next hold of this client's session."""
+        self._holds += 1
+        return self._holds
 
     def new_key(self) -> str:
         """Return a new Idempotency-Key."""

@@ -127,8 +127,7 @@ def _acquire(state: LockState, operation: Operation) -> LockStep:
     value, result = operation.value, operation.result
     session = value["session"]
     shared = value.get("mode", "exclusive") == "shared"
-    own = next((grant for grant in state.grants if grant.session == session), None)
-    others = [grant for grant in state.grants if grant.session != session]
+    others = list(state.grants)
     if refused(result):
         holder = result.get("holder_token")
         tokens = [grant.token for grant in state.grants]
@@ -137,14 +136,8 @@ def _acquire(state: LockState, operation: Operation) -> LockStep:
         return is_possible, state
     if session in state.gone:
         return False, state
-    if own is not None and (shared or not own.shared):
-        # The session already has the lock, and gets its token again.
-        if operation.is_open or result["token"] == own.token:
-            return True, state
-        if own.token == UNKNOWN and all(result["token"] != grant.token for grant in others):
-            # Later shared holders may have newer tokens.
-            learned = own._replace(token=result["token"])
-            return True, _with(state, others, learned, max(state.last, result["token"]))
+    # No workload holds a lock twice in one session, so the model has one grant for each.
+    if any(grant.session == session for grant in others):
         return False, state
     if any(not (shared and grant.shared) for grant in others):
         return False, state

@@ -83,11 +83,11 @@ class Queue(HistoryBuilder):
     later: Asked
 
 
-def queue(room: str) -> Queue:
+def queue(room: str, **more: int) -> Queue:
     """Create such a history."""
     history = Queue()
     history.did(f"{room}.acquire", "x", {"session": "h"}, token=4)
-    history.first = history.begin(f"{room}.acquire", "x", session="a", wait_ms=1_000)
+    history.first = history.begin(f"{room}.acquire", "x", session="a", wait_ms=1_000, **more)
     history.did(
         f"{room}.read", "x", holders=[{"session": "h", "token": 4}], waiters=[{"session": "a"}]
     )
@@ -117,37 +117,16 @@ def test_a_better_priority_may_overtake() -> None:
     assert WAITERS.check(history.lines).passed
 
 
-def test_a_returning_waiter_may_keep_its_position() -> None:
-    """Its first request ended without a grant, and the next one gets the same position."""
-    history = Queue()
-    history.did("lock.acquire", "x", {"session": "h"}, token=4)
-    history.refuse(history.begin("lock.acquire", "x", session="b", wait_ms=1), "lock_held")
-    first = history.begin("lock.acquire", "x", session="a", wait_ms=1_000)
-    holders = [{"session": "h", "token": 4}]
-    history.did("lock.read", "x", holders=holders, waiters=[{"session": "a"}])
-    later = history.begin("lock.acquire", "x", session="b", wait_ms=1_000)
-    history.ok(later, token=5)
-    history.ok(first, token=6)
-    assert WAITERS.check(history.lines).passed
+def test_a_repeated_request_keeps_its_position_only_with_a_number() -> None:
+    for history, passes in (queue("lock"), True), (queue("lock", hold=1), False):
+        history.ok(history.first, token=6, attempts=2)
+        history.ok(history.later, token=5)
+        assert WAITERS.check(history.lines).passed == passes
 
 
-def test_a_repeated_request_may_have_lost_its_position() -> None:
-    """Repeated requests are not checked."""
-    history = queue("lock")
-    history.ok(history.first, token=6, attempts=2)
+def test_a_waiter_that_is_never_served_is_not_overtaken() -> None:
+    history = queue("lock", hold=1)
     history.ok(history.later, token=5)
-    assert WAITERS.check(history.lines).passed
-
-
-def test_a_holder_of_several_locks_gets_its_old_token_for_one_of_them() -> None:
-    """That is not a new grant, so it overtakes no waiter."""
-    history = Queue()
-    asked = {"session": "h", "locks": [{"name": "x"}]}
-    history.did("lock.acquire_many", "", asked, locks=[{"name": "x", "token": 4}])
-    first = history.begin("lock.acquire", "x", session="a", wait_ms=1_000)
-    history.did(
-        "lock.read", "x", holders=[{"session": "h", "token": 4}], waiters=[{"session": "a"}]
-    )
-    history.did("lock.acquire", "x", {"session": "h"}, token=4)
-    history.ok(first, token=5)
-    assert WAITERS.check(history.lines).passed
+    history.did("lock.read", "x", holders=[], waiters=[{"session": "a"}])
+    history.refuse(history.first, "lock_held")
+    assert not WAITERS.check(history.lines).passed

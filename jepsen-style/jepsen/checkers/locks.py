@@ -218,7 +218,7 @@ def _tokens(made: Sequence[Call]) -> Iterator[Given]:
     for call in made:
         session = call.session
         if call.is_open:
-            # A session that may already hold the lock gets its old token.
+            # A repeat with the same key or number gets the earlier token.
             indefinite.update(("lock", name, session) for name, _ in _wanted(call))
             if call.f == "ticket.claim":
                 indefinite.add(("ticket", call.key, session))

@@ -15,9 +15,9 @@ request.
 
 `Turns()` checks fifos. `Waiters()` checks the queues of locks and semaphores: if a session was in
 `waiters` of a `lock.read` or `semaphore.read` before another one sent its request (with the same or
-a later priority), it must be granted first, if its request is granted at all. A repeated request
-(`attempts`, or a response from another node than the first) may have lost its position and is not
-checked.
+a later priority), it must be granted first. If it is never granted, the other one must not be granted
+while it is still seen waiting. This includes repeated requests if they have a `hold`. Without one, a wait ends
+with its connection.
 """
 
 from __future__ import annotations
@@ -164,6 +164,8 @@ class Waiters:
                 asked.setdefault((call.f.partition(".")[0], name), []).append(call)
         queues = {target: _Queue(target[1], about) for target, about in asked.items()}
         behind = seen = 0
+        # The first read that saw each request in each queue.
+        first_reads: dict[tuple[int, str], Call] = {}
         for read in made:
             room = read.f.partition(".")[0]
             if read.f not in {"lock.read", "semaphore.read"} or not read.is_ok or is_stale(read):
@@ -174,6 +176,13 @@ class Waiters:
                 first = None if queue is None else queue.request(str(waiter.get("session")), read)
                 if queue is None or first is None:
                     continue
+                earlier = first_reads.setdefault((first.start, read.key), read)
+                for other in queue.between(earlier.end_ns, read.start_ns):
+                    if queue.is_behind(first, other):
+                        text = (
+                            f"{other.session} got {read.key!r} while {first.session} still waited"
+                        )
+                        complaints.add(text, first, other, read)
                 later = queue.after(read.end_ns)
                 behind += len(later)
                 one = _token(first, read.key)
@@ -218,6 +227,11 @@ class _Queue:
         """Return the indexes of requests sent after this time."""
         return range(bisect_right(self._starts, time_ns), len(self.calls))
 
+    def between(self, from_ns: int, to_ns: int) -> list[Call]:
+        """Return the requests that began and ended in a period."""
+        began = self.calls[bisect_right(self._starts, from_ns) : bisect_right(self._starts, to_ns)]
+        return [call for call in began if call.end_ns < to_ns]
+
     def least_token(self, places: range) -> float:
         """Return the smallest token of these requests."""
         return self._least[places.start]
@@ -226,32 +240,15 @@ class _Queue:
         """Return the request by which the session was seen waiting; None if it is ambiguous."""
         mine = [c for c in self._of_session.get(session, ()) if c.start_ns < read.end_ns]
         in_progress = [c for c in mine if c.end_ns > read.start_ns]
-        if len(in_progress) != 1 or any(call.is_open for call in mine):
+        if len(in_progress) != 1 or any(one.is_open for one in mine if one is not in_progress[0]):
             return None
         first = in_progress[0]
-        return None if first.is_repeated or not first.is_ok else first
+        return None if first.is_repeated and "hold" not in first.value else first
 
     def is_behind(self, first: Call, later: Call) -> bool:
-        """Return whether a request was later, with the same or a later priority, and got a new
-        grant.
-        """
-        if later.session == first.session or not later.is_ok:
-            return False
-        if int(later.value.get("priority") or 0) < int(first.value.get("priority") or 0):
-            return False
-        if any(
-            call.start_ns < later.start_ns and not call.is_ok
-            for call in self._of_session[later.session]
-        ):
-            # It may have waited earlier, and returned to its position.
-            return False
-        # A session that holds the lock, or may hold it, gets its old token.
-        return later.f == "semaphore.acquire" or not any(
-            call.may_have_happened
-            and call.start_ns < later.start_ns
-            and _is_same_grant(call, later, self._name)
-            for call in self._of_session[later.session]
-        )
+        """Return whether a later request was granted, and has no better priority."""
+        priority, later_priority = (int(one.value.get("priority") or 0) for one in (first, later))
+        return later.is_ok and later_priority >= priority
 
 
 def _asks(call: Call) -> Iterable[str]:
@@ -260,10 +257,6 @@ def _asks(call: Call) -> Iterable[str]:
     if call.f == "lock.acquire_many":
         return [str(lock["name"]) for lock in call.value.get("locks", ())]
     return ()
-
-
-def _is_same_grant(call: Call, later: Call, name: str) -> bool:
-    return call.is_open or _token(call, name) == _token(later, name)
 
 
 def _token(call: Call, name: str) -> int | None:

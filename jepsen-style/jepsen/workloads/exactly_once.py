@@ -130,7 +130,7 @@ class ExactlyOnce(Workload):
             (
                 "ticket.claim",
                 self._object_name(arena, "resource"),
-                {"session": session, "another": True},
+                {"session": session},
             ),
             ("fifo.join", self._object_name(arena, "fifo"), {}),
             ("job.put", self._object_name(arena, "tube"), {"body": f"{self.name}/{name}"}),

@@ -73,6 +73,8 @@ class Locks(Workload):
     ) -> None:
         rng = client.rng
         fields: dict[str, Any] = {"session": session, "mode": self._mode(client)}
+        if retry_s:
+            fields["hold"] = client.new_hold()
         if rng.random() < 0.6:
             fields["wait_ms"] = rng.randrange(100, 1_500)
             if rng.random() < 0.2:
@@ -105,6 +107,7 @@ class Locks(Workload):
             "lock.acquire_many",
             retry_s=retry_s,
             session=session,
+            hold=client.new_hold(),
             locks=locks,
             wait_ms=wait_ms,
         )

@@ -1,8 +1,9 @@
-"""Clients that know only one rule: stop when a renewal fails, or when the TTL has passed since you sent
+"""Clients that do no more than they must: stop when a renewal fails, or when the TTL has passed since you sent
 the last successful one.
 
 They send every request twice with its Idempotency-Key, also renewals, as if the first response was lost,
-and believe the second response. They ignore pushes. Some acquire with a TTL instead of a session. Meanwhile, an operator revokes their grants and
+and believe the second response. They ignore pushes, and acquire again while a release may still be on its way.
+Some acquire with a TTL instead of a session. Meanwhile, an operator revokes their grants and
 sessions, and the ticket that they claim disappears and is issued again.
 """
 
@@ -81,38 +82,39 @@ class Naive(Workload):
                 renewed, sent_ns = await renew()
                 if not renewed.is_ok:
                     break
-                granted, _ = await self._acquire(client, kind, session=session)
-                if granted.is_ok and not await self._use_and_release(
-                    client, kind, granted, sent_ns
-                ):
-                    break
+                hold = {"session": session, "hold": client.new_hold()}
+                granted, _ = await self._acquire(client, kind, **hold)
+                if granted.is_ok:
+                    await self._use_grant(client, kind, granted, sent_ns)
+                await self._twice(client, f"{kind}.release", self.unique(client.arena), **hold)
             await self._twice(client, "session.close", session)
 
     async def _hold_with_ttl(self, client: Client, kind: str) -> None:
         while await self.pause(client):
             granted, sent_ns = await self._acquire(client, kind, ttl_ms=TTL_MS)
             if granted.is_ok:
-                await self._use_and_release(client, kind, granted, sent_ns)
+                await self._use_grant(client, kind, granted, sent_ns)
+                members = {"session", "token", "ticket"} & granted.body.keys()
+                grant = {member: granted.body[member] for member in members}
+                await self._twice(client, f"{kind}.release", self.unique(client.arena), **grant)
 
     async def _acquire(self, client: Client, kind: str, **fields: Any) -> Repeated:
         acquire = "ticket.claim" if kind == "ticket" else f"{kind}.acquire"
         name = self.unique(client.arena)
         # On a busy machine, two waits take the whole TTL, so a wrong grant after them is never used.
         wait_ms = client.rng.choice((0, WAIT_MS, WAIT_MS))
+        if "ttl_ms" in fields and client.rng.random() < 0.8:
+            # A repeat is another contender, which mostly finds the object taken by the first.
+            sent_ns = _now_ns(client)
+            return await call(client, acquire, name, wait_ms=wait_ms, **fields), sent_ns
         return await self._twice(client, acquire, name, wait_ms=wait_ms, **fields)
 
-    async def _use_and_release(
-        self, client: Client, kind: str, granted: Reply, renewed_ns: int
-    ) -> bool:
-        """Return whether the release had a response. Otherwise, the client cannot know if it has happened."""
+    async def _use_grant(self, client: Client, kind: str, granted: Reply, renewed_ns: int) -> None:
         name = self.unique(client.arena)
         grant = {member: granted.body[member] for member in ("session", "token")}
         renew = partial(self._twice, client, "session.keepalive", grant["session"])
         limit = UNITS if kind == "semaphore" else 1
         await self._use(client, f"{kind} {name}", {**grant, "limit": limit}, renew, renewed_ns)
-        ticket = {"ticket": "t"} if kind == "ticket" else {}
-        released, _ = await self._twice(client, f"{kind}.release", name, **grant, **ticket)
-        return released.is_ok
 
     async def _work(self, client: Client) -> None:
         tube = self.unique(client.arena)

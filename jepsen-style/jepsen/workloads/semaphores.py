@@ -67,6 +67,8 @@ class Semaphores(Workload):
                 continue
             name = rng.choice(names)
             fields: dict[str, Any] = {"session": session, "units": rng.choice((1, 1, 2))}
+            if retry_s:
+                fields["hold"] = client.new_hold()
             if rng.random() < 0.7:
                 fields["wait_ms"] = rng.randrange(100, 1_500)
             reply = await call(client, "semaphore.acquire", name, retry_s=retry_s, **fields)
