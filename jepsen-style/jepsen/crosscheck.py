@@ -147,10 +147,7 @@ def _lock_answer(rng: random.Random, state: models.LockState, f: str, value: Any
         if value["session"] in state.gone:
             return {"code": "session_expired"}
         shared = value["mode"] == "shared"
-        if own is not None and (shared or not own.shared):
-            return {"token": own.token}
-        others = [grant for grant in state.grants if grant is not own]
-        if any(not (shared and grant.shared) for grant in others):
+        if own is not None or any(not (shared and grant.shared) for grant in state.grants):
             return {"code": "lock_held", "holder_token": rng.choice(tokens)}
         return {"token": state.last + rng.randrange(1, 3)}
     if f == "release":

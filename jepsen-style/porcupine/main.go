@@ -212,18 +212,8 @@ func acquire(now lockState, value lockValue, result lockResult, open bool) []any
 	if slices.Contains(now.Gone, value.Session) {
 		return nil
 	}
-	own := now.of(value.Session)
-	if own != nil && (shared || !own.Shared) {
-		switch {
-		case open || result.Token == own.Token:
-			return []any{now}
-		case own.Token == 0 && !now.has(result.Token):
-			return []any{now.with(grant{own.Session, result.Token, own.Shared})}
-		}
-		return nil
-	}
 	for _, g := range now.Grants {
-		if g.Session != value.Session && !(shared && g.Shared) {
+		if g.Session == value.Session || !(shared && g.Shared) {
 			return nil
 		}
 	}

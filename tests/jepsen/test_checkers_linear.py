@@ -147,12 +147,13 @@ def test_a_stale_token_is_refused_only_when_it_is_stale(history: HistoryBuilder)
     assert LOCKS.check(history.lines).valid is False
 
 
-def test_a_sharer_may_come_to_have_it_alone(history: HistoryBuilder) -> None:
-    """With a new token, if there is no other holder."""
-    acquire(history, "a", 5, "shared")
-    acquire(history, "a", 6)
-    history.did("lock.check", "x", {"token": 5}, valid=False, current_token=6)
-    assert LOCKS.check(history.lines).passed
+@pytest.mark.parametrize(("mode", "token"), [("shared", 6), ("exclusive", 5)])
+def test_an_upgrade_or_the_same_grant_again_is_found(
+    history: HistoryBuilder, mode: str, token: int
+) -> None:
+    acquire(history, "a", 5, mode)
+    acquire(history, "a", token)
+    assert not LOCKS.check(history.lines).passed
 
 
 def test_stale_reads_are_not_checked(history: HistoryBuilder) -> None:

@@ -318,7 +318,10 @@ async def test_every_second_slot_uses_the_channel(monkeypatch: pytest.MonkeyPatc
             while not links.channel(1, "n1").is_open:
                 await asyncio.sleep(0.01)
             monkeypatch.setattr(links, "pool", {0: links.pool(0)}.get)  # Slot 1 cannot use HTTP.
-            for ask in (Ask("POST", "/v1/sessions", {"ttl": 60}, "key"), Ask("GET", "/v1/jobs/7")):
+            for ask in (
+                Ask("POST", "/v1/tubes/t/jobs", {"body": "x"}, "key"),
+                Ask("GET", "/v1/jobs/7"),
+            ):
                 one, other = [await links.send(slot, "n1", ask, 60) for slot in (1, 0)]
                 assert (one.outcome, one.status, one.body) == (
                     other.outcome,

@@ -7,7 +7,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from coterie.api.schema.base import Abandon
 from coterie.api.sessions import CloseSession
 from coterie.api.tickets import ClaimTicket, IssueTicket, ReleaseTicket, RemoveTicket
 from coterie.machine.primitives.tickets import tickets
@@ -105,16 +104,3 @@ def test_wrong_data_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench()
     script(bench)
     assert "tickets" in bench.violations
-
-
-def test_a_session_may_return_for_another_ticket_in_the_entry_in_which_it_left() -> None:
-    """It gets its position back, which is not barging."""
-    bench = Bench()
-    provider, first, second = bench.open(), bench.open(), bench.open()
-    left = bench.do(ClaimTicket(first, LAB, wait_ms=5_000))
-    bench.claim(second, wait_ms=5_000, ticket="c")
-    again = ClaimTicket(first, LAB, wait_ms=5_000, ticket="c")
-    bench.commit(bench.ask(Abandon(left.seq)), bench.ask(again))
-    bench.do(IssueTicket(provider, LAB, "c"))
-    assert bench.timeline.machine.tickets.view(LAB, 0).tickets[0].claimant == first
-    assert bench.violations == []

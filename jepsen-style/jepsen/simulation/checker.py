@@ -53,6 +53,7 @@ class Entry:
         events: of this entry.
         machine: the state machine after the entry. Do not change it.
         tokens: new tokens, and their purpose.
+        requests: all that have an outcome or wait in this entry, in order.
     """
 
     index: int
@@ -67,6 +68,7 @@ class Entry:
     machine: Machine
     complain: Complain
     tokens: dict[int, object]
+    requests: tuple[RequestId, ...] = ()
 
     def gave(self, token: int, what: object) -> None:
         """Note a new token. Their order is checked after all checkers have processed the entry."""

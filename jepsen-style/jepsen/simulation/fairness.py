@@ -67,9 +67,7 @@ class Fairness(Checker):
         self._decisions = 0
 
     def applied(self, entry: Entry) -> None:
-        ranks: dict[RequestId, int] = {}
-        for rank, answer in enumerate(entry.machine.core.answers):
-            ranks.setdefault(answer.request, rank)
+        ranks = {request: rank for rank, request in enumerate(entry.requests)}
 
         def contender(request: RequestId, command: Acquire) -> Contender:
             return Contender(command, (entry.index, ranks[request]), entry.now_ms + command.wait_ms)

@@ -342,6 +342,7 @@ class Timeline:
             machine=self.machine,
             complain=self._complain,
             tokens=tokens,
+            requests=tuple(dict.fromkeys(answer.request for answer in answers)),
         )
         for checker in (*self.checkers, self.fairness):
             checker.applied(entry)

@@ -1,7 +1,8 @@
 """A few contended locks, acquired with and without waiting, exclusively and shared, one and several
 at a time.
 
-A client without a response ends its session, because it does not know which locks it holds.
+A client ends its session after a request without a response, or a release that has failed. So a session has at most
+one grant of a lock, as the model for linearizability requires. `naive.py` has clients that go on.
 """
 
 from __future__ import annotations
@@ -90,7 +91,8 @@ class Locks(Workload):
         released = await call(
             client, "lock.release", name, retry_s=retry_s, session=session, token=token
         )
-        await kept.learn(released)
+        if not released.is_ok:
+            await kept.give_up()
         if released.is_ok and rng.random() < 0.3:
             # A second release has an outdated token, and must not affect the next holder.
             await call(client, "lock.release", name, session=session, token=token)
@@ -123,7 +125,8 @@ class Locks(Workload):
         released = await call(
             client, "lock.release_many", retry_s=retry_s, session=session, locks=held
         )
-        await kept.learn(released)
+        if not released.is_ok:
+            await kept.give_up()
 
     def _mode(self, client: Client) -> str:
         return "shared" if client.rng.random() < self.shared else "exclusive"
