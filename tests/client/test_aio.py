@@ -55,9 +55,10 @@ async def test_every_write_except_renewals_has_its_own_key() -> None:
     """A renewal must not get the response of an earlier one."""
     async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
         session = (await client.open_session(ttl_ms=9_000)).session
+        await client.tube("mail").put("hello")
         await client.keepalive(session)
         await client.close_session(session)
-    keys = [key for _, _, key in server.seen]
+    keys = [key for _, _, key in server.seen[1:]]
     assert keys[1] is None
     assert None not in (keys[0], keys[2])
     assert keys[0] != keys[2]
@@ -82,7 +83,7 @@ async def test_aiohttp_does_not_repeat_requests_by_itself(monkeypatch: pytest.Mo
         with pytest.raises(Indefinite):
             await client.cluster()
         with pytest.raises(ConnectionLost):
-            await client.close_session("s")
+            await client.semaphore("s").delete()
     assert asked == [b"GET", b"DELETE"]
 
 
@@ -114,7 +115,8 @@ def breaks_after_acquire(server: ProxiedNode) -> Gate:
 
     async def gate(path: str) -> web.Response | None:
         if path.endswith("acquire") and server.count("POST", "acquire") == 1:
-            server.hold("a", server.sessions[0])
+            async with AsyncClient(server.served.endpoint) as direct:
+                await direct.call(server.writes[-1])
             return web.Response(status=502)
         return None
 

@@ -77,7 +77,9 @@ async def test_a_waiter_outlasts_the_outage_that_ends_its_session(coterie: Virtu
         await holder.acquire()
         waiting = asyncio.create_task(client.lock("orders", wait="1h").acquire())
         await coterie.async_until_waiting()
+        coterie.pause(client)
         coterie.fail_next("no_leader", times=2, on="POST /v1/sessions")
-        await other.revoke_session((await holder.show()).waiters[0].session, force=True)
+        coterie.advance("10s")
+        coterie.resume(client)
         await holder.release()
         assert await waiting

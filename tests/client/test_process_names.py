@@ -50,10 +50,10 @@ async def test_refusals_name_the_holder(client: Any) -> None:
     """Of every primitive."""
     await client.call(operations.set_semaphore("gpus", limit=1))
     async with client.session() as holder, client.session(name="other") as other:
-        await client.call(operations.issue_ticket("ports", session=holder.id, ticket="80"))
+        await client.call(operations.issue_ticket("ports", session=holder.secret, ticket="80"))
         await client.tube("mail").put("x")
         job = (
-            await client.call(operations.reserve_from_tubes(tubes=["mail"], session=holder.id))
+            await client.call(operations.reserve_from_tubes(tubes=["mail"], session=holder.secret))
         ).body["jobs"][0]["job"]
         refused = {
             LockHeld: lambda id: operations.acquire_lock("orders", session=id),
@@ -61,11 +61,11 @@ async def test_refusals_name_the_holder(client: Any) -> None:
             NoTicketFree: lambda id: operations.claim_ticket("ports", session=id),
         }
         for request in refused.values():
-            await client.call(request(holder.id))
+            await client.call(request(holder.secret))
         refused[JobReserved] = lambda _: operations.reserve_job(job)
         for kind, request in refused.items():
             with pytest.raises(kind) as caught:
-                await client.call(request(other.id))
+                await client.call(request(other.secret))
             assert f"session {holder.id} ({process_name()})" in str(caught.value)
 
 

@@ -94,7 +94,8 @@ def test_spans_and_metrics_of_the_sdk(coterie: VirtualCluster, app: Application)
         for _ in range(2):
             with pytest.raises(CoterieError):
                 session.lock("orders", wait=0).acquire()
-    *spans, _ = app.spans.get_finished_spans()
+    # The number of the failed acquire is released in the background.
+    *spans, _ = (s for s in app.spans.get_finished_spans() if not s.name.endswith("/release"))
     assert [(s.name, s.attributes.get("error.type"), s.status.is_ok) for s in spans] == [
         ("POST /v1/sessions", None, True),
         (ACQUIRE, "overloaded", False),

@@ -51,7 +51,7 @@ class TestTime:
         with coterie.client() as client:
             session = client.session(ttl="10s").open()
             lock = session.lock("orders")
-            token = lock.acquire()
+            token = lock.acquire().token
             for length in ("1ms", "7s", "1h", timedelta(days=1), 9.999):
                 coterie.advance(length)
                 assert lock.state == "held"
@@ -65,7 +65,7 @@ class TestTime:
             f"{coterie.url}/v1/sessions", body, {"Content-Type": "application/json"}
         )
         with urllib.request.urlopen(request) as response:
-            session = json.load(response)["session"]
+            session = json.load(response)["id"]
         coterie.advance("9999ms")
         with urllib.request.urlopen(f"{coterie.url}/v1/sessions/{session}") as response:
             assert json.load(response)["expires_in_ms"] == 1
@@ -287,7 +287,7 @@ class TestWaits:
                 await coterie.async_until_waiting()
                 assert coterie.waiting == 1
                 first = lock.token
-            assert await waiting > first
+            assert (await waiting).token > first
 
 
 class TestCut:

@@ -411,6 +411,8 @@ class VirtualCluster(Closing):
 
         with self._one_at_a_time():
             self._notify(self._call(changed))
+            # A session that has learned of a revocation can be renewed only now.
+            self._notify(self._call(self._pass, self._now_ms))
 
     @contextlib.contextmanager
     def _one_at_a_time(self) -> Iterator[None]:

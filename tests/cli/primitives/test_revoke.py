@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from coterie.api.sessions import id_of
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.requests import Request, Response
 from coterie.errors import NoLeader
@@ -69,7 +70,7 @@ def shown(shell: Shell, line: str) -> Any:
 
 @pytest.mark.parametrize("revoke", ACQUIRE)
 def test_revoke_waits_until_the_grant_has_ended(skipping: Shell, revoke: str) -> None:
-    shell, session = skipping, skipping.variables["COTERIE_SESSION"]
+    shell, session = skipping, id_of(skipping.variables["COTERIE_SESSION"])
     shell.line(f"coterie {ACQUIRE[revoke]}")
     ran = shell.line(f"coterie {revoke} x --reason deploy --wait 0")
     assert (ran.code, ran.out) == (1, "no\t60000\t1\n")
@@ -116,7 +117,10 @@ def test_the_next_holder_is_not_revoked(
         sent.append(request)
         response = call(client, request)
         if len(sent) == 1:
-            call(client, Request("DELETE", f"/v1/sessions/{session}"))
+            call(
+                client,
+                Request("POST", f"/v1/sessions/{id_of(session)}/close", {"session": session}),
+            )
             call(client, Request("POST", "/v1/locks/x/acquire", {"session": other}))
         return response
 

@@ -16,7 +16,7 @@ from aiohttp import web
 from click.testing import CliRunner
 
 from coterie import AsyncClient
-from coterie.api.sessions import OpenSession
+from coterie.api.sessions import id_of
 from coterie.cli import main
 from coterie.client.rpc.payloads import Payload
 from tests.cli.machine import serving
@@ -45,7 +45,7 @@ class TestCommand:
         script = 'echo "$COTERIE_LOCK $COTERIE_SESSION $COTERIE_FENCING_TOKEN $COTERIE_ENDPOINTS"; exit 7'
         async with ProxiedNode() as server:
             code, out, err = await finish(*locked(server, script))
-            assert re.fullmatch(rf"a/b 1-\w+ 2 http://{server.endpoint}\n", out)
+            assert re.fullmatch(rf"a/b 1-[\w.]+ 2 http://{server.endpoint}\n", out)
             assert (code, err) == (7, "")
             assert server.holder("a/b") is None
             assert not server.sessions
@@ -107,7 +107,7 @@ class TestWaiting:
             await finish("locks", *given, *words)
             code, out, err = await finish("lock", "a", "--wait", "0", *words, "--", "echo", "ran")
         assert (code, out) == (75, "")
-        assert f'lock "a" is held by session {session} (web-2) for ' in err
+        assert f'lock "a" is held by session {id_of(session)} (web-2) for ' in err
         assert "(deploy 812); 0 in its queue" in err
 
     async def test_other_clients_see_the_note(self) -> None:
@@ -252,19 +252,6 @@ class TestLoss:
         assert "sent SIGKILL to sh" in err
         assert 'lock "a/b" (token 2) is lost: ' in err
         assert "has ended" in err
-
-    async def test_releasing_the_lock_elsewhere_stops_the_command(self) -> None:
-        """The next renewal shows that the session no longer holds it."""
-        script = 'echo "$COTERIE_SESSION $COTERIE_FENCING_TOKEN"; exec sleep 600'
-        with serving() as endpoint:
-            words = ("--ttl", "1m", "--endpoints", endpoint, "--", "sh", "-c", script)
-            async with coterie("lock", "a", *words) as process:
-                session, token = (await line_of(process)).split()
-                given = ("--session", session, "--token", token, "--endpoints", endpoint)
-                assert (await finish("locks", "release", "a", *given))[0] == 0
-                code, _, err = await rest_of(process)
-        assert code == 76
-        assert f'lock "a" (token {token}) is lost: ' in err
 
     @pytest.mark.long
     async def test_failed_renewals_are_retried(self) -> None:
@@ -427,8 +414,9 @@ async def test_a_terminal_shows_the_holder_and_the_position(command: str, wait: 
     try:
         async with ProxiedNode() as server:
             server.hold("orders")
-            server.served.node.carry_out(OpenSession("mine", 60_000, "mine"))
-            rest = ("--", "true") if command == "lock" else ("--session", *server.sessions)
+            async with AsyncClient(server.endpoint) as client:
+                session = (await client.open_session(ttl_ms=60_000)).session
+            rest = ("--", "true") if command == "lock" else ("--session", session)
             options = ("orders", "--wait", wait, "--endpoints", server.endpoint, *rest)
             async with coterie(*command.split(), *options, stderr=theirs) as process:
                 holder, _ = server.holder("orders") or ("", 0)

@@ -13,7 +13,7 @@ from coterie.api.sessions import KEEPALIVES_MAX
 from coterie.client.aio import AsyncClient
 from coterie.client.leases.keepalives import SESSIONS_MAX, RenewedSession, renew_sessions
 from coterie.client.rpc.requests import Request, Response
-from coterie.errors import Indefinite, SessionExpired, Timeout
+from coterie.errors import Indefinite, LockLost, SessionExpired, Timeout
 from coterie.testing.served_node import ServedNode
 from tests.client.network import InterceptedClient
 from tests.client.proxied_node import ProxiedNode
@@ -69,10 +69,11 @@ async def test_only_the_expired_session_is_lost(
     monkeypatch.setenv("COTERIE_NO_CHANNEL", "1")
     async with Counting(served.endpoint) as client:
         sessions = [await client.session(ttl="1s", owner="process").open() for _ in range(5)]
-        await client.close_session(sessions[2].id)
+        await client.close_session(sessions[2].secret)
         while sessions[2].state != "lost":
             await asyncio.sleep(0.01)
-        assert "has expired" in str(sessions[2]._lease.renewer.loss())
+        with pytest.raises(LockLost, match="has expired"):
+            sessions[2].ensure_held()
         await until_renewed(client, sum(client.sent) + 10)
         assert [session.state for session in sessions] == ["held"] * 2 + ["lost"] + ["held"] * 2
 

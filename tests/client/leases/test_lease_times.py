@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
 
+from coterie.api.sessions import CloseSession
 from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
 from coterie.client.leases.renewer import LeaseRenewer
@@ -85,6 +86,10 @@ async def test_no_lease_is_longer_than_in_the_cluster(
         await client.tube("mail").put("hello", ttr="10m")
         proxy.losses = losses
         held = await take(client)
+        # Each repeat has opened another session.
+        for session in list(node.machine.sessions):
+            if session.id not in {each.id for each in held}:
+                node.carry_out(CloseSession(session.id))
         for is_renewed in (False, True):
             believed_ms = min(renewer_of(each).lease.ends_ms for each in held)
             spare_ms = node.machine.next_deadline_ms() - believed_ms

@@ -115,7 +115,7 @@ async def test_a_full_message_is_sent_immediately(
     assert steps == ["request"] * channel.ITEMS_PER_MESSAGE + ["message", "request", "message"]
 
 
-@pytest.mark.parametrize("how", ["was closed", "has expired", "taken away"])
+@pytest.mark.parametrize("how", ["was closed", "has expired", "revoked by force"])
 async def test_a_loss_is_known_without_a_renewal(
     node: LocalNode, client: AsyncClient, other: AsyncClient, how: str
 ) -> None:
@@ -128,7 +128,7 @@ async def test_a_loss_is_known_without_a_renewal(
             elif how == "has expired":
                 node.advance(HOUR_MS)
             else:
-                await other.release(session.secret, "orders", lock.token)
+                await other.revoke("orders", lock.token, force=True)
             await asyncio.Event().wait()
 
     with pytest.raises(LockLost, match=how):
@@ -142,25 +142,6 @@ async def test_a_session_is_renewed_when_the_node_warns(
         node.advance(HOUR_MS - 1)
         await client.tube("mail").put("a log entry with the new time")
         await until(lambda: node.machine.next_deadline_ms() == node.now_ms() + HOUR_MS)
-
-
-async def test_a_grant_whose_response_is_lost_arrives_after_its_push(
-    node: LocalNode,
-    proxy: Proxy,
-    client: AsyncClient,
-    other: AsyncClient,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr("coterie.client.leases.session.RESPONSE_LAG_S", 0)
-    monkeypatch.setattr(channel, "OPERATIONS_MAX", 1)
-    monkeypatch.setattr(channel, "CONFIRMATION_S", -1)
-    async with client.session(ttl="1h") as session, other.session(ttl="1h") as holder:
-        async with holder.lock("orders"):
-            waiting = asyncio.create_task(session.lock("orders").acquire())
-            await until(lambda: node.machine.core.parked)
-            proxy.forget()
-            await client.keepalive(session.secret)  # On a second channel.
-        assert (await other.check("orders", await waiting)).valid
 
 
 async def test_a_cancelled_wait_leaves_its_queue_on_the_same_connection(

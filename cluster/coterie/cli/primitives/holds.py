@@ -129,14 +129,13 @@ def _acquire(
         async with async_client(given["endpoints"], given["timeout_ms"]) as client:
             connection = connection_of(client)
             try:
-                granted = await acquiring.acquire(
+                granted, _ = await acquiring.acquire(
                     connection,
                     handle,
                     request.wait_ms,
                     session_name=process_name("coterie", os.getppid()),
                     shown_from=given["endpoints"],
                 )
-                await acquiring.extend(connection, handle)
             except BaseException:
                 await acquiring.close(connection, handle)
                 raise

@@ -63,12 +63,8 @@ class HandleHold(Hold):
 
     def on_pushes(self, pushes: list[Push]) -> None:
         """Find out now what has changed."""
-        tokens = () if self.grant is None else self.grant.tokens
-        for name, data in pushes:
-            if name == "released" and data["token"] in tokens:
-                self.lose("it was released")
-            elif name in {"expiring", "expired", "closed", "revoked"}:
-                self.renewer.renew_early()
+        if any(name in {"expiring", "expired", "closed", "revoked"} for name, _ in pushes):
+            self.renewer.renew_early()
 
     async def _renew(self, timeout_ms: int) -> Renewal:
         try:
@@ -153,7 +149,7 @@ class HoldingRun:
                 "host": os.uname().nodename,
                 "pid": os.getpid(),
             }
-            response = await acquiring.acquire(
+            response, renewed = await acquiring.acquire(
                 connection,
                 handle,
                 self.wait_ms,
@@ -163,13 +159,12 @@ class HoldingRun:
             )
         else:
             response = await connection.call(request)
+            renewed = await acquiring.extend(connection, handle)
         granted = request.decode(response)
-        parts = getattr(granted, "locks", None) or getattr(granted, "tickets", None) or [granted]
-        tokens = tuple(part.token for part in parts)
-        renewed = await acquiring.extend(connection, handle)
+        token = max(each.token for each in getattr(granted, "locks", [granted]))
         lease = Lease(handle.ttl_ms, sent_ms=renewed.sent_ms, expires_in_ms=renewed.expires_in_ms)
         hold = HandleHold(connection, handle, lease)
-        hold.begin(Grant(getattr(granted, "token", max(tokens)), granted, tokens), self._on_state)
+        hold.begin(Grant(token, granted), self._on_state)
         hold.renewer.start()
         return hold
 

@@ -45,7 +45,8 @@ To hold a lock over several commands, get a handle from "coterie locks acquire N
 it with --hold or in COTERIE_HOLD instead of NAME. The lock is then renewed and guarded, but not released.
 
 The command gets COTERIE_LOCK, COTERIE_SESSION and COTERIE_FENCING_TOKEN. The token increases with every grant:
-send it with every write, and let the receiver reject smaller ones.
+send it with every write, and let the receiver reject smaller ones. COTERIE_SESSION is a secret, with which
+another process could release the lock unnoticed: keep it out of logs.
 
 COMMAND and everything it starts run only while the lock is held. If the session cannot be renewed, they
 get SIGTERM and then SIGKILL before the TTL is over: with the default of 10 s, 8 s and 9 s after the

@@ -17,7 +17,7 @@ from coterie.client.leases.keepalives import RenewedSession, renew_session, rene
 from coterie.client.leases.session import CLOSE_TIMEOUT_MS, open_session
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.requests import Response
-from coterie.errors import CoterieError, HoldEnded, SessionExpired
+from coterie.errors import CoterieError, HoldEnded, Revoked, SessionExpired
 
 WAITING_TTL_MS = 10_000
 
@@ -30,8 +30,8 @@ async def acquire(
     session_name: str,
     meta: Mapping[str, object] | None = None,
     shown_from: Sequence[str] = (),
-) -> Response:
-    """Open the session of a handle, and return the grant. Call `extend` next, or `close` after an error.
+) -> tuple[Response, RenewedSession]:
+    """Open the session of a handle, and return the grant and its renewal. Call `close` after an error.
 
     Args:
         shown_from: endpoints from which to read the position for a terminal.
@@ -67,17 +67,24 @@ async def close(connection: Connection, handle: Handle) -> None:
             await connection.call(handle.close_request(), timeout_ms=CLOSE_TIMEOUT_MS)
 
 
-async def _wait(connection: Connection, handle: Handle, until_ms: int) -> Response:
-    """Return the grant. If a wait has ended without a refusal, the next number gets one."""
+async def _wait(
+    connection: Connection, handle: Handle, until_ms: int
+) -> tuple[Response, RenewedSession]:
+    """Use one number after the other, until one has a usable grant or a refusal."""
     while True:
         handle.number += 1
-        with contextlib.suppress(HoldEnded):
+        try:
             response = await connection.long_poll(
                 handle.acquire_request(max(0, until_ms - connection.clock()))
             )
             if response.status != HTTPStatus.ACCEPTED:
-                return response
-            await connection.call(handle.release_request())
+                return response, await extend(connection, handle)
+        except HoldEnded:
+            continue
+        except Revoked as error:
+            if any(grant["hold"] != handle.number for grant in error.grants):
+                raise
+        await connection.call(handle.release_request())
 
 
 async def _keep_alive(connection: Connection, session: str, ttl_ms: int) -> None:
