@@ -6,7 +6,6 @@ import asyncio
 import ctypes
 import json
 import os
-import secrets
 import sys
 import threading
 from collections.abc import Callable, Coroutine
@@ -162,7 +161,7 @@ class Driver:
 
     async def do_call(self, _: int, command: Command) -> dict[str, Any]:
         method, path = command["call"].split()
-        key = None if method == "GET" else f"~{secrets.token_hex(16)}"
+        key = None if method == "GET" else "~"
         request = coterie.Request(method, path, command.get("body"), key)
         return {"body": (await self.call(self.client.call, request)).body}
 

@@ -21,7 +21,7 @@ from coterie.client.leases.held import Acquirable
 from coterie.client.locks import AsyncLock
 from coterie.client.rpc import polls
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.requests import Request, new_key
+from coterie.client.rpc.requests import SLOT, Request
 from coterie.client.rpc.retry import Policy
 from coterie.client.semaphores import AsyncUnits
 from coterie.client.session import AsyncSession
@@ -773,7 +773,7 @@ async def test_objects_taken_by_an_operator_are_lost(
                 body: dict[str, object] = {"force": True}
                 if isinstance(held, AsyncTurn):
                     path, body = f"fifos/f/tickets/{held.ticket}/done", {"token": held.token}
-                await client.call(Request("POST", f"/v1/{path}", body, key=new_key()))
+                await client.call(Request("POST", f"/v1/{path}", body, key=SLOT))
 
             async def work() -> None:
                 async with held:

@@ -23,7 +23,7 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import FifoCreated, FifoJoined, FifoTicketView, FifoView
-from coterie.errors import CoterieError, Indefinite, Refused
+from coterie.errors import CoterieError, Refused
 
 # A turn cannot be renewed, so the margin only has to cover different clocks.
 MARGIN_MS_MAX = 5_000
@@ -174,12 +174,10 @@ class AsyncTurn(Acquirable):
     async def _acquire(self, wait_ms: int) -> Hold:
         """Join the queue and wait for the turn. If it does not come in time, leave the queue."""
         request = operations.join_fifo(self.name)
-        try:
-            ticket = (await self._connection.send(request)).ticket
-        except (asyncio.CancelledError, Indefinite):
-            # There may be a ticket. When its turn came, it would block the queue.
-            self._connection.in_background(self._leave_unknown(request))
-            raise
+        # An unknown ticket would block the queue when its turn came.
+        ticket = request.decode(
+            await self._connection.call_or_undo(request, self._leave_unknown)
+        ).ticket
         self._first_ticket = self._first_ticket or ticket
         try:
             # Repeating the request returns the same turn.

@@ -633,10 +633,7 @@ async def reserve(
         tubes=list(tubes), limit=limit, wait_ms=wait_ms_of(wait), worker=process_name()
     )
     try:
-        response = await connection.long_poll(
-            request,
-            on_unknown=lambda sent: connection.in_background(_release_unknown(connection, sent)),
-        )
+        response = await connection.long_poll(request, undo=partial(_release_unknown, connection))
     except (Withdrawn, GrantEnded):
         return []
     reserved = request.decode(response).jobs

@@ -741,7 +741,7 @@ class AccessTokenNotFound(NotFound):
     id: str
 
 
-# Refusals that a node makes by itself. Another node may have accepted the same request.
+# Refusals that concern only one attempt. Another one of the same request may be accepted.
 NODE_CODES = frozenset(
     [
         "access_token_invalid",
@@ -754,6 +754,7 @@ NODE_CODES = frozenset(
         "expectation_failed",
         "forbidden",
         "head_too_large",
+        "idempotency_keys_full",
         "init_running",
         "last_voter",
         "member_exists",

@@ -27,7 +27,7 @@ from coterie.client.jobs import AsyncJob
 from coterie.client.leases.held import Held
 from coterie.client.locks import AsyncCandidacy
 from coterie.client.rpc import polls
-from coterie.client.rpc.requests import Request, new_key, path_of
+from coterie.client.rpc.requests import SLOT, Request, path_of
 from coterie.client.rpc.retry import Policy
 from coterie.client.session import AsyncSession
 from coterie.client.tickets import CLAIMED
@@ -310,11 +310,11 @@ class Program:
             body |= {"token": token} | (
                 {"ticket": part.removeprefix(CLAIMED)} if kind == "ticket" else {}
             )
-            request = Request("POST", path_of(_COLLECTIONS[kind], name, verb), body, key=new_key())
+            request = Request("POST", path_of(_COLLECTIONS[kind], name, verb), body, key=SLOT)
         elif how == "release":
-            request = Request("POST", path_of("sessions", session, "close"), body, key=new_key())
+            request = Request("POST", path_of("sessions", session, "close"), body, key=SLOT)
         else:
-            request = Request("POST", path_of("sessions", session, verb), body, key=new_key())
+            request = Request("POST", path_of("sessions", session, verb), body, key=SLOT)
         self.world.log(self.name, f"{how}: {target}")
         self.world.count(f"handles: operator's {how}s")
         with self.holders.forcing(target) if how == "force" else contextlib.nullcontext():

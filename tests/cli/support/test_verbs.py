@@ -13,6 +13,7 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
+from coterie.api.sessions import id_of
 from coterie.cli.primitives.batch import parse_commands
 from coterie.cli.support import exits
 from coterie.cli.support.verbs import payload
@@ -21,6 +22,7 @@ from tests.cli.machine import Shell, serving
 from tests.cli.running import coterie, finish, seen_at
 from tests.client.proxied_node import ProxiedNode
 from tests.host.systems import needs_linux
+from tests.sessions import UNKNOWN
 
 
 class Terminal:
@@ -72,7 +74,7 @@ async def test_a_slow_request_is_reported_in_a_terminal() -> None:
                 told.set()
                 out, _ = await process.communicate()
             [session] = server.sessions
-        assert (process.returncode, out) == (0, f"{session}\n".encode())
+        assert (process.returncode, id_of(out.decode())) == (0, session)
     finally:
         os.close(ours)
         os.close(theirs)
@@ -133,7 +135,7 @@ class TestForms:
         as_json = json.loads(shell.line("coterie locks show orders -o json").out)
         as_yaml = yaml.safe_load(shell.line("coterie locks show orders -o yaml").out)
         assert as_json == as_yaml
-        assert as_json["holders"][0]["session"] == shell.variables["COTERIE_SESSION"]
+        assert as_json["holders"][0]["session"] == id_of(shell.variables["COTERIE_SESSION"])
 
     def test_one_object_is_shown_in_detail(self, shell: Shell) -> None:
         """With one field per line, and tables for its lists."""
@@ -155,7 +157,7 @@ class TestForms:
         assert "\x1b[1mNAME" in shell.run("locks", "list", terminal=True).out
         shell.variables["NO_COLOR"] = "1"
         assert "\x1b" not in shell.run("locks", "list", terminal=True).out
-        ran = shell.run("locks", "acquire", "x", "--session", "0-a", terminal=True)
+        ran = shell.run("locks", "acquire", "x", "--session", UNKNOWN.secret, terminal=True)
         assert (ran.code, "\x1b" in ran.err) == (3, False)
 
     def test_binary_data_is_base64(self, shell: Shell) -> None:
@@ -199,7 +201,7 @@ class TestExitCodes:
         shell.line("coterie locks acquire orders --session $OTHER")
         ran = shell.line("coterie locks acquire orders")
         assert (ran.code, ran.out) == (1, "")
-        assert f"held by session {shell.variables['OTHER']}" in ran.err
+        assert f"held by session {id_of(shell.variables['OTHER'])}" in ran.err
         ran = shell.line("coterie locks acquire orders -o json")
         told = json.loads(ran.err)
         assert (ran.code, told["code"], told["holder"]) == (
@@ -213,7 +215,7 @@ class TestExitCodes:
         ran = shell.line("coterie locks check orders --token 99 -o json")
         assert (ran.code, json.loads(ran.out)["valid"]) == (1, False)
         assert shell.line("coterie jobs reserve mail").code == 1
-        line = 'POST /v1/locks/x/release {"session": "0-a", "token": 1}'
+        line = f'POST /v1/locks/x/release {{"session": "{UNKNOWN.secret}", "token": 1}}'
         assert shell.run("batch", "-", stdin=line.encode()).code == 1
 
     def test_stale_reads_show_the_age(self, shell: Shell) -> None:
@@ -319,7 +321,7 @@ class TestRequests:
         for _ in range(2):
             ran = shell.line("coterie jobs put mail one two --key mine -o name")
             assert ran.out.split() == ["1", "2"]
-        ran = shell.line("coterie jobs put mail other --key mine:0")
+        ran = shell.line("coterie jobs put mail other --key mine/0")
         assert (ran.code, "mine" in ran.err or "key" in ran.err) == (1, True)
 
     def test_many_jobs_are_put_in_atomic_batches(
@@ -414,7 +416,7 @@ class TestCompletion:
 
         assert complete("locks", "show", "ord") == {"orders"}
         assert complete("locks", "acquire", "o") == {"orders", "other"}
-        assert shell.variables["COTERIE_SESSION"] in complete("sessions", "close", '""')
+        assert id_of(shell.variables["COTERIE_SESSION"]) in complete("sessions", "show", '""')
         assert "acquire" in complete("locks", "acq")
         shell.endpoint = "127.0.0.1:1"
         assert complete("locks", "show", "ord") == set()

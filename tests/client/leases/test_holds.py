@@ -225,3 +225,10 @@ def test_a_release_with_after_outlasts_the_client(coterie: VirtualCluster) -> No
     assert not lock.acquire(blocking=False)
     coterie.advance("2s")
     assert lock.acquire(blocking=False)
+
+
+def test_a_release_outlasts_the_rotation_of_an_access_token(coterie: VirtualCluster) -> None:
+    with coterie.client() as client:
+        with client.lock("x"):
+            coterie.fail_next("access_token_invalid", on="/release")
+        assert client.lock("x").acquire()

@@ -14,7 +14,6 @@ from coterie.client.aio import AsyncClient
 from coterie.client.rpc import channel, polls, retry, transport
 from coterie.client.rpc.events import Event
 from coterie.client.rpc.retry import Policy
-from coterie.client.session import AsyncSession
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.net.http import HttpConnection
 from coterie.net.keepalive import keep_alive
@@ -124,35 +123,6 @@ async def test_a_turn_sent_into_a_forgotten_connection_arrives(
         await turn.release()
     async with asyncio.timeout(DEADLINE_S):
         await waiting
-
-
-async def test_a_long_wait_uses_several_requests_and_one_position(
-    node: LocalNode, near: AsyncClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Load balancers would close a longer one."""
-    monkeypatch.setattr(polls, "POLL_MS_MAX", 5_000)
-
-    def session() -> AsyncSession:
-        return near.session(ttl="10m")
-
-    async with session() as holder, session() as first, session() as later:
-        lock = holder.lock("orders")
-        await lock.acquire()
-        waiting = asyncio.create_task(first.lock("orders", wait="1h").acquire())
-        await until(lambda: node.machine.core.parked == 1)
-        second_waiter = asyncio.create_task(later.lock("orders", wait="1h").acquire())
-        await until(lambda: node.machine.core.parked == 2)
-        for _ in range(3):
-            asked = len(node.taken)
-            node.advance(5_000)
-            await until(
-                lambda asked=asked: len(node.taken) >= asked + 2 and node.machine.core.parked == 2
-            )
-        await lock.release()
-        async with asyncio.timeout(DEADLINE_S):
-            await waiting
-        assert not second_waiter.done()
-        second_waiter.cancel()
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="options have other names elsewhere")

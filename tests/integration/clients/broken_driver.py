@@ -23,6 +23,7 @@ from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.events import EventStream
 from coterie.client.rpc.known_cluster import KnownCluster
 from coterie.client.rpc.retry import Call
+from coterie.client.rpc.slots import new_slot
 from coterie.errors import CoterieError, LockLost, Refused
 
 
@@ -56,7 +57,7 @@ def mistake(rule: str, case: str, step: str, owner: object, name: str) -> Callab
 def new_key_for_each_attempt(send: Any, call: Call, *args: Any, **options: Any) -> Any:
     if call._request.key is not None:
         # The transport has the same object.
-        force_setattr(call._request, "key", requests.new_key())
+        force_setattr(call._request, "key", new_slot())
     return send(call, *args, **options)
 
 

@@ -21,7 +21,7 @@ from coterie.api.schema.base import (
     Withdrawn,
 )
 from coterie.api.sessions import OpenSession, SessionOpened
-from coterie.client.rpc.requests import new_key
+from coterie.client.rpc.slots import new_slot
 from coterie.machine.kernel.entry import Group, LogRequest, Origin, RequestId
 from tests.machine.drive import Drive
 from tests.machine.snapshots import load_checked
@@ -316,7 +316,7 @@ class TestKeys:
         drive = Drive()
         first, second = drive.open(1000, 1000)
         drive.ask(AcquireLock(first, "door"))
-        ask = functools.partial(drive.one, AcquireLock(second, "door"), key=new_key())
+        ask = functools.partial(drive.one, AcquireLock(second, "door"), key=new_slot())
         refused = ask()
         assert isinstance(refused, LockHeld)
         drive.ask(ReleaseLock(first, "door", 3))

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import json
 import math
+import secrets
 import sys
 from collections import Counter
 from collections.abc import Awaitable
@@ -30,7 +31,6 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.rendering import table
 from coterie.client.rpc import operations
-from coterie.client.rpc.requests import new_key
 from coterie.errors import CoterieError
 
 if TYPE_CHECKING:
@@ -146,7 +146,7 @@ class Bench:
 
     async def run(self, endpoints: tuple[str, ...], output: str, timeout_ms: int) -> int:
         """Run the benchmark, print the results, clean up, and return the exit code."""
-        prefix = f"coterie-bench-{new_key()[:6]}"
+        prefix = f"coterie-bench-{secrets.token_hex(3)}"
         async with contextlib.AsyncExitStack() as stack:
             # A client stays at its first endpoint: use a different one for each.
             clients = [

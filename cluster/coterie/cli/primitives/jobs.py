@@ -26,7 +26,7 @@ from coterie.cli.support.verbs import (
     with_json_data,
 )
 from coterie.client.rpc import operations
-from coterie.client.rpc.requests import Request, new_key
+from coterie.client.rpc.requests import SLOT, Request
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
@@ -100,7 +100,7 @@ def for_all(member: str, client: BlockingClient, request: Request) -> dict[str, 
     """
 
     def some() -> dict[str, Any]:
-        return client.call(replace(request, key=new_key())).body
+        return client.call(replace(request, key=SLOT)).body
 
     response = some()
     count, there = response[member], response[member] + response["left"]

@@ -135,7 +135,7 @@ def describe(
     elif error.code in _CONNECTION_ERRORS:
         text += "\nTo see which nodes respond, run: coterie status"
     if key is not None and not error.definite:
-        text += f"\nThe request may have taken effect. To repeat it safely, add: --key {key}"
+        text += f"\nThe request may have taken effect. To repeat it safely within 10 minutes, add: --key {key}"
     return text
 
 

@@ -43,8 +43,9 @@ from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.session_names import add_session_names
 from coterie.cli.support.waiting import showing_wait
 from coterie.client.rpc import batches, operations
-from coterie.client.rpc.requests import Operation, Request, new_key
+from coterie.client.rpc.requests import Operation, Request
 from coterie.client.rpc.retry import error_of
+from coterie.client.rpc.slots import new_slot
 from coterie.errors import BatchRefused, CoterieError, RateLimited
 
 if TYPE_CHECKING:
@@ -334,7 +335,7 @@ def _execute(
         verb = verb.variant(verb, values)
     if verb.prepare is not None:
         values = verb.prepare(values)
-    key = None if verb.is_read or verb.is_repeatable else request_key or new_key()
+    key = None if verb.is_read or verb.is_repeatable else request_key or new_slot()
     requests = list(_requests(verb, values, key, is_stale))
     responses: list[FieldValues] = []
     client = blocking_client(endpoints, timeout_ms)
@@ -381,7 +382,8 @@ def _requests(
     each = values[verb.one_request_per]
     for index, value in enumerate(each):
         # Each request needs its own key. Otherwise, the second one would be a repeat of the first.
-        own_key = key if key is None or len(each) == 1 else f"{key}:{index}"
+        # Numbers of one slot would not do: a repeat of the command needs all outcomes.
+        own_key = key if key is None or len(each) == 1 else f"{key}/{index}"
         yield _request(verb, values | {verb.one_request_per: value}, own_key, is_stale)
 
 

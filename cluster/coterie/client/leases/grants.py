@@ -27,6 +27,8 @@ from coterie.errors.refusals import NODE_CODES
 REOPEN_MS_MIN = 1_000
 RETRY_PAUSE_MS = 100
 RETRY_PAUSE_MS_MAX = 1_000
+# The name in the request is invalid, so its acquire was refused too.
+_INVALID = {400, 404, 405, 413, 414, 431}
 
 
 class NumberedHold(Hold):
@@ -81,20 +83,24 @@ class NumberedHold(Hold):
     async def _send_release(self, fields: Mapping[str, object]) -> Response | Refused | None:
         """Repeat the release, also after an outage: the cluster may still have a session that is lost."""
         session, refusal = self.session, None
+        pause_ms = RETRY_PAUSE_MS
         try:
             while session.may_release:
                 request = self.release_request(**fields).without_key()
                 try:
                     response = await session.connection.call(request)
-                except Refused as error:
-                    if not fields:
-                        return error
-                    # Report that `after` was refused, but do not keep the lock forever.
-                    refusal, fields = error, {}
                 except ClientClosed:
                     break
-                except CoterieError:
-                    await asyncio.sleep(RETRY_PAUSE_MS / 1_000)
+                except CoterieError as error:
+                    if isinstance(error, Refused) and error.status != HTTPStatus.UNAUTHORIZED:
+                        if fields:
+                            # Report that `after` was refused, but do not keep the lock forever.
+                            refusal, fields = error, {}
+                            continue
+                        if error.code in SESSION_ENDED or error.status in _INVALID:
+                            return error
+                    await asyncio.sleep(pause_ms / 1_000)
+                    pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
                 else:
                     return refusal or response
             return refusal

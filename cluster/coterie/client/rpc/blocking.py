@@ -36,6 +36,7 @@ from coterie.client.rpc.retry import (
     RawResponse,
     Send,
 )
+from coterie.client.rpc.slots import Slots
 from coterie.errors import CoterieError, Timeout, WrongCluster
 
 # Attempts have their own time limits, but resolving a name can take longer.
@@ -64,6 +65,7 @@ class BlockingClient:
         self._timeout_ms = timeout_ms
         self._policy = Policy() if policy is None else policy
         self._tls = tls
+        self._slots = Slots()
 
     def send(self, request: ApiRequest[R]) -> R:
         """Send the request of an operation as `call` does, and return its decoded response."""
@@ -99,13 +101,16 @@ class BlockingClient:
         replacements = cluster.replacements
         if cluster.needs_comparison and not request.is_read:
             self._compare_endpoints()
+        request = self._slots.take(request)
         try:
             return self._send(request, timeout_ms, replacements)
         except CoterieError as error:
             if error.code != WrongCluster.code or not error.definite:
                 raise
-        self._compare_endpoints()
-        return self._send(request, timeout_ms, replacements)
+            self._compare_endpoints()
+            return self._send(request, timeout_ms, replacements)
+        finally:
+            self._slots.free(request)
 
     def _compare_endpoints(self) -> None:
         probes = self._endpoints.probes(now_ms())

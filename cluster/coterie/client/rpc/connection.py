@@ -27,8 +27,9 @@ from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.environment import endpoints_and_tls, proxy_for
 from coterie.client.rpc.events import EventStream, WatchItem
 from coterie.client.rpc.polls import polls_of
-from coterie.client.rpc.requests import ApiRequest, R, Request, Response
+from coterie.client.rpc.requests import SLOT, ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import CLUSTER, Call, Endpoints, Policy, error_of, problem_in
+from coterie.client.rpc.slots import Slots
 from coterie.client.rpc.transport import Subscriber, Transport, read_body
 from coterie.errors import (
     ClientClosed,
@@ -95,6 +96,7 @@ class Connection:
         self.clock = clock
         self._balancer = balancer.Balancer(random.Random())
         self._pid = os.getpid()
+        self._slots = Slots()
         self._sessions: weakref.WeakSet[Closeable] = weakref.WeakSet()
         self._leases: weakref.WeakSet[ClusterLease] = weakref.WeakSet()
         self._comparison: asyncio.Task[None] | None = None
@@ -151,6 +153,43 @@ class Connection:
         self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
     ) -> Response:
         """Send a request, and repeat it after failures if that is safe; see `AsyncClient.call`."""
+        if request.key != SLOT:
+            return await self._call(request, timeout_ms, policy)
+        request = self.slots.take(request)
+        try:
+            return await self._call(request, timeout_ms, policy)
+        finally:
+            self._slots.free(request)
+
+    async def call_or_undo(
+        self,
+        request: ApiRequest[R],
+        undo: Callable[[ApiRequest[R]], Coroutine[Any, Any, None]],
+        *,
+        timeout_ms: int | None = None,
+    ) -> Response:
+        """Send a request. If its outcome is unknown, run `undo` in the background, which may repeat it."""
+        slots, undoing = self.slots, None
+        request = slots.take(request)
+        try:
+            return await self.call(request, timeout_ms=timeout_ms)
+        except (asyncio.CancelledError, Indefinite):
+            undoing = self.in_background(undo(request))
+            undoing.add_done_callback(lambda _: slots.free(request))
+            raise
+        finally:
+            if undoing is None:
+                slots.free(request)
+
+    @property
+    def slots(self) -> Slots:
+        """The slots of this process, for a caller that repeats a call with the same key."""
+        self._forget_parent()
+        return self._slots
+
+    async def _call(
+        self, request: Request, timeout_ms: int | None, policy: Policy | None
+    ) -> Response:
         policy = self._policy if policy is None else policy
         cluster = self._endpoints.cluster
         replacements = cluster.replacements
@@ -183,23 +222,24 @@ class Connection:
         request: ApiRequest[R],
         *,
         timeout_ms: int | None = None,
-        on_unknown: Callable[[ApiRequest[R]], object] | None = None,
+        undo: Callable[[ApiRequest[R]], Coroutine[Any, Any, None]] | None = None,
     ) -> Response:
         """Send a request with a wait of any length; see `polls.py`.
 
         Args:
             timeout_ms: time limit, without the wait.
-            on_unknown: called with the last request if its outcome is unknown.
+            undo: see `call_or_undo`.
         """
         polls = polls_of(request, self.clock)
         try:
             poll = next(polls)
             while True:
                 try:
-                    response = await self.call(poll, timeout_ms=timeout_ms)
-                except (asyncio.CancelledError, Indefinite):
-                    if on_unknown is not None:
-                        on_unknown(poll)
+                    if undo is None:
+                        response = await self.call(poll, timeout_ms=timeout_ms)
+                    else:
+                        response = await self.call_or_undo(poll, undo, timeout_ms=timeout_ms)
+                except Indefinite:
                     raise
                 except CoterieError as error:
                     poll = polls.throw(error)
@@ -416,7 +456,7 @@ class Connection:
             )
             self._own_transport, self._background, self._closing = None, set(), None
             self._leases, self._comparison = weakref.WeakSet(), None
-            self._until_closed = set()
+            self._until_closed, self._slots = set(), Slots()
             # Otherwise, all children would make the same choices.
             self._balancer = balancer.Balancer(random.Random())
             self._pid = os.getpid()

@@ -8,7 +8,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Generic, Literal, Self, TypeVar
@@ -21,7 +20,8 @@ from coterie.api.schema.converting import convert
 from coterie.api.schema.settings import KEEP
 from coterie.errors import Indefinite
 
-FINAL = "~"
+# As a whole key, it asks the client for the next key of one of its slots; see `slots.py`.
+SLOT = "~"
 # The last poll of a hold outlasts its wait by this much, so that it gets the refusal.
 LAST_POLL_EXTRA_MS = 250
 # Requests name sessions and grants in these members, or after these parts of their path.
@@ -48,7 +48,7 @@ class Request(msgspec.Struct, frozen=True):
     Attributes:
         path: starts with `/v1/`; its parts are quoted, as by `path_of`.
         body: JSON object, or None for no body.
-        key: Idempotency-Key of all attempts.
+        key: Idempotency-Key of all attempts. With "~", the client chooses one for each call.
         wait_ms: how long the cluster may delay the response.
         is_repeatable: can be repeated without a key.
         bearer: a waiting-room pass.
@@ -207,7 +207,7 @@ class Operation(Generic[R]):
             self.method,
             self._path(names) if has_body else self.target(*names, **values),
             values if has_body and values else None,
-            key=new_key() if self.kind == "write" else None,
+            key=SLOT if self.kind == "write" else None,
             wait_ms=fields.get("wait_ms") or 0,
             is_repeatable=self.kind in {"read", "renewal"},
             result=self.result,
@@ -238,14 +238,6 @@ def _quoted(name: str | int) -> str:
     text = str(name) if type(name) is int else text_of(name)
     # `quote` looks at each character in Python if one of them needs it, as in orders/123.
     return text.replace("/", "%2F") if _PLAIN.fullmatch(text) else quote(text, safe="")
-
-
-def new_key() -> str:
-    """Return a new Idempotency-Key.
-
-    It starts with FINAL: after the call was refused, a delayed copy of the request must not succeed.
-    """
-    return FINAL + os.urandom(16).hex()
 
 
 def path_of(*parts: str) -> str:

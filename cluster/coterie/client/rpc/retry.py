@@ -30,9 +30,10 @@ from typing import Any, Literal, Protocol, final
 import msgspec
 
 from coterie.api.hints import hint_of
+from coterie.api.limits import SLOT_MS
 from coterie.client.rpc import operations
 from coterie.client.rpc.known_cluster import KnownCluster
-from coterie.client.rpc.requests import Request, Response, ResponseBody
+from coterie.client.rpc.requests import SLOT, Request, Response, ResponseBody
 from coterie.errors import (
     ConnectionLost,
     CoterieError,
@@ -65,6 +66,8 @@ OVERDUE_MS_MIN = 300
 OVERDUE_TIMES = 4
 # Endpoints have this time to name their cluster, or longer if responses are usually slow.
 COMPARISON_MS_MIN = 500
+# A later repeat could find its slot expired, and take effect again.
+REPEAT_MS_MAX = SLOT_MS // 2
 _PROBLEM_MEMBERS = frozenset(
     {"type", "title", "status", "detail", "instance", "code", "retryable", "definite", "hint"}
 )
@@ -447,7 +450,7 @@ class Call:
         timeout_ms = self._attempt_ms(now_ms, wait_ms)
         if is_cut_short:
             timeout_ms = min(timeout_ms, wait_ms + ATTEMPT_MS_MIN)
-        if timeout_ms <= 0:
+        if timeout_ms <= 0 or (self._attempts and self._is_slot_old(now_ms)):
             if self._in_progress:
                 return Pause(None)
             late = Definite("the deadline passed before the request was sent", code="deadline")
@@ -479,6 +482,12 @@ class Call:
             is_cut_short=is_cut_short,
         )
         return sent
+
+    def _is_slot_old(self, now_ms: int) -> bool:
+        """Return whether an attempt with a slot may have taken effect too long ago for a repeat."""
+        sent_ms = [*self._unknown_ms, *(each.sent_ms for each in self._in_progress.values())]
+        is_old = now_ms - min(sent_ms, default=now_ms) > REPEAT_MS_MAX
+        return is_old and (self._request.key or "").startswith(SLOT)
 
     def _retry(self, sent: Send, error: CoterieError, retry_after_ms: int, now_ms: int) -> Step:
         """Return the next step after a failed attempt: another node, a pause, or the end."""

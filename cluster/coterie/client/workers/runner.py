@@ -166,9 +166,12 @@ class AsyncTask(Attempt):
         grant = self._hold.grant_or_abandon()
         # From now on, it is not a loss if the session does not hold the task any more.
         self._hold.end()
+        slots = self._lease.connection.slots
+        request = slots.take(operation(self.pool, **self._fields, **fields))
         try:
-            refused = await self._refused(operation(self.pool, **self._fields, **fields))
+            refused = await self._refused(request)
         finally:
+            slots.free(request)
             self._lease.forget(-grant.token, self._hold)
         if refused:
             detail = f'task "{self.id}" (token {grant.token}) was lost: {refused[0]}'
