@@ -165,6 +165,7 @@ nav:
       - recipes/shedlock.md
       - recipes/kubernetes.md
       - recipes/deployments.md
+      - recipes/ci.md
   - Operations:
       - operations.md
       - sizing.md

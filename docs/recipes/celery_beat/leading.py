@@ -77,9 +77,7 @@ class LeadingScheduler(Scheduler):
                 self._session.close()
             name = f"celery beat {socket.gethostname()} {os.getpid()}"
             self._session = self._client.session(ttl=TTL, name=name).open()
-        candidacy = self._session.candidate(GROUP)
-        candidacy.acquire(wait=STAND)
-        return candidacy
+        return self._session.candidate(GROUP).acquire(wait=STAND)
 
     def _begin(self):
         """Count from now: the previous leader has sent everything that was due before."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import signal
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from itertools import pairwise
@@ -47,28 +46,11 @@ async def test_a_line_runs_on_one_server(cluster: Cluster, tmp_path: Path) -> No
         ledger = tmp_path / "ledger"
         programs.install("report", f"echo run >> {ledger}; echo failed >&2; exit 3")
         line = crontab_line("cron/report")
-        servers = [
-            await programs.start(f"server-{each}", "sh", "-c", line, HOLD="infinity")
-            for each in (1, 2, 3)
-        ]
-
-        async def two_have_left() -> bool:
-            return sum(not server.is_running for server in servers) == 2
-
-        await until(two_have_left, "two servers leave")
-        (active,) = (server for server in servers if server.is_running)
-        for server in servers:
-            if server is not active:
-                assert (await server.ended(), server.output) == (75, "")
-        await active.until_printed("failed")
+        servers = [await programs.start(f"server-{each}", "sh", "-c", line) for each in (1, 2, 3)]
+        ended = [(await server.ended(), server.output) for server in servers]
+        assert sorted(ended) == [(3, "failed\n"), (75, ""), (75, "")]
+        assert await programs.finish("late", "sh", "-c", line) == (75, "")
         assert ledger.read_text() == "run\n"
-        active.signal_group(signal.SIGTERM)
-        await active.ended()
-        # Wait until the lock was released.
-        freed = line.replace("--wait 0", "--wait 5m")
-        ended = await programs.finish("later", "sh", "-c", freed, HOLD="0")
-        assert ended == (3, "failed\n")
-        assert ledger.read_text() == "run\nrun\n"
 
 
 async def test_a_line_does_not_run_while_the_lock_is_held(cluster: Cluster, tmp_path: Path) -> None:
