@@ -258,12 +258,20 @@ async def test_turns_of_a_fifo(client: Any) -> None:
     await fifo.delete()
 
 
-async def test_a_turn_that_is_over_is_lost(client: Any) -> None:
-    """A turn cannot be renewed."""
+async def test_a_turn_is_extended_until_it_is_lost(client: Any, served: ServedNode) -> None:
+    served.flows = False
     fifo = client.fifo("short")
-    await fifo.create(done_timeout="1s")
-    with pytest.raises(LockLost, match="turn"):
-        await hold_until_lost(fifo.turn())
+    await fifo.create(done_timeout="2s")
+
+    async def work() -> None:
+        for _ in range(2):
+            served.node.advance(1_500)
+            while (await fifo.show()).tickets[0].ends_in_ms < 2_000:
+                await asyncio.sleep(0.01)
+        served.node.advance(2_000)
+
+    with pytest.raises(LockLost, match="its turn is over"):
+        await hold_until_lost(fifo.turn(), work)
 
 
 async def hold_until_lost(held: Any, begin: Callable[[], Awaitable[object]] | None = None) -> None:

@@ -14,7 +14,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from coterie.api import limits
-from coterie.client import fifos, tickets
+from coterie.client import tickets
 from coterie.client.aio import AsyncClient
 from coterie.client.fifos import AsyncTurn
 from coterie.client.leases.held import Acquirable
@@ -751,7 +751,7 @@ async def test_objects_taken_by_an_operator_are_lost(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The body is cancelled, and the session continues."""
-    monkeypatch.setattr(fifos, "CHECK_INTERVAL_MS", 20)
+    monkeypatch.setattr("coterie.client.leases.lease.RENEWAL_INTERVAL_MS_MAX", 50)
     async with running_node() as served, AsyncClient(served.endpoint) as client:
         await client.fifo("f").create()
         await client.semaphore("s").set_limit(1)

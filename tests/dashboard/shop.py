@@ -169,7 +169,10 @@ class Shop:
         )
         await self._call("POST batch", commands=[{"call": "POST /v1/rooms/winter-sale/join"}] * 480)
         await self._call("POST fifos", name="deployments")
-        tickets = [await self._call("POST fifos/deployments/tickets") for _ in range(4)]
+        tickets = [
+            await self._call("POST fifos/deployments/tickets", note=f"deploy {812 + n}")
+            for n in range(4)
+        ]
         first = f"fifos/deployments/tickets/{tickets[0]['ticket']}"
         turn = await self._call(f"POST {first}/wait")
         await asyncio.sleep(2 * self._pace_s)

@@ -224,6 +224,9 @@ _FIFOS: Final = (
     ExampleRequest(
         "it is not the turn of this ticket", "POST /v1/fifos/checkout/tickets/<next>/wait", {}, 409
     ),
+    ExampleRequest(
+        "extend the turn", "POST /v1/fifos/checkout/tickets/<mine>/extend", {"token": "<turn>"}
+    ),
     ExampleRequest("show a queue and its tickets", "GET /v1/fifos/checkout?limit=10"),
     ExampleRequest("list queues", "GET /v1/fifos?limit=10"),
     ExampleRequest(

@@ -238,6 +238,7 @@ def test_numbers_are_unique_and_stay() -> None:
         "FinishTurn": 54,
         "LeaveFifo": 55,
         "ReturnTurn": 56,
+        "ExtendTurn": 57,
         "SetRoom": 70,
         "DeleteRoom": 71,
         "JoinRoom": 72,

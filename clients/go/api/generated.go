@@ -900,7 +900,7 @@ type CreateFifo struct {
 	WaitTimeout time.Duration `json:"wait_timeout,omitzero"`
 	// how long the client has to accept its turn
 	AcceptTimeout time.Duration `json:"accept_timeout,omitzero"`
-	// maximum length of an accepted turn
+	// length of an accepted turn, unless it is extended
 	DoneTimeout time.Duration `json:"done_timeout,omitzero"`
 	// delete the queue after this time without tickets
 	UnusedDestroyTimeout time.Duration `json:"unused_destroy_timeout,omitzero"`
@@ -982,8 +982,10 @@ type JoinFifo struct {
 	WaitTimeout time.Duration `json:"wait_timeout,omitzero"`
 	// how long the client has to accept its turn
 	AcceptTimeout time.Duration `json:"accept_timeout,omitzero"`
-	// maximum length of an accepted turn
+	// length of an accepted turn, unless it is extended
 	DoneTimeout time.Duration `json:"done_timeout,omitzero"`
+	// what it is held for, such as "deploy 812"; others see it
+	Note string `json:"note,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -1025,6 +1027,22 @@ func (o AwaitTurn) MarshalJSON() ([]byte, error) {
 // Request implements [Operation].
 func (o AwaitTurn) Request() (Request, *TurnAccepted) {
 	return Request{Method: "POST", Path: "/v1/fifos/" + escape(o.Fifo) + "/tickets/" + escape(o.Ticket) + "/wait", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(TurnAccepted)
+}
+
+// ExtendTurn is the operation POST /v1/fifos/{fifo}/tickets/{ticket}/extend. Start the `done_timeout`
+// of the accepted turn again.
+type ExtendTurn struct {
+	Fifo   string `json:"-"`
+	Ticket string `json:"-"`
+	// optional; see [Request]
+	IdempotencyKey string `json:"-"`
+	// only if this is still the token of the turn
+	Token *int64 `json:"token,omitzero"`
+}
+
+// Request implements [Operation].
+func (o ExtendTurn) Request() (Request, *TurnExtended) {
+	return Request{Method: "POST", Path: "/v1/fifos/" + escape(o.Fifo) + "/tickets/" + escape(o.Ticket) + "/extend", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TurnExtended)
 }
 
 // FinishTurn is the operation POST /v1/fifos/{fifo}/tickets/{ticket}/done. End the accepted turn; the
@@ -2713,6 +2731,7 @@ type FifoTicketView struct {
 	EndsInMs *int64 `json:"ends_in_ms"`
 	// fencing token of the grant
 	Token *int64 `json:"token,omitzero"`
+	Note  string `json:"note,omitzero"`
 }
 
 // FifoView is a schema of the API. One FIFO queue with a page of its tickets, in order; pass `next` as
@@ -3822,7 +3841,7 @@ type SessionRenewed struct {
 	// milliseconds
 	ExpiresInMs int64 `json:"expires_in_ms"`
 	// changes whenever the session acquires or loses something; if it differs from the last one, read the
-	// session: `holds` also has grants whose responses were lost, and no longer has what was taken away
+	// session, for example to see whether its tickets were taken over
 	HoldsRevision int64 `json:"holds_revision"`
 }
 
@@ -3846,7 +3865,7 @@ type SessionView struct {
 	Holds []SessionHold `json:"holds"`
 	Waits []SessionWait `json:"waits"`
 	// changes whenever the session acquires or loses something; if it differs from the last one, read the
-	// session: `holds` also has grants whose responses were lost, and no longer has what was taken away
+	// session, for example to see whether its tickets were taken over
 	HoldsRevision int64          `json:"holds_revision"`
 	Next          string         `json:"next,omitzero"`
 	MoreHolds     int64          `json:"more_holds,omitzero"`
@@ -4366,6 +4385,15 @@ type TurnAccepted struct {
 	// fencing token of the grant
 	Token int64  `json:"token"`
 	State string `json:"state"`
+}
+
+// TurnExtended is a schema of the API. The turn lasts for `ends_in_ms` from now; null if it has no
+// timeout.
+type TurnExtended struct {
+	Fifo   string `json:"fifo"`
+	Ticket string `json:"ticket"`
+	// milliseconds
+	EndsInMs *int64 `json:"ends_in_ms"`
 }
 
 // TurnFinished is a schema of the API. The turn has ended, and the next ticket has its turn.

@@ -415,7 +415,7 @@ export type SessionRenewed = {
   session: string;
   /** milliseconds */
   expires_in_ms: number;
-  /** changes whenever the session acquires or loses something; if it differs from the last one, read the session: `holds` also has grants whose responses were lost, and no longer has what was taken away */
+  /** changes whenever the session acquires or loses something; if it differs from the last one, read the session, for example to see whether its tickets were taken over */
   holds_revision: number;
 };
 /** End a session of another client, without two holders of its grants. Its client is asked to stop, and it cannot be renewed any more. The response comes when it was closed or has expired, or after `wait`. */
@@ -474,7 +474,7 @@ export type SessionView = {
   token: number;
   holds: Array<SessionHold>;
   waits: Array<SessionWait>;
-  /** changes whenever the session acquires or loses something; if it differs from the last one, read the session: `holds` also has grants whose responses were lost, and no longer has what was taken away */
+  /** changes whenever the session acquires or loses something; if it differs from the last one, read the session, for example to see whether its tickets were taken over */
   holds_revision: number;
   next?: string | null;
   more_holds?: number;
@@ -1007,7 +1007,7 @@ export type Create = {
   wait_timeout?: string;
   /** how long the client has to accept its turn */
   accept_timeout?: string;
-  /** maximum length of an accepted turn */
+  /** length of an accepted turn, unless it is extended */
   done_timeout?: string;
   /** delete the queue after this time without tickets */
   unused_destroy_timeout?: string;
@@ -1033,8 +1033,10 @@ export type Take = {
   wait_timeout?: string | null;
   /** how long the client has to accept its turn */
   accept_timeout?: string | null;
-  /** maximum length of an accepted turn */
+  /** length of an accepted turn, unless it is extended */
   done_timeout?: string | null;
+  /** what it is held for, such as "deploy 812"; others see it */
+  note?: string | null;
 };
 /** The ticket is in the queue; the one at `position` 1 has its turn. `eta_ms` is the estimated time until its turn, from the last `eta_samples` turns; null if there were none. */
 export type FifoJoined = {
@@ -1059,6 +1061,18 @@ export type TurnAccepted = {
   /** fencing token of the grant */
   token: number;
   state: "accepted" | "notified" | "waiting";
+};
+/** Start the `done_timeout` of the accepted turn again. */
+export type ExtendTurn = {
+  /** only if this is still the token of the turn */
+  token?: number | null;
+};
+/** The turn lasts for `ends_in_ms` from now; null if it has no timeout. */
+export type TurnExtended = {
+  fifo: string;
+  ticket: string;
+  /** milliseconds */
+  ends_in_ms: number | null;
 };
 /** End the accepted turn; the next ticket gets its turn in the same step. */
 export type FinishTurn = {
@@ -1088,6 +1102,7 @@ export type FifoTicketView = {
   ends_in_ms: number | null;
   /** fencing token of the grant */
   token?: number | null;
+  note?: string | null;
 };
 /** One FIFO queue with a page of its tickets, in order; pass `next` as `after` to get the next. */
 export type FifoView = {
@@ -2469,7 +2484,7 @@ export type CreateFifoCommand = {
   wait_timeout?: string;
   /** how long the client has to accept its turn */
   accept_timeout?: string;
-  /** maximum length of an accepted turn */
+  /** length of an accepted turn, unless it is extended */
   done_timeout?: string;
   /** delete the queue after this time without tickets */
   unused_destroy_timeout?: string;
@@ -2490,14 +2505,24 @@ export type JoinFifoCommand = {
   wait_timeout?: string | null;
   /** how long the client has to accept its turn */
   accept_timeout?: string | null;
-  /** maximum length of an accepted turn */
+  /** length of an accepted turn, unless it is extended */
   done_timeout?: string | null;
+  /** what it is held for, such as "deploy 812"; others see it */
+  note?: string | null;
 };
 /** Wait for the ticket's turn and accept it; a repeat returns the same turn. */
 export type AwaitTurnCommand = {
   call: "awaitTurn";
   fifo: string;
   ticket: string;
+};
+/** Start the `done_timeout` of the accepted turn again. */
+export type ExtendTurnCommand = {
+  call: "extendTurn";
+  fifo: string;
+  ticket: string;
+  /** only if this is still the token of the turn */
+  token?: number | null;
 };
 /** End the accepted turn; the next ticket gets its turn in the same step. */
 export type FinishTurnCommand = {
@@ -2811,7 +2836,7 @@ export type DeleteTokenCommand = {
   revoke_sessions?: boolean;
 };
 /** A command of a batch. Its `call` is an operation id, or method and path. */
-export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
+export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
 export type BadRequestProblem = ProblemDocument & BadRequestReason & {
   code?: "bad_request";
 };
@@ -3657,6 +3682,17 @@ export interface Operations {
     } & AwaitTurn;
     response: TurnAccepted;
   };
+  /** Start the `done_timeout` of the accepted turn again. */
+  extendTurn: {
+    call: "POST /v1/fifos/{fifo}/tickets/{ticket}/extend";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      fifo: string;
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      ticket: string;
+    } & ExtendTurn;
+    response: TurnExtended;
+  };
   /** End the accepted turn; the next ticket gets its turn in the same step. */
   finishTurn: {
     call: "POST /v1/fifos/{fifo}/tickets/{ticket}/done";
@@ -4446,6 +4482,7 @@ export const routes = {
   getFifo: {"call": "GET /v1/fifos/{fifo}", "query": ["after", "limit", "consistency"]},
   joinFifo: {"call": "POST /v1/fifos/{fifo}/tickets", "body": true},
   awaitTurn: {"call": "POST /v1/fifos/{fifo}/tickets/{ticket}/wait", "body": true},
+  extendTurn: {"call": "POST /v1/fifos/{fifo}/tickets/{ticket}/extend", "body": true, "renews": true},
   finishTurn: {"call": "POST /v1/fifos/{fifo}/tickets/{ticket}/done", "body": true},
   leaveFifo: {"call": "DELETE /v1/fifos/{fifo}/tickets/{ticket}"},
   getFifoTicket: {"call": "GET /v1/fifos/{fifo}/tickets/{ticket}", "query": ["consistency"]},

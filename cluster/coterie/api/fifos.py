@@ -26,7 +26,7 @@ from coterie.api.schema.base import (
     Verb,
 )
 from coterie.api.schema.durations import roughly
-from coterie.api.schema.fields import Count, LengthMs, Ms, Name, Token, WaitMs, length_of
+from coterie.api.schema.fields import Count, LengthMs, Ms, Name, Note, Token, WaitMs, length_of
 from coterie.api.schema.operations import (
     AFTER,
     LIMIT,
@@ -104,6 +104,7 @@ class JoinFifo(Command, frozen=True, tag=52):
     done_timeout_ms: LengthMs | None = None
     # For clients of sync: ignore timeouts that the queue does not allow.
     lenient: bool = False
+    note: Note | None = None
 
 
 class AwaitTurn(Command, frozen=True, tag=53):
@@ -144,6 +145,17 @@ class ReturnTurn(Command, frozen=True, tag=56):
     fifo: Name
     ticket: Name
     token: Count
+
+
+class ExtendTurn(Command, frozen=True, tag=57):
+    """Start the `done_timeout` of the accepted turn again."""
+
+    renews: ClassVar[bool] = True
+    is_urgent: ClassVar[bool] = True
+
+    fifo: Name
+    ticket: Name
+    token: TurnToken | None = None
 
 
 class FifoCreated(Outcome, frozen=True, tag=50):
@@ -366,6 +378,14 @@ class TurnReturned(Outcome, frozen=True, tag=64):
     is_back: bool
 
 
+class TurnExtended(Outcome, frozen=True, tag=65):
+    """The turn lasts for `ends_in_ms` from now; null if it has no timeout."""
+
+    fifo: str
+    ticket: str
+    ends_in_ms: Ms | None
+
+
 class HoldTimes(msgspec.Struct, frozen=True):
     """How long turns last from acceptance to end; null before the first.
 
@@ -396,6 +416,7 @@ class FifoTicketView(msgspec.Struct, frozen=True, omit_defaults=True):
     in_state_for_ms: Ms
     ends_in_ms: Ms | None
     token: Token | None = None
+    note: str | None = None
 
 
 class FifoSummary(msgspec.Struct, frozen=True):
@@ -430,7 +451,7 @@ WaitTimeout = Annotated[
     Any, length_of("maximum length of one wait for the turn; the ticket stays in the queue")
 ]
 AcceptTimeout = Annotated[Any, length_of("how long the client has to accept its turn")]
-DoneTimeout = Annotated[Any, length_of("maximum length of an accepted turn")]
+DoneTimeout = Annotated[Any, length_of("length of an accepted turn, unless it is extended")]
 UnusedDestroyTimeout = Annotated[Any, length_of("delete the queue after this time without tickets")]
 
 
@@ -455,6 +476,7 @@ class Take(Body, frozen=True):
     wait_timeout: WaitTimeout | None = None
     accept_timeout: AcceptTimeout | None = None
     done_timeout: DoneTimeout | None = None
+    note: Note | None = None
 
 
 FORCE: Final = Query(
@@ -493,6 +515,15 @@ OPERATIONS = (
         TurnNotFound,
         NotYourTurn,
         QueueFull,
+    ),
+    write(
+        "POST /v1/fifos/{fifo}/tickets/{ticket}/extend",
+        ExtendTurn,
+        TurnExtended,
+        FifoNotFound,
+        TurnNotFound,
+        TurnNotAccepted,
+        StaleToken,
     ),
     write(
         "POST /v1/fifos/{fifo}/tickets/{ticket}/done",

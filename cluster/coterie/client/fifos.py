@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import ClassVar
 
 from coterie.api.schema.durations import Length, ms_of
@@ -21,18 +21,16 @@ from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
-from coterie.client.rpc.requests import ApiRequest, Request
+from coterie.client.rpc.requests import ApiRequest
 from coterie.client.rpc.responses import FifoCreated, FifoJoined, FifoTicketView, FifoView
 from coterie.errors import CoterieError, Refused
 
-# A turn cannot be renewed, so the margin only has to cover different clocks.
+# Timeouts of turns are long, and a tenth of them would be more than clocks differ.
 MARGIN_MS_MAX = 5_000
-# How often the client checks whether another client has ended the turn.
-CHECK_INTERVAL_MS = 2_000
 # For turns without a timeout.
 YEAR_MS = 366 * 86_400_000
 # Refusals that mean that the turn has ended.
-TURN_ENDED = frozenset({"ticket_not_found", "fifo_not_found"})
+TURN_ENDED = frozenset({"ticket_not_found", "fifo_not_found", "not_accepted", "stale_token"})
 
 
 class AsyncFifo(BaseObject):
@@ -60,7 +58,7 @@ class AsyncFifo(BaseObject):
         Args:
             wait_timeout: maximum length of one request that waits for the turn.
             accept_timeout: if a turn is not accepted within this time, the next ticket gets it.
-            done_timeout: maximum length of a turn.
+            done_timeout: a turn ends after this time, unless its client extends it, as this one does.
             unused_destroy_timeout: delete the queue after this time without tickets.
             allow_overrides: whether tickets may have their own timeouts.
 
@@ -111,12 +109,19 @@ class AsyncFifo(BaseObject):
         """
         await self._connection.call(operations.delete_fifo(self.name, force=force or None))
 
-    def turn(self, *, wait: Length | None = None, on_state: OnState | None = None) -> AsyncTurn:
+    def turn(
+        self,
+        *,
+        wait: Length | None = None,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ) -> AsyncTurn:
         """Return a turn, to be acquired by `async with` or `acquire`.
 
         Args:
             wait: maximum time to wait; by default, unlimited.
-            on_state: called with "grace" and "lost" when the time of the turn ends.
+            note: what the turn is for, such as "deploy 812"; other clients see it.
+            on_state: called with "grace", "held" or "lost" when the state changes.
 
         Examples:
             >>> checkout = client.fifo("checkout")
@@ -125,11 +130,11 @@ class AsyncFifo(BaseObject):
             ...     print(turn.state)
             held
         """
-        return AsyncTurn(self._connection, self.name, wait=wait, on_state=on_state)
+        return AsyncTurn(self._connection, self.name, wait=wait, note=note, on_state=on_state)
 
 
 class AsyncTurn(Acquirable):
-    """A ticket of a FIFO queue, and the turn that follows. The turn ends after `done_timeout`.
+    """A ticket of a FIFO queue, and the turn that follows. The client extends the turn until its release.
 
     Examples:
         >>> settings = await client.fifo("checkout").create()
@@ -146,10 +151,12 @@ class AsyncTurn(Acquirable):
         name: str,
         *,
         wait: Length | None = None,
+        note: str | None = None,
         on_state: OnState | None = None,
     ):
         super().__init__(name, wait="forever" if wait is None else wait, on_state=on_state)
         self._connection = connection
+        self._note = note
         self._first_ticket = ""
 
     @property
@@ -173,7 +180,7 @@ class AsyncTurn(Acquirable):
 
     async def _acquire(self, wait_ms: int) -> Hold:
         """Join the queue and wait for the turn. If it does not come in time, leave the queue."""
-        request = operations.join_fifo(self.name)
+        request = operations.join_fifo(self.name, note=self._note)
         # An unknown ticket would block the queue when its turn came.
         ticket = request.decode(
             await self._connection.call_or_undo(request, self._leave_unknown)
@@ -183,7 +190,11 @@ class AsyncTurn(Acquirable):
             # Repeating the request returns the same turn.
             accept = operations.await_turn(self.name, ticket, wait_ms=wait_ms).without_key()
             token = (await self._connection.send(accept)).token
-            lease = await self._lease(ticket)
+            # The turn has started at an unknown time while the client waited.
+            renewal = await _extend(self._connection, self.name, ticket, token, None)
+            lease = Lease(
+                renewal.expires_in_ms, sent_ms=renewal.sent_ms, margin_ms_max=MARGIN_MS_MAX
+            )
         except BaseException:
             self._connection.in_background(self._leave_queue(ticket))
             raise
@@ -192,18 +203,6 @@ class AsyncTurn(Acquirable):
         hold.renewer.start()
         hold.grant_or_abandon()
         return hold
-
-    async def _lease(self, ticket: str) -> Lease:
-        """Read the remaining time of the turn, which has started while the client waited."""
-        sent_ms = self._connection.clock()
-        request = operations.get_fifo_ticket(self.name, ticket)
-        ends_in_ms = (await self._connection.send(request)).ends_in_ms
-        return Lease(
-            YEAR_MS if ends_in_ms is None else ends_in_ms,
-            sent_ms=sent_ms,
-            margin_ms_max=MARGIN_MS_MAX,
-            interval_ms=CHECK_INTERVAL_MS,
-        )
 
     async def _leave_unknown(self, request: ApiRequest[FifoJoined]) -> None:
         """Delete the ticket of a request whose outcome is unknown."""
@@ -230,10 +229,10 @@ class _TurnHold(Hold):
             kind=AsyncTurn.kind,
             name=name,
             token=token,
-            # A turn ends by itself, so it needs no owner.
+            # It is extended as long as the program refers to it.
             owner=Owner(None, self),
             clock=connection.clock,
-            renew=_checking(connection, operations.get_fifo_ticket(name, ticket)),
+            renew=partial(_extend, connection, name, ticket, token),
             lost_codes=TURN_ENDED,
         )
         super().__init__(AsyncTurn.kind, name, renewer)
@@ -263,16 +262,9 @@ class _TurnHold(Hold):
         return None
 
 
-def _checking(connection: Connection, request: Request) -> Callable[[int], Awaitable[Renewal]]:
-    """Return a function that checks a turn instead of renewing it."""
-
-    async def check(timeout_ms: int) -> Renewal:
-        try:
-            await connection.call(request, timeout_ms=timeout_ms)
-        except CoterieError as error:
-            if isinstance(error, Refused) and error.code in TURN_ENDED:
-                raise
-        # It does not extend the turn.
-        return Renewal(expires_in_ms=None, sent_ms=connection.clock())
-
-    return check
+async def _extend(
+    connection: Connection, name: str, ticket: str, token: int, timeout_ms: int | None
+) -> Renewal:
+    request = operations.extend_turn(name, ticket, token=token)
+    response = await connection.call(request, timeout_ms=timeout_ms)
+    return Renewal(request.decode(response).ends_in_ms or YEAR_MS, response.last_sent_ms)

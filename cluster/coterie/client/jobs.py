@@ -671,7 +671,7 @@ async def _renewed(connection: Connection, reserved: Reservation) -> Lease | Non
         LOG.warning("job %s is skipped: its reservation cannot be renewed: %s", reserved.job, error)
         return None
     # Not `ttr_ms`: in the response to a repeated request, it is only the remaining time.
-    return _lease(renewal.expires_in_ms or 0, renewal.sent_ms)
+    return _lease(renewal.expires_in_ms, renewal.sent_ms)
 
 
 async def _release_unknown(connection: Connection, request: ApiRequest[Reserved]) -> None:

@@ -21,7 +21,12 @@ from coterie.errors import CoterieError, Refused
 _CALL = Connection.call
 _BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
 # After a renewal, a session may read its issued tickets.
-_RENEWALS = ("/keepalive", "/touch", operations.get_session.call.replace("{session}", "{name}"))
+_RENEWALS = (
+    "/keepalive",
+    "/touch",
+    "/extend",
+    operations.get_session.call.replace("{session}", "{name}"),
+)
 _W3C = TraceContextTextMapPropagator()
 
 

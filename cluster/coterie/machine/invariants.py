@@ -236,6 +236,9 @@ def _fifos(machine: Machine) -> Rules:
             rules = {
                 "no number is negative": min(*timeouts_ms, ticket.receivers) >= 0,
                 "its state is not older than itself": 0 <= ticket.taken_ms <= ticket.since_ms,
+                "a turn ends within its timeout": ticket.state != fifos.ACCEPTED
+                or ticket.timer is None
+                or ticket.timer.deadline_ms <= machine.now_ms + ticket.done_timeout_ms,
                 "exactly the first ticket has the turn": has_turn == (position == 1),
                 "exactly a turn has a newer token": ticket.token > ticket.number
                 if has_turn

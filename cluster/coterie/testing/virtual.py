@@ -25,6 +25,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
+from coterie.api.fifos import ExtendTurn, TurnExtended
 from coterie.api.jobs import Touched, TouchJob
 from coterie.api.schema.base import Command
 from coterie.api.schema.durations import Length, ms_of
@@ -478,8 +479,10 @@ class VirtualCluster(Closing):
         """Return the command that renews a lease; None if it cannot be renewed."""
         if renewer.kind == "job" and renewer.token is not None:
             return TouchJob(int(renewer.name), renewer.token)
-        if renewer.kind != "session":
-            return None
+        if renewer.kind == "turn":
+            first = self._node.machine.fifos.turns(renewer.name, self._now_ms, limit=1).values()
+            ticket = next((each.ticket for each in first), "ended")
+            return ExtendTurn(renewer.name, ticket, renewer.token)
         revoked = {each.hold for each in self._revocations(renewer)}
         if revoked and not (
             (session := self._sessions().get(renewer)) and revoked <= session.revoked
@@ -528,9 +531,12 @@ class VirtualCluster(Closing):
         if (command := self._renewal(renewer)) is None:
             return True
         outcome = self._node.carry_out(command)
-        if isinstance(outcome, SessionRenewed | Touched):
+        if isinstance(outcome, SessionRenewed | Touched | TurnExtended):
+            left_ms = (
+                renewer.lease.ttl_ms if isinstance(outcome, TurnExtended) else outcome.expires_in_ms
+            )
             sent_ms = self._node.now_ms()
-            renewer.lease.renewed(Renewal(outcome.expires_in_ms, sent_ms), renewer.clock())
+            renewer.lease.renewed(Renewal(left_ms, sent_ms), renewer.clock())
             return not was_held
         self._refused[renewer] = f"the cluster has ended it ({type(outcome).__name__})"
         return True

@@ -232,3 +232,13 @@ def test_a_release_outlasts_the_rotation_of_an_access_token(coterie: VirtualClus
         with client.lock("x"):
             coterie.fail_next("access_token_invalid", on="/release")
         assert client.lock("x").acquire()
+
+
+@pytest.mark.parametrize("timeout", ["1m", 0])
+def test_a_turn_lasts_as_long_as_its_block(coterie: VirtualCluster, timeout: str | int) -> None:
+    fifo = coterie.client().fifo("x")
+    fifo.create(done_timeout=timeout)
+    with fifo.turn(note="deploy 812") as turn:
+        coterie.advance("1h")
+        assert (turn.state, turn.status().note) == ("held", "deploy 812")
+        assert not fifo.turn().acquire(blocking=False)

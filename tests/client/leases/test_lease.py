@@ -120,9 +120,3 @@ def test_the_newest_renewal_counts_also_if_it_is_shorter() -> None:
     lease.renewed(Renewal(20_000, 2_000), 2_001)
     lease.renewed(Renewal(60_000, 1_000), 2_002)
     assert lease.ends_ms == 22_000
-
-
-def test_a_check_without_a_renewal_does_not_change_the_end() -> None:
-    lease = Lease(60_000, sent_ms=0)
-    lease.renewed(Renewal(None, 5_000), 5_001)
-    assert (lease.ends_ms, lease.renew_at_ms) == (60_000, 10_000)

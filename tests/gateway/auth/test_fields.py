@@ -75,7 +75,8 @@ FIELDS = {
     },
     "use fifos": {
         # The queue must allow these timeouts.
-        "JoinFifo": "@fifo ticket wait_timeout_ms accept_timeout_ms done_timeout_ms lenient",
+        "JoinFifo": "@fifo ticket wait_timeout_ms accept_timeout_ms done_timeout_ms lenient note",
+        "ExtendTurn": "@fifo ticket token",
         "AwaitTurn": "@fifo ticket wait_ms",
         "FinishTurn": "@fifo ticket token",
         "LeaveFifo": "@fifo ticket",

@@ -13,6 +13,7 @@ from coterie.api.fifos import (
     AwaitTurn,
     CreateFifo,
     DeleteFifo,
+    ExtendTurn,
     FifoCreated,
     FifoExists,
     FifoJoined,
@@ -29,7 +30,9 @@ from coterie.api.fifos import (
     ReturnTurn,
     TurnAccepted,
     TurnDropped,
+    TurnExtended,
     TurnFinished,
+    TurnNotAccepted,
     TurnNotFound,
     TurnReturned,
 )
@@ -492,6 +495,22 @@ def busy() -> Drive:
     drive.ask(AwaitTurn("q", "b"), AwaitTurn("q", "c", 500), AwaitTurn("q", "c", 700))
     drive.ask(AwaitTurn("q", "c", 700), key="k", fingerprint=b"f", node="n2")
     return drive
+
+
+@pytest.mark.parametrize("is_loaded", [False, True])
+def test_an_extended_turn_has_its_whole_timeout_again(is_loaded: bool) -> None:
+    drive = fifo("a", "b")
+    assert isinstance(drive.one(ExtendTurn("q", "a")), TurnNotAccepted)
+    drive.ask(AwaitTurn("q", "a"))
+    assert drive.ask(ExtendTurn("q", "a"), now_ms=150) == [TurnExtended("q", "a", DONE)]
+    if is_loaded:
+        seqs, drive = drive.seqs, Drive(load_checked(plain(drive.machine.dump())))
+        drive.seqs = seqs
+    drive.at(150 + DONE - 1)
+    assert isinstance(drive.one(ExtendTurn("q", "a", 1)), StaleToken)
+    drive.at(150 + DONE)
+    assert states(drive) == [("b", "notified")]
+    assert drive.one(ExtendTurn("q", "a")) == TurnNotFound("q", "a")
 
 
 class TestSnapshot:

@@ -25,15 +25,27 @@ GROUP = PrimitiveCommand(
             operation=operations.join_fifo,
             columns=("fifo", "ticket", "state", "position", "ahead", "eta_ms"),
             id_field="ticket",
-            examples=("TICKET=$(coterie fifos ticket $FIFO -o name)",),
+            examples=('TICKET=$(coterie fifos ticket $FIFO --note "deploy 812" -o name)',),
         ),
         Verb(
             name="wait",
             summary="Wait for the ticket's turn and accept it; exit code 1 if --wait runs out.",
             operation=operations.await_turn,
+            parameters=(
+                option("wait", "How long to wait; 0: do not wait.", kind="time", default="forever"),
+            ),
+            is_repeatable=True,
             columns=("fifo", "ticket", "state", "token"),
             id_field="token",
             examples=("TOKEN=$(coterie fifos wait $FIFO $TICKET --wait 30s -o name)",),
+        ),
+        Verb(
+            name="extend",
+            operation=operations.extend_turn,
+            details="The exit code is 3 if the turn is over.",
+            is_repeatable=True,
+            columns=("fifo", "ticket", "ends_in_ms"),
+            examples=("coterie fifos extend $FIFO $TICKET",),
         ),
         Verb(
             name="status",

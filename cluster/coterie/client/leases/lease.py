@@ -43,9 +43,9 @@ A renewal changes `grace` back to `held`. `lost` is final.
 
 
 class Renewal(NamedTuple):
-    """A successful renewal that was sent at `sent_ms`. Without `expires_in_ms`, it was only a check."""
+    """A successful renewal that was sent at `sent_ms`."""
 
-    expires_in_ms: int | None
+    expires_in_ms: int
     sent_ms: int
 
 
@@ -141,7 +141,7 @@ class Lease:
 
     def _extend(self, renewal: Renewal) -> None:
         # Responses may arrive out of order. The newest counts.
-        if renewal.sent_ms >= self._renewed_ms and renewal.expires_in_ms is not None:
+        if renewal.sent_ms >= self._renewed_ms:
             self._renewed_ms = renewal.sent_ms
             self.ends_ms = renewal.sent_ms + min(renewal.expires_in_ms, self.ttl_ms)
         self.renew_at_ms = max(self.renew_at_ms, renewal.sent_ms + self.interval_ms)

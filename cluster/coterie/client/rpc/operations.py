@@ -54,6 +54,9 @@ join_fifo = Operation("POST /v1/fifos/{fifo}/tickets", responses.FifoJoined, "wr
 await_turn = Operation(
     "POST /v1/fifos/{fifo}/tickets/{ticket}/wait", responses.TurnAccepted, "write"
 )
+extend_turn = Operation(
+    "POST /v1/fifos/{fifo}/tickets/{ticket}/extend", responses.TurnExtended, "renewal"
+)
 finish_turn = Operation("POST /v1/fifos/{fifo}/tickets/{ticket}/done", Result, "write")
 leave_fifo = Operation("DELETE /v1/fifos/{fifo}/tickets/{ticket}", Result, "write")
 get_fifo_ticket = Operation(

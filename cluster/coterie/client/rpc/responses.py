@@ -411,6 +411,14 @@ class TurnAccepted(Result, frozen=True, kw_only=True):
     state: str
 
 
+class TurnExtended(Result, frozen=True, kw_only=True):
+    """The turn lasts for `ends_in_ms` from now; null if it has no timeout."""
+
+    fifo: str
+    ticket: str
+    ends_in_ms: int | None = None
+
+
 class FifoTicketView(Result, frozen=True, kw_only=True):
     """One ticket. `token` is present once its turn is accepted.
 
@@ -430,6 +438,7 @@ class FifoTicketView(Result, frozen=True, kw_only=True):
     in_state_for_ms: int
     ends_in_ms: int | None = None
     token: int | None = None
+    note: str | None = None
 
 
 class HoldTimes(Result, frozen=True, kw_only=True):

@@ -1560,7 +1560,7 @@ class Fifo(Handle):
         Args:
             wait_timeout: maximum length of one request that waits for the turn.
             accept_timeout: if a turn is not accepted within this time, the next ticket gets it.
-            done_timeout: maximum length of a turn.
+            done_timeout: a turn ends after this time, unless its client extends it, as this one does.
             unused_destroy_timeout: delete the queue after this time without tickets.
             allow_overrides: whether tickets may have their own timeouts.
 
@@ -1606,12 +1606,19 @@ class Fifo(Handle):
         """
         self._portal.run(self._inner.delete(force=force))
 
-    def turn(self, *, wait: Length | None = None, on_state: OnState | None = None) -> Turn:
+    def turn(
+        self,
+        *,
+        wait: Length | None = None,
+        note: str | None = None,
+        on_state: OnState | None = None,
+    ) -> Turn:
         """Return a turn, to be acquired by `with` or `acquire`.
 
         Args:
             wait: maximum time to wait; by default, unlimited.
-            on_state: called with "grace" and "lost" when the time of the turn ends.
+            note: what the turn is for, such as "deploy 812"; other clients see it.
+            on_state: called with "grace", "held" or "lost" when the state changes.
 
         Examples:
             >>> checkout = client.fifo("checkout")
@@ -1620,11 +1627,11 @@ class Fifo(Handle):
             ...     print(turn.state)
             held
         """
-        return Turn(self._portal, self._inner.turn(wait=wait, on_state=on_state))
+        return Turn(self._portal, self._inner.turn(wait=wait, note=note, on_state=on_state))
 
 
 class Turn(SyncAcquirable):
-    """A ticket of a FIFO queue, and the turn that follows. The turn ends after `done_timeout`.
+    """A ticket of a FIFO queue, and the turn that follows. The client extends the turn until its release.
 
     Examples:
         >>> settings = client.fifo("checkout").create()

@@ -106,7 +106,7 @@ export async function fifo(reader, { name = "", after }) {
   return [
     heading(name, `FIFO queue with ${count(length, "ticket")}.`),
     table(tickets, (row) => row.ticket, {
-      Ticket: (row) => [`${row.position}. `, code(row.ticket)],
+      Ticket: (row) => [`${row.position}. `, code(row.ticket), small(row.note)],
       State: ({ state }) => badge(state, state === "accepted" ? "good" : "plain"),
       Age: (row) => duration(row.age_ms),
       "Turn expected in": (row) => (row.ahead ? duration(row.eta_ms) : null),

@@ -22,6 +22,7 @@ _IRREGULAR: Final = {
     "POST /v1/fifos/{fifo}/tickets": "joinFifo",
     "POST /v1/fifos/{fifo}/tickets/{ticket}/wait": "awaitTurn",
     "POST /v1/fifos/{fifo}/tickets/{ticket}/done": "finishTurn",
+    "POST /v1/fifos/{fifo}/tickets/{ticket}/extend": "extendTurn",
     "DELETE /v1/fifos/{fifo}/tickets/{ticket}": "leaveFifo",
     "GET /v1/fifos/{fifo}/tickets/{ticket}": "getFifoTicket",
     "GET /v1/rooms/{room}/status": "getPlace",

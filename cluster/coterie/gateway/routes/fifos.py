@@ -64,9 +64,10 @@ def take(request: ParsedRequest) -> JoinFifo:
     timeouts = {
         f"{field}_ms": _timeout_ms(value, field)
         for field, value in asdict(body).items()
-        if value is not None
+        if value is not None and field != "note"
     }
-    return JoinFifo(name_in(request, "fifo"), "", **timeouts)  # type: ignore[arg-type]  # all are timeouts
+    note = None if body.note is None else check_name(body.note, "note")
+    return JoinFifo(name_in(request, "fifo"), "", note=note, **timeouts)  # type: ignore[arg-type]  # all are timeouts
 
 
 def with_ticket(command: Command) -> Command:

@@ -5,7 +5,7 @@ when it is done, given up, or too late. Every client that knows its id can use a
 clients can wait for one ticket; all of them receive its turn, with the same token.
 
 A timer runs in each state in which a ticket blocks the others: a turn that is not accepted is lost,
-and one that is not done ends. The step that changes the state starts the timer, so a queue cannot
+and one that is neither done nor extended ends. The step that changes the state starts the timer, so a queue cannot
 stall.
 
 If the client that received a turn was disconnected before the response, its node sends `ReturnTurn`.
@@ -28,6 +28,7 @@ from coterie.api.fifos import (
     AwaitTurn,
     CreateFifo,
     DeleteFifo,
+    ExtendTurn,
     FifoCreated,
     FifoDeleted,
     FifoExists,
@@ -45,6 +46,7 @@ from coterie.api.fifos import (
     ReturnTurn,
     TurnAccepted,
     TurnDropped,
+    TurnExtended,
     TurnFinished,
     TurnNotAccepted,
     TurnNotFound,
@@ -85,6 +87,7 @@ class Fifos(Primitive):
             DeleteFifo: self.delete,
             JoinFifo: self.join,
             AwaitTurn: self.wait,
+            ExtendTurn: self.extend,
             FinishTurn: self.finish,
             LeaveFifo: self.give_up,
             ReturnTurn: self.return_turn,
@@ -101,6 +104,7 @@ class Fifos(Primitive):
             DeleteFifo: Check(target, self._refuse_delete),
             # The id of a ticket is random, so it cannot exist in another queue.
             JoinFifo: Check(target, self._refuse_join),
+            ExtendTurn: Check(target, self._refuse_finish),
             FinishTurn: Check(target, self._refuse_finish),
             LeaveFifo: Check(target, self._refuse_leave),
         }
@@ -167,6 +171,7 @@ class Fifos(Primitive):
                 accept_ms,
                 done_ms,
                 core.principal,
+                note=command.note,
             )
             core.accounts.add(ticket)
             self._tickets[ticket.id] = ticket
@@ -197,6 +202,16 @@ class Fifos(Primitive):
         if (no_room := core.refusal_to_wait()) is not None:
             return no_room
         return core.park(ticket.entry or ticket.fifo.add_wait(ticket, core.next_arrival()), wait_ms)
+
+    def extend(self, command: ExtendTurn, _: RequestId) -> Outcome:
+        """Move the deadline of a turn. Its timeout is constant, so the deadline never becomes earlier."""
+        if (refusal := self._refuse_finish(command)) is not None:
+            return refusal
+        ticket = self._tickets[command.ticket]
+        self._use(ticket.fifo)
+        if ticket.timer is not None:
+            ticket.timer.deadline_ms = self._core.now_ms + ticket.done_timeout_ms
+        return TurnExtended(command.fifo, ticket.id, ticket.done_timeout_ms or None)
 
     def finish(self, command: FinishTurn, _: RequestId) -> Outcome:
         """End a turn; the next ticket gets its turn in this step."""
@@ -288,7 +303,7 @@ class Fifos(Primitive):
             if ticket.entry is not None and ticket.entry is entry:
                 return
             if position == 1:
-                yield Blocker(None, ticket.token, ticket.since_ms, None)
+                yield Blocker(None, ticket.token, ticket.since_ms, None, ticket.note)
             else:
                 yield Blocker(None, None, ticket.taken_ms, position)
 
@@ -379,7 +394,7 @@ class Fifos(Primitive):
             "fifo tickets", "tickets of fifos", limits.FIFO_TICKETS_MAX, self.tickets, core.headroom
         )
 
-    def _refuse_finish(self, command: FinishTurn) -> Refusal | None:
+    def _refuse_finish(self, command: FinishTurn | ExtendTurn) -> Refusal | None:
         ticket = self._find(command.fifo, command.ticket)
         if not isinstance(ticket, FifoTicket):
             return ticket
@@ -501,6 +516,7 @@ class Fifos(Primitive):
             in_state_for_ms=max(0, now_ms - ticket.since_ms),
             ends_in_ms=None if timer is None else max(0, timer.deadline_ms - now_ms),
             token=ticket.token if ticket.state == ACCEPTED else None,
+            note=ticket.note,
         )
 
 

@@ -53,6 +53,7 @@ class TicketRecord(Record):
     receivers: int
     arrival: int
     principal: str = ""
+    note: str | None = None
 
 
 _FIFO = Layout(FifoRecord, Fifo, derived=("entries", "queue"))
@@ -102,7 +103,7 @@ class FifoRows:
             self.tickets[ticket.id] = ticket
             self.core.accounts.add(ticket)
             if ticket.state != WAITING:
-                ticket.start_timer(self.core.deadlines)
+                ticket.start_timer(self.core.deadlines, record.deadline_ms)
             queues.setdefault(record.fifo, []).append(ticket)
             if record.arrival:
                 restoring.add_wait(fifo.add_wait(ticket, record.arrival))

@@ -55,17 +55,23 @@ class FifoTicket:
     timer: TicketTimer | None = None
     receivers: int = 0
     entry: FifoQueueEntry | None = None
+    note: str | None = None
 
     @property
     def data_bytes(self) -> int:
-        return text_bytes(self.id)
+        return text_bytes(self.id, self.note)
 
-    def start_timer(self, deadlines: Deadlines) -> None:
-        """Start the timer of a turn that is notified or accepted, if it has a timeout."""
+    def start_timer(self, deadlines: Deadlines, extended_ms: int = 0) -> None:
+        """Start the timer of a turn that is notified or accepted, if it has a timeout.
+
+        Args:
+            extended_ms: the deadline of an accepted turn, if that is later.
+        """
         is_accepted = self.state == ACCEPTED
         timeout_ms = self.done_timeout_ms if is_accepted else self.accept_timeout_ms
         if timeout_ms:
-            self.timer = TicketTimer(self.since_ms + timeout_ms, self)
+            deadline_ms = max(self.since_ms + timeout_ms, extended_ms if is_accepted else 0)
+            self.timer = TicketTimer(deadline_ms, self)
             # Tokens are unique, so the order of timers is, too.
             deadlines.arm(FIFO_DONE if is_accepted else FIFO_ACCEPT, self.token, self.timer)
 
