@@ -21,14 +21,20 @@ type fields struct {
 // A caller runs an operation. The idempotency key may be empty, and the body nil.
 type caller func(method, path, key string, body *fields) fields
 
-func newKey() string {
-	if load.Plan.SameNames {
-		return ""
+// newSlot returns a function for the keys of one worker, which has one call in progress at a time.
+func newSlot() func() string {
+	name, number := fmt.Sprintf("~%016x%016x", rand.Uint64(), rand.Uint64()), 0
+	return func() string {
+		if load.Plan.SameNames {
+			return ""
+		}
+		number++
+		return fmt.Sprintf("%s:%d", name, number)
 	}
-	return fmt.Sprintf("~%016x%016x", rand.Uint64(), rand.Uint64())
 }
 
 func newWorker(call caller, name string) load.Worker {
+	newKey := newSlot()
 	opened := call("POST", "/v1/sessions", "", &fields{TTL: "10m"})
 	session, path := opened.Session, "/v1/sessions/"+opened.ID
 	var lock string
