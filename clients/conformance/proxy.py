@@ -135,6 +135,8 @@ class Proxy:
         self.log(endpoint, f"→ {'channel' if relay else 'http'} {request} {request.key or ''}")
         await endpoint.after_silence()
         fault = self._fault_for(str(request), is_event=False)
+        if fault is not None and request.key:
+            fault.slots.add(request.key.partition(":")[0])
         if fault is None:
             responses = [await self._forward(endpoint, request, forward)]
         elif fault.action.endswith("_response"):

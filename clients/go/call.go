@@ -2,7 +2,6 @@ package coterie
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -53,7 +52,9 @@ func (c *Client) Do(ctx context.Context, request api.Request) (*Response, error)
 	ctx, cancel := context.WithTimeoutCause(ctx, request.Wait+c.config.Timeout, ErrUnavailable)
 	defer cancel()
 	for {
-		response, err := c.send(ctx, withKey(request), attemptTimeout)
+		keyed, done := c.slots.withKey(request)
+		response, err := c.send(ctx, keyed, attemptTimeout)
+		done()
 		// A failed node has removed the request from its queue.
 		if !errors.Is(err, api.ErrWithdrawn) || request.IdempotencyKey != "" {
 			return response, err
@@ -80,7 +81,12 @@ func (c *Client) send(ctx context.Context, request api.Request, timeout time.Dur
 	nodes := int64(len(c.config.Endpoints))
 	last := *noResponse(errors.New("the request was not sent"), false)
 	isUnknown := false // an attempt may have taken effect
+	began := time.Now()
 	for attempts := int64(1); ctx.Err() == nil; attempts++ {
+		if isUnknown && mayBeForgotten(m.key, began) {
+			last.causes = []error{ErrUnavailable}
+			return nil, &last
+		}
 		sent := time.Now()
 		response, problem := c.transport.attempt(ctx, m, timeout)
 		if problem == nil {
@@ -92,7 +98,7 @@ func (c *Client) send(ctx context.Context, request api.Request, timeout time.Dur
 		}
 		isUnknown = !isRead && !problem.isOutcome() && (isUnknown || !problem.Definite)
 		last.Definite = !isUnknown
-		isLimited := isAny(problem, api.ErrRateLimited, api.ErrShareExceeded)
+		isLimited := isAny(problem, api.ErrRateLimited, api.ErrShareExceeded, api.ErrIdempotencyKeysFull)
 		tryNext := isNodeFailure(problem) && (problem.Code != api.ErrWrongCluster || attempts < nodes)
 		if ctx.Err() == nil && !isLimited && (!tryNext || isUnknown && !isRepeatable) {
 			return nil, &last
@@ -126,11 +132,14 @@ func (c *Client) unreachableHint() string {
 
 // insist gives a write an idempotency key, and repeats it.
 func (c *Client) insist(ctx context.Context, request api.Request) (*Response, error) {
-	return c.repeat(ctx, withKey(request))
+	request, done := c.slots.withKey(request)
+	defer done()
+	return c.repeat(ctx, request)
 }
 
 // repeat sends a request until its outcome is final, or ctx is done. Unlike send, it also outlasts
-// the refusals of a node, such as that of a token that is being replaced.
+// the refusals of a node, such as that of a token that is being replaced. It has no time limit,
+// so the request must do no harm if it takes effect twice.
 func (c *Client) repeat(ctx context.Context, request api.Request) (*Response, error) {
 	for {
 		response, err := c.send(ctx, request, attemptTimeout)
@@ -186,16 +195,6 @@ func (c *Client) encode(request api.Request) (m message, err error) {
 		}
 	}
 	return m, nil
-}
-
-// withKey gives a write an idempotency key. With "~", a refusal is final for late copies too.
-func withKey(request api.Request) api.Request {
-	if request.IdempotencyKey == "" && request.Method != http.MethodGet {
-		var random [16]byte
-		rand.Read(random[:])
-		request.IdempotencyKey = fmt.Sprintf("~%x", random)
-	}
-	return request
 }
 
 func requestOf[R any](op api.Operation[R]) api.Request {

@@ -24,6 +24,7 @@ type Client struct {
 	acquirer
 	config    Config
 	transport *transport
+	slots     slots
 
 	// closing is done when Close begins, and ctx when Close needs the cluster no longer.
 	closing, ctx      context.Context

@@ -93,7 +93,8 @@ func (w *worker) run(ctx, accepting context.Context) error {
 func (w *worker) reserve(ctx context.Context, limit int) ([]api.Reservation, error) {
 	c := w.client
 	op := api.ReserveFromTubes{Tubes: w.config.Tubes, Limit: int64(limit), Wait: pollMax}
-	request := withKey(requestOf(op))
+	request, done := c.slots.withKey(requestOf(op))
+	defer done()
 	response, err := c.send(ctx, request, attemptTimeout)
 	reserved, err := decode(response, err, new(api.Reserved))
 	if err == nil && ctx.Err() == nil {

@@ -185,27 +185,35 @@ func (s *Session) Issue(ctx context.Context, resource, ticket string, data any, 
 	if _, exists := s.issued.LoadOrStore(name, nil); exists {
 		return nil, fmt.Errorf("coterie: session %s has already issued %s; release it first", s.id, name)
 	}
-	issue := withKey(requestOf(api.IssueTicket{Name: resource, Session: s.secret, Ticket: ticket, Data: data, Labels: o.labels}))
-	remove := withKey(requestOf(api.RemoveTicket{Name: resource, Session: s.secret, Ticket: ticket}))
+	issue, done := c.slots.withKey(requestOf(api.IssueTicket{Name: resource, Session: s.secret, Ticket: ticket, Data: data, Labels: o.labels}))
+	remove := requestOf(api.RemoveTicket{Name: resource, Session: s.secret, Ticket: ticket})
 	ctx, cancel := either(ctx, s.lease.ctx)
 	defer cancel()
 	response, err := c.Do(ctx, issue)
 	result, err := decode(response, err, new(granted))
 	if err != nil {
 		if isDefinite(err) {
+			done()
 			s.issued.Delete(name)
 		} else {
 			c.background.start(func() {
 				defer s.issued.Delete(name)
+				defer done()
 				// After a response, a late copy cannot issue the ticket again.
 				if _, err := c.repeat(s.unclosed, issue); err == nil {
-					c.repeat(s.unclosed, remove)
+					c.insist(s.unclosed, remove)
 				}
 			})
 		}
 		return nil, cmp.Or(s.check(err), err)
 	}
+	done()
 	grant := s.track(name, -result.Token)
-	s.handOver(grant, *result, func() error { defer s.issued.Delete(name); return s.giveBack(grant, remove) })
+	s.handOver(grant, *result, func() error {
+		defer s.issued.Delete(name)
+		remove, done := c.slots.withKey(remove)
+		defer done()
+		return s.giveBack(grant, remove)
+	})
 	return grant, nil
 }

@@ -101,7 +101,7 @@ func (r *runner) run(ctx, accepting context.Context) error {
 	defer ticker.Stop()
 	for ctx.Err() == nil {
 		running, stopping := r.count()
-		op := api.TakeTasks{Pool: r.config.Pool, Session: s.secret, Only: r.config.Only, Confirm: true, Limit: new(int64)}
+		op := api.TakeTasks{Pool: r.config.Pool, Session: s.secret, Only: r.config.Only, Revoked: s.revokedNumbers(), Limit: new(int64)}
 		limit, stopped := ctx, accepting.Done()
 		if accepting.Err() == nil {
 			*op.Limit = int64(max(r.config.Concurrency-stopping, 0))

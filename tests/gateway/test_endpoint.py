@@ -30,7 +30,7 @@ async def test_a_wrong_method_is_405(api: Api) -> None:
     got = await api.get("/v1/locks/orders/acquire")
     assert (got.status, got.code, got.headers["Allow"]) == (405, "method_not_allowed", "POST")
     got = await api.call("PATCH", "/v1/sessions/x")
-    assert (got.status, got.headers["Allow"]) == (405, "DELETE, GET, HEAD")
+    assert (got.status, got.headers["Allow"]) == (405, "GET, HEAD")
 
 
 async def test_json_ends_with_a_newline(any_api: Api) -> None:

@@ -17,9 +17,10 @@ from structlog.testing import capture_logs
 
 from coterie.api.locks import AcquireLock, ReleaseLock
 from coterie.api.schema.operations import BODY_BYTES_MAX
-from coterie.api.sessions import OpenSession
+from coterie.api.sessions import OpenSession, id_of
 from coterie.errors import NoLeader, Overloaded, Timeout
 from coterie.gateway.operations import scheduler
+from coterie.gateway.operations.session_secrets import nonce_of
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.net.http import UNREAD_BYTES_MAX
 from coterie.testing.local_node import LocalNode
@@ -27,6 +28,7 @@ from coterie.wire import cbor
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.test_server import OPEN, Wire, until_in_progress
 from tests.polling import until
+from tests.sessions import UNKNOWN
 from tests.walks import scaled
 
 T = TypeVar("T")
@@ -36,8 +38,8 @@ TURNS = 40
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 
-ONE, TWO, GONE = "1-1111111111111111", "2-2222222222222222", "3-3333333333333333"
-"""Two sessions and an ended one, which exist on all nodes below. ONE holds the lock `held`."""
+ONE, TWO, GONE = (f"{digit}-{nonce_of(digit * 32)}.{digit * 32}" for digit in "123")
+"""Secrets of two sessions and an ended one, which exist on all nodes below. ONE holds the lock `held`."""
 
 
 class Pipe(asyncio.Transport):
@@ -105,13 +107,13 @@ class Server:
     async def open(self) -> None:
         await self.gateway.start("127.0.0.1", 0)
         for command in (
-            OpenSession("1" * 16, 60_000),
-            OpenSession("2" * 16, 60_000),
-            OpenSession("3" * 16, 1_000),
+            OpenSession(nonce_of("1" * 32), 60_000),
+            OpenSession(nonce_of("2" * 32), 60_000),
+            OpenSession(nonce_of("3" * 32), 1_000),
         ):
             await self.apply(command)
         self.node.advance(2_000)
-        await self.apply(AcquireLock(ONE, "held"))
+        await self.apply(AcquireLock(id_of(ONE), "held"))
         self.node.taken.clear()
 
     async def apply(self, command: Any) -> None:
@@ -179,7 +181,7 @@ def plain(answer: bytes) -> bytes:
     """Return the responses without dates and random ids."""
     answer = re.sub(rb"Date: [^\r]*", b"Date: now", answer).replace(CONTINUE, b"")
     answer = re.sub(rb'"digest":"\w*"', b'"digest":""', answer)
-    return re.sub(rb"([0-9a-f]+)-(?!(\d)\2{15})[0-9a-f]{16}", rb"\1-drawn", answer)
+    return re.sub(rb"([0-9a-f]+)-[0-9a-f]{16}(\.[0-9a-f]{32})?", rb"\1-drawn", answer)
 
 
 async def turns() -> None:
@@ -216,11 +218,13 @@ def request_bytes(
     return b"\r\n".join([*lines, b"", b""]) + (body or b"")
 
 
+def body_of(secret: str) -> bytes:
+    return b'{"session":"%s"}' % secret.encode()
+
+
 def acquire(name: str = "a", session: str = ONE, *fields: str) -> bytes:
     """Return a request for a lock as bytes."""
-    return request_bytes(
-        f"POST /v1/locks/{name}/acquire", b'{"session":"%s"}' % session.encode(), *fields
-    )
+    return request_bytes(f"POST /v1/locks/{name}/acquire", body_of(session), *fields)
 
 
 JSON, CBOR = "Content-Type: application/json", "Content-Type: application/cbor"
@@ -241,7 +245,7 @@ PLAIN = {
     ),
     "acquire_held": acquire("held", TWO),
     "acquire_gone": acquire("a", GONE),
-    "acquire_unknown": acquire("a", "nobody"),
+    "acquire_unknown": acquire("a", UNKNOWN.secret),
     "acquire_query": request_bytes("POST /v1/locks/a/acquire?wait=0", BODY),
     "wait_twice": request_bytes("POST /v1/locks/a/acquire?wait=5s", BODY[:-1] + b',"wait":"5s"}'),
     "wait_long": request_bytes("POST /v1/locks/a/acquire?wait=5000h", BODY),
@@ -257,24 +261,24 @@ PLAIN = {
     "release_free": request_bytes("POST /v1/locks/free/release", BODY[:-1] + b',"token":4}'),
     "check": request_bytes("POST /v1/locks/held/check", b'{"token":5}', JSON),
     "check_stale": request_bytes("POST /v1/locks/held/check?consistency=stale", b'{"token":5}'),
-    "keepalive": request_bytes(f"POST /v1/sessions/{ONE}/keepalive"),
-    "keepalive_empty": request_bytes(f"POST /v1/sessions/{ONE}/keepalive", b""),
-    "keepalive_gone": request_bytes(f"POST /v1/sessions/{GONE}/keepalive", b"{}"),
+    "keepalive": request_bytes(f"POST /v1/sessions/{id_of(ONE)}/keepalive", BODY),
+    "keepalive_empty": request_bytes(f"POST /v1/sessions/{id_of(ONE)}/keepalive", b""),
+    "keepalive_gone": request_bytes(f"POST /v1/sessions/{id_of(GONE)}/keepalive", body_of(GONE)),
     "keepalive_many": request_bytes(
-        "POST /v1/sessions/keepalive", b'{"sessions":["%s","x"]}' % TWO.encode(), JSON
+        "POST /v1/sessions/keepalive", b'{"sessions":["%s"]}' % TWO.encode(), JSON
     ),
-    "close_gone": request_bytes(f"DELETE /v1/sessions/{GONE}"),
-    "close_unknown": request_bytes("DELETE /v1/sessions/nobody"),
-    "close_with_body": request_bytes("DELETE /v1/sessions/nobody", b"{}"),
-    "close_with_nonsense": request_bytes("DELETE /v1/sessions/nobody", b"[1]"),
+    "close_gone": request_bytes(f"POST /v1/sessions/{id_of(GONE)}/close", body_of(GONE)),
+    "close_unknown": request_bytes(f"POST /v1/sessions/{UNKNOWN}/close", body_of(UNKNOWN.secret)),
+    "delete_with_body": request_bytes("DELETE /v1/pools/none", b"{}"),
+    "delete_with_nonsense": request_bytes("DELETE /v1/pools/none", b"[1]"),
     "show": request_bytes("GET /v1/locks/held"),
     "show_stale": request_bytes("GET /v1/locks/held?consistency=stale", None, "Accept: */*"),
     "show_wrongly": request_bytes("GET /v1/locks/held?consistency=perhaps"),
     "show_with_body": request_bytes("GET /v1/locks/held", b"{}"),
-    "show_session": request_bytes(f"GET /v1/sessions/{ONE}"),
+    "show_session": request_bytes(f"GET /v1/sessions/{id_of(ONE)}"),
     "show_word": request_bytes("GET /v1/sessions/keepalive"),
     "show_nobody": request_bytes("GET /v1/sessions/nobody"),
-    "show_gone": request_bytes(f"GET /v1/sessions/{GONE}"),
+    "show_gone": request_bytes(f"GET /v1/sessions/{id_of(GONE)}"),
     "list": request_bytes("GET /v1/locks?prefix=h&limit=3"),
     "list_wrongly": request_bytes("GET /v1/locks?limit=0"),
     "list_sessions": request_bytes("GET /v1/sessions", None, "Accept: application/cbor"),
@@ -423,7 +427,7 @@ SMUGGLING = {
     "length_too_short": request_bytes("POST /v1/locks/a/acquire", None, "Content-Length: 3") + BODY,
     "length_without": request_bytes("POST /v1/locks/a/acquire") + BODY + SMUGGLED,
     "length_of_get": request_bytes("GET /v1/locks/held", SMUGGLED) + SMUGGLED,
-    "length_of_delete": request_bytes("DELETE /v1/sessions/nobody", SMUGGLED) + SMUGGLED,
+    "length_of_delete": request_bytes("DELETE /v1/pools/none", SMUGGLED) + SMUGGLED,
     "chunked": request_bytes("POST /v1/locks/a/acquire", None, "Transfer-Encoding: chunked")
     + CHUNKS
     + SMUGGLED,
@@ -479,7 +483,7 @@ EXPECTED = {
     ),
     "200: 1": (
         "acquire acquire_shared acquire_query query_empty release keepalive "
-        "keepalive_empty keepalive_many cbor cbor_asked cbor_to_json type_with_charset "
+        "keepalive_many cbor cbor_asked cbor_to_json type_with_charset "
         "name_encoded name_lower_hex name_of_percent name_encoded_dots name_of_marks "
         "key fields field_spaced field_unspaced field_in_capitals authorization "
         "word_encoded word_or_name dot_name dots_name close upgrade connection_list "
@@ -491,8 +495,8 @@ EXPECTED = {
     "400 200: 1": "length_of_get length_of_delete",
     "400 400: 0": "length_too_short length_without",
     "400: 0": (
-        "wait_twice wait_long wait_unspelled query_twice query_of_marks query_encoded "
-        "absolute_odd query_broken query_no_utf8 close_with_nonsense show_wrongly list_wrongly "
+        "keepalive_empty wait_twice wait_long wait_unspelled query_twice query_of_marks query_encoded "
+        "absolute_odd query_broken query_no_utf8 delete_with_nonsense show_wrongly list_wrongly "
         "cbor_refused cbor_broken body_none body_broken body_no_utf8 body_unknown_field "
         "body_wrong_type body_line_ends name_no_utf8 name_broken name_control "
         "name_line_end name_empty name_long key_bad raw_path path_long host_none "
@@ -508,7 +512,7 @@ EXPECTED = {
         "show_word show_nobody pass_none pass_odd pass_bad not_found options_all "
         "slash_more slash_twice dots "
     ),
-    "404: 1": "acquire_unknown close_unknown close_with_body",
+    "404: 1": "acquire_unknown close_unknown delete_with_body",
     "405: 0": "wrong_method wrong_method_body options connect",
     "409: 1": "acquire_held release_stale release_free cbor_problem",
     "410: 0": "show_gone",
@@ -640,7 +644,7 @@ async def test_responses_to_repeats_with_a_key(
 
 
 WAITING = request_bytes("POST /v1/locks/held/acquire?wait=30s", b'{"session":"%s"}' % TWO.encode())
-RELEASE = ReleaseLock(ONE, "held", 5)
+RELEASE = ReleaseLock(id_of(ONE), "held", 5)
 
 
 async def test_a_waiting_request_is_granted(pair: Pair) -> None:
@@ -649,8 +653,8 @@ async def test_a_waiting_request_is_granted(pair: Pair) -> None:
     async def grant(server: Server) -> None:
         assert server.node.parked == 1
         await server.apply(RELEASE)
-        await server.apply(ReleaseLock(TWO, "held", 7))
-        await server.apply(AcquireLock(ONE, "held"))
+        await server.apply(ReleaseLock(id_of(TWO), "held", 7))
+        await server.apply(AcquireLock(id_of(ONE), "held"))
 
     got = await pair.same(WAITING, PLAIN["show"] + ODD["livez"], acquire(), then=grant)
     assert got.count(b"HTTP/1.1 200 OK") == got.count(b"HTTP/1.1") == 4
@@ -887,7 +891,7 @@ async def test_a_waiting_client_that_closes_its_side_has_disconnected(api: Api) 
     """It leaves the queue."""
     holder, waiter = await api.open(), await api.open()
     await api.acquire("orders", holder)
-    body = b'{"session":"%s","wait":"1h"}' % waiter.encode()
+    body = b'{"session":"%s","wait":"1h"}' % waiter.secret.encode()
     for number, fields in enumerate(((), ("Connection: close",)), 1):
         wire = await Wire.to(api)
         wire.send(request_bytes("POST /v1/locks/orders/acquire", body, *fields))
@@ -930,7 +934,7 @@ async def test_a_request_after_a_closed_side_does_not_wait(api: Api) -> None:
     """Incomplete requests are ignored."""
     holder, waiter = await api.open(), await api.open()
     await api.acquire("orders", holder)
-    body = b'{"session":"%s","wait":"1h"}' % waiter.encode()
+    body = b'{"session":"%s","wait":"1h"}' % waiter.secret.encode()
     wait = request_bytes("POST /v1/locks/orders/acquire", body)
     for sent in (OPEN + wait, ODD["livez"] + wait, wait[:-5], wait[:20], b"", OPEN + wait[:-5]):
         wire = await Wire.to(api)
@@ -950,7 +954,7 @@ async def test_idle_connections_are_closed(make_api: MakeApi) -> None:
     await api.acquire("orders", holder)
     wires = [await Wire.to(api) for _ in range(4)]
     short, long, silent, waiting = wires
-    body = b'{"session":"%s","wait":"1h"}' % waiter.encode()
+    body = b'{"session":"%s","wait":"1h"}' % waiter.secret.encode()
     waiting.send(request_bytes("POST /v1/locks/orders/acquire", body))
     short.send(OPEN)
     assert (await short.answer())[0] == 201
@@ -969,7 +973,7 @@ async def test_a_stopping_server_completes_requests(make_api: MakeApi) -> None:
     api = await make_api()
     holder, waiter = await api.open(), await api.open()
     token = (await api.acquire("orders", holder)).body["token"]
-    body = b'{"session":"%s","wait":"1h"}' % waiter.encode()
+    body = b'{"session":"%s","wait":"1h"}' % waiter.secret.encode()
     waiting, idle = await Wire.to(api), await Wire.to(api)
     waiting.send(ODD["livez"])
     assert (await waiting.answer())[0] == 200
@@ -991,7 +995,7 @@ async def test_a_stopping_server_completes_requests(make_api: MakeApi) -> None:
 @pytest.mark.both_loops
 async def test_many_clients_with_pipelined_requests(api: Api) -> None:
     """With real sockets."""
-    session = await api.open()
+    session = (await api.open()).secret
     wires = [await Wire.to(api) for _ in range(10)]
     for number, wire in enumerate(wires):
         wire.send(

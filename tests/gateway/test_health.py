@@ -15,6 +15,7 @@ from coterie.gateway.routes.metrics import storage_metrics
 from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode
+from tests.sessions import UNKNOWN
 
 
 async def test_a_node_without_a_leader_is_live(api: Api) -> None:
@@ -47,7 +48,7 @@ async def test_metrics_count_requests_by_route_and_status(make_api: MakeApi) -> 
     api = await make_api(clock=lambda: now[0])
     session = await api.open()
     await api.acquire("orders", session)
-    await api.acquire("orders", "nobody")
+    await api.acquire("orders", UNKNOWN)
     await api.get("/nowhere")
     page = (await api.get("/metrics")).body
     route = 'method="POST",route="/v1/locks/{name}/acquire"'

@@ -161,7 +161,7 @@ async def test_file_descriptors_are_reserved_for_disk_and_peers(api: Api) -> Non
 async def test_a_disconnected_client_leaves_the_queue(api: Api) -> None:
     holder, waiter = await api.open(), await api.open()
     await api.acquire("orders", holder)
-    body = b'{"session":"%s","wait":"1h"}' % waiter.encode()
+    body = b'{"session":"%s","wait":"1h"}' % waiter.secret.encode()
     for is_reset in (False, True):
         wire = await Wire.to(api)
         wire.send(

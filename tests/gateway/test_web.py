@@ -21,7 +21,7 @@ async def test_the_fields_of_a_response(api: Api) -> None:
         "Coterie-Cluster": api.node.cluster_id,
         "Coterie-Index": str(api.node.applied_index),
         "Coterie-Token": str(got.body["token"]),
-        "Location": f"/v1/sessions/{got.body['session']}",
+        "Location": f"/v1/sessions/{got.body['id']}",
     }
 
 

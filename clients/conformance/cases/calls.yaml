@@ -12,6 +12,29 @@
     - {do: put, tube: $name, body: x, as: first}
     - {do: put, tube: $name, body: x, expect: {job: {above: $first.job}}}
 
+- name: calls-reuse-a-slot
+  rule: C1
+  steps:
+    - {fault: delay_request, match: /jobs}
+    - {fault: count, match: /jobs, times: all}
+    - {do: put, tube: $name, body: first}
+    - {do: put, tube: $name, body: second}
+    - {do: put, tube: $name, body: third}
+    - {triggered: count, expect: {slots: {one_of: [1, 2]}}}
+    - {resume: delay_request}
+    - {cluster: GET /v1/tubes/$name, expect: {total_jobs: 3}}
+
+- name: concurrent-calls-have-their-own-slots
+  rule: C1
+  steps:
+    - {fault: hold_request, match: first, times: all}
+    - {do: put, tube: $name, body: first, as: first, background: true}
+    - {triggered: hold_request}
+    - {do: put, tube: $name, body: second}
+    - {resume: hold_request}
+    - {reply: first}
+    - {cluster: GET /v1/tubes/$name, expect: {total_jobs: 2}}
+
 - name: delayed-copy-of-refused-acquire
   rule: L7
   steps:
@@ -38,6 +61,7 @@
     - {do: connect, timeout_ms: 30000}
     - {fault: respond, match: /jobs, code: no_leader}
     - {fault: respond, match: /jobs, code: rate_limited}
+    - {fault: respond, match: /jobs, code: idempotency_keys_full}
     - {fault: respond, match: /jobs, code: timeout}
     - {fault: respond, match: /jobs, code: overloaded}
     - {do: put, tube: $name, body: x}

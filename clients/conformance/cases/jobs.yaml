@@ -10,7 +10,7 @@
   steps:
     - {fault: drop_response, match: /reserve}
     - {use: client-has-job, ttr_ms: 300000}
-    - {cluster: GET /v1/jobs/$job.job, expect: {attempts: 1, token: $job.token}}
+    - {cluster: GET /v1/jobs/$job.job, expect: {attempts: 1, state: reserved}}
 
 - name: lost-response-of-delete
   rule: C1

@@ -153,3 +153,6 @@
     - {no_event: lost, for_ms: 1000}
     - {do: check, token: $kept.token}
     - {cluster: GET /v1/pools/$name/tasks/second, expect: {token: $kept.token}}
+    # The runner still learns of changes.
+    - {cluster: DELETE /v1/pools/$name/tasks/second}
+    - {event: lost, token: $kept.token}

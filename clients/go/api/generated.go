@@ -1760,8 +1760,8 @@ func (o GetPool) Request() (Request, *PoolView) {
 // The first request makes the session a worker of the pool. If it holds nothing and nothing is free,
 // it waits at most `wait`.
 //
-// Without `confirm`, other workers can get the tasks in `given_back` as soon as this request is
-// answered. With it, they get them when this worker has released them.
+// Other workers get the tasks in `given_back` when this worker has released them, or its session has
+// ended.
 type TakeTasks struct {
 	Pool string `json:"-"`
 	// optional; see [Request]
@@ -1774,8 +1774,8 @@ type TakeTasks struct {
 	Wait time.Duration `json:"wait,omitzero"`
 	// ids of the tasks that this worker can do; default: all
 	Only []string `json:"only,omitzero"`
-	// keep the tasks in given_back until this worker has released them
-	Confirm bool `json:"confirm,omitzero"`
+	// the `hold` of each revoked grant that the client treats as lost, and has yet to release
+	Revoked []int64 `json:"revoked,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -2918,8 +2918,6 @@ type JobReserved struct {
 	ReservedForMs int64 `json:"reserved_for_ms"`
 	// milliseconds
 	ExpiresInMs int64 `json:"expires_in_ms"`
-	// fencing token of the grant
-	CurrentToken int64 `json:"current_token"`
 }
 
 // JobTemplate is a schema of the API. The job that each slot of a schedule puts. Its body is the data
@@ -2957,10 +2955,10 @@ type JobTotals struct {
 //
 // `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else
 // 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error`
-// and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `token`,
-// `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
-// delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it
-// is `done`, with its `result`, or `cancelled`.
+// and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `session`,
+// `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is
+// ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with
+// its `result`, or `cancelled`.
 type JobView struct {
 	// id of the job
 	Job   int64  `json:"job"`
@@ -2989,9 +2987,7 @@ type JobView struct {
 	Kicks      int64       `json:"kicks"`
 	CameFrom   string      `json:"came_from"`
 	DeadLetter *DeadLetter `json:"dead_letter"`
-	// fencing token of the grant
-	Token   *int64 `json:"token"`
-	Session string `json:"session"`
+	Session    string      `json:"session"`
 	// milliseconds
 	ReservedForMs *int64 `json:"reserved_for_ms"`
 	Worker        string `json:"worker"`
@@ -3443,7 +3439,8 @@ type RefusedTask struct {
 //
 // `attempt` counts the reservations of the job, including this one. `failures` counts its failed
 // attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
-// stays with its result after it is done.
+// stays with its result after it is done. With a session, `ttr_ms` is at most the time until it
+// expires.
 type Reservation struct {
 	// id of the job
 	Job  int64  `json:"job"`
@@ -3795,7 +3792,8 @@ type SessionExpired struct {
 
 // SessionHold is a schema of the API. An object that the session holds.
 //
-// `part`: which part of it, such as a ticket of a resource. `units`: of a semaphore.
+// `part`: which part of it, such as a ticket of a resource. `units`: of a semaphore. The `token` of a
+// job is shown as 0, because it would finish the job.
 type SessionHold struct {
 	Kind string `json:"kind"`
 	Name string `json:"name"`
@@ -3915,7 +3913,8 @@ type ShareView struct {
 
 // StaleToken is a schema of the API. The token is no longer valid.
 //
-// `token` was sent, `current_token` is of the newest grant.
+// `token` was sent, `current_token` is of the newest grant. For a job it is 0, because that token
+// would finish the job of another worker.
 type StaleToken struct {
 	Name string `json:"name"`
 	// fencing token of the grant
@@ -4274,6 +4273,9 @@ type TooManyGrants struct {
 
 // Touched is a schema of the API. The reservation ends after `expires_in_ms` unless it is touched
 // again.
+//
+// With a session, this is at most the time until the session expires. A touch does not renew the
+// session.
 type Touched struct {
 	// id of the job
 	Job  int64  `json:"job"`

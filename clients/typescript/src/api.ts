@@ -28,7 +28,7 @@ export type SessionNotFound = {
 export type SessionExpired = {
   session: string;
 };
-/** The token is no longer valid. `token` was sent, `current_token` is of the newest grant. */
+/** The token is no longer valid. `token` was sent, `current_token` is of the newest grant. For a job it is 0, because that token would finish the job of another worker. */
 export type StaleToken = {
   name: string;
   /** fencing token of the grant */
@@ -258,8 +258,6 @@ export type JobReserved = {
   reserved_for_ms: number;
   /** milliseconds */
   expires_in_ms: number;
-  /** fencing token of the grant */
-  current_token: number;
 };
 /** No such job. */
 export type JobNotFound = {
@@ -482,7 +480,7 @@ export type SessionView = {
   revoked?: Array<RevokedGrant>;
   principal?: string;
 };
-/** An object that the session holds. `part`: which part of it, such as a ticket of a resource. `units`: of a semaphore. */
+/** An object that the session holds. `part`: which part of it, such as a ticket of a resource. `units`: of a semaphore. The `token` of a job is shown as 0, because it would finish the job. */
 export type SessionHold = {
   kind: string;
   name: string;
@@ -1276,7 +1274,7 @@ export type ReserveJobsBody = {
 export type Reserved = {
   jobs: Array<Reservation>;
 };
-/** A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched. `attempt` counts the reservations of the job, including this one. `failures` counts its failed attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job stays with its result after it is done. */
+/** A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched. `attempt` counts the reservations of the job, including this one. `failures` counts its failed attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires. */
 export type Reservation = {
   /** id of the job */
   job: number;
@@ -1397,7 +1395,7 @@ export type TouchJob = {
   /** fencing token of the grant */
   token: number;
 };
-/** The reservation ends after `expires_in_ms` unless it is touched again. */
+/** The reservation ends after `expires_in_ms` unless it is touched again. With a session, this is at most the time until the session expires. A touch does not renew the session. */
 export type Touched = {
   /** id of the job */
   job: number;
@@ -1428,7 +1426,7 @@ export type Cancelled = {
   /** milliseconds */
   expires_in_ms: number | null;
 };
-/** One job. `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `token`, `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. */
+/** One job. `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. */
 export type JobView = {
   /** id of the job */
   job: number;
@@ -1457,8 +1455,6 @@ export type JobView = {
   kicks: number;
   came_from: string | null;
   dead_letter: DeadLetter | null;
-  /** fencing token of the grant */
-  token: number | null;
   session: string | null;
   /** milliseconds */
   reserved_for_ms: number | null;
@@ -1682,7 +1678,7 @@ export type PoolRemoved = {
   tasks: number;
   removed: boolean;
 };
-/** Get the session's share of a pool's tasks, old and new. Also renews the session. The first request makes the session a worker of the pool. If it holds nothing and nothing is free, it waits at most `wait`. Without `confirm`, other workers can get the tasks in `given_back` as soon as this request is answered. With it, they get them when this worker has released them. */
+/** Get the session's share of a pool's tasks, old and new. Also renews the session. The first request makes the session a worker of the pool. If it holds nothing and nothing is free, it waits at most `wait`. Other workers get the tasks in `given_back` when this worker has released them, or its session has ended. */
 export type Work = {
   /** the secret of the session: `session` in the response that opened it */
   session: string;
@@ -1692,8 +1688,8 @@ export type Work = {
   wait?: string | null;
   /** ids of the tasks that this worker can do; default: all */
   only?: Array<string> | null;
-  /** keep the tasks in given_back until this worker has released them */
-  confirm?: boolean;
+  /** the `hold` of each revoked grant that the client treats as lost, and has yet to release */
+  revoked?: Array<number> | null;
 };
 /** All tasks that the session holds in the pool, in order of grant. `share`: its fair share. The session must stop the tasks in `given_back`: they were removed, or are for other workers. */
 export type Worked = {
@@ -2751,8 +2747,8 @@ export type TakeTasksCommand = {
   limit?: number | null;
   /** ids of the tasks that this worker can do; default: all */
   only?: Array<string> | null;
-  /** keep the tasks in given_back until this worker has released them */
-  confirm?: boolean;
+  /** the `hold` of each revoked grant that the client treats as lost, and has yet to release */
+  revoked?: Array<number> | null;
 };
 /** Report finished tasks; each is accepted if its `token` is still valid. */
 export type FinishTasksCommand = {

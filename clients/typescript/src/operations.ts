@@ -101,9 +101,3 @@ export function fromPayload(payload: unknown): unknown {
 function isBytes(value: unknown): value is { base64: string } {
   return typeof value === "object" && value !== null && "base64" in value && Object.keys(value).length === 1;
 }
-
-/** Return an idempotency key. With the prefix `~`, a refusal is final for all copies of the request. */
-export function newKey(): string {
-  const bytes = crypto.getRandomValues(new Uint8Array(16));
-  return `~${Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
-}

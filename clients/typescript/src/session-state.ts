@@ -54,12 +54,7 @@ export class SessionState {
       subject: `session ${id}`,
       ttlMs,
       sentAt,
-      renewal: () =>
-        operation("renewSession", {
-          id,
-          session,
-          revoked: this.#revoked.size > 0 ? [...this.#revoked] : undefined,
-        }),
+      renewal: () => operation("renewSession", { id, session, revoked: this.revoked }),
       onError: (error) => this.onError(error),
     });
     connection.nodes.subscribers.set(id, {
@@ -72,6 +67,11 @@ export class SessionState {
   /** Aborted when the session is being closed. The cluster then releases everything. */
   get closed(): AbortSignal {
     return this.#closed.signal;
+  }
+
+  /** The numbers that each renewal has to name. */
+  get revoked(): number[] | undefined {
+    return this.#revoked.size > 0 ? [...this.#revoked] : undefined;
   }
 
   /** Register a number. Its hold can be lost even before the response with its grant arrives. */

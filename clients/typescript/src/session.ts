@@ -1,7 +1,7 @@
 import type { ClaimedTicket, HoldWaiting, TicketClaimed } from "./api.js";
 import { CoterieError, isProblem, isRefusal, LostError, messageOf } from "./errors.js";
 import type { Held, Hold } from "./lease.js";
-import { fromPayload, newKey, type Operation, operation, toPayload } from "./operations.js";
+import { fromPayload, type Operation, operation, toPayload } from "./operations.js";
 import { checkOptions, checkType } from "./options.js";
 import { CLEAN_UP_MS } from "./rpc/connection.js";
 import { LATE_MS, POLL_MS } from "./rpc/waits.js";
@@ -180,7 +180,9 @@ export class Session implements AsyncDisposable {
     this.#issued.add(subject);
     const onRemoved = () => this.#issued.delete(subject);
     using scope = new Scope(options.signal, this.signal);
-    const idempotencyKey = newKey();
+    const slot = state.connection.slots.take();
+    const idempotencyKey = slot.nextKey();
+    let issued: Promise<unknown> | undefined;
     let wasSent = false;
     try {
       const onSent = () => (wasSent = true);
@@ -192,11 +194,13 @@ export class Session implements AsyncDisposable {
       state.onError(error);
       if (wasSent && !isDefinite(error)) {
         // After a response, a late copy cannot issue the ticket again.
-        const issued = state.connection.persist(issue, { idempotencyKey, signal: state.closed });
+        issued = state.connection.persist(issue, { idempotencyKey, signal: state.closed });
         void state.cleanUp(subject, issued.then(() => remove()).finally(onRemoved));
       } else onRemoved();
       scope.signal.throwIfAborted();
       throw error;
+    } finally {
+      void Promise.allSettled([issued]).then(() => slot[Symbol.dispose]());
     }
   }
 

@@ -559,7 +559,7 @@ class Reservation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
 
     `attempt` counts the reservations of the job, including this one. `failures` counts its failed
     attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
-    stays with its result after it is done.
+    stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires.
     """
 
     job: JobId
@@ -616,7 +616,10 @@ class JobMoved(Outcome, frozen=True, tag=83):
 
 
 class Touched(Outcome, frozen=True, tag=84):
-    """The reservation ends after `expires_in_ms` unless it is touched again."""
+    """The reservation ends after `expires_in_ms` unless it is touched again.
+
+    With a session, this is at most the time until the session expires. A touch does not renew the session.
+    """
 
     state: ClassVar[Literal["reserved"]] = "reserved"
 
@@ -731,13 +734,12 @@ class JobReserved(Refusal, frozen=True, tag=92):
     session: str | None
     reserved_for_ms: Ms
     expires_in_ms: Ms
-    current_token: Token
 
     def detail(self) -> str:
         by = "a worker" if self.session is None else f"session {self.session}"
         return (
-            f"job {self.job} has been reserved by {by} for {roughly(self.reserved_for_ms)} under "
-            f"token {self.current_token}; the reservation ends in {roughly(self.expires_in_ms)} "
+            f"job {self.job} has been reserved by {by} for {roughly(self.reserved_for_ms)}; "
+            f"the reservation ends in {roughly(self.expires_in_ms)} "
             "unless it is touched; try again later"
         )
 
@@ -789,13 +791,14 @@ class JobView(msgspec.Struct, frozen=True):
 
     `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else
     0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error`
-    and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `token`,
+    and `traceback`. `came_from`: tube before the job was moved to its dead letter tube.
     `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
     delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
     `done`, with its `result`, or `cancelled`.
     """
 
-    internal: ClassVar[tuple[str, ...]] = ("due_in_ms", "entry")
+    # The token finishes the job, so only its worker gets it.
+    internal: ClassVar[tuple[str, ...]] = ("token", "due_in_ms", "entry")
 
     job: JobId
     tube: str

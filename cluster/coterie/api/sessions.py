@@ -268,7 +268,8 @@ class SessionsRevoked(Outcome, frozen=True, tag=185):
 class SessionHold(msgspec.Struct, frozen=True, omit_defaults=True):
     """An object that the session holds.
 
-    `part`: which part of it, such as a ticket of a resource. `units`: of a semaphore.
+    `part`: which part of it, such as a ticket of a resource. `units`: of a semaphore. The `token` of a job
+    is shown as 0, because it would finish the job.
     """
 
     kind: str

@@ -54,6 +54,7 @@ from coterie.api.schema.operations import (
     write,
 )
 from coterie.api.schema.settings import KEEP, Settings
+from coterie.api.sessions import RevokedHolds
 
 TaskData = Annotated[bytes, Meta(max_length=limits.TASK_DATA_BYTES_MAX)]
 CronText = Annotated[str, Meta(max_length=limits.CRON_TEXT_MAX)]
@@ -240,11 +241,12 @@ class Work(Command, frozen=True, tag=123):
     The first request makes the session a worker of the pool. If it holds nothing and nothing is free,
     it waits at most `wait`.
 
-    Without `confirm`, other workers can get the tasks in `given_back` as soon as this request is
-    answered. With it, they get them when this worker has released them.
+    Other workers get the tasks in `given_back` when this worker has released them, or its session has
+    ended.
     """
 
     renews: ClassVar[bool] = True
+    internal: ClassVar[tuple[str, ...]] = ("stops_at_once",)
 
     session: SessionId
     pool: Name
@@ -266,13 +268,13 @@ class Work(Command, frozen=True, tag=123):
         ]
         | None
     ) = None
-    confirm: Annotated[
-        bool, Meta(description="keep the tasks in given_back until this worker has released them")
-    ] = False
+    revoked: RevokedHolds | None = None
+    # For clients of go-session-lock, which cannot release: a task that is taken from them is free at once.
+    stops_at_once: bool = False
 
     @property
     def work(self) -> int:
-        return 1 + len(self.only or ()) // 5
+        return 1 + len(self.only or ()) // 5 + len(self.revoked or ()) // 20
 
 
 class FinishTasks(Command, frozen=True, tag=124):

@@ -284,7 +284,8 @@ class SessionExpired(KnownRefusal):
 class StaleToken(KnownRefusal):
     """The token is no longer valid.
 
-    `token` was sent, `current_token` is of the newest grant.
+    `token` was sent, `current_token` is of the newest grant. For a job it is 0, because that token would
+    finish the job of another worker.
     """
 
     code = "stale_token"
@@ -683,12 +684,11 @@ class JobReserved(KnownRefusal):
     """
 
     code = "job_reserved"
-    member_names = ("job", "session", "reserved_for_ms", "expires_in_ms", "current_token")
+    member_names = ("job", "session", "reserved_for_ms", "expires_in_ms")
     job: int
     session: str | None
     reserved_for_ms: int
     expires_in_ms: int
-    current_token: int
 
 
 class JobNotFound(NotFound):

@@ -235,6 +235,8 @@ class Exchange(ABC):
 
     def _write(self, route: Write, request: ParsedRequest, key: str | None) -> None:
         command, fingerprint = session_secrets.with_ids(route.command(request), request), None
+        if key is not None:
+            check_key(key)
         if session_secrets.opens_session(command):
             # Two clients can compute the same key, and must not get the same session.
             if key is not None and type(command) is Batch:
@@ -243,7 +245,6 @@ class Exchange(ABC):
             self._secrets = session_secrets.NewSecrets()
             command, key = self._secrets.seal(command, request.principal.mark), None
         if key is not None:
-            check_key(key)
             fingerprint = fingerprint_of(route, command)
             # Such a command is always executed, so its key would only take space in the log.
             key = None if command.is_idempotent else request.principal.scoped_key(key)

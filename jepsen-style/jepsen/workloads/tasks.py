@@ -130,6 +130,10 @@ class Tasks(Workload):
                 continue
             held = [{"id": task["id"], "token": task["token"]} for task in reply.body["tasks"]]
             await self.pause(client)
+            if stopped := reply.body["given_back"]:
+                await call(
+                    client, "task.release", pool, retry_s=RETRY_S, session=session, tasks=stopped
+                )
             what = rng.choices(("finish", "release", "nothing", "leave", "die"), (50, 8, 35, 5, 2))
             await self._then(client, kept, session, what[0], held)
 

@@ -174,7 +174,7 @@ async def test_watching_shows_only_what_may_be_read(make_api: MakeApi) -> None:
 
 @pytest.mark.parametrize("is_temporary", [False, True])
 async def test_a_session_belongs_to_its_principal(make_api: MakeApi, is_temporary: bool) -> None:
-    """Others cannot act for it, even with the same rights."""
+    """Others cannot act for it, even with its secret and the same rights."""
     _, root = await guarded(make_api)
     ann, bob = await client(root, "ann", "use locks"), await client(root, "bob", "use locks")
     wanted = {"ttl": "30s"}
@@ -183,13 +183,13 @@ async def test_a_session_belongs_to_its_principal(make_api: MakeApi, is_temporar
             "session": Session.of((await ann.call("POST /v1/sessions", wanted)).body["session"])
         }
     grant = (await ann.call("POST /v1/locks/l/acquire", wanted)).body
-    session = grant["session"]
+    session = wanted.get("session") or Session.of(grant["session"])
     held = {"session": session, "token": grant["token"]}
     for call, body in (
         ("POST /v1/locks/l/release", held),
-        (f"DELETE /v1/sessions/{session}", None),
-        (f"POST /v1/sessions/{session}/keepalive", None),
-        (f"POST /v1/sessions/{session}/keepalive", {"ttl": "1s"}),
+        (f"POST /v1/sessions/{session}/close", {"session": session}),
+        (f"POST /v1/sessions/{session}/keepalive", {"session": session}),
+        (f"POST /v1/sessions/{session}/revoke", None),
         ("POST /v1/sessions/keepalive", {"sessions": [session]}),
         (f"GET /v1/sessions/{session}", None),
         (f"GET /v1/explain?session={session}", None),
@@ -421,6 +421,18 @@ async def test_tokens_count_while_access_control_is_off(make_api: MakeApi) -> No
     assert (await api.close_session(session)).status == 204
 
 
+async def test_a_release_by_number_needs_no_right_for_its_object(make_api: MakeApi) -> None:
+    """A client that has lost the right repeats it until it succeeds."""
+    _, root = await guarded(make_api)
+    ann = await client(root, "ann", "use locks/own")
+    hold = {
+        "session": (await ann.call("POST /v1/sessions", {"ttl": 30})).body["session"],
+        "hold": 1,
+    }
+    assert (await ann.call("POST /v1/locks/other/release", hold)).status == 200
+    assert (await ann.call("POST /v1/locks/other/release", hold | {"after": "1h"})).status == 403
+
+
 async def test_a_deleted_token_stops_working_on_an_open_channel(make_api: MakeApi) -> None:
     """Its pushes and watches end too. Other clients never get them."""
     api, root = await guarded(make_api)
@@ -432,9 +444,10 @@ async def test_a_deleted_token_stops_working_on_an_open_channel(make_api: MakeAp
     keepalive = f"POST /v1/sessions/{session}/keepalive"
     unknown = await ChannelClient.open(api)
     assert (await unknown.call(keepalive)).code == "access_token_missing"
-    assert (await bob.call(keepalive)).status == 403
+    assert (await bob.call(keepalive, {"session": session})).status == 403
     await root.call("POST /v1/locks/ann/acquire", {"session": session})
-    assert [name for name, _ in await ann.pushes()] == ["granted"]
+    await root.call("POST /v1/locks/ann/revoke")
+    assert [name for name, _ in await ann.pushes()] == ["revoked"]
     await ann.send([1, "GET /v1/watch"])
     assert (await ann.next(1))[0] == "open"
     await root.call("DELETE /v1/tokens/ann")

@@ -34,23 +34,22 @@ FIELDS = {
     },
     "use sessions": {
         "OpenSession": "nonce ttl_ms name meta sweep_ms ksuid",
-        "KeepAlive": "$session",
-        "ChangeTtl": "$session ttl_ms",
+        "KeepAlive": "$session ttl_ms revoked",
         "KeepAliveMany": "$sessions",
         "CloseSession": "$session",
         "RevokeSession": "$session reason force wait_ms",
     },
     "admin sessions": {"RevokeSessions": "principal reason force"},
     "use locks": {
-        "AcquireLock": "$session @name shared priority wait_ms note ttl_ms",
-        "ReleaseLock": "$session @name token",
-        "AcquireLocks": "$session @locks priority wait_ms",
-        "ReleaseLocks": "$session @locks",
+        "AcquireLock": "$session @name shared priority wait_ms note ttl_ms hold",
+        "ReleaseLock": "$session @name token after_ms hold",
+        "AcquireLocks": "$session @locks priority wait_ms hold",
+        "ReleaseLocks": "$session @locks hold",
     },
     "admin locks": {"RevokeLock": _REVOKE},
     "use semaphores": {
-        "AcquireSemaphore": "$session @name units priority wait_ms note ttl_ms",
-        "ReleaseSemaphore": "$session @name token units",
+        "AcquireSemaphore": "$session @name units priority wait_ms note ttl_ms hold",
+        "ReleaseSemaphore": "$session @name token units hold",
     },
     "admin semaphores": {
         "SetSemaphore": "@name limit only_new",
@@ -61,8 +60,8 @@ FIELDS = {
         "IssueTicket": "$session @name ticket data is_text refresh labels kept",
         # `anybody` equals issuing the ticket again, and then revoking it.
         "RemoveTicket": "$session @name ticket anybody",
-        "ClaimTicket": "$session @name wait_ms ticket another ttl_ms labels count priority note",
-        "ReleaseTicket": "$session @name ticket token",
+        "ClaimTicket": "$session @name wait_ms ticket ttl_ms labels count priority note hold",
+        "ReleaseTicket": "$session @name ticket token hold",
         "DrainTicket": "@name ticket $session",
         "LockResource": "$session @name",
         "UnlockResource": "$session @name",
@@ -120,7 +119,7 @@ FIELDS = {
         "!cap !give_back @jobs.tube jobs.priority jobs.ttr_ms jobs.key jobs.group jobs.keep_ms "
         "@jobs.dead_letter.tube jobs.dead_letter.after tasks.kept "
         + re.sub(r"(\w+)", r"tasks.schedule.\1", _SCHEDULE),
-        "Work": "$session @pool limit wait_ms only confirm",
+        "Work": "$session @pool limit wait_ms only revoked stops_at_once",
         "FinishTasks": "$session @pool tasks",
         "ReleaseTasks": "$session @pool tasks delay_ms error final",
         "LeavePool": "$session @pool",
@@ -189,7 +188,8 @@ def own_values(fields: list[str]) -> dict[str, Any]:
     """Return values for the marked fields that "ann" may send with the right for the name "own"."""
     values = {"@": "own", "$": f"1-a{Principal('ann', ()).mark}", "!": None}
     marked = {field[1:]: values[field[0]] for field in fields if field[0] in values}
-    return marked | {"job": OWN_JOB, "wait_ms": 0}  # A batch cannot wait.
+    # A batch cannot wait, and a release by number needs only its session.
+    return marked | {"job": OWN_JOB, "wait_ms": 0, "hold": None}
 
 
 def test_the_table_has_every_field() -> None:

@@ -149,7 +149,7 @@ async def test_a_grant_after_the_deletion_is_undone(
     ]
     started = [api.start(ann.call(call, body, **head)) for call, body, head in calls]
     await until(lambda: node.parked == 2)
-    release = ReleaseLock(theirs["session"], "l", token)
+    release = ReleaseLock(str(theirs["session"]), "l", token)
     node.issue(Batch((DeleteToken("ann"), PutJob("t", b"x"), release)))
     assert [(await each).status for each in started] == [401, 401]
     await until(lambda: not node.in_progress)

@@ -19,6 +19,7 @@ from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.example_requests import EXAMPLES
 from tests.net.test_websocket import masked
 from tests.polling import until
+from tests.sessions import UNKNOWN
 
 ACQUIRE = "POST /v1/locks/l/acquire"
 both_encodings = pytest.mark.parametrize("protocol", [JSON, CBOR])
@@ -45,7 +46,13 @@ async def test_all_examples_have_the_responses_of_http(api: Api, protocol: str) 
         call = f"{example.method} {target}"
         got = await channel.call(call, example.body, headers["Idempotency-Key"], **lower)
         headers["Accept"] = "application/cbor" if protocol == CBOR else "application/json"
-        same = await api.call(example.method, target, example.body, headers=headers)
+        # A repeat would open another session.
+        has_secret = "." in str((got.body or {}).get("session"))
+        same = (
+            got
+            if has_secret
+            else await api.call(example.method, target, example.body, headers=headers)
+        )
         assert (got.status, got.body) == (example.status, same.body), call
         kept |= example.kept(got.body)
 
@@ -129,7 +136,7 @@ async def test_handshakes(api: Api) -> None:
 
 
 @pytest.mark.parametrize("end", ["cancel", "close"])
-async def test_a_waiter_leaves_and_returns_to_its_position(any_api: Api, end: str) -> None:
+async def test_a_waiter_without_a_number_loses_its_position(any_api: Api, end: str) -> None:
     api = any_api
     holder, first, second = [await api.open() for _ in range(3)]
     await api.acquire("l", holder)
@@ -148,7 +155,7 @@ async def test_a_waiter_leaves_and_returns_to_its_position(any_api: Api, end: st
     await new.send([1, ACQUIRE, body, "~k"])
     await api.until_queued("l", 2)
     assert (await new.call(f"POST /v1/sessions/{holder}/close", {"session": holder})).status == 204
-    assert (await new.next(1))[1]["session"] == first
+    assert (await new.next(2))[1]["session"] == second
 
 
 @both_encodings
@@ -258,14 +265,14 @@ async def test_little_work_of_one_channel_is_ahead_of_a_keepalive(
     flood, other = await ChannelClient.open(api), await ChannelClient.open(api)
     items = []
     for id in range(1, 21):
-        items += [[id, "POST /v1/sessions/keepalive", {"sessions": ["s"] * 500}]]
+        items += [[id, "POST /v1/sessions/keepalive", {"sessions": [UNKNOWN] * 500}]]
         items += [[id, "cancel"]] * cancels
     with monkeypatch.context() as slow_log:
         slow_log.setattr(LocalNode, "_seal", lambda _: None)
         await flood.send(*items)
         await until(lambda: api.node.taken and not api.gateway._channels._time.turns)
         assert len(api.node.taken) == 3
-        await other.send([1, "POST /v1/sessions/s/keepalive"])
+        await other.send([1, f"POST /v1/sessions/{UNKNOWN}/keepalive", {"session": UNKNOWN}])
         await until(lambda: len(api.node.taken) == 4)
     api.node._seal()
     assert (await flood.next(20))[0] in {200, 499}
@@ -295,7 +302,8 @@ async def test_a_keepalive_overtakes_a_flood(
     [keeping] = server_side(api)
     flood = await ChannelClient.open(api)
     [flooding] = set(server_side(api)) - {keeping}
-    keepalive = [[1, f"POST /v1/sessions/{await other.session()}/keepalive"]]
+    session = await other.session()
+    keepalive = [[1, f"POST /v1/sessions/{session}/keepalive", {"session": session.secret}]]
     call = "POST /v1/tubes/t/jobs#" + "x" * padding
     jobs = [[id, call, {"body": "x" * size}] for id in range(1, count + 1)]
     for channel, items in ((flooding, jobs), (keeping, keepalive)):

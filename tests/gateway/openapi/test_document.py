@@ -134,9 +134,7 @@ def test_operations_are_complete(document: Any) -> None:
     }
     body = document["components"]["schemas"]["AcquireLockBody"]
     assert (body["required"], body["additionalProperties"]) == ([], False)
-    revoke = document["paths"]["/v1/resources/{name}/tickets/{ticket}"]["delete"]
-    (session,) = (one for one in revoke["parameters"] if one["name"] == "session")
-    assert not session["required"]
+    assert document["components"]["schemas"]["RemoveTicket"]["required"] == ["session"]
 
 
 def test_operations_that_wait_or_renew_are_marked(document: Any) -> None:
@@ -152,7 +150,7 @@ def test_operations_that_wait_or_renew_are_marked(document: Any) -> None:
     ("command", "is_valid"),
     [
         ({"call": "acquireLock", "name": "a", "ttl": "5s"}, True),
-        ({"call": "renewSession", "session": "1-a"}, True),
+        ({"call": "renewSession", "id": "1-a", "session": "1-a.b"}, True),
         ({"call": "POST /v1/locks/a/acquire", "ttl": "5s"}, True),
         ({"call": "acquireLock", "ttl": "5s"}, False),
         ({"call": "releaseLock", "name": "a", "session": "1-a", "token": "x"}, False),

@@ -95,6 +95,8 @@ async def test_a_secret_appears_only_once(
     randoms: list[str] = []
     with capture_logs() as logs:
         async for request, _, got in run_examples(api):
+            if request.target == "/openapi.json":
+                continue  # Its examples have made-up secrets.
             seen += [got.raw, dict(got.headers)]
             if found := SECRET.findall(str(got.raw)):
                 assert "ttl" in request.body, request

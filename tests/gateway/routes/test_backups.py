@@ -87,7 +87,7 @@ async def test_the_stored_response_of_a_batch_with_labels_can_be_loaded(any_api:
 
 
 async def test_a_session_that_overtakes_its_own_wait_can_be_loaded(any_api: Api) -> None:
-    """Its waiting request gets the same grant at once."""
+    """Its waiting request stays in the queue."""
     reader, writer, session = [await any_api.open() for _ in range(3)]
     await any_api.acquire("a", reader, mode="shared")
     any_api.start(any_api.acquire("a", writer, wait="10m"))
@@ -98,7 +98,7 @@ async def test_a_session_that_overtakes_its_own_wait_can_be_loaded(any_api: Api)
     got = await any_api.post("/v1/locks/acquire", body)
     assert got.status == 200, got.body
     await restored(any_api)
-    assert (await waiting).body["token"] == got.body["locks"][0]["token"]
+    assert not waiting.done()
 
 
 async def test_an_unreadable_backup_is_not_completed(

@@ -10,6 +10,7 @@ from coterie.gateway.openapi.document import document
 from coterie.gateway.operations.route import Write
 from coterie.gateway.server import NATIVE_ROUTES
 from tests.gateway.conftest import Api
+from tests.sessions import UNKNOWN
 
 
 def take(name: str, session: str, **more: Any) -> dict[str, Any]:
@@ -27,7 +28,7 @@ async def test_responses_are_those_of_single_commands(any_api: Api, as_cbor: boo
         # The operation id of version 0.2.
         {"call": "post_locks_name_release", "name": "a", "session": ann, "token": 0},
         {"call": "POST /v1/locks/b/acquire", "body": {"session": ann, "mode": "shared"}},
-        {"call": f"DELETE /v1/sessions/{ann}"},
+        {"call": "closeSession", "id": str(ann), "session": ann},
     ]
     before = any_api.gateway._node.applied_index
     got = await any_api.post("/v1/batch", {"commands": commands}, as_cbor=as_cbor)
@@ -105,13 +106,13 @@ async def test_an_atomic_batch_has_one_command_per_object(any_api: Api) -> None:
 
 
 async def test_a_key_covers_the_whole_batch(any_api: Api) -> None:
-    """A repeat gets the same responses, with the same session."""
+    """A repeat gets the same responses, with the same job."""
     key = {"Idempotency-Key": "once"}
-    body = {"commands": [{"call": "POST /v1/sessions", "ttl": "30s"}]}
+    body = {"commands": [{"call": "POST /v1/tubes/t/jobs", "body": "a"}]}
     first = await any_api.post("/v1/batch", body, headers=key)
     again = await any_api.post("/v1/batch", body, headers=key)
     assert first.body == again.body
-    body["commands"][0]["ttl"] = "31s"
+    body["commands"][0]["body"] = "b"
     other = await any_api.post("/v1/batch", body, headers=key)
     assert other.status == 422
 
@@ -171,12 +172,9 @@ async def test_payloads_are_stored_unchanged(api: Api, as_cbor: bool) -> None:
 
 async def test_query_parameters_can_be_fields(api: Api) -> None:
     """They can also be in the path, as in the API."""
-    ann = await api.open()
-    for ticket in ("t1", "t2"):
-        await api.post("/v1/resources/r/tickets", {"session": ann, "ticket": ticket})
     commands = [
-        {"call": f"DELETE /v1/resources/r/tickets/t1?session={ann}"},
-        {"call": "DELETE /v1/resources/r/tickets/t2", "session": ann},
+        {"call": "DELETE /v1/tubes/t/jobs?key=a"},
+        {"call": "DELETE /v1/tubes/t/jobs", "key": "b"},
     ]
     got = await api.post("/v1/batch", {"commands": commands})
     assert all(result["status"] < 300 for result in got.body["answers"]), got.body
@@ -203,13 +201,13 @@ async def test_a_join_returns_a_signed_pass(api: Api) -> None:
         ([{"call": "POST /v1/batch", "commands": []}], "commands[0].call"),
         ([{"call": "post_batch", "commands": []}], "commands[0].call"),
         ([{"call": "nonsense"}], "commands[0].call"),
-        ([{"call": "acquireLock", "session": "1-a"}], "commands[0].name"),
-        ([take("a", "1-a"), take("a%", "1-a")], "commands[1].name"),
-        ([take("a", "1-a", wait="3s")], "commands[0].wait"),
-        ([take("a", "1-a", wait="soon")], "commands[0].wait"),
-        ([take("a", "1-a", mood="good")], "commands[0].mood"),
+        ([{"call": "acquireLock", "session": UNKNOWN}], "commands[0].name"),
+        ([take("a", UNKNOWN), take("a%", UNKNOWN)], "commands[1].name"),
+        ([take("a", UNKNOWN, wait="3s")], "commands[0].wait"),
+        ([take("a", UNKNOWN, wait="soon")], "commands[0].wait"),
+        ([take("a", UNKNOWN, mood="good")], "commands[0].mood"),
         ([{"call": "POST /v1/locks/a/acquire"}], "commands[0].session"),
-        ([take("a", "1-a", body={"session": "1-a"})], "commands[0].session"),
+        ([take("a", UNKNOWN, body={"session": UNKNOWN})], "commands[0].session"),
         ([{"call": "POST /v1/locks/a/acquire", "body": {}, "note": ""}], "commands[0].note"),
         (5 * [{"call": "POST /v1/tubes/t/reserve"}], "commands[2].call"),
         (33 * [{"call": "POST /v1/jobs/1/reserve"}], "commands[16].call"),

@@ -39,8 +39,8 @@ async def test_explain_an_object_without_a_wait(api: Api) -> None:
     assert (want["waits"], want["position"], want["wait_ends_in_ms"]) == (False, 1, None)
     assert want["holders"][0]["session"] == ann
     (own,) = (await api.get(f"/v1/explain?session={ann}&want=/locks/a")).body["wants"]
-    assert (own["holds"], own["holders"], want["holds"]) == (True, [], False)
-    assert own["advice"] == 'the session holds lock "a"'
+    assert (own["holds"], len(own["holders"]), want["holds"]) == (True, 1, False)
+    assert f"session {ann} must release it" in own["advice"]
     for path in ("/locks/b", "/v1/locks/b/c"):
         got = (await api.get(f"/v1/explain?session={bob}&want={path}")).body
         assert got["wants"][0]["granted_when"] == "now", path

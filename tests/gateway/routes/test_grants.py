@@ -18,17 +18,17 @@ from coterie.api.primitives import PRIMITIVES
 from coterie.api.revocations import RevokeStatus
 from coterie.api.rooms import RoomJoined, RoomSet
 from coterie.api.schema.base import Outcome
+from coterie.api.sessions import SessionOpened
 from coterie.api.tasks import TasksFinished, TasksReleased
 from coterie.machine.machine import Machine
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api
 from tests.polling import until
-from tests.sessions import Session
 
 Body: TypeAlias = dict[str, Any]
-NOT_GRANTS = (TasksFinished, TasksReleased, RevokeStatus, RoomSet, RoomJoined)
-"""Their tokens are those of refusals or other clients, or identify a room."""
-Send: TypeAlias = Callable[[str, Body, str], Awaitable[tuple[int, Body]]]
+NOT_GRANTS = (TasksFinished, TasksReleased, RevokeStatus, RoomSet, RoomJoined, SessionOpened)
+"""Their tokens are those of refusals or other clients, or identify a room. An opening is never repeated."""
+Send: TypeAlias = Callable[[str, Body, str | None], Awaitable[tuple[int, Body]]]
 
 
 @pytest.fixture(params=["http", "channel", "batch"])
@@ -36,8 +36,8 @@ async def send(request: pytest.FixtureRequest, api: Api) -> Send:
     """Return a function that posts a body with a key, and returns status and body."""
     channel = await ChannelClient.open(api)
 
-    async def post(path: str, body: Body, key: str) -> tuple[int, Body]:
-        headers = {"Idempotency-Key": key}
+    async def post(path: str, body: Body, key: str | None) -> tuple[int, Body]:
+        headers = {"Idempotency-Key": key} if key else {}
         if request.param == "batch":
             # The second command makes the cluster store the outcome of the batch.
             other = {"call": "PUT /v1/semaphores/other", "limit": 1}
@@ -122,17 +122,15 @@ async def is_free(api: Api, kind: Kind) -> bool:
 @pytest.mark.parametrize("name", ["lock", "semaphore", "ticket"])
 async def test_an_acquire_with_a_ttl_needs_no_session(api: Api, send: Send, name: str) -> None:
     kind = await prepare(api, name)
-    status, grant = await send(kind.acquire, {"ttl": "10s"}, "~first")
+    status, grant = await send(kind.acquire, {"ttl": "10s"}, None)
     assert status == 200
     await api.advance(9_000)
-    assert await send(kind.acquire, {"ttl": 10}, "~first") == (200, grant)
-    await api.advance(9_000)
-    assert (await send(kind.acquire, {"ttl": "10s"}, "~second"))[0] == 409
-    keepalive = f"/v1/sessions/{grant['session']}/keepalive"
-    assert (await send(keepalive, {"ttl": "1h"}, "longer"))[1]["expires_in_ms"] == 3_600_000
+    assert (await send(kind.acquire, {"ttl": "10s"}, None))[0] == 409
+    keepalive, own = f"/v1/sessions/{grant['id']}/keepalive", {"session": grant["session"]}
+    assert (await send(keepalive, own | {"ttl": "1h"}, "longer"))[1]["expires_in_ms"] == 3_600_000
     assert len((await api.get("/v1/sessions")).body["sessions"]) == 2  # With the issuer.
     assert (await send(*kind.releasing(grant["session"], grant["token"]), "release"))[0] == 200
-    assert (await send(keepalive, {}, "again"))[0] == 410
+    assert (await send(keepalive, own, "again"))[0] == 410
     assert await is_free(api, kind)
 
 
@@ -140,7 +138,7 @@ async def test_an_acquire_with_a_ttl_needs_no_session(api: Api, send: Send, name
 @pytest.mark.parametrize(
     ("body", "detail"),
     [
-        ({}, 'session: is missing; send the id of a session, or a ttl such as "30s"'),
+        ({}, 'session: is missing; send the secret of a session, or a ttl such as "30s"'),
         ({"session": "1-a", "ttl": "5s"}, "ttl: cannot be used together with session"),
         ({"ttl": 0}, "ttl: "),
     ],
@@ -151,20 +149,6 @@ async def test_an_acquire_needs_a_session_or_a_ttl(
     got = await api.post(KINDS[name].acquire, body)
     assert got.status == 400
     assert got.body["detail"].startswith(detail)
-
-
-@pytest.mark.parametrize("name", ["lock", "semaphore", "ticket"])
-@pytest.mark.parametrize(
-    "key", ["3F2504E0-4F89-41D3-9A0C-0305E82C3301", "host-3f2504e04f8941d39a0c0305e82c3301"]
-)
-async def test_an_acquire_with_a_ttl_needs_a_random_key(
-    api: Api, send: Send, name: str, key: str
-) -> None:
-    """All copies of a cron job would compute the same key, and get the same grant."""
-    kind = await prepare(api, name)
-    status, problem = await send(kind.acquire, {"ttl": "1m"}, "nightly-2026-12-27")
-    assert (status, problem.get("field")) == (400, "Idempotency-Key")
-    assert (await send(kind.acquire, {"ttl": "1m"}, key))[0] == 200
 
 
 async def test_an_atomic_batch_cannot_open_a_temporary_session(api: Api) -> None:
@@ -183,15 +167,14 @@ async def test_the_channel_of_an_acquire_with_a_ttl_gets_the_pushes(api: Api) ->
 # Renewals.
 
 
-@pytest.mark.parametrize("call", ["one", "many", "work", "open"])
+@pytest.mark.parametrize("call", ["one", "many", "work"])
 async def test_a_repeated_renewal_renews_the_session(api: Api, send: Send, call: str) -> None:
     await prepare(api, "task")
-    session = Session.of((await send("/v1/sessions", {"ttl": "10s"}, "open"))[1]["session"])
+    session = await api.open("10s")
     requests: dict[str, tuple[str, Body]] = {
-        "one": (f"/v1/sessions/{session}/keepalive", {}),
+        "one": (f"/v1/sessions/{session}/keepalive", {"session": session}),
         "many": ("/v1/sessions/keepalive", {"sessions": [session]}),
         "work": ("/v1/pools/x/work", {"session": session}),
-        "open": ("/v1/sessions", {"ttl": "10s"}),
     }
     for _ in range(3):
         assert (await send(*requests[call], call))[0] < 300

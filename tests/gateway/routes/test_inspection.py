@@ -29,9 +29,11 @@ async def api(make_api: MakeApi) -> Api:
 async def _want(api: Api, session: str, *names: str) -> None:
     """Acquire locks or join their queues, without waiting for the grant."""
     command = (
-        AcquireLock(session, names[0], wait_ms=60_000)
+        AcquireLock(str(session), names[0], wait_ms=60_000)
         if len(names) == 1
-        else AcquireLocks(session, tuple((name, False) for name in sorted(names)), wait_ms=60_000)
+        else AcquireLocks(
+            str(session), tuple((name, False) for name in sorted(names)), wait_ms=60_000
+        )
     )
     api.node.submit(command, lambda _: None, timeout_ms=3_600_000)
     await api.renew(session)
@@ -130,7 +132,6 @@ async def test_entries_and_advice(api: Api) -> None:
 
 async def test_the_history_shows_the_holders_of_a_lock(api: Api) -> None:
     first = await api.open("1h", name="first")
-    await api.acquire("a", first, mode="shared")
     await _hold(api, first, "a", 600_000)
     await api.acquire("a", await api.open("5m", name="second"), note="report")
     api.node.pass_without_leader(60_000)
@@ -144,7 +145,6 @@ async def test_the_history_shows_the_holders_of_a_lock(api: Api) -> None:
         ("first", "closed"),
         ("second", "expired"),
         ("first", "released"),
-        ("first", "upgraded"),
     ]
     at = "2026-03-01T03:12Z"
     [grant] = (await api.get(f"/v1/locks/a/history?since={at}&until={at}")).body["grants"]
@@ -153,7 +153,7 @@ async def test_the_history_shows_the_holders_of_a_lock(api: Api) -> None:
         START_MS + 600_000,
         START_MS + 960_000,
     )
-    assert len((await api.get("/v1/lock-history")).body["grants"]) == 6
+    assert len((await api.get("/v1/lock-history")).body["grants"]) == 5
 
     await api.advance(5_000)
     await api.open()

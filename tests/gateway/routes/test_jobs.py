@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from typing import Any
 
 import pytest
@@ -138,7 +139,7 @@ async def test_a_reservation_expires(any_api: Api) -> None:
     for what in ("delete", "release", "bury", "touch"):
         got = await act(any_api, job, what, token=token)
         assert (got.status, got.code) == (409, "stale_token")
-        assert got.body["current_token"] == again["token"] > token
+        assert again["token"] > token
         assert (got.body["kind"], got.body["name"]) == ("job", str(job))
 
 
@@ -184,13 +185,11 @@ async def test_reserve_a_specific_job(any_api: Api) -> None:
     job = await put(any_api, delay="1h")
     got = await act(any_api, job, "reserve", session=session)
     assert (got.status, got.body["job"]) == (200, job)
-    token = got.body["token"]
     await any_api.advance(125)
     again = await act(any_api, job, "reserve")
     assert (again.status, again.code) == (409, "job_reserved")
     assert again.body["session"] == session
     assert (again.body["reserved_for_ms"], again.body["expires_in_ms"]) == (125, 59_875)
-    assert again.body["current_token"] == token
     refused = await act(any_api, job, "delete")
     assert (refused.status, refused.code) == (409, "job_reserved")
     assert (await act(any_api, 99, "reserve")).code == "job_not_found"
@@ -200,9 +199,9 @@ async def test_the_end_of_a_session_releases_its_jobs(any_api: Api) -> None:
     """The session lists the jobs that it holds."""
     session = await any_api.open()
     job = await put(any_api)
-    (taken,) = await reserve(any_api, session=session)
+    await reserve(any_api, session=session)
     held = (await any_api.get(f"/v1/sessions/{session}")).body["holds"]
-    assert held == [{"kind": "tube", "name": "mail", "part": str(job), "token": taken["token"]}]
+    assert held == [{"kind": "tube", "name": "mail", "part": str(job), "token": 0}]
     await any_api.close_session(session)
     assert await state(any_api, job) == "ready"
     got = await any_api.post("/v1/tubes/mail/reserve", {"session": session})
@@ -574,3 +573,30 @@ async def test_fields_that_cannot_have_an_effect(
 ) -> None:
     got = await api.call(*call.split(), body=body)
     assert (got.status, got.body["field"]) == (400, field)
+
+
+async def test_a_reservation_promises_no_more_time_than_its_session_has(api: Api) -> None:
+    job = (await api.post("/v1/tubes/t/jobs", {"body": "x", "ttr": "10m"})).body["job"]
+    session, key = await api.open("5s"), {"Idempotency-Key": "k"}
+    for left_ms in (5_000, 4_000):
+        [held] = (await api.post("/v1/tubes/t/reserve", {"session": session}, headers=key)).body[
+            "jobs"
+        ]
+        touched = await api.post(f"/v1/jobs/{job}/touch", {"token": held["token"]})
+        assert held["ttr_ms"] == touched.body["expires_in_ms"] == left_ms
+        await api.advance(1_000)
+    await api.renew(session, ttl="1h")
+    touched = await api.post(f"/v1/jobs/{job}/touch", {"token": held["token"]})
+    assert touched.body["expires_in_ms"] == 600_000
+
+
+async def test_only_its_worker_gets_the_token_of_a_job(api: Api) -> None:
+    job = (await api.post("/v1/tubes/t/jobs", {"body": "x"})).body["job"]
+    session = await api.open()
+    [held] = (await api.post("/v1/tubes/t/reserve", {"session": session})).body["jobs"]
+    reads = (f"jobs/{job}", "tubes/t/jobs", "tubes/t", "sessions", "events", "workers")
+    responses = [await api.get(f"/v1/{path}") for path in reads]
+    responses += [await api.post(f"/v1/jobs/{job}/delete", body) for body in ({}, {"token": 0})]
+    assert [got.status for got in responses] == [200] * len(reads) + [409, 409]
+    for got in responses:
+        assert not re.search(rf"(token|current)\W+{held['token']}\b", got.raw.decode()), got.body

@@ -17,15 +17,18 @@ async def test_a_free_lock_is_granted_under_a_token(any_api: Api) -> None:
         "token": got.body["token"],
         "mode": "exclusive",
         "session": session,
+        "id": session,
+        "hold": None,
     }
     assert got.headers["Coterie-Token"] == str(got.body["token"])
 
 
 async def test_a_repeated_acquire_gets_the_same_token(any_api: Api) -> None:
-    """The holder gets its grant again."""
+    """Only if it has a number."""
     session = await any_api.open()
-    first, again = [await any_api.acquire("orders", session) for _ in range(2)]
+    first, again = [await any_api.acquire("orders", session, hold=1) for _ in range(2)]
     assert first.body == again.body
+    assert (await any_api.acquire("orders", session)).code == "lock_held"
 
 
 async def test_a_held_lock_is_refused_with_the_reason(any_api: Api) -> None:
@@ -53,7 +56,7 @@ async def test_a_waiter_is_granted_after_a_release(any_api: Api) -> None:
     released = await any_api.post(
         "/v1/locks/orders/release", {"session": holder, "token": grant.body["token"]}
     )
-    assert (released.status, released.body) == (200, {"released": True})
+    assert (released.status, released.body) == (200, {"released": True, "revoked": False})
     got = await waiting
     assert (got.status, got.body["session"]) == (200, waiter)
     assert got.body["token"] > grant.body["token"]

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.gateway.conftest import Api
+from tests.sessions import UNKNOWN
 
 
 def wanted(*names: str) -> list[dict[str, Any]]:
@@ -31,7 +32,7 @@ async def test_acquire_and_release_several_locks(any_api: Api, as_cbor: bool) ->
     refused = await any_api.post("/v1/locks/release", {"session": ann, "locks": stale})
     assert (refused.status, refused.code) == (409, "stale_token")
     got = await any_api.post("/v1/locks/release", body, as_cbor=as_cbor)
-    assert got.body == {"names": ["a", "b"], "released": True}
+    assert got.body == {"names": ["a", "b"], "released": True, "revoked": False}
     again = await any_api.post("/v1/locks/release", body)
     assert (again.status, again.code, again.body["name"]) == (409, "not_holder", "a")
 
@@ -80,9 +81,9 @@ async def test_invalid_requests_are_refused(api: Api, locks: Any, field: str) ->
 
 
 async def test_an_ended_session_is_refused(any_api: Api) -> None:
-    body = {"session": "9999999-a", "locks": wanted("a")}
+    body = {"session": UNKNOWN, "locks": wanted("a")}
     got = await any_api.post("/v1/locks/acquire", body)
     assert (got.status, got.code) == (404, "session_not_found")
-    body = {"session": "9999999-a", "locks": [{"name": "a", "token": 1}]}
+    body = {"session": UNKNOWN, "locks": [{"name": "a", "token": 1}]}
     got = await any_api.post("/v1/locks/release", body)
     assert (got.status, got.code) == (404, "session_not_found")

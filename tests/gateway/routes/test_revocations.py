@@ -14,7 +14,6 @@ from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, ApiResponse
 from tests.gateway.routes.test_grants import Kind, is_free, prepare
 from tests.polling import until
-from tests.sessions import Session
 
 PARTS = {"lock": "", "semaphore": "", "ticket": "t", "task": "t"}
 
@@ -66,7 +65,9 @@ async def test_a_revoked_grant_stays_until_it_is_released(api: Api, held: Holdin
     refused = await held.renew()
     grant = {"kind": held.name, "name": "x", "token": held.token, "reason": "deploy"}
     assert (refused.status, refused.body["code"]) == (409, "revoked")
-    assert refused.body["grants"] == [grant | {"part": PARTS[held.name], "force": False}]
+    assert refused.body["grants"] == [
+        grant | {"part": PARTS[held.name], "force": False, "hold": -held.token}
+    ]
     shown = (await api.get(f"/v1/sessions/{held.session}")).body
     assert (shown["revoked"], shown["expires_in_ms"]) == (refused.body["grants"], 6_000)
     waiting = await held.waiting()
@@ -76,10 +77,7 @@ async def test_a_revoked_grant_stays_until_it_is_released(api: Api, held: Holdin
 
 
 async def test_no_request_renews_the_session_of_a_revoked_grant(api: Api, held: Holding) -> None:
-    other, key = await api.open(), {"Idempotency-Key": "open"}
-    session = Session.of(
-        (await api.post("/v1/sessions", {"ttl": "10s"}, headers=key)).body["session"]
-    )
+    other, session = await api.open(), await api.open("10s")
     await held.release()
     await api.post(*held.kind.request(session))
     waiting = await held.waiting()
@@ -87,7 +85,7 @@ async def test_no_request_renews_the_session_of_a_revoked_grant(api: Api, held: 
     many = (await api.post("/v1/sessions/keepalive", {"sessions": [session, other]})).body
     assert (many["expired"], many["revoked"], [*many["alive"]]) == ([session], [session], [other])
     for refused in (
-        await api.post("/v1/sessions", {"ttl": "10s"}, headers=key),
+        await api.renew(session),
         await api.post("/v1/pools/x/work", {"session": session}),
     ):
         assert refused.body["code"] == "revoked"
@@ -145,6 +143,16 @@ async def test_the_holder_gets_a_push_with_the_reason(api: Api, held: Holding) -
     assert (name, data["token"], data["reason"]) == ("revoked", held.token, "deploy")
 
 
+async def test_work_renews_a_session_that_names_its_revoked_grant(api: Api, held: Holding) -> None:
+    await held.revoke()
+    await api.advance(9_000)
+    body = {"session": held.session, "limit": 0, "revoked": [-held.token]}
+    assert (await api.post("/v1/pools/x/work", body)).status == 200
+    await api.advance(1_000)
+    assert await is_free(api, held.kind)
+    assert (await api.get(f"/v1/sessions/{held.session}")).body["expires_in_ms"] == 9_000
+
+
 async def test_a_revoked_session_is_never_renewed(api: Api, held: Holding) -> None:
     path = f"/v1/sessions/{held.session}"
     waiting = asyncio.create_task(api.post(f"{path}/revoke", {"reason": "old", "wait": "1m"}))
@@ -156,7 +164,7 @@ async def test_a_revoked_session_is_never_renewed(api: Api, held: Holding) -> No
     await api.post("/v1/locks/x/release", {"session": held.session, "token": grant["token"]})
     assert (await held.renew()).status == 409
     assert not waiting.done()
-    await api.delete(path)
+    await api.close_session(held.session)
     assert (await waiting).body["ended"]
 
 
@@ -221,11 +229,10 @@ async def test_every_end_of_a_task_counts(api: Api, how: str) -> None:
 async def test_a_claim_outlasts_its_ticket(api: Api, how: str, is_issued_again: bool) -> None:
     held = await hold(api, "ticket")
     issuer = (await api.get("/v1/resources/x/tickets/t")).body["issuer"]
-    await api.delete(
-        f"/v1/sessions/{issuer}"
-        if how == "closed"
-        else f"/v1/resources/x/tickets/t?session={issuer}"
-    )
+    if how == "closed":
+        await api.post(f"/v1/sessions/{issuer}/revoke", {"force": True})
+    else:
+        await api.delete("/v1/resources/x/tickets/t")
     if is_issued_again:
         second = await api.open()
         await api.post("/v1/resources/x/tickets", {"session": second, "ticket": "t"})
@@ -242,7 +249,7 @@ async def test_a_claim_outlasts_its_ticket(api: Api, how: str, is_issued_again: 
 
 async def test_another_claim_of_a_session_does_not_get_the_ticket_that_it_holds(api: Api) -> None:
     held = await hold(api, "ticket")
-    body = {"session": held.session, "ticket": "t", "another": True}
+    body = {"session": held.session, "ticket": "t"}
     assert (await api.post("/v1/resources/x/claim", body)).body["code"] == "no_ticket_free"
 
 
@@ -279,20 +286,6 @@ async def test_a_repeated_revocation_is_about_the_same_grant(
         "holders": holders,
     }
     assert (await held.renew()).status == 200
-
-
-async def test_an_upgrade_does_not_end_a_revocation(api: Api) -> None:
-    session = await api.open()
-    shared = (await api.acquire("x", session, mode="shared")).body["token"]
-    waiting = asyncio.create_task(api.post("/v1/locks/x/revoke", {"wait": "1m"}))
-    await until(lambda: api.node.parked == 1)
-    exclusive = (await api.acquire("x", session)).body["token"]
-    for token, left in ((shared, [shared, exclusive]), (exclusive, [shared]), (shared, [])):
-        assert api.node.parked == 1
-        await api.post("/v1/locks/x/release", {"session": session, "token": token})
-        renewal = (await api.renew(session)).body
-        assert [grant["token"] for grant in renewal.get("grants", ())] == left
-    assert (await waiting).body["ended"]
 
 
 async def test_a_revoked_session_neither_keeps_nor_gets_jobs(api: Api) -> None:

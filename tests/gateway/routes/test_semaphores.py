@@ -8,6 +8,7 @@ import pytest
 
 from tests.gateway.conftest import Api, ApiResponse
 from tests.polling import until
+from tests.sessions import UNKNOWN
 
 DOCK = "/v1/semaphores/dock"
 
@@ -66,6 +67,8 @@ async def test_acquire_units(any_api: Api) -> None:
         "token": got.body["token"],
         "units": 1,
         "session": session,
+        "id": session,
+        "hold": None,
     }
     assert got.headers["Coterie-Token"] == str(got.body["token"])
     more = await acquire(any_api, session, units=2)
@@ -127,7 +130,10 @@ async def test_waiters_are_granted_in_order(any_api: Api) -> None:
     two = any_api.start(any_api.post(f"{DOCK}/acquire?wait=30s", {"session": second}))
     await queued(any_api, 2)
     released = await any_api.post(f"{DOCK}/release", {"session": holder, "token": token})
-    assert (released.status, released.body) == (200, {"units": 1, "released": True})
+    assert (released.status, released.body) == (
+        200,
+        {"units": 1, "released": True, "revoked": False},
+    )
     assert (await one).body["session"] == first
     assert not two.done()
     await put(any_api, 2)
@@ -141,11 +147,14 @@ async def test_release_a_part_of_a_grant(any_api: Api) -> None:
     granted = await any_api.post(f"{DOCK}/acquire", {"session": session, "units": 3})
     part = {"session": session, "token": granted.body["token"], "units": 1}
     released = await any_api.post(f"{DOCK}/release", part)
-    assert (released.status, released.body) == (200, {"units": 1, "released": True})
+    assert (released.status, released.body) == (
+        200,
+        {"units": 1, "released": True, "revoked": False},
+    )
     (holder,) = (await any_api.get(DOCK)).body["holders"]
     assert (holder["token"], holder["units"]) == (granted.body["token"], 2)
     rest = await any_api.post(f"{DOCK}/release", {**part, "units": 2})
-    assert rest.body == {"units": 2, "released": True}
+    assert rest.body == {"units": 2, "released": True, "revoked": False}
     assert (await any_api.post(f"{DOCK}/release", {**part, "units": 0})).status == 400
 
 
@@ -270,7 +279,7 @@ async def test_an_ended_session_is_refused(api: Api) -> None:
     session = await api.open()
     await api.close_session(session)
     assert (await acquire(api, session)).status == 410
-    assert (await acquire(api, "ffffff-x")).status == 404
+    assert (await acquire(api, UNKNOWN)).status == 404
 
 
 async def test_cbor(api: Api) -> None:

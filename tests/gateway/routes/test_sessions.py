@@ -7,15 +7,17 @@ import pytest
 
 from coterie.api import limits
 from tests.gateway.conftest import Api
+from tests.sessions import UNKNOWN, Session
 
 
 async def test_a_session_is_opened_with_its_ttl_and_token(any_api: Api) -> None:
     """The response is 201, and its header has the token."""
     got = await any_api.post("/v1/sessions", {"ttl": "30s", "name": "w1", "meta": {"b": 1, "a": 2}})
     assert got.status == 201
-    session, token = got.body["session"], got.body["token"]
+    session, token = Session.of(got.body["session"]), got.body["token"]
     assert got.body == {
-        "session": session,
+        "session": session.secret,
+        "id": session,
         "ttl_ms": 30_000,
         "expires_in_ms": 30_000,
         "token": token,
@@ -67,30 +69,30 @@ async def test_an_expired_session_returns_410(any_api: Api) -> None:
     """Every call returns 410 for ended sessions, and 404 for unknown ones."""
     session = await any_api.open(ttl="1s")
     await any_api.advance(1_000)
-    for method, path in (
-        ("POST", f"/v1/sessions/{session}/keepalive", {"session": session}),
-        ("GET", f"/v1/sessions/{session}"),
-        ("POST", f"/v1/sessions/{session}/close", {"session": session}),
+    for call in (
+        any_api.renew,
+        any_api.close_session,
+        lambda id: any_api.get(f"/v1/sessions/{id}"),
     ):
-        got = await any_api.call(method, path)
+        got = await call(session)
         assert (got.status, got.code) == (410, "session_expired")
         assert got.body["session"] == session
         assert (got.body["retryable"], got.body["definite"]) == (False, True)
-        got = await any_api.call(method, path.replace(session, "nobody"))
+        got = await call(UNKNOWN)
         assert (got.status, got.code) == (404, "session_not_found")
     assert (await any_api.acquire("orders", session)).status == 410
-    assert (await any_api.acquire("orders", "nobody")).status == 404
+    assert (await any_api.acquire("orders", UNKNOWN)).status == 404
 
 
 async def test_many_keepalives_go_in_one_call(any_api: Api) -> None:
     """Ended sessions are listed, and the others renewed."""
     first, second = await any_api.open(ttl="5s"), await any_api.open(ttl="60s")
     await any_api.advance(5_000)
-    got = await any_api.post("/v1/sessions/keepalive", {"sessions": [second, first, "nobody"]})
+    got = await any_api.post("/v1/sessions/keepalive", {"sessions": [second, first, UNKNOWN]})
     assert got.status == 200
     assert got.body == {
         "alive": {second: 60_000},
-        "expired": [first, "nobody"],
+        "expired": [first, UNKNOWN],
         "revoked": [],
         "holds_revisions": {second: 0},
     }
@@ -132,21 +134,6 @@ async def test_sessions_are_listed_in_pages(any_api: Api) -> None:
     assert [one["session"] for one in second["sessions"]] == sessions[2:]
     assert "next" not in second
     assert (await any_api.get("/v1/sessions?after=nobody")).code == "bad_request"
-
-
-async def test_the_same_key_opens_one_session(any_api: Api) -> None:
-    """An equivalent repeat gets the first response; another body is refused."""
-    key = {"Idempotency-Key": "k-1"}
-    first = await any_api.post("/v1/sessions", {"ttl": "30s", "name": "w"}, headers=key)
-    again = await any_api.post("/v1/sessions", {"name": "w", "ttl": 30}, headers=key)
-    as_cbor = await any_api.post(
-        "/v1/sessions", {"ttl": "PT30S", "name": "w"}, headers=key, as_cbor=True
-    )
-    assert first.body == again.body == as_cbor.body
-    assert first.status == again.status == as_cbor.status == 201
-    other = await any_api.post("/v1/sessions", {"ttl": "31s", "name": "w"}, headers=key)
-    assert (other.status, other.code) == (422, "idempotency_key_reused")
-    assert len((await any_api.get("/v1/sessions")).body["sessions"]) == 1
 
 
 async def test_a_session_wants_a_sensible_ttl(any_api: Api) -> None:

@@ -8,6 +8,7 @@ import pytest
 
 from tests.gateway.conftest import Api, ApiResponse
 from tests.polling import until
+from tests.sessions import UNKNOWN
 
 EVERY = {"every": "5m"}
 
@@ -298,12 +299,14 @@ class TestWork:
         got = await work(api, one)
         assert held(got) == first[:2]
         assert got.body["given_back"] == [first[3], first[2]]
+        assert (await work(api, two)).body["tasks"] == []
+        await api.post("/v1/pools/p/release", {"session": one, "tasks": first[2:]})
         assert [task["id"] for task in held(await work(api, two))] == ["c", "d"]
 
     async def test_refuses_unknown_sessions_and_pools(self, api: Api) -> None:
         session = await api.open()
         await put(api)
-        assert (await work(api, "ff-x")).code == "session_not_found"
+        assert (await work(api, UNKNOWN)).code == "session_not_found"
         got = await work(api, session, pool="q")
         assert (got.status, got.code, got.body["pool"]) == (404, "pool_not_found", "q")
         assert (await work(api, session, limit=-1)).code == "bad_request"
@@ -349,7 +352,7 @@ class TestFinish:
 
     @pytest.mark.parametrize("call", ["finish", "release", "leave"])
     async def test_refuses_unknown_sessions_and_pools(self, api: Api, call: str) -> None:
-        body: dict[str, Any] = {"session": "ff-x"}
+        body: dict[str, Any] = {"session": UNKNOWN}
         if call != "leave":
             body["tasks"] = [{"id": "a", "token": 1}]
         assert (await api.post(f"/v1/pools/p/{call}", body)).code == "session_not_found"
@@ -379,6 +382,8 @@ class TestRemove:
         assert (got.status, got.body) == (200, {"removed": True, "tasks": 2})
         assert (await api.delete("/v1/pools/p")).code == "pool_not_found"
         assert (await api.delete("/v1/pools/p/tasks/a")).code == "pool_not_found"
+        stopped = (await work(api, session)).body["given_back"]
+        await api.post("/v1/pools/p/release", {"session": session, "tasks": stopped})
         assert (await work(api, session)).code == "pool_not_found"
         assert (await api.get(f"/v1/sessions/{session}")).body["holds"] == []
 

@@ -8,6 +8,7 @@ import pytest
 
 from tests.gateway.conftest import Api, ApiResponse
 from tests.polling import until
+from tests.sessions import UNKNOWN
 
 LAB = "/v1/resources/lab"
 
@@ -67,14 +68,16 @@ async def test_a_claim_returns_the_data_of_the_ticket(any_api: Api) -> None:
         "ticket": "a",
         "token": got.body["token"],
         "session": claimant,
+        "id": claimant,
+        "hold": None,
         "labels": {},
         "tickets": None,
         "issuer": provider,
         "data": '{"port": 7}',
     }
     assert got.headers["Coterie-Token"] == str(got.body["token"])
-    assert (await claim(any_api, claimant)).body == got.body
-    assert (await claim(any_api, claimant, ticket="a")).body == got.body
+    assert (await claim(any_api, claimant)).code == "no_ticket_free"
+    assert (await claim(any_api, claimant, ticket="a")).code == "no_ticket_free"
 
 
 async def test_data_can_be_any_json_value(any_api: Api) -> None:
@@ -125,7 +128,7 @@ async def test_waiting_claims_are_served_in_order(any_api: Api) -> None:
     assert not two.done()
     body = {"session": first, "ticket": "a", "token": got.body["token"]}
     released = await any_api.post(f"{LAB}/release", body)
-    assert (released.status, released.body) == (200, {"released": True})
+    assert (released.status, released.body) == (200, {"released": True, "revoked": False})
     assert (await two).body["session"] == second
 
 
@@ -159,10 +162,10 @@ async def test_a_removed_ticket_ends_with_its_claim(any_api: Api) -> None:
         "valid": True,
         "current_token": token,
     }
-    refused = await any_api.delete(f"{path}?session={claimant}")
+    refused = await any_api.post(f"{path}/remove", {"session": claimant})
     assert (refused.status, refused.code) == (409, "not_issuer")
     assert (refused.body["session"], refused.body["issuer"]) == (claimant, provider)
-    got = await any_api.delete(f"{path}?session={provider}")
+    got = await any_api.post(f"{path}/remove", {"session": provider})
     assert (got.status, got.body) == (200, {"claimant": claimant, "removed": True})
     await any_api.post(f"{LAB}/release", {"session": claimant, "ticket": "a", "token": token})
     assert (await any_api.post(check, {"token": token})).body == {
@@ -173,7 +176,7 @@ async def test_a_removed_ticket_ends_with_its_claim(any_api: Api) -> None:
     for gone_path, code in ((LAB, "resource_not_found"), (path, "ticket_not_found")):
         gone = await any_api.get(gone_path)
         assert (gone.status, gone.code) == (404, code)
-    again = await any_api.delete(f"{LAB}/tickets/a?session={provider}")
+    again = await any_api.post(f"{LAB}/tickets/a/remove", {"session": provider})
     assert (again.status, again.code) == (404, "resource_not_found")
 
 
@@ -198,7 +201,7 @@ async def test_only_an_administrator_changes_a_permanent_ticket(api: Api) -> Non
     await add(api, "a")
     session = await api.open()
     assert (await issue(api, session, "a")).code == "not_issuer"
-    assert (await api.delete(f"{LAB}/tickets/a?session={session}")).code == "not_issuer"
+    assert (await api.post(f"{LAB}/tickets/a/remove", {"session": session})).code == "not_issuer"
     assert (await api.delete(f"{LAB}/tickets/a")).status == 200
     assert (await api.get(LAB)).code == "resource_not_found"
 
@@ -225,7 +228,7 @@ async def test_the_session_of_a_claim_ends_with_its_last_ticket(api: Api) -> Non
     for ticket, status in zip(got["tickets"], (200, 410), strict=True):
         body = {"session": got["session"], "ticket": ticket["ticket"], "token": ticket["token"]}
         assert (await api.post(f"{LAB}/release", body)).status == 200
-        assert (await api.get(f"/v1/sessions/{got['session']}")).status == status
+        assert (await api.get(f"/v1/sessions/{got['id']}")).status == status
 
 
 async def test_a_resumed_ticket_goes_to_the_waiter_with_priority(api: Api) -> None:
@@ -365,7 +368,7 @@ async def test_an_ended_session_is_refused(api: Api) -> None:
     await api.close_session(session)
     for ask in (issue(api, session, "a"), claim(api, session)):
         assert (await ask).status == 410
-    for ask in (issue(api, "ffffff-x", "a"), claim(api, "ffffff-x")):
+    for ask in (issue(api, UNKNOWN, "a"), claim(api, UNKNOWN)):
         assert (await ask).status == 404
 
 
@@ -375,13 +378,13 @@ async def test_cbor_contains_bytes_unchanged(api: Api) -> None:
     body = {"session": session, "ticket": "a", "data": b"\x00\xff"}
     made = await api.post(f"{LAB}/tickets", body, as_cbor=True)
     assert (made.status, made.headers["Content-Type"]) == (201, "application/cbor")
-    got = await api.post(f"{LAB}/claim", {"session": session}, as_cbor=True)
+    got = await api.post(f"{LAB}/claim", {"session": session, "hold": 1}, as_cbor=True)
     assert got.body["data"] == b"\x00\xff"
-    assert (await claim(api, session)).body["data"] == {"base64": "AP8="}
+    assert (await claim(api, session, hold=1)).body["data"] == {"base64": "AP8="}
     await issue(api, session, "a", data="text")
-    got = await api.post(f"{LAB}/claim", {"session": session}, as_cbor=True)
+    got = await api.post(f"{LAB}/claim", {"session": session, "hold": 1}, as_cbor=True)
     assert got.body["data"] == "text"
-    body = {"session": session, "another": True}
+    body = {"session": session}
     refused = await api.post(f"{LAB}/claim", body, as_cbor=True)
     assert (refused.status, refused.headers["Content-Type"]) == (409, "application/problem+cbor")
     assert refused.code == "no_ticket_free"

@@ -24,6 +24,7 @@ from coterie.client.rpc.events import EventStream
 from coterie.client.rpc.known_cluster import KnownCluster
 from coterie.client.rpc.retry import Call
 from coterie.client.rpc.slots import new_slot
+from coterie.client.workers.runner import AsyncRunner
 from coterie.errors import CoterieError, LockLost, Refused
 
 
@@ -166,9 +167,14 @@ def counts_the_ttr_from_the_response(lease: Any, ttr_ms: int, sent_ms: int) -> L
     return lease(ttr_ms, now_ms())
 
 
-@mistake("T4", "task-is-given-back-after-its-function", "no_event", operations, "take_tasks")
-def does_not_confirm(take: Any, *args: Any, **fields: Any) -> Any:
-    return take(*args, **fields | {"confirm": None})
+@mistake("T4", "task-is-given-back-after-its-function", "no_event", AsyncRunner, "_release_stopped")
+async def gives_back_a_running_task(
+    _: Any, runner: AsyncRunner, session: SessionLease, given_back: Any
+) -> None:
+    if tasks := [{"id": task.id, "token": task.token} for task in given_back]:
+        await session.connection.call(
+            operations.release_tasks(runner._pool, session=session.secret, tasks=tasks)
+        )
 
 
 @mistake("W1", "resume-within-a-log-entry/http", "/b", EventStream, "connected")

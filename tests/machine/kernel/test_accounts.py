@@ -365,7 +365,7 @@ def fail_and_grow(client: Client, number: int) -> Command:
 
 
 def replace_held_tasks(client: Client, number: int) -> Command:
-    client.send(Work(client.session, "p", confirm=True))
+    client.send(Work(client.session, "p"))
     return PutTasks("p", new_tasks(number), replace=True)
 
 

@@ -509,7 +509,7 @@ class JobModel(JobTables):
             job.body,
             job.is_text,
             job.token,
-            lasts_ms,
+            self.promised_ms(job),
             job.priority,
             job.attempts,
             job.key,
@@ -705,6 +705,10 @@ class JobModel(JobTables):
         wants = (tubes, command.limit, command.hold_ms)
         return self.park(seq, tubes[0], command.session or NOBODY, command.wait_ms, wants)
 
+    def promised_ms(self, job: ModelJob) -> int:
+        session, _ = self.session_of(job.session)
+        return min(job.until_ms, session.ends_ms if session else job.until_ms) - self.time_ms
+
     def taken(self, job: ModelJob) -> JobReserved:
         """Return the refusal for a reserved job."""
         return JobReserved(
@@ -712,7 +716,6 @@ class JobModel(JobTables):
             job.session,
             self.time_ms - job.since_ms,
             job.until_ms - self.time_ms,
-            job.token,
         )
 
     def one(self, command: ReserveJob | KickJob, freed: list[str]) -> Outcome:
@@ -750,7 +753,7 @@ class JobModel(JobTables):
         elif job.state != "reserved":
             return NotReserved(job.id, command.token, job.state)
         elif job.token != command.token:
-            return StaleToken(str(job.id), command.token, job.token, "job")
+            return StaleToken(str(job.id), command.token, 0, "job")
         if isinstance(command, DeleteJob):
             self.tube(job.tube).deletes += 1
             job.result = command.result
@@ -758,7 +761,7 @@ class JobModel(JobTables):
             return JobDeleted(job.id, job.tube)
         if isinstance(command, TouchJob):
             job.until_ms = max(job.until_ms, self.time_ms + job.ttr_ms)
-            return Touched(job.id, job.tube, job.until_ms - self.time_ms)
+            return Touched(job.id, job.tube, self.promised_ms(job))
         freed += self.unblocked(job)
         if isinstance(command, (ReleaseJob, BuryJob)) and command.priority is not None:
             job.priority = command.priority

@@ -221,11 +221,11 @@ class TestReservation:
         drive = Drive()
         job, token = held(drive, ttr_ms=1000)
         assert taken(drive) == []
-        assert drive.one(ReserveJob(job)) == JobReserved(job, None, 0, 1000, token)
-        assert drive.one(DeleteJob(job)) == JobReserved(job, None, 0, 1000, token)
-        assert drive.one(KickJob(job)) == JobReserved(job, None, 0, 1000, token)
+        assert drive.one(ReserveJob(job)) == JobReserved(job, None, 0, 1000)
+        assert drive.one(DeleteJob(job)) == JobReserved(job, None, 0, 1000)
+        assert drive.one(KickJob(job)) == JobReserved(job, None, 0, 1000)
         for command in held_commands(job, token + 5):
-            assert drive.one(command) == StaleToken(str(job), token + 5, token, "job")
+            assert drive.one(command) == StaleToken(str(job), token + 5, 0, "job")
 
     def test_a_reservation_expires(self) -> None:
         """The job is ready again, and the old token is invalid."""
@@ -241,7 +241,7 @@ class TestReservation:
         (again,) = taken(drive)
         assert again.attempt == 2
         for command in held_commands(job, token):
-            assert drive.one(command) == StaleToken(str(job), token, again.token, "job")
+            assert drive.one(command) == StaleToken(str(job), token, 0, "job")
 
     def test_a_touch_restarts_the_ttr(self) -> None:
         drive = Drive()

@@ -257,19 +257,19 @@ class TestShares:
         assert drive.ids(one) == ["a", "b"]
 
     def test_surplus_tasks_are_given_back(self) -> None:
-        """The newest ones first. They keep their age."""
+        """The newest ones first. Those of a front are free at once, and keep their age."""
         drive = WallDrive()
         one, two, three = drive.open(1000, 1000, 1000)
         drive.ask(put(*"abcde", give_back=True))
         held = drive.held(one)
         drive.work(two)
-        worked = drive.work(one)
+        worked = drive.work(one, stops_at_once=True)
         assert [task.id for task in worked.tasks] == ["a", "b", "c"]
         assert worked.given_back == (held[4], held[3])
         assert drive.events() == [("given back", one, "e"), ("given back", one, "d")]
         assert drive.ids(two) == ["d", "e"]
         assert drive.ids(three) == []
-        assert drive.work(one).given_back == (held[2],)
+        assert drive.work(one, stops_at_once=True).given_back == (held[2],)
         assert drive.ids(three) == ["c"]
 
     def test_a_smaller_cap_reclaims_tasks(self) -> None:
@@ -386,14 +386,14 @@ class TestWaiting:
         assert drive.task().runs[0].holder is None
 
     def test_returned_tasks_go_to_waiters(self) -> None:
-        """After the next request of the previous holder."""
+        """After the release by the previous holder."""
         drive = WallDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a", "b", give_back=True))
         drive.work(one)
         drive.ask(Work(two, "p", None, 500))
-        first, second = drive.ask(Work(one, "p"))
-        assert isinstance(first, Worked)
+        first = drive.work(one)
+        _, second = drive.ask(ReleaseTasks(one, "p", first.given_back))
         assert isinstance(second, Worked)
         assert [task.id for task in first.tasks] == ["a"]
         assert [task.id for task in second.tasks] == ["b"]
@@ -495,7 +495,7 @@ class TestFinish:
         assert len(second.tasks) == 2
         assert drive.one(LeavePool(one, "p")) == PoolLeft("p", 0)
         drive.ask(put(replace=True))
-        drive.work(two)
+        drive.ask(ReleaseTasks(two, "p", drive.work(two).given_back))
         drive.ask(Work(two, "p", None, 500))
         responses, left = drive.ask(LeavePool(two, "p"))
         assert (responses, left) == (Worked("p", two, 0, (), ()), PoolLeft("p", 0))
@@ -513,6 +513,7 @@ class TestRemove:
         counts = drive.machine.counts()
         assert (counts.pools, counts.tasks, counts.pool_workers, counts.parked) == (0, 0, 0, 0)
         assert drive.machine.next_wall_ms() is None
+        drive.ask(ReleaseTasks(one, "p", drive.work(one).given_back))
         assert drive.one(Work(one, "p")) == PoolNotFound("p")
         for session in (one, two):
             owner = drive.machine.sessions.view(session, 0)

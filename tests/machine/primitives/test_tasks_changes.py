@@ -47,7 +47,7 @@ class TestTakenAway:
         assert after is not None
         assert after.holds_revision != revision
         assert held[0][1] not in after.owned.values()
-        assert drive.work(session, limit=0, confirm=True).given_back == held
+        assert drive.work(session, limit=0).given_back == held
 
     @pytest.mark.parametrize("stop", ["release", "finish", "leave", "close", "die", "work"])
     def test_put_again_it_is_not_assigned_until_its_holder_has_stopped(
@@ -60,7 +60,7 @@ class TestTakenAway:
         held = drive.held(one)
         drive.ask(TAKE_AWAY[how], put("a"))
         drive.machine = load_checked(drive.machine.dump())
-        drive.work(one, limit=0, confirm=True)
+        drive.work(one, limit=0)
         assert "a" not in drive.ids(two, only=("a",))
         assert drive.task().runs[0].state == "blocked"
         stops: dict[str, Command] = {
@@ -68,7 +68,7 @@ class TestTakenAway:
             "finish": FinishTasks(one, "p", held),
             "leave": LeavePool(one, "p"),
             "close": CloseSession(one),
-            "work": Work(one, "p", 0),
+            "work": Work(one, "p", 0, stops_at_once=True),
         }
         if stop == "die":
             drive.at(1000)
@@ -106,8 +106,20 @@ class TestStopping:
         drive = WallDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put("a"))
-        drive.work(one)
+        drive.work(one, stops_at_once=True)
+        drive.machine = load_checked(drive.machine.dump())
         drive.ask(FinishTasks(None, "p", (("a", None),)), put("a"))
+        assert drive.ids(two) == ["a"]
+
+    def test_a_finish_by_id_only_asks_a_native_worker_to_stop(self) -> None:
+        drive = WallDrive()
+        one, two = drive.open(1000, 1000)
+        drive.ask(put("a"))
+        held = drive.held(one)
+        drive.ask(FinishTasks(None, "p", (("a", None),)), put("a"))
+        assert drive.work(one).given_back == held
+        assert drive.ids(two) == []
+        drive.ask(ReleaseTasks(one, "p", held))
         assert drive.ids(two) == ["a"]
 
 
@@ -176,14 +188,14 @@ class TestGiveBack:
         drive.work(one)
         assert len(steps) < 10
 
-    def test_one_that_confirms_keeps_them_until_it_has_stopped(self) -> None:
+    def test_a_worker_keeps_them_until_it_has_stopped(self) -> None:
         """It may even finish them in time."""
         drive = WallDrive()
         one, two = drive.open(1000, 1000)
         drive.ask(put(*"abcd", give_back=True))
         held = drive.held(one)
         assert drive.ids(two) == []
-        worked = drive.work(one, confirm=True)
+        worked = drive.work(one)
         assert worked.given_back == (held[3], held[2])
         assert [task.id for task in worked.tasks] == ["a", "b"]
         assert drive.ids(two) == []

@@ -159,6 +159,7 @@ class MPool:
     give_back: bool = False
     workers: list[tuple[int, str]] = field(default_factory=list)
     only: dict[str, tuple[str, ...] | None] = field(default_factory=dict)
+    stops_at_once: dict[str, bool] = field(default_factory=dict)
     limits: dict[str, int | None] = field(default_factory=dict)
 
 
@@ -657,13 +658,13 @@ class Model:
         """Delete a pool whose last workers may not know."""
         session = None if isinstance(command, RemovePool) else command.session
         stops = [stop for stop in self.runs.stops if (stop[0], stop[2]) == (command.pool, session)]
-        if isinstance(command, Work) and not command.confirm:
+        if isinstance(command, Work) and command.stops_at_once:
             self.tasks.stopped(stops)
         elif stops and isinstance(command, Work):
             live = self.session(command.session)
             assert live is not None
             live.ends_ms = self.clock.time_ms + live.ttl_ms
-            response = tuple(self.to_stop(stops, command.confirm))
+            response = tuple(self.to_stop(stops, not command.stops_at_once))
             return Worked(command.pool, live.id, 0, (), response)
         if stops and isinstance(command, (FinishTasks, ReleaseTasks)):
             return self.each(command)
@@ -786,6 +787,7 @@ class Model:
         if is_new:
             pool.workers.append((self.clock.next_token(), session.id))
         pool.only[session.id] = only
+        pool.stops_at_once[session.id] = command.stops_at_once
         if not stands:
             pool.limits[session.id] = command.limit
         session.ends_ms = self.clock.time_ms + session.ttl_ms
@@ -800,10 +802,10 @@ class Model:
                 MWait(pool.name, session.id, until_ms, arrival, self.order, id, since_ms)
             )
             return Queued(pool.name, self.entries(pool.name).index(session.id) + 1)
-        given_back = self.to_stop(stops, command.confirm)
+        given_back = self.to_stop(stops, not command.stops_at_once)
         for run in self.surplus(pool, session.id) if pool.give_back else ():
             given_back.append((run.task.id, run.token))
-            if not command.confirm:
+            if command.stops_at_once:
                 self.runs.release(run)
         room = limits.OWNED_PER_SESSION_MAX - self.session_size(session.id)
         return self.give(pool.name, session.id, room, given_back)
@@ -871,6 +873,12 @@ class Model:
             done.append(id)
             self.runs.all.remove(run)
             task = run.task
+            if command.session is None and run.session is not None:
+                pool = self.pool(task.pool)
+                assert pool is not None
+                if not pool.stops_at_once[run.session]:
+                    self.clock.next_token()
+                    self.runs.stops.append((task.pool, task.id, run.session, run.token))
             if isinstance(command, ReleaseTasks):
                 token = run.token
                 self.runs.release(run)
@@ -982,7 +990,7 @@ class Walk:
             if self.some_are_choosy and rng.random() < 0.6:
                 only = tuple(rng.sample(IDS, rng.choice((0, 1, 3, 5))))
             confirms = rng.random() < 0.5
-            return Work(session, pool, limit, rng.choice((0, 0, 20, 100)), only, confirms)
+            return Work(session, pool, limit, rng.choice((0, 0, 20, 100)), only, None, not confirms)
         if draw < 0.68 and self.held:
             return self.done()
         if draw < 0.72:

@@ -9,12 +9,13 @@ import {
   ProblemError,
   UnavailableError,
 } from "../errors.js";
-import { newKey, type Operation } from "../operations.js";
+import type { Operation } from "../operations.js";
 import type { Platform } from "../platform/types.js";
 import { abortable, Scope, settled, sleep } from "../signals.js";
 import { after, backoffMs, now } from "../time.js";
 import type { Link } from "./link.js";
 import { Nodes } from "./nodes.js";
+import { REPEAT_MAX_MS, Slots } from "./slots.js";
 import type { Attempt, Reply } from "./transport.js";
 
 const ATTEMPT_MS = 5000;
@@ -52,6 +53,7 @@ export interface Result<Body> {
 /** Sends operations to a cluster, and repeats them at the next node after a failure. */
 export class Connection {
   readonly nodes: Nodes;
+  readonly slots = new Slots();
   readonly #closed = new AbortController();
   readonly #cleanUps = new Set<Promise<unknown>>();
 
@@ -73,7 +75,8 @@ export class Connection {
     const { call, body, waitMs, repeatable } = operation;
     const { timeoutMs = this.timeoutMs } = options;
     let { attemptMs = Math.min(ATTEMPT_MS, timeoutMs / 2) } = options;
-    let key = printable("idempotencyKey", options.idempotencyKey, 255) ?? (repeatable ? undefined : newKey());
+    using slot = repeatable || options.idempotencyKey ? undefined : this.slots.take();
+    let key = printable("idempotencyKey", options.idempotencyKey, 255) ?? slot?.nextKey();
     const sentAts: number[] = [];
     let definiteErrors = 0;
     let otherClusters = 0;
@@ -97,6 +100,7 @@ export class Connection {
     for (let attempts = 1; ; attempts++) {
       const authorization = await abortable(this.authorization(options.token), scope.signal);
       scope.signal.throwIfAborted();
+      if (key?.startsWith("~") && !isDefinite() && now() - sentAts[0]! > REPEAT_MAX_MS) throw unavailable();
       const link = this.nodes.link(authorization);
       let reply: Reply | undefined;
       try {
@@ -123,7 +127,7 @@ export class Connection {
 
       if (failure instanceof ProblemError && failure.definite) definiteErrors++;
       otherClusters = isProblem(failure, "wrong_cluster") ? otherClusters + 1 : 0;
-      if (isProblem(failure, "withdrawn") && !options.idempotencyKey) key = newKey();
+      if (isProblem(failure, "withdrawn") && !options.idempotencyKey) key = slot?.nextKey();
       else if (isBusy(failure) || (otherClusters > 0 && otherClusters < this.nodes.count))
         this.nodes.leave(link);
       else if (failure instanceof ProblemError && ![408, 503, 504].includes(failure.problem.status)) {
@@ -152,7 +156,10 @@ export class Connection {
     return token && `Bearer ${token}`;
   }
 
-  /** Send an operation that other clients wait for, through outages of any length, until `signal` is aborted. */
+  /**
+   * Send an operation that other clients wait for, through outages of any length, until `signal` is aborted. It must
+   * do no harm if it takes effect twice.
+   */
   async persist<Body>(operation: Operation<Body>, options: SendOptions = {}): Promise<Result<Body>> {
     using scope = new Scope(options.signal, this.closed);
     for (let failures = 1; ; failures++) {
@@ -224,7 +231,14 @@ export function throwIfError({ status, body }: Reply): void {
 
 /** Return whether a node refuses new operations, but still serves those in progress. */
 function isBusy(error: unknown): boolean {
-  return isProblem(error, "overloaded", "shutting_down", "rate_limited", "share_exceeded");
+  return isProblem(
+    error,
+    "overloaded",
+    "shutting_down",
+    "rate_limited",
+    "share_exceeded",
+    "idempotency_keys_full",
+  );
 }
 
 /** A node closes the channel after an invalid header or key, and all operations on it would fail. */

@@ -1,5 +1,5 @@
 import { CoterieError, isProblem, isRefusal, UnavailableError } from "../errors.js";
-import { newKey, type Operation } from "../operations.js";
+import type { Operation } from "../operations.js";
 import { Scope } from "../signals.js";
 import { now, toDuration } from "../time.js";
 import type { Connection, Result } from "./connection.js";
@@ -27,7 +27,9 @@ export interface Wait<Body> {
 export async function poll<Body>(connection: Connection, wait: Wait<Body>): Promise<Result<Body>> {
   const leftMs = Math.max(0, wait.until - now());
   const operation = wait.operation(leftMs > 0 ? toDuration(Math.min(leftMs, POLL_MS)) : undefined);
-  const idempotencyKey = newKey();
+  const slot = connection.slots.take();
+  const idempotencyKey = slot.nextKey();
+  let outcome: Promise<Result<Body>> | undefined;
   let firstSentAt: number | undefined;
   const onSent = () => (firstSentAt ??= now());
 
@@ -64,7 +66,9 @@ export async function poll<Body>(connection: Connection, wait: Wait<Body>): Prom
     return { ...(await findOutcome(search.signal)), firstSentAt: startedAt };
   } catch (error) {
     const isKnown = isRefusal(error) || (error instanceof CoterieError && error.definite);
-    if (firstSentAt !== undefined && !isKnown) wait.onAbandoned(findOutcome());
+    if (firstSentAt !== undefined && !isKnown) wait.onAbandoned((outcome = findOutcome()));
     throw error;
+  } finally {
+    void Promise.allSettled([outcome]).then(() => slot[Symbol.dispose]());
   }
 }

@@ -58,7 +58,7 @@ export async function runInSession<Data>(
     const limit = Math.max(0, retries.concurrency - stopping.length);
     const wait = started.size > 0 ? undefined : "10s";
     try {
-      const take = operation("takeTasks", { ...target, limit, only, wait, confirm: true });
+      const take = operation("takeTasks", { ...target, limit, only, wait, revoked: session.revoked });
       const { body } = await connection.send(take, { signal });
       assign(body.tasks);
       giveBack(body.given_back);

@@ -316,7 +316,8 @@ class Queued(Outcome, frozen=True, tag=8):
 class StaleToken(Refusal, frozen=True, tag=11):
     """The token is no longer valid.
 
-    `token` was sent, `current_token` is of the newest grant.
+    `token` was sent, `current_token` is of the newest grant. For a job it is 0, because that token would
+    finish the job of another worker.
     """
 
     code: ClassVar[str] = "stale_token"
@@ -327,6 +328,10 @@ class StaleToken(Refusal, frozen=True, tag=11):
     kind: str = "lock"
 
     def detail(self) -> str:
+        if self.kind == "job":
+            return (
+                f"job {self.name}: token {self.token} is stale; another worker has the job, so stop"
+            )
         return (
             f'{self.kind} "{self.name}": token {self.token} is stale, '
             f"current {self.current_token}; acquire again"

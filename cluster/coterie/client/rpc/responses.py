@@ -66,7 +66,8 @@ class RevokeStatus(Result, frozen=True, kw_only=True):
 class SessionHold(Result, frozen=True, kw_only=True):
     """An object that the session holds.
 
-    `part`: which part of it, such as a ticket of a resource. `units`: of a semaphore.
+    `part`: which part of it, such as a ticket of a resource. `units`: of a semaphore. The `token` of a job
+    is shown as 0, because it would finish the job.
     """
 
     kind: str
@@ -564,7 +565,7 @@ class Reservation(Result, frozen=True, kw_only=True):
 
     `attempt` counts the reservations of the job, including this one. `failures` counts its failed
     attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
-    stays with its result after it is done.
+    stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires.
     """
 
     job: int
@@ -588,7 +589,10 @@ class Reserved(Result, frozen=True, kw_only=True):
 
 
 class Touched(Result, frozen=True, kw_only=True):
-    """The reservation ends after `expires_in_ms` unless it is touched again."""
+    """The reservation ends after `expires_in_ms` unless it is touched again.
+
+    With a session, this is at most the time until the session expires. A touch does not renew the session.
+    """
 
     job: int
     tube: str
@@ -628,7 +632,7 @@ class JobView(Result, frozen=True, kw_only=True):
 
     `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else
     0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error`
-    and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `token`,
+    and `traceback`. `came_from`: tube before the job was moved to its dead letter tube.
     `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
     delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
     `done`, with its `result`, or `cancelled`.
@@ -654,7 +658,6 @@ class JobView(Result, frozen=True, kw_only=True):
     kicks: int
     came_from: str | None = None
     dead_letter: DeadLetter | None = None
-    token: int | None = None
     session: str | None = None
     reserved_for_ms: int | None = None
     worker: str | None = None

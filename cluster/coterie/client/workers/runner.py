@@ -361,7 +361,7 @@ class AsyncRunner(AttemptService):
             limit=1 if self._suspicions else self._limits.concurrency - len(self._abandoned),
             # Do not wait while tasks are in progress.
             wait_ms=0 if self._calls else WAIT_MS,
-            confirm=True,
+            revoked=sorted(session.revoked) or None,
             only=sorted(self._by_id) if self._for_all is None else None,
         ).without_key()
         try:

@@ -145,7 +145,7 @@ class SessionLock:
             await self._execute(PutTasks(self._pool, chunk))
 
     async def _work(self, number: int | None, limit: int | None) -> Worked:
-        command = Work(self._id_of(number), self._pool, limit)
+        command = Work(self._id_of(number), self._pool, limit, stops_at_once=True)
         outcome = await self._execute(command, ignore=(PoolNotFound,))
         if isinstance(outcome, PoolNotFound):
             # Create the pool.

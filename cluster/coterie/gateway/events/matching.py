@@ -198,7 +198,8 @@ def event_fields(index: int, seq: int, event: Event) -> dict[str, object]:
         "kind": event.kind,
         "name": event.name,
         "session": event.session,
-        "token": event.token or None,
+        # With the token of a reservation, any watcher could finish the job.
+        "token": None if event.what == "reserved" else event.token or None,
         **dict(event.more),
     }
 

@@ -98,6 +98,9 @@ def _view(
         else hold
         for hold in view.holds
     ]
+    holds = [
+        replace(one, token=0) if one.kind == context.machine.jobs.kind else one for one in holds
+    ]
     return replace(view, holds=holds)
 
 

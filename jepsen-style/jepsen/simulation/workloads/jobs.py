@@ -273,7 +273,9 @@ class JobChecker(Checker):
             self._put(entry, command, outcome)
         elif isinstance(outcome, Reserved) and isinstance(command, ReserveJobs):
             for one in outcome.jobs:
-                self._reserved(entry, one, command.session, is_in_turn=True)
+                self._reserved(
+                    entry, one, command.session, is_in_turn=True, hold_ms=command.hold_ms
+                )
         elif isinstance(outcome, OneReserved) and isinstance(command, ReserveJob):
             self._reserved(entry, outcome.reservation, command.session, is_in_turn=False)
         elif isinstance(outcome, DuplicateKey):
@@ -327,7 +329,13 @@ class JobChecker(Checker):
                 job.key = None
 
     def _reserved(
-        self, entry: Entry, one: Reservation, session: str | None, *, is_in_turn: bool
+        self,
+        entry: Entry,
+        one: Reservation,
+        session: str | None,
+        *,
+        is_in_turn: bool,
+        hold_ms: int | None = None,
     ) -> None:
         entry.gave(one.token, one)
         job = self._live.get(one.job)
@@ -344,7 +352,9 @@ class JobChecker(Checker):
                 "no job early", f"{where}: due at {job.due_ms}, but the time is {entry.now_ms}"
             )
         job.due_ms = 0
-        job.held = Held(one.token, session, entry.now_ms + one.ttr_ms)
+        # With a session, the response has only the time until it expires, and it may be renewed.
+        lasts_ms = one.ttr_ms if session is None else hold_ms or job.ttr_ms
+        job.held = Held(one.token, session, entry.now_ms + lasts_ms)
         self.count("reserved")
 
     def _cancelled(self, entry: Entry, outcome: Cancelled) -> None:
@@ -387,10 +397,11 @@ class JobChecker(Checker):
         if isinstance(outcome, JobDeleted):
             self._end(outcome.job, "deleted")
         elif isinstance(outcome, Touched):
-            if outcome.expires_in_ms < job.ttr_ms:
+            held = job.held or job.lost
+            if outcome.expires_in_ms < job.ttr_ms and not (held and held.session):
                 self.complain("a touch gives a whole TTR", f"{where}: the TTR is {job.ttr_ms} ms")
             if job.held is not None:
-                job.held.until_ms = entry.now_ms + outcome.expires_in_ms
+                job.held.until_ms = entry.now_ms + max(job.ttr_ms, outcome.expires_in_ms)
         else:
             job.held = None
             is_delayed = isinstance(command, ReleaseJob) and command.delay_ms and not command.error

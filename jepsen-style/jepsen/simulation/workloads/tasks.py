@@ -177,7 +177,7 @@ class TaskChecker(Checker):
             self._drop(outcome.pool, set(page.tasks))
             self._pools.pop(outcome.pool, None)
         elif isinstance(outcome, PoolNotFound) and isinstance(command, (LeavePool, Work)):
-            if isinstance(command, LeavePool) or not command.confirm:
+            if isinstance(command, LeavePool) or command.stops_at_once:
                 self._stopped(outcome.pool, command.session)
         elif isinstance(outcome, PoolLeft) and isinstance(command, LeavePool):
             page = self._pools[outcome.pool]
@@ -223,7 +223,7 @@ class TaskChecker(Checker):
                 self.complain(
                     "tasks", f"{worked} at {entry.index} releases a task that it did not hold"
                 )
-            if not command.confirm:
+            if command.stops_at_once:
                 holders.pop(token, None)
                 page.held.pop(token, None)
             self.count("given back")
@@ -468,10 +468,10 @@ def _work(client: Client, session: Session, pool: str) -> Part:
     give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.1 else None
     limit = rng.choice((None, None, 1, 3))
     only = rng.choice((None, None, ("tick",), ("tock", "tack"))) if pool == CRON else None
-    command = Work(session.id, pool, limit, wait_ms, only, rng.random() < 0.5)
+    command = Work(session.id, pool, limit, wait_ms, only, stops_at_once=rng.random() < 0.5)
     worked = yield from client.call(command, give_up_us=give_up_us)
     session.note(worked)
-    if isinstance(worked, Worked) and worked.given_back and command.confirm:
+    if isinstance(worked, Worked) and worked.given_back and not command.stops_at_once:
         # The worker stops, and reports it.
         yield Pause(1 + int(rng.expovariate(1 / (20 * MS))))
         stopped = yield from client.call(ReleaseTasks(session.id, pool, worked.given_back))

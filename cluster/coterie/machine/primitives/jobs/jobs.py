@@ -299,7 +299,7 @@ class Jobs(WallTimePrimitive):
         hold, now_ms = job.hold, self._core.now_ms
         assert hold is not None
         hold.deadline_ms = max(hold.deadline_ms, now_ms + job.ttr_ms)
-        return Touched(job.id, job.tube.name, hold.deadline_ms - now_ms)
+        return Touched(job.id, job.tube.name, self.store.promised_ms(hold))
 
     def give_back(self, command: ReturnJob, _: RequestId) -> JobMoved | Refusal:
         """Undo a reservation whose response was not delivered."""
@@ -527,7 +527,7 @@ class Jobs(WallTimePrimitive):
             if job is None or hold is None or hold.token != one.token:
                 continue
             if hold.session is None or core.sessions.get(hold.session) is not None:
-                jobs.append(replace(one, body=job.body, ttr_ms=hold.deadline_ms - core.now_ms))
+                jobs.append(replace(one, body=job.body, ttr_ms=self.store.promised_ms(hold)))
         return Reserved(tuple(jobs)) if jobs else None
 
     def _refresh_one(self, reserved: OneReserved) -> OneReserved | None:
@@ -638,7 +638,7 @@ class Jobs(WallTimePrimitive):
         if hold is None:
             return None
         left_ms = max(0, hold.deadline_ms - now_ms)
-        return JobReserved(job.id, hold.session, now_ms - hold.since_ms, left_ms, hold.token)
+        return JobReserved(job.id, hold.session, now_ms - hold.since_ms, left_ms)
 
     def _check_token(
         self, command: DeleteJob | ReleaseJob | BuryJob | TouchJob | ReturnJob
@@ -652,7 +652,7 @@ class Jobs(WallTimePrimitive):
         if hold is None:
             return NotReserved(job.id, token, STATES[job.state])
         if hold.token != token:
-            return StaleToken(str(job.id), token, hold.token, "job")
+            return StaleToken(str(job.id), token, 0, "job")
         return None
 
 

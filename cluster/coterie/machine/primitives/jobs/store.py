@@ -451,7 +451,7 @@ class JobStore:
             job.body,
             job.is_text,
             token,
-            lasts_ms,
+            self.promised_ms(hold),
             job.priority,
             counters.attempts,
             job.key,
@@ -460,6 +460,13 @@ class JobStore:
             job.group,
             job.keep_ms,
         )
+
+    def promised_ms(self, hold: Hold) -> int:
+        """Return how long a reservation certainly lasts: it also ends with its session."""
+        deadline_ms = hold.deadline_ms
+        if hold.session is not None:
+            deadline_ms = min(deadline_ms, self.core.holder(hold.session).deadline_ms)
+        return max(0, deadline_ms - self.core.now_ms)
 
     def arm_hold(self, hold: Hold) -> None:
         """Set the timer of a reservation, and count it."""

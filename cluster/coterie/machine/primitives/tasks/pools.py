@@ -233,6 +233,7 @@ class PoolWorker:
         limit: maximum number of runs held, from its last request; None: its share.
         only: ids of the tasks that it can do; None: all.
         principal: of its session.
+        stops_at_once: from its last request; see `Work`.
     """
 
     counts_as: ClassVar[str] = "workers"
@@ -244,6 +245,7 @@ class PoolWorker:
     limit: int | None = None
     held: dict[int, Run] = field(default_factory=dict)
     only: dict[str, None] | None = None
+    stops_at_once: bool = False
 
     @property
     def data_bytes(self) -> int:

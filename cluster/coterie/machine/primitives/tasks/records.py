@@ -46,6 +46,7 @@ class _WorkerRecord(Record):
     since_ms: int
     limit: int | None
     only: list[str] | None
+    stops_at_once: bool
 
 
 class _TaskRecord(Record):

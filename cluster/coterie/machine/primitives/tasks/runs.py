@@ -153,15 +153,16 @@ class Runs:
     def revoke(self, task: Task) -> None:
         """Remove the runs of a task. A session that holds one must stop it."""
         for run in list(task.runs):
-            session_id, token = run.session, run.token
-            self.end(run, "revoked")
-            if session_id is not None:
-                session = self._core.holder(session_id)
-                stop = PendingStop(
-                    task.pool.name, task.id, session_id, token, self._core.tokens.next()
-                )
-                self.stopping.add(stop)
-                session.add_grant(stop.owned_key, stop.own)
+            self.take_away(run, "revoked")
+
+    def take_away(self, run: Run, what: str) -> None:
+        """End a run. Its task is blocked until its holder has stopped."""
+        task, session_id, token = run.task, run.session, run.token
+        self.end(run, what)
+        if session_id is not None:
+            stop = PendingStop(task.pool.name, task.id, session_id, token, self._core.tokens.next())
+            self.stopping.add(stop)
+            self._core.holder(session_id).add_grant(stop.owned_key, stop.own)
 
     def _set(self, run: Run, state: RunState) -> None:
         pool = run.task.pool

@@ -117,7 +117,11 @@ class TaskStore:
     def finish(self, run: Run, is_by_holder: bool) -> None:
         """End a run, and remove its task if it has nothing more to do."""
         task = run.task
-        self.runs.end(run, "finished")
+        holder = None if is_by_holder else task.pool.workers.get(run.session or "")
+        if holder is None or holder.stops_at_once:
+            self.runs.end(run, "finished")
+        else:
+            self.runs.take_away(run, "finished")
         if not task.runs:
             if task.timing is not None:
                 self.slots.ended(task)
@@ -186,9 +190,9 @@ class TaskStore:
         self.workers -= 1
         self._core.events.append(Event("left", KIND, pool.name, worker.session, worker.token))
 
-    def stop(self, stops: Sequence[PendingStop], confirms: bool) -> tuple[TaskToken, ...]:
+    def stop(self, stops: Sequence[PendingStop], at_once: bool) -> tuple[TaskToken, ...]:
         """Return the removed tasks that a session must stop."""
-        if not confirms:
+        if at_once:
             for stop in stops:
                 self.has_stopped(stop.pool, stop.session, stop.token)
         return tuple([TaskToken(stop.id, stop.token) for stop in stops])

@@ -4,8 +4,8 @@ A session joins a pool with its first `Work`, and is a worker until it leaves or
 tasks that the session holds, and assigns more while it has less than its share: the number of runs
 divided by the number of workers, rounded up. The oldest runs are assigned first. Tasks are assigned only
 to sessions that request work: the tasks of an ended session are free in the same step, and go to the next
-session that requests or waits. If the pool has `give_back`, a worker over its share loses its newest
-grants with its next request.
+session that requests or waits. If the pool has `give_back`, a worker over its share is asked to
+release its newest grants.
 
 A run is held by one session at a time, under a token, which is required to finish it.
 
@@ -19,6 +19,7 @@ from collections.abc import Iterator, Sequence
 from coterie.api import limits
 from coterie.api.failures import SESSION_EXPIRED, Failure
 from coterie.api.indirect import RetireWorker
+from coterie.api.revocations import Revoked
 from coterie.api.schema.base import (
     SESSION_OBJECTS,
     NotHolder,
@@ -197,14 +198,14 @@ class Tasks(WallTimePrimitive):
         session = core.sessions.get(command.session)
         if session is None:
             return core.session_refusal(command.session)
-        if session.revoked:
-            return core.refusal_to_renew(session)
+        if unnamed := session.revoked_grants(limits.REVOKED_GRANTS_MAX, command.revoked or ()):
+            return Revoked(session.id, unnamed)
         pool = self.pools.get(command.pool)
         stops = self.runs.stopping.of(command.pool, session.id)
         if pool is None:
             # This also implies that the session holds no task of the pool.
-            given_back = self.store.stop(stops, command.confirm)
-            if not stops or not command.confirm:
+            given_back = self.store.stop(stops, command.stops_at_once)
+            if not stops or command.stops_at_once:
                 return PoolNotFound(command.pool)
             session.renew(core.now_ms)
             return Worked(command.pool, session.id, 0, (), given_back)
@@ -229,6 +230,7 @@ class Tasks(WallTimePrimitive):
             return no_room
         if worker is None:
             worker = self.store.join(pool, session)
+        worker.stops_at_once = command.stops_at_once
         if entry is None:
             with core.accounts.changing(worker):
                 pool.set_only(worker, only)
@@ -240,9 +242,9 @@ class Tasks(WallTimePrimitive):
                 entry = WorkerQueueEntry(pool.name, session.id, arrival, since_ms)
                 pool.enter(entry)
             return core.park(entry, command.wait_ms)
-        given_back = self.store.stop(stops, command.confirm)
+        given_back = self.store.stop(stops, command.stops_at_once)
         if pool.give_back:
-            given_back += self._take_surplus(pool, worker, command.confirm)
+            given_back += self._take_surplus(pool, worker, command.stops_at_once)
         room = limits.OWNED_PER_SESSION_MAX - session.size
         return self._give(pool, worker, session, room, given_back)
 
@@ -293,7 +295,7 @@ class Tasks(WallTimePrimitive):
         session = core.sessions.get(command.session)
         if session is None:
             return core.session_refusal(command.session)
-        self.store.stop(self.runs.stopping.of(name, session.id), False)
+        self.store.stop(self.runs.stopping.of(name, session.id), at_once=True)
         pool = self.pools.get(name)
         if pool is None:
             return PoolNotFound(name)
@@ -610,12 +612,12 @@ class Tasks(WallTimePrimitive):
         return Worked(pool.name, session.id, pool.share_of(worker), tasks, given_back)
 
     def _take_surplus(
-        self, pool: TaskPool, worker: PoolWorker, confirms: bool
+        self, pool: TaskPool, worker: PoolWorker, at_once: bool
     ) -> tuple[TaskToken, ...]:
-        """Return the tasks over a worker's share. They are free now, or with `confirm` when released."""
+        """Return the tasks over a worker's share. They are free when it releases them, or at once."""
         surplus = pool.surplus_of(worker)
         given_back = tuple([TaskToken(run.task.id, run.token) for run in surplus])
-        if not confirms:
+        if at_once:
             for run in surplus:
                 self.runs.free(run, "given back")
         return given_back
