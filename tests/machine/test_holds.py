@@ -16,6 +16,7 @@ from coterie.api.revocations import Revoked
 from coterie.api.schema.base import Command, MemoryShareUsed, Occupied, Queued, QueueFull
 from coterie.api.semaphores import AcquireSemaphore, RevokeUnits, SetSemaphore
 from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession, SessionRenewed
+from coterie.api.tasks import NewTask, PutTasks, Work
 from coterie.api.tickets import ClaimTicket, IssuePermanentTicket, RevokeClaim
 from coterie.machine.explain import deadlocks
 from coterie.machine.holds import Acquire, release_by_number, releases_by_token
@@ -268,3 +269,11 @@ def test_ranges_contain_exactly_the_used_numbers(seed: int) -> None:
         holds.use(number)
         assert set(filter(holds.is_used, range(62))) == set(numbers[:count])
     assert holds.used == [1, 60]
+
+
+def test_work_that_names_a_revoked_hold_renews_the_session() -> None:
+    case = Case("lock")
+    case.acquire(case.a, 1)
+    case.drive.ask(RevokeLock("x"), PutTasks("pool", (NewTask("t"),)))
+    assert case.do(Work(case.a, "pool", revoked=(1,)), now_ms=9_000).tasks
+    assert case.drive.machine.core.holder(case.a).deadline_ms == 9_000 + TTL_MS

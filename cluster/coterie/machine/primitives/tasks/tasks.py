@@ -207,7 +207,7 @@ class Tasks(WallTimePrimitive):
             given_back = self.store.stop(stops, command.stops_at_once)
             if not stops or command.stops_at_once:
                 return PoolNotFound(command.pool)
-            session.renew(core.now_ms)
+            session.extend(core.now_ms + session.ttl_ms)
             return Worked(command.pool, session.id, 0, (), given_back)
         worker = pool.workers.get(session.id)
         entry = pool.entries.get(session.id)
@@ -235,7 +235,7 @@ class Tasks(WallTimePrimitive):
             with core.accounts.changing(worker):
                 pool.set_only(worker, only)
             worker.limit = command.limit
-        session.renew(core.now_ms)
+        session.extend(core.now_ms + session.ttl_ms)
         if parks:
             if entry is None:
                 arrival, since_ms = core.next_arrival(), core.now_ms
