@@ -98,7 +98,7 @@ func (c *Client) send(ctx context.Context, request api.Request, timeout time.Dur
 		}
 		isUnknown = !isRead && !problem.isOutcome() && (isUnknown || !problem.Definite)
 		last.Definite = !isUnknown
-		isLimited := isAny(problem, api.ErrRateLimited, api.ErrShareExceeded, api.ErrIdempotencyKeysFull)
+		isLimited := isAny(problem, api.ErrRateLimited, api.ErrShareExceeded)
 		tryNext := isNodeFailure(problem) && (problem.Code != api.ErrWrongCluster || attempts < nodes)
 		if ctx.Err() == nil && !isLimited && (!tryNext || isUnknown && !isRepeatable) {
 			return nil, &last

@@ -231,14 +231,7 @@ export function throwIfError({ status, body }: Reply): void {
 
 /** Return whether a node refuses new operations, but still serves those in progress. */
 function isBusy(error: unknown): boolean {
-  return isProblem(
-    error,
-    "overloaded",
-    "shutting_down",
-    "rate_limited",
-    "share_exceeded",
-    "idempotency_keys_full",
-  );
+  return isProblem(error, "overloaded", "shutting_down", "rate_limited", "share_exceeded");
 }
 
 /** A node closes the channel after an invalid header or key, and all operations on it would fail. */
