@@ -43,7 +43,7 @@ async def gitlab(programs: Programs, job: str) -> tuple[int, str]:
 
 async def fifo(programs: Programs, job: str) -> tuple[int, str]:
     await programs.finish(job, "coterie", "fifos", "new", "--name", "production")
-    return await programs.finish(job, "sh", "turn.sh", CI_JOB_ID=job)
+    return await programs.finish(job, "sh", "deploy.sh", CI_JOB_ID=job)
 
 
 @pytest.mark.parametrize("run", [github, gitlab, fifo])
