@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import signal
 
 import pytest
 
+from coterie import AsyncClient
+from coterie.cli.support.acquiring import acquire
+from coterie.cli.support.handles import Handle
+from coterie.client.aio import connection_of
 from tests.cli.machine import Shell
 from tests.cli.primitives.test_revoke import prepare, shown, start
 from tests.cli.running import coterie, line_of, rest_of
@@ -56,8 +61,8 @@ def test_steps_run_under_one_hold(
 async def test_a_revocation_stops_this_step_and_all_later_ones(
     shell: Shell, group: str, verb: str, run: str
 ) -> None:
-    async with start(shell, f"{group} {verb} x --ttl 1h -o name") as acquire:
-        handle = await line_of(acquire)
+    async with start(shell, f"{group} {verb} x --ttl 1h -o name") as process:
+        handle = await line_of(process)
     async with start(shell, f"{run} --hold {handle}", "echo ready; exec sleep 600") as step:
         assert await line_of(step) == "ready"
         shell.line(f"coterie {group} revoke x --wait 0")
@@ -70,8 +75,8 @@ async def test_a_revocation_stops_this_step_and_all_later_ones(
 
 
 async def test_the_release_of_a_handle_stops_a_step(shell: Shell) -> None:
-    async with start(shell, "locks acquire x --ttl 1h -o name") as acquire:
-        handle = await line_of(acquire)
+    async with start(shell, "locks acquire x --ttl 1h -o name") as process:
+        handle = await line_of(process)
     async with start(shell, f"lock --hold {handle}", "echo ready; exec sleep 600") as step:
         assert await line_of(step) == "ready"
         assert shell.run("locks", "release", "--hold", handle).code == 0
@@ -122,14 +127,20 @@ async def test_a_signal_ends_the_wait_in_the_cluster(number: signal.Signals) -> 
 
 
 async def test_a_waiter_with_a_long_ttl_outlasts_its_first_session() -> None:
-    async with ProxiedNode() as node:
+    async with (
+        ProxiedNode() as node,
+        AsyncClient(node.endpoint, clock=node.served.node.now_ms) as client,
+    ):
         node.hold("x")
-        line = f"lock x --ttl 1h --wait 1h --endpoints {node.endpoint} -- echo ran"
-        async with coterie(*line.split()) as waiter:
-            await until(lambda: node.waiters)
-            node.served.node.advance(10_000)
-            node.release("x")
-            assert await rest_of(waiter) == (0, "ran\n", "")
+        handle = Handle("lock", "x", {}, 600_000)
+        waiting = asyncio.create_task(
+            acquire(connection_of(client), handle, 60_000, session_name="a")
+        )
+        await until(lambda: node.waiters)
+        node.served.node.advance(10_000)
+        node.release("x")
+        _, renewed = await waiting
+        assert renewed.expires_in_ms == 600_000
 
 
 def test_a_lock_is_kept_after_its_command(shell: Shell) -> None:

@@ -130,7 +130,7 @@ async def test_a_refused_ticket_does_not_delay_the_others(lab: Lab) -> None:
     async with lab.provider("--ttl", "2s") as provider:
         session = await lab.issuer()
         await lab.client.resource("lab").add("a")
-        await lab.client.close_session(session)
+        await lab.client.revoke_session(session, force=True)
         await until_logged(provider, 'offering "b"')
 
 
@@ -146,7 +146,7 @@ async def test_without_a_restart_the_holder_is_stopped(lab: Lab) -> None:
 
 async def test_the_tickets_are_offered_again_after_the_session_has_ended(lab: Lab) -> None:
     async with lab.provider("--ttl", "1m") as provider:
-        await lab.client.close_session(await lab.issuer())
+        await lab.client.revoke_session(await lab.issuer(), force=True)
         await until_logged(provider, 'offering "b"')
         assert await lab.tickets() == {"a": False, "b": False}
 

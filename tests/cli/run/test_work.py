@@ -70,7 +70,7 @@ def test_payloads_can_be_given_as_json(shell: Shell) -> None:
     shell.run("tasks", "put", "reports", "once", *data)
     shell.run("tasks", "schedule", "reports", "daily", "--every", "1d", *data)
     with Client(shell.endpoint) as client, client.session() as session:
-        shell.run("resources", "issue", "gpus", "a", "--session", session.id, *data)
+        shell.run("resources", "issue", "gpus", "a", "--session", session.secret, *data)
         bodies = [job.body for job in client.tube("mail").reserve(limit=9)]
         assert bodies == [{"to": "ann"}, False, "1"]
         assert [client.pool("reports").task(id).data for id in ("once", "daily")] == [[1], [1]]

@@ -76,4 +76,6 @@ def command(resource: str, **options: Any) -> None:
     wanted = {name: options.pop(name) for name in ("ticket", "labels", "count", "priority", "note")}
     if wanted["ticket"] is not None and (wanted["labels"] or wanted["count"] > 1):
         raise click.UsageError("--ticket cannot be used together with --label or --count")
+    if wanted["count"] == 1:
+        del wanted["count"]
     hold("ticket", resource, wanted, variables, **options)

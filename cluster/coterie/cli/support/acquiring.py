@@ -37,16 +37,31 @@ async def acquire(
         shown_from: endpoints from which to read the position for a terminal.
     """
     until_ms, ttl_ms = connection.clock() + wait_ms, min(handle.ttl_ms, WAITING_TTL_MS)
+    renewed_ms = 0
+
+    async def keep_alive() -> None:
+        nonlocal renewed_ms
+        policy = renewal_policy(ttl_ms // 2)
+        while True:
+            await asyncio.sleep(ttl_ms / 5_000)
+            # The acquire reports the end of the session.
+            with contextlib.suppress(CoterieError):
+                renewed_ms = (
+                    await renew_session(connection, handle.session, ttl_ms, policy)
+                ).sent_ms
+
     while True:
-        handle.session = (await open_session(connection, ttl_ms, session_name, meta)).session
-        renewing = asyncio.create_task(_keep_alive(connection, handle.session, ttl_ms))
+        opened = await open_session(connection, ttl_ms, session_name, meta)
+        handle.session, renewed_ms = opened.session, opened.sent_ms
+        renewing = asyncio.create_task(keep_alive())
         showing = showing_wait(shown_from, {"session": handle.session})
         try:
             with showing if shown_from and wait_ms else contextlib.nullcontext():
                 return await _wait(connection, handle, until_ms)
         except SessionExpired:
-            # The user's longer TTL might have outlasted this outage.
-            if ttl_ms == handle.ttl_ms or connection.clock() >= until_ms:
+            # The user's longer TTL might have outlasted an outage, but not an operator's force.
+            was_outage = connection.clock() - renewed_ms > ttl_ms * 0.9
+            if not was_outage or ttl_ms == handle.ttl_ms or connection.clock() >= until_ms:
                 raise
         finally:
             renewing.cancel()
@@ -85,11 +100,3 @@ async def _wait(
             if any(grant["hold"] != handle.number for grant in error.grants):
                 raise
         await connection.call(handle.release_request())
-
-
-async def _keep_alive(connection: Connection, session: str, ttl_ms: int) -> None:
-    """Renew the session of a waiter. Its acquire reports if the session has ended."""
-    while True:
-        await asyncio.sleep(ttl_ms / 5_000)
-        with contextlib.suppress(CoterieError):
-            await renew_session(connection, session, ttl_ms, renewal_policy(ttl_ms // 2))
