@@ -207,7 +207,7 @@ class TestExitCodes:
         assert (ran.code, told["code"], told["holder"]) == (
             1,
             "lock_held",
-            shell.variables["OTHER"],
+            id_of(shell.variables["OTHER"]),
         )
 
     def test_a_negative_result_ends_with_1(self, shell: Shell) -> None:
@@ -348,7 +348,7 @@ class TestRequests:
         assert shell.run("locks", "run", "list", "--", "true").code == 0
         assert (
             shell.line("coterie session list -o name").out.strip()
-            == (shell.variables["COTERIE_SESSION"])
+            == id_of(shell.variables["COTERIE_SESSION"])
         )
 
     def test_files_and_lines_are_bodies(self, shell: Shell, tmp_path: Path) -> None:
