@@ -75,7 +75,7 @@ async def test_a_restart_disturbs_no_holder(lab: Lab, stop: int) -> None:
         await first.wait()
         assert await lab.tickets() == dict.fromkeys("ab", stop == signal.SIGTERM)
         async with lab.provider():
-            await lab.client.close_session(old)  # As its TTL would.
+            await lab.client.revoke_session(old, force=True)  # As its TTL would.
             assert await claim.check()
             assert await lab.tickets() == {"a": False, "b": False}
             await claim.release()
@@ -140,7 +140,7 @@ async def test_without_a_restart_the_holder_is_stopped(lab: Lab) -> None:
             async with lab.client.claim("lab") as claim:
                 provider.terminate()
                 await provider.wait()
-                await lab.client.close_session(claim.issuer)  # As its TTL would.
+                await lab.client.revoke_session(claim.issuer, force=True)  # As its TTL would.
                 await asyncio.Event().wait()
 
 
