@@ -346,9 +346,8 @@ class TestRequests:
         assert shell.line("coterie lock acquire orders -o name").out.strip().isdecimal()
         assert shell.run("lock", "list", "--", "true").code == 0
         assert shell.run("locks", "run", "list", "--", "true").code == 0
-        assert (
-            shell.line("coterie session list -o name").out.strip()
-            == id_of(shell.variables["COTERIE_SESSION"])
+        assert shell.line("coterie session list -o name").out.strip() == id_of(
+            shell.variables["COTERIE_SESSION"]
         )
 
     def test_files_and_lines_are_bodies(self, shell: Shell, tmp_path: Path) -> None:
