@@ -46,6 +46,7 @@ TIMERS = (
     "net/tls_transport.py",
     "gateway/auth/audit.py",
     "gateway/auth/waits.py",
+    "gateway/polls.py",
     "gateway/operations/scheduler.py",
     "gateway/events/watchers.py",
     "fronts/shared/node_client.py",
