@@ -52,10 +52,10 @@ func TestLabelsAddUp(t *testing.T) {
 func TestMaxWaitIncludesTheWaitForASession(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	var first atomic.Value
+	var attempts atomic.Int64
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		// A second key shows that the client continues after the timeout of a call.
-		if key := r.Header.Get("Idempotency-Key"); key != "" && !first.CompareAndSwap(nil, key) && first.Load() != key {
+		// With their pauses, so many attempts do not fit into the timeout of one call.
+		if r.URL.Path == "/v1/sessions" && attempts.Add(1) == 6 {
 			cancel()
 		}
 		w.WriteHeader(http.StatusNotFound)

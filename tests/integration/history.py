@@ -256,7 +256,7 @@ class Load(Clients):
             session = (await client.open_session(ttl_ms=3_600_000)).session
             own = f"{self.name}/own/{number}"
             grant = await client.acquire(session, own, wait_ms=WAIT_MS)
-            self._own[own] = session, grant.token
+            self._own[own] = grant.id, grant.token
             lock = f"{self.name}/{number % self._locks}"
             while not self._is_over:
                 await self._cycle(client, session, lock)
@@ -268,7 +268,7 @@ class Load(Clients):
             # The SDK cancels an overdue attempt, and the node then undoes its grant.
             assert refused.code in {"lock_held", "grant_ended"}, refused
             return
-        hold = Hold(lock, session, grant.token, time.monotonic())
+        hold = Hold(lock, grant.id, grant.token, time.monotonic())
         self.history.holds.append(hold)
         self._count_success()
         await asyncio.sleep(HOLD_S)

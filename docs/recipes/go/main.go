@@ -18,7 +18,7 @@ func main() {
 	}
 	session := opened.JSON201.Session
 	// Closing the session releases the lock.
-	defer client.CloseSessionWithResponse(ctx, opened.JSON201.Id, nil, CloseSessionBody{Session: session})
+	defer client.CloseSessionWithResponse(ctx, opened.JSON201.Id, nil, CloseSession{Session: session})
 
 	lock := must(client.AcquireLockWithResponse(ctx, "orders", nil, AcquireLockBody{Session: &session}))
 	if lock.JSON200 == nil {

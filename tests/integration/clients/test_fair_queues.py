@@ -6,7 +6,6 @@ hold leaves the queue, however briefly.
 
 from __future__ import annotations
 
-import asyncio
 import signal
 from contextlib import AsyncExitStack
 from functools import partial
@@ -69,7 +68,7 @@ async def start(stack: AsyncExitStack, cluster: Cluster, name: str) -> tuple[Dri
     await cluster.ask("n1", "PUT", f"/v1/semaphores/{name}", {"limit": 2})
     for ticket in "ab":
         await cluster.ask("n1", "POST", f"/v1/resources/{name}/tickets", {"ticket": ticket})
-    driver = await Driver.start(await asyncio.to_thread(DRIVERS[name]), print)
+    driver = await Driver.start(DRIVERS[name](), print)
     stack.push_async_callback(driver.exit)
     stack.callback(driver.signal, signal.SIGKILL)
     endpoints = [cluster.members[node].url for node in NAMES]
