@@ -34,6 +34,7 @@ from coterie.gateway.credentials.principals import ANYBODY, Principals
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Read, ReadContext, Write
 from coterie.gateway.operations.router import Router
+from coterie.gateway.operations.session_secrets import NewSecrets
 from coterie.gateway.operations.usage import Usage
 from coterie.gateway.server import NATIVE_ROUTES, GatewaySettings
 from coterie.gateway.trends import TrendStore
@@ -69,9 +70,9 @@ def api(data: bytes) -> None:
         names, parameters = route.path_reader.read(path), route.query_reader.read(query)
         request = ParsedRequest(names, value, parameters, None, ANYBODY)
         if isinstance(route, Write):
-            command = route.command(request)
+            command = NewSecrets().seal(route.command(request), "")
             if route.seal is not None:
-                command = route.seal(command, "")
+                command = route.seal(command)
             assert type(commands.decode(commands.encode(command))) is type(command)
         elif isinstance(route, Read):
             replies.encode(

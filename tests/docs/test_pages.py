@@ -48,7 +48,6 @@ NOT_RUN = {
     "containers.md": 4,  # needs Docker and Kubernetes; tests/deploy runs them without
     "openapi.md": 1,  # tests/integration/recipes/test_go.py runs one of the generators
     "access.md": 3,  # the examples run in a cluster without access control, and without Kubernetes
-    "primitives/sessions.md": 1,  # restarts a worker that was killed
     # needs data of the original system; tests/cli/importing/test_importing.py has examples
     "migration/sync.md": 1,
     "migration/goyaad.md": 1,

@@ -18,7 +18,7 @@ from coterie.api.semaphores import AcquireSemaphore, RevokeUnits, SetSemaphore
 from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession, SessionRenewed
 from coterie.api.tasks import NewTask, PutTasks, Work
 from coterie.api.tickets import ClaimTicket, IssuePermanentTicket, RevokeClaim
-from coterie.machine.explain import deadlocks
+from coterie.machine.explain import deadlocks, explain
 from coterie.machine.holds import Acquire, release_by_number, releases_by_token
 from coterie.machine.invariants import broken_rules
 from coterie.machine.kernel.holds import SessionHolds
@@ -277,3 +277,24 @@ def test_work_that_names_a_revoked_hold_renews_the_session() -> None:
     case.drive.ask(RevokeLock("x"), PutTasks("pool", (NewTask("t"),)))
     assert case.do(Work(case.a, "pool", revoked=(1,)), now_ms=9_000).tasks
     assert case.drive.machine.core.holder(case.a).deadline_ms == 9_000 + TTL_MS
+
+
+def test_all_waits_of_a_revoked_session_end_in_steps(
+    case: Case, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "RELEASED_PER_STEP_MAX", 2)
+    case.acquire(case.b, 1)
+    for hold in range(1, 6):
+        case.acquire(case.a, hold, LONG_MS)
+    case.do(RevokeSession(case.a))
+    for now_ms, left in enumerate((3, 1, 0)):
+        case.do(KeepAlive(case.b), now_ms=now_ms)
+        assert case.drive.machine.counts().parked == left
+
+
+def test_the_explanation_of_many_large_waits_is_limited() -> None:
+    drive, locks = Drive(), tuple((str(number), False) for number in range(100))
+    (session,) = drive.open(TTL_MS)
+    drive.ask(*(AcquireLocks(session, locks, wait_ms=100, hold=hold) for hold in range(1, 6)))
+    found = explain(drive.machine.core, session, 0)
+    assert (len(found.wants), found.is_complete) == (100, False)

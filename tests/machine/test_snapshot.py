@@ -95,15 +95,14 @@ def test_rows_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert sizes == [2, 2, 10, 10, 5]
 
 
-@pytest.mark.parametrize("kind", ["answers", "keys"])
-def test_answers_that_hold_jobs_make_short_rows(kind: str) -> None:
+def test_answers_that_hold_jobs_make_short_rows() -> None:
     """Nested data counts for the size of a row, too."""
     drive, body = Drive(), b"x" * 64 * 1024
     for number in range(40):
         drive.one(PutJob("mail", body))
         given = drive.one(ReserveJobs(("mail",)), key=f"key {number}", fingerprint=b"print")
         assert isinstance(given, Reserved)
-    sizes = [len(cbor.encode(row)) for row in drive.machine.dump() if row[0] == kind]
+    sizes = [len(cbor.encode(row)) for row in drive.machine.dump() if row[0] == "answers"]
     assert sum(sizes) > 40 * len(body)
     assert max(sizes) < 4 * len(body)
 

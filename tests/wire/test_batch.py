@@ -46,7 +46,7 @@ BAD: dict[str, Any] = {
     "nothing": [],
     "another version": [2, 0, 0, []],
     "a missing field": [1, 0, 0],
-    "a field too many": [1, 0, 0, [], 0, 0],
+    "a field too many": [1, 0, 0, [], 0, 0, 0],
     "time below zero": [1, -1, 0, []],
     "time of 64 bits": [1, 2**63, 0, []],
     "a text for a time": [1, "0", 0, []],

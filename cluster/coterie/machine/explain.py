@@ -37,7 +37,7 @@ _SESSIONS_PER_START_MAX = 100
 """Limits of the search for all deadlocks: sessions that are checked for waits, and size of one graph."""
 
 BLOCKERS_SHOWN_MAX = 100
-"""Maximum number for one object."""
+"""Maximum number for one object, and of the objects in one explanation."""
 
 
 class Obstacle(NamedTuple):
@@ -124,16 +124,19 @@ def explain(
     if session is None:
         return None
     entries = _entries(session)
-    wants = []
+    is_complete = True
     if about is None:
-        for entry in islice(entries, BLOCKERS_SHOWN_MAX):
-            for name, position in entry.positions(core.position):
-                wants.append(_want(core, entry.kind, name, session, entry, position, now_ms))
+        places = ((entry, *one) for entry in entries for one in entry.positions(core.position))
+        wants = [
+            _want(core, entry.kind, name, session, entry, position, now_ms)
+            for entry, name, position in islice(places, BLOCKERS_SHOWN_MAX)
+        ]
+        is_complete = next(places, None) is None
     else:
-        wants.append(want_of(core, session, *about, now_ms))
+        wants = [want_of(core, session, *about, now_ms)]
     graph = _Graph(core, SESSIONS_MAX)
     graph.look(session_id, about)
-    is_complete = graph.is_complete and len(entries) <= BLOCKERS_SHOWN_MAX
+    is_complete &= graph.is_complete
     return Explanation(tuple(wants), graph.cycle(session_id), len(graph.waits), is_complete)
 
 
@@ -362,9 +365,12 @@ class _Graph:
         holders: list[tuple[str, str | None]] = []
         before: list[tuple[str, str | None]] = []
         for name in names if kind in HELD_KINDS else ():
-            _, blockers = _refusal_and_blockers(self._core, kind, name, session_id, entry)
+            if entry is None:
+                _, blockers = _refusal_and_blockers(self._core, kind, name, session_id, None)
+            else:
+                blockers = self._core.primitives[kind].blockers(name, session_id, entry)
             found = list(islice(blockers, max(0, self._steps)))
-            self._steps -= len(found)
+            self._steps -= max(1, len(found))
             others = [one for one in found if one.session != session_id]
             holders += [(name, one.session) for one in others if one.position is None]
             # Behind another hold of its own session, the waiters between the two are an ordinary queue.

@@ -141,7 +141,13 @@ def test_operations_that_wait_or_renew_are_marked(document: Any) -> None:
     def marked(mark: str) -> set[str]:
         return {one["operationId"] for _, _, one in operations(document) if one.get(mark)}
 
-    assert marked("x-coterie-renews") == {"renewSession", "renewSessions", "touchJob", "takeTasks"}
+    assert marked("x-coterie-renews") == {
+        "renewSession",
+        "renewSessions",
+        "touchJob",
+        "takeTasks",
+        "extendTurn",
+    }
     assert marked("x-coterie-waits") > {"acquireLock", "claimTicket", "reserveJobs", "revokeLock"}
     assert "releaseLock" not in marked("x-coterie-waits")
 

@@ -371,7 +371,6 @@ async def test_show_a_job(any_api: Api) -> None:
         "kicks": 0,
         "came_from": None,
         "dead_letter": None,
-        "token": taken["token"],
         "session": session,
         "reserved_for_ms": 500,
     }

@@ -502,7 +502,7 @@ def test_keys_get_a_quarter_of_the_pool(drive: Drive, monkeypatch: pytest.Monkey
     ann, bob = Client(drive, "ann"), Client(drive, "bob")
     first, used = bob.send(PutJob("t", b""), key="first"), ann.used
     for number in range(1_500):
-        ann.send(DeleteJob(9), key=str(number))
+        ann.send(AcquireLock("9-none", "x"), key=str(number))
     assert drive.machine.requests.key_memory == pytest.approx(POOL / 8, abs=1_000)
     assert ann.used == used
     assert bob.send(PutJob("t", b""), key="first") == first

@@ -10,8 +10,8 @@ import pytest
 from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.jobs import DeleteJob, JobDeleted, JobPut, PutJob, ReserveJobs
+from coterie.api.locks import RevokeLock
 from coterie.api.schema.base import KeyReused, KeysFull, Queued
-from coterie.api.semaphores import ReleaseSemaphore
 from coterie.api.tickets import ClaimTicket, IssuePermanentTicket
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.kernel.keys import Amounts
@@ -61,10 +61,20 @@ def test_a_flood_affects_only_its_principal(drive: Drive, prefix: str) -> None:
     assert flood(drive, prefix + "a{} ann") > 5
 
 
-def test_a_full_table_refuses_no_release_that_is_safe_to_repeat(drive: Drive) -> None:
+def test_releases_and_operators_have_a_reserve(drive: Drive) -> None:
     flood(drive, "{}")
-    assert isinstance(drive.one(DeleteJob(1), key="done"), JobDeleted)
-    assert isinstance(drive.one(ReleaseSemaphore("1-s", "x", 1, units=1), key="part"), KeysFull)
+    for _ in range(2):
+        assert isinstance(drive.one(DeleteJob(1), key="done"), JobDeleted)
+    assert drive.one(RevokeLock("x", force=True), key="force").ended
+
+
+def test_no_request_is_executed_without_storing_its_key(drive: Drive) -> None:
+    drive.ask(*[PUT] * 100)
+    first, again = (
+        [drive.one(DeleteJob(job), key=str(job)) for job in range(1, 101)] for _ in "12"
+    )
+    assert first == again
+    assert isinstance(first[-1], KeysFull)
 
 
 @pytest.mark.parametrize("key", ["k", "~a:1"])

@@ -468,7 +468,7 @@ class TestFinish:
         )
         owner = drive.machine.sessions.view(session, 0)
         assert owner is not None
-        assert [hold.part for hold in owner.holds] == [""]
+        assert [hold.part for hold in owner.holds] == ["", "a#4 stopping"]
 
     def test_released_tasks_move_to_the_end_of_the_queue(self) -> None:
         """So a task that always fails does not block others."""

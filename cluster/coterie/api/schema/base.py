@@ -466,8 +466,9 @@ class KeysFull(Refusal, frozen=True, tag=189):
             if self.is_slot
             else "send batches, or lower the setting idempotency_key_min_age_ms"
         )
+        subject = "new clients (slots)" if self.is_slot else "Idempotency-Keys"
         return (
-            f"too many Idempotency-Keys in the last {roughly(self.min_age_ms)}; try again later, and "
+            f"too many {subject} in the last {roughly(self.min_age_ms)}; try again later, and "
             f"{advice}"
         )
 

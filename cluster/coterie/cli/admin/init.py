@@ -47,7 +47,7 @@ Examples:
   coterie init --endpoints 10.0.0.1:7101 --from-backup orders.backup
   coterie init --from-backup orders.backup --above 5376783974401 --keep-tokens none
 
-Restore only when the old nodes have been stopped for the longest TTL of a session: until then, clients
+Restore only when the old nodes have been stopped for the longest TTL of a session or handle: until then, clients
 rely on their locks. A restore loses everything that was written after the backup, and closes all sessions.
 Fencing tokens and ids continue above a number that follows the clocks. Use --above if a clock is or was wrong, or
 if the backup is older than a restore with --above.

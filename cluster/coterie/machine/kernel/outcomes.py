@@ -201,18 +201,23 @@ class RequestMemory:
         if parked.key is not None:
             del self._waiting_keys[parked.key]
 
-    def make_room(self, key: str, now_ms: int, pool: int, age_ms: int) -> KeysFull | None:
+    def make_room(
+        self, key: str, now_ms: int, pool: int, age_ms: int, *, has_reserve: bool
+    ) -> KeysFull | None:
         """Drop old keys if a new one needs their room; return the refusal if they are too young.
 
         Args:
             pool: the memory that principals share, of which each table gets a part; 0 if there is no limit.
             age_ms: the minimum age of the keys of users.
+            has_reserve: the request may exceed the size by half, so that releases and operators can go on.
         """
         size, table = limits.KEYS_MEMORY_MAX, self.table_of(key)
         if pool:
             size = min(size, max(pool // limits.KEYS_PART, limits.KEYS_MEMORY_MIN))
         if 2 * table.memory + 2 < size:
             return None  # Most requests end here: no principal has its share.
+        if has_reserve:
+            size += size // 2
         if table is self.slots:
             age_ms = limits.SLOT_MS
         if table.make_room(split(key)[0], size, now_ms - age_ms):
