@@ -343,7 +343,7 @@ async def test_show_a_job(any_api: Api) -> None:
     session = await any_api.open()
     job = await put(any_api, body="b", priority=2000, key="k", delay="1s", ttr="3s")
     await any_api.advance(1_000)
-    (taken,) = await reserve(any_api, session=session)
+    await reserve(any_api, session=session)
     await any_api.advance(500)
     assert (await any_api.get(f"/v1/jobs/{job}")).body == {
         "group": None,
