@@ -151,6 +151,29 @@ def test_a_lock_is_kept_after_its_command(shell: Shell) -> None:
     )
 
 
+@each_kind
+def test_a_missing_or_misplaced_handle_acquires_nothing(
+    shell: Shell, group: str, verb: str, run: str
+) -> None:
+    handle = shell.line(f"H=$(coterie {group} {verb} x --ttl 1m -o name)").out.strip()
+    for line, said in {
+        f"{run} -- env true": "COTERIE_HOLD",
+        f"{run} --wait 0 -- env true": "COTERIE_HOLD",
+        f"{run} $H -- true": "is a handle",
+        f"{group} {verb} $H": "is a handle",
+        f"{group} {verb} $H --ttl 1m": "is a handle",
+        f"{group} release $H": "is a handle",
+    }.items():
+        ran = shell.line(f"coterie {line}")
+        assert (ran.code, said in ran.err, handle[:40] in ran.err) == (2, True, False), line
+    assert shell.line("coterie lock hold_music -- true").code == 0
+
+
+def test_several_locks_cannot_be_released_later(shell: Shell) -> None:
+    shell.line("H=$(coterie locks acquire-all x y --ttl 1m -o name)")
+    assert "only for a single lock" in shell.line("coterie locks release --hold $H --after 5s").err
+
+
 def test_mistakes_are_refused_without_showing_the_handle(shell: Shell) -> None:
     handle = shell.line("H=$(coterie locks acquire x --ttl 1m -o name)").out.strip()
     session = shell.variables.pop("COTERIE_SESSION")

@@ -28,7 +28,7 @@ ACQUIRE = {
     "resources revoke": "resources claim x",
     "tasks revoke": "tasks work x",
 }
-READY = 'echo "$COTERIE_SESSION"; '
+READY = 'echo "$COTERIE_SESSION_ID"; '
 LOOP = "while :; do sleep 0.02; done"
 # After SIGTERM, it runs until its standard input is closed.
 SLOW_TO_STOP = f"trap 'echo stopping; read -r line; exit' TERM; {READY}{LOOP}"

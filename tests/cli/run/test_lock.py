@@ -42,10 +42,10 @@ class TestCommand:
 
     async def test_the_command_gets_the_lock_and_its_token(self) -> None:
         """The lock is released afterwards."""
-        script = 'echo "$COTERIE_LOCK $COTERIE_SESSION $COTERIE_FENCING_TOKEN $COTERIE_ENDPOINTS"; exit 7'
+        script = 'echo "$COTERIE_LOCK $COTERIE_SESSION_ID$COTERIE_SESSION $COTERIE_FENCING_TOKEN $COTERIE_ENDPOINTS"; exit 7'
         async with ProxiedNode() as server:
             code, out, err = await finish(*locked(server, script))
-            assert re.fullmatch(rf"a/b 1-[\w.]+ 2 http://{server.endpoint}\n", out)
+            assert re.fullmatch(rf"a/b 1-\w+ 2 http://{server.endpoint}\n", out)
             assert (code, err) == (7, "")
             assert server.holder("a/b") is None
             assert not server.sessions

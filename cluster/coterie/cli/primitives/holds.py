@@ -14,7 +14,7 @@ import click
 from coterie.api.schema.durations import spell
 from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN
 from coterie.cli.support.completion import NameSource
-from coterie.cli.support.handles import VARIABLE, Handle, HoldKind, parse_handle
+from coterie.cli.support.handles import VARIABLE, Handle, HoldKind, parse_handle, refuse_handles
 from coterie.cli.support.options import async_client, echo_err, exit_with
 from coterie.cli.support.strict import refuse_option
 from coterie.cli.support.verbs import (
@@ -76,6 +76,9 @@ def release_verb(kind: HoldKind, names: NameSource, *parameters: CliParameter, *
 
 def _with_ttl(kind: HoldKind, verb: Verb, values: FieldValues) -> Verb:
     """Return the verb for --ttl, which takes precedence over a session from the environment."""
+    for each in verb.parameters:
+        if not each.flag:
+            refuse_handles(*(values[each.name] if each.is_many else [values[each.name]]))
     if values["ttl"] is None:
         if values["session"] is None:
             raise click.UsageError(
@@ -153,6 +156,7 @@ def _with_handle(
     kind: HoldKind, needed: tuple[CliParameter, ...], verb: Verb, values: FieldValues
 ) -> Verb:
     """Return the verb for --hold. NAME takes precedence over a handle from the environment."""
+    refuse_handles(values["name"])
     text = values.pop("hold")
     if text is None or values["name"] is not None:
         refuse_option("--hold", "cannot be used together with NAME")
@@ -167,6 +171,8 @@ def _with_handle(
     for flag in ("--key", *(each.flag for each in verb.parameters)):
         if flag not in {"", "--hold", "--after"}:
             refuse_option(flag, "cannot be used together with --hold")
+    if handle.kind == "locks":
+        refuse_option("--after", "works only for a single lock, not for a handle of acquire-all")
     values["name"] = handle.name
 
     def release(client: BlockingClient, _: Request) -> FieldValues:

@@ -23,7 +23,7 @@ Examples:
   coterie claim phones --label os=android --count 2 -- make test
 
 The command gets COTERIE_RESOURCE, COTERIE_TICKET, COTERIE_DATA (the ticket's data, if it has any),
-COTERIE_SESSION and COTERIE_FENCING_TOKEN. With --count, these describe the first ticket; COTERIE_TICKETS has all
+COTERIE_SESSION_ID and COTERIE_FENCING_TOKEN. With --count, these describe the first ticket; COTERIE_TICKETS has all
 names, separated by spaces, and COTERIE_TICKET_N, COTERIE_DATA_N and COTERIE_FENCING_TOKEN_N describe each, from 1.
 
 The claim is revoked when an issuer removes its ticket or ends.

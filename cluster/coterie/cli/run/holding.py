@@ -219,7 +219,7 @@ class HoldingRun:
         environ = {
             **self.environ,
             **self.variables(hold.name, grant.details),
-            "COTERIE_SESSION": self.handle.session,
+            "COTERIE_SESSION_ID": id_of(self.handle.session),
             "COTERIE_FENCING_TOKEN": str(grant.token),
         }
 

@@ -10,7 +10,7 @@ import click
 
 from coterie.cli.primitives.locks import LOCKS
 from coterie.cli.support.completion import completer
-from coterie.cli.support.handles import VARIABLE, Handle, HoldKind, parse_handle
+from coterie.cli.support.handles import VARIABLE, Handle, HoldKind, parse_handle, refuse_handles
 from coterie.cli.support.options import (
     Duration,
     Wait,
@@ -44,9 +44,8 @@ Examples:
 To hold a lock over several commands, get a handle from "coterie locks acquire NAME --ttl 10m -o name", and pass
 it with --hold or in COTERIE_HOLD instead of NAME. The lock is then renewed and guarded, but not released.
 
-The command gets COTERIE_LOCK, COTERIE_SESSION and COTERIE_FENCING_TOKEN. The token increases with every grant:
-send it with every write, and let the receiver reject smaller ones. COTERIE_SESSION is a secret, with which
-another process could release the lock unnoticed: keep it out of logs.
+The command gets COTERIE_LOCK, COTERIE_SESSION_ID and COTERIE_FENCING_TOKEN. The token increases with every grant:
+send it with every write, and let the receiver reject smaller ones.
 
 COMMAND and everything it starts run only while the lock is held. If the session cannot be renewed, they
 get SIGTERM and then SIGKILL before the TTL is over: with the default of 10 s, 8 s and 9 s after the
@@ -76,12 +75,12 @@ class HoldingCommand(WrapperCommand):
     """A command whose first argument can be replaced by a handle."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Add an empty name if there is a handle, and only options before `--`."""
+        """Add an empty name if there are only options before `--`: the program is never the name."""
         before = args[: args.index("--")] if "--" in args else args
         has_handle = VARIABLE in os.environ or any(
             word.partition("=")[0] == "--hold" for word in before
         )
-        ctx.meta[_HAS_NO_NAME] = has_handle and not self._wrapped(["", *before])
+        ctx.meta[_HAS_NO_NAME] = (has_handle or "--" in args) and not self._wrapped(["", *before])
         return super().parse_args(ctx, ["", *args] if ctx.meta[_HAS_NO_NAME] else args)
 
 
@@ -146,11 +145,16 @@ def hold(
     context = click.get_current_context()
     program = f"coterie {context.command.name}"
     if context.meta[_HAS_NO_NAME]:
-        handle = parse_handle(handle_text or "", kind)
+        if handle_text is None:
+            raise click.UsageError(
+                f"Missing a name before --, or a handle in --hold or {VARIABLE}."
+            )
+        handle = parse_handle(handle_text, kind)
         for each in context.command.params:
             if isinstance(each, click.Option) and each.opts[-1] not in _WITH_HANDLE:
                 refuse_option(each.opts[-1], "has no effect with a handle; give it to the acquire")
     else:
+        refuse_handles(name)
         refuse_option("--hold", "replaces the name; use: --hold HANDLE -- COMMAND")
         handle = Handle(kind, name, wanted, ttl_ms)
 

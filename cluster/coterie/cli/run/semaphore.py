@@ -18,7 +18,7 @@ Examples:
   coterie semaphore downloads -- ./download.sh
   coterie semaphore downloads -n 2 --wait 10m -- ./download.sh --fast
 
-The command gets COTERIE_SEMAPHORE, COTERIE_UNITS, COTERIE_SESSION and COTERIE_FENCING_TOKEN.
+The command gets COTERIE_SEMAPHORE, COTERIE_UNITS, COTERIE_SESSION_ID and COTERIE_FENCING_TOKEN.
 
 Handles, deadlines, background processes and exit codes are those of a lock: coterie lock --help
 

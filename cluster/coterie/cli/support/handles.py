@@ -76,14 +76,27 @@ class Handle(msgspec.Struct, array_like=True):
 def parse_handle(text: str, kind: HoldKind) -> Handle:
     """Return the handle of a hold of this primitive; raise a usage error that does not repeat the text."""
     command = _PRIMITIVES[kind].command
-    try:
-        data = base64.urlsafe_b64decode(text.removeprefix(_PREFIX) + "==")
-        handle = msgspec.msgpack.decode(data, type=Handle)
-    except (ValueError, msgspec.MsgspecError):
-        handle = None
-    if handle is None or not handle.number or _PRIMITIVES[handle.kind].command != command:
+    handle = _decode(text)
+    if handle is None or _PRIMITIVES[handle.kind].command != command:
         raise click.BadParameter(
             f'invalid handle; expected the output of "coterie {command} NAME --ttl 10m -o name"',
             param_hint=f"--hold or {VARIABLE}",
         )
     return handle
+
+
+def refuse_handles(*names: object) -> None:
+    """Raise a usage error if a name is a handle. It would guard nothing, and publish the secret."""
+    if any(isinstance(name, str) and _decode(name) is not None for name in names):
+        raise click.UsageError(
+            "the name is a handle; to use or release its hold, pass it with --hold"
+        )
+
+
+def _decode(text: str) -> Handle | None:
+    try:
+        data = base64.urlsafe_b64decode(text.removeprefix(_PREFIX) + "==")
+        handle = msgspec.msgpack.decode(data, type=Handle)
+    except (ValueError, msgspec.MsgspecError):
+        return None
+    return handle if handle.number else None
