@@ -169,6 +169,19 @@ def test_a_missing_or_misplaced_handle_acquires_nothing(
     assert shell.line("coterie lock hold_music -- true").code == 0
 
 
+def test_a_handle_that_cannot_be_printed_is_released(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def show(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    with monkeypatch.context() as patch:
+        patch.setattr("coterie.cli.support.verbs.show", show)
+        ran = shell.line("coterie locks acquire x --ttl 10m -o name")
+    assert (ran.code, "No space left" in ran.err) == (1, True)
+    assert shell.line("coterie locks acquire x").code == 0
+
+
 def test_several_locks_cannot_be_released_later(shell: Shell) -> None:
     shell.line("H=$(coterie locks acquire-all x y --ttl 1m -o name)")
     assert "only for a single lock" in shell.line("coterie locks release --hold $H --after 5s").err

@@ -100,9 +100,15 @@ def _with_ttl(kind: HoldKind, verb: Verb, values: FieldValues) -> Verb:
             *({**each, "handle": None} for each in rest),
         ]
 
+    def undo(client: BlockingClient, response: FieldValues) -> None:
+        # Nobody has the handle. If this fails, the hold ends with its TTL.
+        with suppress(CoterieError):
+            client.call(parse_handle(response["handle"], kind).close_request())
+
     return replace(
         verb,
         run=partial(_acquire, kind, values),
+        undo=undo,
         is_repeatable=True,
         view=view,
         columns=(*verb.columns, "handle"),

@@ -107,6 +107,7 @@ class Verb:
         prepare: completes the values of the parameters, for example from standard input.
         make_body: returns the request body if it differs from the parameters.
         run: sends the requests, and returns the response to show.
+        undo: called with the response if it cannot be printed.
         is_repeatable: the operation can be repeated without an Idempotency-Key.
         has_pages: request all pages of the response.
         examples: shell commands that succeed in this order.
@@ -132,6 +133,7 @@ class Verb:
     prepare: Callable[[FieldValues], FieldValues] | None = None
     make_body: Callable[[FieldValues], FieldValues] | None = None
     run: Callable[[BlockingClient, Request], FieldValues] | None = None
+    undo: Callable[[BlockingClient, FieldValues], None] | None = None
     is_repeatable: bool = False
     has_pages: bool = False
     examples: tuple[str, ...] = ()
@@ -366,7 +368,13 @@ def _execute(
     is_text = form in {"table", "lines"}
     if is_text and verb.is_read:
         add_session_names(client, responses)
-    show(verb, responses, form)
+    try:
+        show(verb, responses, form)
+    except OSError as error:
+        if verb.undo is None:
+            raise
+        verb.undo(client, responses[0])
+        exit_with(exits.REFUSED, f"{command}: cannot print the result: {error.strerror}")
     if is_text and verb.footer is not None and (footer := verb.footer(client, values)):
         echo_err(footer)
     exit_with(exits.DONE if all(map(verb.is_success, responses)) else exits.REFUSED)
