@@ -10,10 +10,11 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from coterie.client.aio import AsyncClient
+from coterie.client.aio import AsyncClient, connection_of
 from coterie.client.rpc import operations, polls
 from coterie.client.rpc.blocking import BlockingClient
-from coterie.client.rpc.retry import Call, Done, Endpoints, Failed, Policy, Send
+from coterie.client.rpc.retry import AttemptFailed, Call, Done, Endpoints, Failed, Policy, Send
+from coterie.client.rpc.running_attempt import RunningAttempt
 from coterie.errors import Indefinite, LockHeld, LockLost
 from coterie.testing.served_node import ServedNode
 from tests.client.adapter import either_client
@@ -219,3 +220,68 @@ async def test_a_revocation_whose_wait_fails_is_not_definite() -> None:
         server.gate = gate
         with pytest.raises(Indefinite, match="cannot wait for the end"):
             await client.revoke("orders", wait_ms=50)
+
+
+@pytest.mark.parametrize("is_alive", [True, False])
+async def test_an_unsent_attempt_moves_polls_only_from_a_dead_node(
+    monkeypatch: pytest.MonkeyPatch, is_alive: bool
+) -> None:
+    """In a burst, the client is too busy to connect in time. Repeating all polls would be the next burst."""
+    async with ProxiedNode() as server, AsyncClient(server.endpoint, policy=FAST) as client:
+        server.hold("orders")
+        session = await client.session(ttl="1h").open()
+        waiting = asyncio.create_task(session.lock("orders").acquire())
+        await until(lambda: server.waiters)
+        transport = connection_of(client)._transport()
+        [poll] = open_polls = transport.polls[f"http://{server.endpoint}"]
+        send = transport._send_http
+        failing = {"/v1/locks/orders"} | (set() if is_alive else {operations.get_liveness.path})
+
+        def fail_once(running: RunningAttempt) -> None:
+            if running.sent.path in failing:
+                failing.remove(running.sent.path)
+                running.end(AttemptFailed("unsent", "no connection in time"))
+            else:
+                send(running)
+
+        monkeypatch.setattr(transport, "_send_http", fail_once)
+        await connection_of(client).send(operations.get_lock("orders"))
+        await until(lambda: poll not in open_polls or not transport._probes)
+        assert (poll in open_polls) == is_alive
+        server.release("orders")
+        assert await waiting
+
+
+async def test_the_waiters_of_an_ended_session_send_one_release() -> None:
+    async with ProxiedNode() as server, AsyncClient(server.endpoint) as client:
+        server.hold("orders")
+        session = await client.session(ttl="1h").open()
+        lock = session.lock("orders")
+        lease: Any = lock._sessions
+        waiting = asyncio.gather(*(lock.acquire() for _ in range(5)), return_exceptions=True)
+        await until(lambda: server.waiters == 5)
+        lease.renewer.lose("no renewal in time")
+        server.end(session.id)
+        assert all(isinstance(each, LockLost) for each in await waiting)
+        await until(lambda: not lease.holds)
+        assert server.count("POST", "/release") == 1
+
+
+async def test_a_burst_does_not_fall_back_to_http(
+    served: ServedNode, near: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The further channels open later than the time limit for a connection."""
+    monkeypatch.setattr("coterie.client.rpc.channel.OPERATIONS_MAX", 2)
+    connection = connection_of(near)
+    await near.tube("other").put("opens the first channel")
+    transport = connection._transport()
+    async with asyncio.TaskGroup() as group:
+        reserves = [operations.reserve_from_tubes(tubes=["mail"], wait_ms=20_000) for _ in range(6)]
+        tasks = [
+            group.create_task(connection.call(each, policy=Policy(connect_ms=0)))
+            for each in reserves
+        ]
+        await until(lambda: served.node.machine.core.parked == 6)
+        for task in tasks:
+            task.cancel()
+    assert transport._http is None

@@ -7,6 +7,7 @@ from typing import Any, ClassVar
 
 from coterie.api.locks import ELECTION
 from coterie.api.schema.durations import Length, ms_of
+from coterie.api.schema.fields import TTL_MS_MAX
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.leases.holds import Grant
 from coterie.client.leases.managed import ManagedSession
@@ -65,7 +66,8 @@ class AsyncLock(HeldBySession):
         """Release it. If the cluster cannot be reached in time, this continues in the background.
 
         Args:
-            after: other clients get the lock only after this time, even if this process ends.
+            after: other clients get the lock only after this time, even if this process ends. For nested
+                readers, it is sent with the last release.
 
         Raises:
             LockLost: it was not held any more.
@@ -76,8 +78,8 @@ class AsyncLock(HeldBySession):
             >>> await client.lock("nightly-report").acquire(blocking=False)
             False
         """
-        fields = {} if after is None else {"after_ms": ms_of(after, "after")}
-        await self._numbered().release(**fields)
+        after_ms = 0 if after is None else ms_of(after, "after", most_ms=TTL_MS_MAX)
+        await self._numbered().release(after_ms=after_ms)
 
     def _acquire_request(self, **fields: object) -> ApiRequest[Any]:
         mode = "shared" if self._is_shared else None

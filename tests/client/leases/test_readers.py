@@ -58,6 +58,18 @@ async def test_a_nested_reader_does_not_wait_behind_a_writer(
     assert await writing
 
 
+async def test_the_delay_of_a_nested_release_is_kept(
+    client: AsyncClient, session: AsyncSession
+) -> None:
+    lock = session.lock("prices", shared=True)
+    outer, inner = await lock.acquire(), await lock.acquire()
+    with pytest.raises(ValueError, match="to 30d"):
+        await inner.release(after="31d")
+    await inner.release(after="1h")
+    await outer.release()
+    assert not await client.lock("prices").acquire(blocking=False)
+
+
 async def test_nested_readers_are_revoked_together(
     client: AsyncClient, session: AsyncSession
 ) -> None:

@@ -139,7 +139,7 @@ async def gives_up_a_release(_: Any, hold: NumberedHold, fields: Any) -> None:
 
 
 @mistake("L8", "cancel-races-with-the-grant/lock/http", "30s", NumberedHold, "start_release")
-def forgets_a_cancelled_acquire(_: Any, hold: NumberedHold) -> None:
+def forgets_a_cancelled_acquire(_: Any, hold: NumberedHold, _after_ms: int = 0) -> None:
     return
 
 

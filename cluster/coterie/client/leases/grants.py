@@ -36,6 +36,7 @@ class NumberedHold(Hold):
 
     Attributes:
         release_request: returns the request that ends it.
+        kept_until_ms: the latest time that a nested reader has asked for with `after`.
     """
 
     def __init__(
@@ -50,13 +51,14 @@ class NumberedHold(Hold):
         self.session = session
         self.number = number
         self.release_request = release_request
+        self.kept_until_ms = 0
         session.holds.setdefault(number, []).append(self)
 
-    async def release(self, **fields: object) -> None:
-        """Release the grant with these fields in the request; raise `LockLost` if it was lost."""
+    async def release(self, after_ms: int = 0) -> None:
+        """Release the grant now or after a time; raise `LockLost` if it was lost."""
         token = self.grant_or_abandon().token
         self.end()
-        outcome = await self.release_number(**fields)
+        outcome = await self.release_number(after_ms)
         if isinstance(outcome, Refused):
             if outcome.code not in SESSION_ENDED:
                 raise outcome
@@ -64,21 +66,39 @@ class NumberedHold(Hold):
         if self.why_lost is not None or (outcome is not None and outcome.body.get("revoked")):
             raise lock_lost(self.kind, self.name, token, self.why_lost or "it was revoked")
 
-    async def release_number(self, **fields: object) -> Response | Refused | None:
+    async def release_number(self, after_ms: int = 0) -> Response | Refused | None:
         """End the hold in any state; return the outcome if it arrives soon."""
-        if (releasing := self.start_release(**fields)) is None:
+        if (releasing := self.start_release(after_ms)) is None:
             return None
         await self.session.connection.wait(releasing, RELEASE_TIMEOUT_MS / 1_000)
         return releasing.result() if releasing.done() and not releasing.cancelled() else None
 
-    def start_release(self, **fields: object) -> asyncio.Task[Response | Refused | None] | None:
+    def start_release(self, after_ms: int = 0) -> asyncio.Task[Response | Refused | None] | None:
         """End the hold in the background, unless a nested reader has the same number."""
         session = self.session
         session.own_locks.discard(self)
+        now_ms = session.connection.clock()
+        if after_ms := max(after_ms, self.kept_until_ms - now_ms):
+            for each in cast("list[NumberedHold]", session.holds[self.number]):
+                each.kept_until_ms = now_ms + after_ms
         if len(session.holds[self.number]) > 1 or not session.may_release:
             session.forget(self.number, self)
             return None
-        return session.until_closed(self._send_release(fields))
+        return session.until_closed(self._send_release({"after_ms": after_ms} if after_ms else {}))
+
+    def cancel_wait(self) -> None:
+        """End a hold whose grant has not been used, in the background."""
+        if self.session.state == "lost" and self.session.may_release:
+            self.session.until_closed(self._release_in_turn())
+        else:
+            self.start_release()
+
+    async def _release_in_turn(self) -> None:
+        """Release one waiter of a lost session at a time. Its end or close makes the rest unnecessary."""
+        async with self.session.waiter_release:
+            outcome = await self._send_release({})
+            if isinstance(outcome, Refused) and outcome.code in SESSION_ENDED:
+                self.session.renewer.was_refused = True
 
     async def _send_release(self, fields: Mapping[str, object]) -> Response | Refused | None:
         """Repeat the release, also after an outage: the cluster may still have a session that is lost."""
@@ -258,7 +278,7 @@ class HeldBySession(Acquirable):
             session.on_refusal(error)
         except BaseException as error:
             if not isinstance(error, Refused) or error.code in NODE_CODES:
-                hold.start_release()
+                hold.cancel_wait()
                 raise
             # The refusal has ended the number.
             session.forget(number, hold)

@@ -81,6 +81,7 @@ class SessionLease:
         numbers: for new holds.
         holds: by number, even if the program has dropped their objects. Only nested readers have the same number.
         revoked: the numbers among these that are known to be revoked; each renewal names them.
+        waiter_release: held during the release of a waiter, once the session is lost.
         offers: issued tickets by name. The program does not have to keep the objects.
     """
 
@@ -113,6 +114,7 @@ class SessionLease:
         self.numbers = itertools.count(1)
         self.holds: dict[int, list[Hold]] = {}
         self.revoked: set[int] = set()
+        self.waiter_release = asyncio.Lock()
         self.own_locks = OwnLocks()
         self.offers: dict[str, Hold] = {}
         self._holds_revision = 0

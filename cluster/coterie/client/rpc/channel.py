@@ -124,7 +124,12 @@ class Channel(asyncio.Protocol):
             self.retire()
         elif not self._attempts and now > self._used_at + IDLE_S:
             self.retire()
-        return not (self._is_retired or self._is_suspect) and len(self._attempts) < OPERATIONS_MAX
+        return not (self._is_retired or self._is_suspect or self.is_full)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether it has as many requests as a node allows."""
+        return len(self._attempts) >= OPERATIONS_MAX
 
     def send(self, running: RunningAttempt, request: Request) -> bool:
         """Send a request soon; return False if it is too large."""

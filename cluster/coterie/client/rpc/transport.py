@@ -47,6 +47,8 @@ from coterie.net.keepalive import keep_alive
 HTTP_ONLY_S: Final = 30.0
 # Calls whose time limits end within the same tick share a timer.
 TICK_S: Final = 0.01
+# After a failed connection, a node keeps its polls if it responds within this time.
+PROBE_MS: Final = 5_000
 _CHANNEL_PATHS: Final = ("/v1/", operations.get_liveness.path)
 
 
@@ -88,6 +90,7 @@ class Transport:
         self._http_until: dict[str, float] = {}
         # Futures of callers, by the tick in which to wake them.
         self._alarms: dict[int, set[asyncio.Future[None]]] = {}
+        self._probes: dict[str, asyncio.Task[None]] = {}
         self._is_closed = False
 
     async def close(self) -> None:
@@ -99,6 +102,9 @@ class Transport:
         channels = [channel for some in self._channels.values() for channel in some]
         for channel in channels:
             channel.close("the client was closed")
+        for probe in self._probes.values():
+            probe.cancel()
+        await asyncio.gather(*self._probes.values(), return_exceptions=True)
         if self._http is not None:
             await self._http.close()
         for channel in channels:
@@ -172,10 +178,37 @@ class Transport:
         assert result is not None
         if not isinstance(result, AttemptFailed):
             raise result
-        if result.how == "unsent" or (result.how == "late" and not sent.is_cut_short):
+        if result.how == "unsent" and self.polls[sent.endpoint]:
+            self._forget_addresses()
+            if sent.endpoint not in self._probes:
+                self._probes[sent.endpoint] = probe = self.loop.create_task(self._probe(sent))
+                probe.add_done_callback(lambda _: self._probes.pop(sent.endpoint))
+        elif result.how == "unsent" or (result.how == "late" and not sent.is_cut_short):
             self.node_is_silent(sent.endpoint, running.began)
         why = result.why or f"no response within {roughly(sent.timeout_ms)}"
         return call.failed(sent, result.how, why, self._clock())
+
+    async def _probe(self, unsent: Send) -> None:
+        """Ask a node whether it is alive, before its polls are moved because of an unsent attempt.
+
+        In a burst, this process is too busy to connect in time. Moving all polls would be the next burst.
+        """
+        if self._is_closed:
+            return
+        request, endpoint = operations.get_liveness(), unsent.endpoint
+        headers = {name: value for name, value in unsent.headers.items() if name == CLUSTER}
+        sent = Send(
+            endpoint, "GET", request.path, headers, None, PROBE_MS, PROBE_MS, self._clock(), None
+        )
+        running = self._start(sent, request, self.loop.time())
+        try:
+            if running.result is None:
+                running.woken = self.loop.create_future()
+                await asyncio.wait({running.woken}, timeout=PROBE_MS / 1_000)
+        finally:
+            await self._cancel([running])
+        if not isinstance(running.result, tuple):
+            self.node_is_silent(endpoint, running.began)
 
     async def _cancel(self, attempts: list[RunningAttempt]) -> None:
         for running in attempts:
@@ -218,11 +251,14 @@ class Transport:
         Args:
             since: loop time of the request. Channels that were silent since then are replaced.
         """
-        if self._http is not None and isinstance(self._http.connector, aiohttp.TCPConnector):
-            self._http.connector.clear_dns_cache()
+        self._forget_addresses()
         self._cancel_polls(endpoint)
         for channel in self._channels[endpoint]:
             channel.suspect(since)
+
+    def _forget_addresses(self) -> None:
+        if self._http is not None and isinstance(self._http.connector, aiohttp.TCPConnector):
+            self._http.connector.clear_dns_cache()
 
     def _cancel_polls(self, endpoint: str) -> None:
         polls = self.polls[endpoint]
@@ -246,7 +282,10 @@ class Transport:
             self._use_http(sent.endpoint)
             return None
         # If it does not open, half of the time is left for HTTP.
-        open_s = min(sent.connect_ms, sent.timeout_ms / 2) / 1_000
+        open_s = sent.timeout_ms / 2_000
+        # In a burst, this process is slow to connect, and a connection for each request would be slower.
+        if not any(channel.is_full for channel in channels):
+            open_s = min(open_s, sent.connect_ms / 1_000)
         callbacks = ChannelCallbacks(
             self._use_http, self._send_http, self._deliver, self._endpoints.failed
         )

@@ -567,7 +567,8 @@ class Lock(SyncHeldBySession):
         """Release it. If the cluster cannot be reached in time, this continues in the background.
 
         Args:
-            after: other clients get the lock only after this time, even if this process ends.
+            after: other clients get the lock only after this time, even if this process ends. For nested
+                readers, it is sent with the last release.
 
         Raises:
             LockLost: it was not held any more.
