@@ -329,7 +329,13 @@ IDS = Query(
 
 OPERATIONS = (
     write("POST /v1/sessions", OpenSession, SessionOpened, QueueFull, body=OpenSessionBody),
-    write("POST /v1/sessions/keepalive", KeepAliveMany, SessionsRenewed, body=KeepAliveManyBody),
+    write(
+        "POST /v1/sessions/keepalive",
+        KeepAliveMany,
+        SessionsRenewed,
+        body=KeepAliveManyBody,
+        body_bytes_max=4 * BODY_BYTES_MAX,
+    ),
     write(
         "POST /v1/sessions/{id}/keepalive",
         KeepAlive,

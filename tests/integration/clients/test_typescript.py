@@ -216,12 +216,13 @@ async def test_primitives_in_chromium(js: Script, transport: str) -> None:
 
 @in_module_loop
 async def test_a_revoked_lock_is_kept_until_its_release_in_chromium(js: Script) -> None:
-    reason, token, held, following = await js("""
+    reason, reported, token, held, following = await js("""
         const lock = await client.lock(lockName), token = lock.token, waiting = other.lock(lockName);
         await other.call("revokeLock", {name: lockName, reason: "deploy"});
         const reason = await lost(lock), held = (await view()).holders[0].token;
-        await lock.release();
-        return [reason, token, held, (await waiting).token]""")
+        const reported = await lock.release().catch((error) => error.message);
+        return [reason, reported, token, held, (await waiting).token]""")
+    assert "was revoked (deploy)" in reported
     assert "was revoked (deploy)" in reason
     assert token == held < following
 
