@@ -128,8 +128,6 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> Itera
     if isinstance(command, _RELEASES) and not getattr(command, "after_ms", 0):
         # A holder that has lost the right can still release. Otherwise it would hold the grant for ever.
         if command.is_idempotent:
-            return [need for need in needs if principal.may(*need)]
-        if getattr(command, "hold", None) is not None and not getattr(command, "after_ms", 0):
             # Its client repeats this until it succeeds, also if the hold has already ended.
             return [need for need in needs if principal.may(*need)]
         session = machine.sessions.get(command.session)
