@@ -13,7 +13,7 @@ import msgspec
 
 from coterie.api.batch import Batch, Batched
 from coterie.api.jobs import ReserveJobs
-from coterie.api.locks import ReleaseLock, RevokeLock
+from coterie.api.locks import AcquireLocks, ReleaseLock, RevokeLock
 from coterie.api.schema.base import Abandon, Command, Queued, SessionExpired
 from coterie.api.semaphores import ReleaseSemaphore, RevokeUnits
 from coterie.api.sessions import (
@@ -165,7 +165,11 @@ class AllWalk:
             command = self.revocation(machine)
         elif draw < 0.35:
             command = self.several(machine)
-        elif draw < 0.38 and self.numbered:
+        elif draw < 0.36:
+            # Contended objects alone leave few sessions that end with several grants.
+            locks = tuple((f"read-{number}", True) for number in range(4))
+            command = AcquireLocks(rng.choice(self.sessions), locks)
+        elif draw < 0.39 and self.numbered:
             acquire = rng.choice(self.numbered[-6:])
             command = rng.choice((acquire, release_by_number(acquire)))
         else:

@@ -414,7 +414,7 @@ def test_the_walks_cover_all_primitives(seed: int) -> None:
             walk.read(answers)
             met.update(type(answer.outcome).__name__ for answer in answers)
             full += sum(
-                count > 2 for id, count in before.items() if machine.sessions.get(id) is None
+                count > 3 for id, count in before.items() if machine.sessions.get(id) is None
             )
     wanted = (
         "LockGranted LocksGranted UnitsGranted TicketClaimed TicketIssued TurnAccepted RoomJoined "
