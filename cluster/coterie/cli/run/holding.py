@@ -62,7 +62,7 @@ class HandleHold(Hold):
         connection.subscribe(renewer.name, self)
 
     def on_pushes(self, pushes: list[Push]) -> None:
-        """Find out now what has changed."""
+        """Renew early after a push about the session, because the renewal reports any loss."""
         if any(name in {"expiring", "expired", "closed", "revoked"} for name, _ in pushes):
             self.renewer.renew_early()
 

@@ -164,7 +164,7 @@ class Hold:
             self._clean_up()
 
     def _clean_up(self) -> None:
-        """Free what is left of an abandoned hold. By default, it has a lease of its own."""
+        """Clean up after `abandon`. By default, stop the renewer, which belongs to this hold alone."""
         self.renewer.stop()
 
     def grant_or_abandon(self) -> Grant:
