@@ -38,7 +38,7 @@ from coterie.api.tickets import (
     RevokeClaim,
     UnlockResource,
 )
-from coterie.machine.holds import Acquire, Granted, release_by_number
+from coterie.machine.holds import Acquire, Granted
 from coterie.machine.kernel.entry import (
     Group,
     LogEntry,
@@ -49,6 +49,7 @@ from coterie.machine.kernel.entry import (
 )
 from coterie.machine.machine import Machine
 from coterie.wire import commands as wire
+from tests.machine.holds import release_by_number
 from tests.machine.primitives.test_access import AccessWalk
 from tests.machine.primitives.test_fifos_model import FifoWalk
 from tests.machine.primitives.test_jobs_model import Walk as JobWalk

@@ -19,11 +19,12 @@ from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession, Session
 from coterie.api.tasks import NewTask, PutTasks, Work
 from coterie.api.tickets import ClaimTicket, IssuePermanentTicket, RevokeClaim
 from coterie.machine.explain import deadlocks, explain
-from coterie.machine.holds import Acquire, release_by_number, releases_by_token
+from coterie.machine.holds import Acquire, releases_by_token
 from coterie.machine.invariants import broken_rules
 from coterie.machine.kernel.holds import SessionHolds
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
+from tests.machine.holds import release_by_number
 
 TTL_MS, LONG_MS = 10_000, 1_000_000
 

@@ -43,7 +43,7 @@ from coterie.gateway.operations.route import (
 )
 from coterie.gateway.polls import Poll
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
-from coterie.machine.holds import Acquire, release_by_number
+from coterie.machine.holds import Acquire
 from coterie.machine.undo import undo
 from coterie.net.http import HttpConnection, RequestHead
 from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
@@ -432,7 +432,10 @@ class Exchange(ABC):
         self._count(ABANDONED_STATUS)
 
     def _check_wait(self) -> Principal | None:
-        """Return the current principal; or end the wait, and undo its grant, if a right is missing."""
+        """Return the current principal; or end the wait, and undo its grant, if a right is missing.
+
+        A numbered hold stays. Its client may have a new access token, and even the grant from another poll.
+        """
         assert self._command is not None
         try:
             principal = self._context.principal_of(self._head, self.connection)
@@ -442,9 +445,6 @@ class Exchange(ABC):
             self._withdraw(is_cancelled=True)
             if type(command := self._command) is Work:
                 self._context.workers.retire(command.session, command.pool, self.owner)
-            if self._poll is not None:
-                release = release_by_number(self._poll.command)
-                self._context.node.issue(release, principal=self.owner)
             # What the command did before its wait remains, such as a revocation.
             problem.definite = False
             self._finish(problem.response(self._is_cbor))

@@ -206,19 +206,6 @@ class Holds(Primitive):
             restoring.session(record.session).ensure_holds().add(_HOLD.load(record))
 
 
-def release_by_number(command: Acquire) -> Release:
-    """Return the command that ends the hold of an acquire with a number."""
-    match command:
-        case AcquireLock():
-            return ReleaseLock(command.session, command.name, hold=command.hold)
-        case AcquireLocks():
-            return ReleaseLocks(command.session, hold=command.hold)
-        case AcquireSemaphore():
-            return ReleaseSemaphore(command.session, command.name, hold=command.hold)
-        case ClaimTicket():
-            return ReleaseTicket(command.session, command.name, hold=command.hold)
-
-
 def releases_by_token(
     outcome: Outcome | None, after_ms: int = 0
 ) -> list[ReleaseLock | ReleaseSemaphore | ReleaseTicket]:

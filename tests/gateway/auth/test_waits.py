@@ -175,6 +175,26 @@ async def test_a_grant_stays_if_another_request_receives_it(make_api: MakeApi) -
     assert api.node.machine.counts().jobs_reserved == 1
 
 
+@pytest.mark.parametrize("is_granted", [False, True])
+async def test_a_hold_outlasts_the_access_token_of_a_poll(
+    make_api: MakeApi, is_granted: bool
+) -> None:
+    """Its client has a new token, with which it may have received the grant already."""
+    api, root = await guarded(make_api)
+    for id in ("old", "new"):
+        api.node.carry_out(SetToken(id, DIGEST, "ann", ("admin",)))
+    old, new = Caller(api, "ct_old_secret"), Caller(api, "ct_new_secret")
+    acquire, theirs = "POST /v1/locks/l/acquire", await session_of(root)
+    token = (await root.call(acquire, theirs)).body["token"]
+    hold = await session_of(old) | WAIT | {"hold": 1}
+    poll = api.start(old.call(acquire, hold))
+    await until(lambda: api.node.machine.core.parked == 1)
+    releases = [ReleaseLock(str(theirs["session"]), "l", token)] if is_granted else []
+    api.node.carry_out(Batch((DeleteToken("old"), *releases)))
+    assert (await poll).status == 401
+    assert (await new.call(acquire, hold | {"poll": 0})).status == (200 if is_granted else 202)
+
+
 async def test_one_pass_covers_many_changes() -> None:
     node, principal, checked = LocalNode(), Principal("ann", ()), []
     checker = WaitChecker(node, Principals())
