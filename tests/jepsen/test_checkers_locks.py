@@ -132,14 +132,16 @@ def test_tokens_rise_over_all_that_is_locked(history: HistoryBuilder) -> None:
     assert TOKENS.check(history.lines).valid is False
 
 
-def test_a_holder_that_acquires_again_gets_its_old_token(history: HistoryBuilder) -> None:
-    """Even if it never received the first response."""
+def test_one_token_for_two_acquires_of_a_session_is_found(history: HistoryBuilder) -> None:
+    acquire(history, "x", "a", 5)
+    acquire(history, "x", "a", 5)
+    assert TOKENS.check(history.lines).valid is False
+
+
+def test_a_writer_beside_a_reader_of_its_session_is_found(history: HistoryBuilder) -> None:
     acquire(history, "x", "a", 5, "shared")
-    history.lose(history.begin("lock.acquire", "x", session="b", mode="shared"))
-    acquire(history, "x", "c", 7, "shared")
-    acquire(history, "x", "a", 5, "shared")
-    acquire(history, "x", "b", 6, "shared")
-    assert TOKENS.check(history.lines).passed
+    acquire(history, "x", "a", 6)
+    assert EXCLUSION.check(history.lines).valid is False
 
 
 def test_nothing_to_judge_is_not_passed(history: HistoryBuilder) -> None:

@@ -76,14 +76,10 @@ def _last_sure(hold: Hold, lifetimes: Lifetimes) -> Call | None:
 def lock_holds(made: Sequence[Call], lifetimes: Lifetimes) -> Iterator[Hold]:
     """Return every acknowledged grant of a lock once."""
     given: dict[tuple[str, str, int], int] = {}
-    alone: dict[tuple[str, str], list[Call]] = {}
     for call in made:
         for name, session, token in _given_back(call):
             place = (name, session, token)
             given[place] = min(given.get(place, call.start_ns), call.start_ns)
-        for name, mode in _wanted(call):
-            if mode == "exclusive":
-                alone.setdefault((name, call.session), []).append(call)
     seen: set[tuple[str, str, int]] = set()
     for call in made:
         for name, token, mode in grants(call):
@@ -95,14 +91,6 @@ def lock_holds(made: Sequence[Call], lifetimes: Lifetimes) -> Iterator[Hold]:
                 given.get(place, lifetimes.held_until_ns(call.session)),
                 lifetimes.held_until_ns(call.session),
             )
-            if mode == "shared":
-                # Acquiring the same lock exclusively replaces the token.
-                later = [
-                    c.start_ns
-                    for c in alone.get((name, call.session), [])
-                    if c.start_ns > call.start_ns
-                ]
-                until_ns = min([until_ns, *later])
             yield Hold(
                 ("lock", name), call.session, token, call, call.end_ns, until_ns, mode == "shared"
             )
@@ -120,14 +108,6 @@ def grants(call: Call) -> Iterator[tuple[str, int, str]]:
             yield str(lock["name"]), int(lock["token"]), str(lock.get("mode", "exclusive"))
 
 
-def _wanted(call: Call) -> Iterator[tuple[str, str]]:
-    if call.f == "lock.acquire":
-        yield call.key, str(call.value.get("mode", "exclusive"))
-    elif call.f == "lock.acquire_many":
-        for lock in call.value.get("locks", ()):
-            yield str(lock["name"]), str(lock.get("mode", "exclusive"))
-
-
 def _given_back(call: Call) -> Iterator[tuple[str, str, int]]:
     if call.f == "lock.release":
         yield call.key, call.session, int(call.value.get("token") or 0)
@@ -142,7 +122,7 @@ class Given:
 
     Attributes:
         scope: tokens increase within this scope.
-        owner: the grant of the token; the same grant may be reported again.
+        owner: the grant of the token. A turn or a task may be reported again.
         is_fresh: the token was certainly created during the call.
     """
 
@@ -214,30 +194,25 @@ def _falling(some: list[Given]) -> Iterator[tuple[Given, Given]]:
 
 
 def _tokens(made: Sequence[Call]) -> Iterator[Given]:
-    indefinite: set[tuple[str, ...]] = set()
     for call in made:
         session = call.session
-        if call.is_open:
-            # A repeat with the same key or number gets the earlier token.
-            indefinite.update(("lock", name, session) for name, _ in _wanted(call))
-            if call.f == "ticket.claim":
-                indefinite.add(("ticket", call.key, session))
+        # Two acquires of one session are different contenders. A call includes its repeats.
+        acquire = (session, f"line {call.start}")
         if not call.is_ok:
             continue
         for name, token, _ in grants(call):
-            owner: tuple[str, ...] = ("lock", name, session)
-            yield Given(("lock", name), owner, token, call, owner not in indefinite)
+            owner: tuple[str, ...] = ("lock", name, *acquire)
+            yield Given(("lock", name), owner, token, call, is_fresh=True)
         if call.f not in GRANTING:
             continue
         token = int(call.answer.get("token") or 0)
         ticket = str(call.answer.get("ticket") or call.value.get("ticket"))
         if call.f == "semaphore.acquire" and token:
-            owner = ("semaphore", call.key, session)
+            owner = ("semaphore", call.key, *acquire)
             yield Given(("semaphore", call.key), owner, token, call, is_fresh=True)
         elif call.f == "ticket.claim" and token:
-            is_fresh = ("ticket", call.key, session) not in indefinite
-            owner = ("ticket", call.key, ticket, session)
-            yield Given(("ticket", call.key, ticket), owner, token, call, is_fresh)
+            owner = ("ticket", call.key, ticket, *acquire)
+            yield Given(("ticket", call.key, ticket), owner, token, call, is_fresh=True)
         elif call.f == "fifo.wait" and token:
             owner = ("fifo", call.key, ticket)
             yield Given(("fifo", call.key), owner, token, call, is_fresh=False)
