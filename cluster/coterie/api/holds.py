@@ -52,8 +52,8 @@ class HoldEnded(Refusal, frozen=True, tag=187):
 
     def detail(self) -> str:
         return (
-            f"hold {self.hold} was released or refused, or its wait is over; acquire again with a "
-            "number above all that the session has used"
+            f"hold {self.hold} was released (or a part of it was), refused, or its wait is over; "
+            "acquire again with a number above all that the session has used"
         )
 
 

@@ -110,6 +110,8 @@ class Hold:
             why = "it is not held"
         elif self.why_interrupted is not None and self.renewer.state != "lost":
             why = self.why_interrupted
+        elif self.renewer.kind == self.kind:
+            return self.renewer.loss()
         else:
             why = str(self.renewer.loss())
         return lock_lost(self.kind, self.name, None if grant is None else grant.token, why)

@@ -160,7 +160,7 @@ def _advice(
         if want.waits:
             return f"{thing} is free; it is granted together with the other locks"
         if want.holds:
-            return f"the session holds {thing}"
+            return f"the session holds a part of {thing}, and more is available"
         return f"{thing} is available; request it"
     parts = []
     if holders:
