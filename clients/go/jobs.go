@@ -208,11 +208,11 @@ func (w *worker) conclusion(r api.Reservation, outcome error) api.Request {
 	if outcome == errExhausted {
 		// Without an error, the job keeps that of its last attempt.
 		log.Error("coterie: buried a job")
-		return requestOf(api.BuryJob{Job: r.Job, Token: r.Token})
+		return requestOf(api.BuryJob{Job: r.Job, Token: &r.Token})
 	}
 	if isPermanent(outcome) || r.DeadLetter == nil && retries.isExhausted(r.Failures+1) {
 		log.Error("coterie: buried a job")
-		return requestOf(api.BuryJob{Job: r.Job, Token: r.Token, Error: c.describe(outcome)})
+		return requestOf(api.BuryJob{Job: r.Job, Token: &r.Token, Error: c.describe(outcome)})
 	}
 	delay := retries.delay(r.Failures, time.Hour)
 	log.Error("coterie: a job has failed", "retry_in", delay)

@@ -239,6 +239,8 @@ async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
     await api.post("/v1/jobs/3/reserve", {})
     await _act(main, "Cancel job", "already reserved")
     await page.keyboard.press("Escape")
+    await page.reload()
+    await _act(main, "Bury", "Job #3 is buried")
 
     await visit(page, "job?id=5", "Job #5")
     await expect(page.locator("pre").last).to_contain_text(str(DEAD_BODY["order"]))

@@ -1066,13 +1066,15 @@ func (o FinishTurn) Request() (Request, *TurnFinished) {
 type LeaveFifo struct {
 	Fifo   string `json:"-"`
 	Ticket string `json:"-"`
+	// true: remove the ticket of another client by its id. That client may still be working
+	Force bool `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 }
 
 // Request implements [Operation].
 func (o LeaveFifo) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: "/v1/fifos/" + escape(o.Fifo) + "/tickets/" + escape(o.Ticket), IdempotencyKey: o.IdempotencyKey}, new(struct{})
+	return Request{Method: "DELETE", Path: withQuery("/v1/fifos/"+escape(o.Fifo)+"/tickets/"+escape(o.Ticket), param{"force", o.Force}), IdempotencyKey: o.IdempotencyKey}, new(struct{})
 }
 
 // GetFifoTicket is the operation GET /v1/fifos/{fifo}/tickets/{ticket}. Show a ticket: its state, its
@@ -1448,12 +1450,14 @@ type BuryJob struct {
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// fencing token of the grant
-	Token int64 `json:"token"`
+	Token *int64 `json:"token,omitzero"`
 	// new priority; smaller numbers are served first; default: as before
 	Priority *int64        `json:"priority,omitzero"`
 	Error    *AttemptError `json:"error,omitzero"`
 	// where the error occurred; the last 4,000 characters are stored
 	Traceback string `json:"traceback,omitzero"`
+	// instead of the token: bury it in any state. Its worker continues until its next touch
+	Force bool `json:"force,omitzero"`
 }
 
 // Request implements [Operation].
@@ -2709,7 +2713,8 @@ type FifoSummary struct {
 	DestroyedInMs *int64 `json:"destroyed_in_ms"`
 }
 
-// FifoTicketView is a schema of the API. One ticket. `token` is present once its turn is accepted.
+// FifoTicketView is a schema of the API. One ticket. `ticket` is only its public id. `token` is
+// present once its turn is accepted.
 //
 // `ends_in_ms` is the time until the ticket loses its turn, or its accepted turn ends; null if it has
 // no timeout. `waiters` is the number of requests that wait for its turn.
@@ -3259,6 +3264,12 @@ type NotReserved struct {
 	// fencing token of the grant
 	Token int64  `json:"token"`
 	State string `json:"state"`
+}
+
+// NotYourTicket is a schema of the API. The request has only the public id of a ticket.
+type NotYourTicket struct {
+	Name   string `json:"name"`
+	Ticket string `json:"ticket"`
 }
 
 // NotYourTurn is a schema of the API. Other tickets are ahead.
@@ -4800,6 +4811,9 @@ const ErrNotYourTurn Code = "not_your_turn"
 
 // ErrNotAccepted is the code of a problem document. Its details are a [TurnNotAccepted].
 const ErrNotAccepted Code = "not_accepted"
+
+// ErrNotYourTicket is the code of a problem document. Its details are a [NotYourTicket].
+const ErrNotYourTicket Code = "not_your_ticket"
 
 // ErrRoomNotFound is the code of a problem document. Its details are a [RoomNotFound].
 const ErrRoomNotFound Code = "room_not_found"

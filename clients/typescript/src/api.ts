@@ -225,6 +225,11 @@ export type TurnNotAccepted = {
   state: string;
   position: number;
 };
+/** The request has only the public id of a ticket. */
+export type NotYourTicket = {
+  name: string;
+  ticket: string;
+};
 /** No such waiting room. */
 export type RoomNotFound = {
   name: string;
@@ -1081,7 +1086,7 @@ export type FinishTurn = {
 export type TurnFinished = {
   done: boolean;
 };
-/** One ticket. `token` is present once its turn is accepted. `ends_in_ms` is the time until the ticket loses its turn, or its accepted turn ends; null if it has no timeout. `waiters` is the number of requests that wait for its turn. */
+/** One ticket. `ticket` is only its public id. `token` is present once its turn is accepted. `ends_in_ms` is the time until the ticket loses its turn, or its accepted turn ends; null if it has no timeout. `waiters` is the number of requests that wait for its turn. */
 export type FifoTicketView = {
   fifo: string;
   ticket: string;
@@ -1383,12 +1388,14 @@ export type JobMoved = {
 /** Bury the job until it is kicked. The attempt counts as failed only if there is an `error`. */
 export type BuryJobBody = {
   /** fencing token of the grant */
-  token: number;
+  token?: number | null;
   /** new priority; smaller numbers are served first; default: as before */
   priority?: number | null;
   error?: AttemptError | null;
   /** where the error occurred; the last 4,000 characters are stored */
   traceback?: string | null;
+  /** instead of the token: bury it in any state. Its worker continues until its next touch */
+  force?: boolean;
 };
 /** Restart the time-to-run of a reservation. A reservation that was made for longer is not shortened. */
 export type TouchJob = {
@@ -2533,6 +2540,7 @@ export type LeaveFifoCommand = {
   call: "leaveFifo";
   fifo: string;
   ticket: string;
+  force?: boolean;
 };
 /** Create a waiting room (201), or change its settings (200). */
 export type SetRoomCommand = {
@@ -2642,12 +2650,14 @@ export type BuryJobCommand = {
   call: "buryJob";
   job: number;
   /** fencing token of the grant */
-  token: number;
+  token?: number | null;
   /** new priority; smaller numbers are served first; default: as before */
   priority?: number | null;
   error?: AttemptError | null;
   /** where the error occurred; the last 4,000 characters are stored */
   traceback?: string | null;
+  /** instead of the token: bury it in any state. Its worker continues until its next touch */
+  force?: boolean;
 };
 /** Restart the time-to-run of a reservation. */
 export type TouchJobCommand = {
@@ -3061,6 +3071,9 @@ export type NotYourTurnProblem = ProblemDocument & NotYourTurn & {
 export type NotAcceptedProblem = ProblemDocument & TurnNotAccepted & {
   code?: "not_accepted";
 };
+export type NotYourTicketProblem = ProblemDocument & NotYourTicket & {
+  code?: "not_your_ticket";
+};
 export type RoomNotFoundProblem = ProblemDocument & RoomNotFound & {
   code?: "room_not_found";
 };
@@ -3172,6 +3185,7 @@ export interface Problems {
   "overrides_not_allowed": OverridesNotAllowedProblem;
   "not_your_turn": NotYourTurnProblem;
   "not_accepted": NotAcceptedProblem;
+  "not_your_ticket": NotYourTicketProblem;
   "room_not_found": RoomNotFoundProblem;
   "room_in_use": RoomInUseProblem;
   "duplicate_key": DuplicateKeyProblem;
@@ -3708,6 +3722,8 @@ export interface Operations {
       fifo: string;
       /** 1..200 bytes of UTF-8, percent-encoded */
       ticket: string;
+      /** true: remove the ticket of another client by its id. That client may still be working */
+      force?: boolean;
     };
     response: null;
   };
@@ -4480,7 +4496,7 @@ export const routes = {
   awaitTurn: {"call": "POST /v1/fifos/{fifo}/tickets/{ticket}/wait", "body": true},
   extendTurn: {"call": "POST /v1/fifos/{fifo}/tickets/{ticket}/extend", "body": true, "renews": true},
   finishTurn: {"call": "POST /v1/fifos/{fifo}/tickets/{ticket}/done", "body": true},
-  leaveFifo: {"call": "DELETE /v1/fifos/{fifo}/tickets/{ticket}"},
+  leaveFifo: {"call": "DELETE /v1/fifos/{fifo}/tickets/{ticket}", "query": ["force"]},
   getFifoTicket: {"call": "GET /v1/fifos/{fifo}/tickets/{ticket}", "query": ["consistency"]},
   setRoom: {"call": "PUT /v1/rooms/{room}", "body": true},
   deleteRoom: {"call": "DELETE /v1/rooms/{room}"},

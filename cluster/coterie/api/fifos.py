@@ -1,5 +1,8 @@
 """FIFO queues: clients take tickets, and each ticket gets its turn in order.
 
+A ticket is `<id>.<random>`, and only its client receives all of it. Views and events have the id. The tickets
+of the sync front consist of their id.
+
 Commands and outcomes have the numbers 50 to 69.
 """
 
@@ -89,7 +92,7 @@ class JoinFifo(Command, frozen=True, tag=52):
     """Take a ticket at the end of the queue.
 
     Attributes:
-        ticket: a random id; every client that knows it can use the ticket.
+        ticket: a secret, which begins with its public id.
         wait_timeout_ms, accept_timeout_ms, done_timeout_ms: instead of those of the queue.
     """
 
@@ -126,12 +129,17 @@ class FinishTurn(Command, frozen=True, tag=54):
 
 
 class LeaveFifo(Command, frozen=True, tag=55):
-    """Give up a ticket, whatever its state."""
+    """Give up a ticket, whatever its state.
+
+    Attributes:
+        force: the id of the ticket is enough.
+    """
 
     is_urgent: ClassVar[bool] = True
 
     fifo: Name
     ticket: Name
+    force: bool = False
 
 
 class ReturnTurn(Command, frozen=True, tag=56):
@@ -386,6 +394,21 @@ class TurnExtended(Outcome, frozen=True, tag=65):
     ends_in_ms: Ms | None
 
 
+class NotYourTicket(Refusal, frozen=True, tag=66):
+    """The request has only the public id of a ticket."""
+
+    code: ClassVar[str] = "not_your_ticket"
+
+    name: str
+    ticket: str
+
+    def detail(self) -> str:
+        return (
+            f'{self.ticket} is only the id of a ticket of FIFO queue "{self.name}"; use the whole '
+            "ticket as you received it, or remove that of another client with leave and force"
+        )
+
+
 class HoldTimes(msgspec.Struct, frozen=True):
     """How long turns last from acceptance to end; null before the first.
 
@@ -398,7 +421,7 @@ class HoldTimes(msgspec.Struct, frozen=True):
 
 
 class FifoTicketView(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One ticket. `token` is present once its turn is accepted.
+    """One ticket. `ticket` is only its public id. `token` is present once its turn is accepted.
 
     `ends_in_ms` is the time until the ticket loses its turn, or its accepted turn ends; null if
     it has no timeout. `waiters` is the number of requests that wait for its turn.
@@ -486,6 +509,9 @@ FORCE: Final = Query(
     {"type": "boolean", "default": False},
     "true: also if it has tickets",
 )
+FORCE_LEAVE: Final = FORCE._replace(
+    meaning="true: remove the ticket of another client by its id. That client may still be working"
+)
 
 OPERATIONS = (
     write("POST /v1/fifos", CreateFifo, FifoCreated, FifoExists, QueueFull, body=Create),
@@ -513,6 +539,7 @@ OPERATIONS = (
         TurnAccepted,
         FifoNotFound,
         TurnNotFound,
+        NotYourTicket,
         NotYourTurn,
         QueueFull,
     ),
@@ -522,6 +549,7 @@ OPERATIONS = (
         TurnExtended,
         FifoNotFound,
         TurnNotFound,
+        NotYourTicket,
         TurnNotAccepted,
         StaleToken,
     ),
@@ -531,6 +559,7 @@ OPERATIONS = (
         TurnFinished,
         FifoNotFound,
         TurnNotFound,
+        NotYourTicket,
         TurnNotAccepted,
         StaleToken,
     ),
@@ -540,6 +569,9 @@ OPERATIONS = (
         FifoLeft,
         FifoNotFound,
         TurnNotFound,
+        NotYourTicket,
+        body=Nothing,
+        query=(FORCE_LEAVE,),
     ),
     read(
         "GET /v1/fifos/{fifo}/tickets/{ticket}",

@@ -257,15 +257,20 @@ class ReleaseJob(Command, frozen=True, tag=84):
 
 
 class BuryJob(Command, frozen=True, tag=85):
-    """Bury a reserved job until it is kicked."""
+    """Bury a reserved job until it is kicked.
+
+    Attributes:
+        force: bury it in any state, and ignore the token.
+    """
 
     is_urgent: ClassVar[bool] = True
 
     job: JobId
-    token: Token
+    token: Count
     priority: NewPriority | None = None
     error: Failure | None = None
     traceback: Traceback | None = None
+    force: bool = False
 
 
 class TouchJob(Command, frozen=True, tag=86):
@@ -515,10 +520,16 @@ class ReleaseJobBody(Body, frozen=True):
 class BuryJobBody(Body, frozen=True):
     """Bury the job until it is kicked. The attempt counts as failed only if there is an `error`."""
 
-    token: Token
+    token: Token | None = None
     priority: NewPriority | None = None
     error: AttemptError | None = None
     traceback: TracebackText | None = None
+    force: Annotated[
+        bool,
+        Meta(
+            description="instead of the token: bury it in any state. Its worker continues until its next touch"
+        ),
+    ] = False
 
 
 class KickJobBody(Body, frozen=True):
@@ -740,7 +751,7 @@ class JobReserved(Refusal, frozen=True, tag=92):
         return (
             f"job {self.job} has been reserved by {by} for {roughly(self.reserved_for_ms)}; "
             f"the reservation ends in {roughly(self.expires_in_ms)} "
-            "unless it is touched; try again later"
+            "unless it is touched; try again later, or bury it with force"
         )
 
 

@@ -161,7 +161,7 @@ class AsyncTurn(Acquirable):
 
     @property
     def ticket(self) -> str:
-        """The id of the ticket; empty before the client joins the queue."""
+        """The ticket, which is a secret; empty before the client joins the queue."""
         hold = self._meant()
         if isinstance(hold, _TurnHold):
             return hold.ticket

@@ -639,6 +639,15 @@ class NotAccepted(KnownRefusal):
     position: int
 
 
+class NotYourTicket(KnownRefusal):
+    """The request has only the public id of a ticket."""
+
+    code = "not_your_ticket"
+    member_names = ("name", "ticket")
+    name: str
+    ticket: str
+
+
 class RoomNotFound(NotFound):
     """No such waiting room."""
 
@@ -848,6 +857,7 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         OverridesNotAllowed,
         NotYourTurn,
         NotAccepted,
+        NotYourTicket,
         RoomNotFound,
         RoomInUse,
         DuplicateKey,

@@ -480,8 +480,8 @@ class VirtualCluster(Closing):
         if renewer.kind == "job" and renewer.token is not None:
             return TouchJob(int(renewer.name), renewer.token)
         if renewer.kind == "turn":
-            first = self._node.machine.fifos.turns(renewer.name, self._now_ms, limit=1).values()
-            ticket = next((each.ticket for each in first), "ended")
+            fifos = (each for each in self._node.machine.fifos if each.name == renewer.name)
+            ticket = next((each.secret for fifo in fifos for each in fifo.tickets()), "ended")
             return ExtendTurn(renewer.name, ticket, renewer.token)
         revoked = {each.hold for each in self._revocations(renewer)}
         if revoked and not (

@@ -78,7 +78,7 @@ FIELDS = {
         "ExtendTurn": "@fifo ticket token",
         "AwaitTurn": "@fifo ticket wait_ms",
         "FinishTurn": "@fifo ticket token",
-        "LeaveFifo": "@fifo ticket",
+        "LeaveFifo": "@fifo ticket !force",
         "ReturnTurn": "@fifo ticket token",
     },
     "admin fifos": {
@@ -99,7 +99,7 @@ FIELDS = {
         "ReserveJob": "@job $session",
         "DeleteJob": "@job token result is_text",
         "ReleaseJob": "@job token priority delay_ms error at_ms counts_downtime traceback",
-        "BuryJob": "@job token priority error traceback",
+        "BuryJob": "@job token priority error traceback !force",
         "TouchJob": "@job token",
         "KickJob": "@job",
         "KickTube": "@tube bound",
@@ -216,7 +216,7 @@ def test_each_field_needs_its_right(kind: type[Command]) -> None:
             foreign = sample(kind, values | {field[1:]: OTHER_JOB if field == "@job" else "other"})
             assert not is_allowed(machine, foreign, right, *also), field
         elif field[0] == "!":
-            changed = sample(kind, values | {field[1:]: field == "!replace"})
+            changed = sample(kind, values | {field[1:]: field in {"!replace", "!force"}})
             assert not is_allowed(machine, changed, right, *also), field
             assert is_allowed(machine, changed, right.replace("use", "admin"), *also), field
     if "@job" in fields:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from coterie.gateway.operations.session_secrets import redact
 from tests.gateway.conftest import Api, ApiResponse
 from tests.polling import until
 
@@ -26,7 +27,7 @@ async def make(api: Api, **more: Any) -> ApiResponse:
 
 
 async def take(api: Api, body: Any = None, **options: Any) -> str:
-    """Take a ticket, and return its id."""
+    """Take a ticket, and return it."""
     got = await api.post("/v1/fifos/q/tickets", body, **options)
     assert got.status == 201, got.body
     return str(got.body["ticket"])
@@ -62,6 +63,28 @@ async def test_create_a_queue_with_default_timeouts(any_api: Api) -> None:
     other = await make(any_api, done_timeout="10m")
     assert (other.status, other.code) == (409, "fifo_exists")
     assert other.body["done_timeout_ms"] == 1_200_000
+
+
+async def test_the_id_in_the_list_does_not_give_the_turn(any_api: Api) -> None:
+    await make(any_api)
+    ticket = await take(any_api)
+    token = (await wait(any_api, ticket)).body["token"]
+    id = (await any_api.get("/v1/fifos/q")).body["tickets"][0]["ticket"]
+    path = f"/v1/fifos/q/tickets/{id}"
+    assert redact(f"/v1/fifos/q/tickets/{ticket}") == path
+    for refused in (
+        await wait(any_api, id),
+        await done(any_api, id, {"token": token}),
+        await any_api.post(f"{path}/extend"),
+        await any_api.delete(path),
+    ):
+        assert refused.status == 409
+        assert refused.code == "not_your_ticket"
+        assert ticket not in str(refused.body)
+    assert (await any_api.get(path)).body["ticket"] == id
+    assert (await wait(any_api, ticket)).body["token"] == token
+    assert (await any_api.delete(f"{path}?force=true")).status == 204
+    assert (await done(any_api, ticket)).code == "ticket_not_found"
 
 
 async def test_a_queue_without_a_name_gets_a_random_one(any_api: Api) -> None:
@@ -192,12 +215,13 @@ async def test_show_a_queue_with_pages_of_its_tickets(any_api: Api) -> None:
     await any_api.advance(125)
     page = (await any_api.get("/v1/fifos/q?limit=2")).body
     rest = (await any_api.get(f"/v1/fifos/q?limit=2&after={page['next']}")).body
-    assert [one["ticket"] for one in (*page["tickets"], *rest["tickets"])] == tickets
+    ids = [ticket.split(".")[0] for ticket in tickets]
+    assert [one["ticket"] for one in (*page["tickets"], *rest["tickets"])] == ids
     assert "next" not in rest
     assert rest["tickets"][0]["position"] == 3
     assert page["tickets"][0] == {
         "fifo": "q",
-        "ticket": tickets[0],
+        "ticket": ids[0],
         "state": "accepted",
         "position": 1,
         "ahead": 0,

@@ -599,3 +599,15 @@ async def test_only_its_worker_gets_the_token_of_a_job(api: Api) -> None:
     assert [got.status for got in responses] == [200] * len(reads) + [409, 409]
     for got in responses:
         assert not re.search(rf"(token|current)\W+{held['token']}\b", got.raw.decode()), got.body
+
+
+async def test_force_takes_a_job_from_its_worker(any_api: Api) -> None:
+    job = (await any_api.post("/v1/tubes/t/jobs", {"body": "x"})).body["job"]
+    path = f"/v1/jobs/{job}"
+    token = {"token": (await any_api.post(f"{path}/reserve", {})).body["token"]}
+    for body in ({}, token | {"force": True}):
+        assert (await any_api.post(f"{path}/bury", body)).body["field"] == "token"
+    for _ in range(2):
+        assert (await any_api.post(f"{path}/bury", {"force": True})).body["state"] == "buried"
+    assert (await any_api.post(f"{path}/touch", token)).code == "not_reserved"
+    assert (await any_api.post("/v1/tubes/t/reserve", {})).body["jobs"] == []

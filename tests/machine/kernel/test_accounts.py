@@ -195,8 +195,13 @@ def claimed(client: Client, number: int) -> Command:
 
 
 def joined(client: Client, number: int) -> Command:
-    client.send(CreateFifo(f"fifo-{number}", HOUR, HOUR, HOUR, HOUR))
-    return JoinFifo(f"fifo-{number}", f"ticket-{number}")
+    """Return the command that creates a queue, and then one that joins it."""
+    name = f"fifo-{number // 2}"
+    return (
+        JoinFifo(name, f"ticket-{number}")
+        if number % 2
+        else CreateFifo(name, HOUR, HOUR, HOUR, HOUR)
+    )
 
 
 EVERY_HOUR = Schedule(

@@ -13,6 +13,7 @@ from coterie.api.fifos import (
     AwaitTurn,
     CreateFifo,
     DeleteFifo,
+    ExtendTurn,
     FifoCreated,
     FifoDeleted,
     FifoExists,
@@ -24,11 +25,13 @@ from coterie.api.fifos import (
     HoldTimes,
     JoinFifo,
     LeaveFifo,
+    NotYourTicket,
     NotYourTurn,
     OverridesNotAllowed,
     ReturnTurn,
     TurnAccepted,
     TurnDropped,
+    TurnExtended,
     TurnFinished,
     TurnNotAccepted,
     TurnNotFound,
@@ -72,6 +75,11 @@ class ModelTicket:
     since_ms: int = 0
     token: int = 0
     receivers: int = 0
+    extended_ms: int = 0
+
+    @property
+    def public(self) -> str:
+        return self.id.split(".")[0]
 
 
 @dataclass
@@ -129,7 +137,7 @@ class FifoModel:
             if one.state == "notified" and one.accept_ms:
                 found.append((one.since_ms + one.accept_ms, 3, one.token, one))
             if one.state == "accepted" and one.done_ms:
-                found.append((one.since_ms + one.done_ms, 4, one.token, one))
+                found.append((max(one.since_ms, one.extended_ms) + one.done_ms, 4, one.token, one))
         for fifo in self.fifos:
             left_ms = self.destroyed_in_ms(fifo.name)
             if left_ms is not None:
@@ -280,21 +288,35 @@ class FifoModel:
             return FifoDeleted(fifo.name, len(line))
         if isinstance(command, JoinFifo):
             return self.join(fifo, command)
-        assert isinstance(command, AwaitTurn | FinishTurn | LeaveFifo)
-        found = next((ticket for ticket in line if ticket.id == command.ticket), None)
+        assert isinstance(command, AwaitTurn | ExtendTurn | FinishTurn | LeaveFifo)
+        return self.use(seq, fifo, command)
+
+    def use(
+        self, seq: int, fifo: ModelFifo, command: AwaitTurn | ExtendTurn | FinishTurn | LeaveFifo
+    ) -> Outcome:
+        """Execute a command for one ticket."""
+        line = self.ordered(fifo.name)
+        found = next(
+            (ticket for ticket in line if command.ticket in {ticket.id, ticket.public}), None
+        )
         if found is None:
             return TurnNotFound(fifo.name, command.ticket)
+        if command.ticket != found.id and not getattr(command, "force", False):
+            return NotYourTicket(fifo.name, found.public)
         if isinstance(command, AwaitTurn):
             return self.wait(seq, fifo, found, command.wait_ms)
         if isinstance(command, LeaveFifo):
             self.remove(found)
             self.resolve(found, TurnDropped(fifo.name, found.id))
-            return FifoLeft(fifo.name, found.id)
+            return FifoLeft(fifo.name, command.ticket)
         if found.state != "accepted":
             return TurnNotAccepted(fifo.name, found.id, found.state, self.position(found))
         if command.token not in (None, found.token):
             assert command.token is not None
             return StaleToken(fifo.name, command.token, found.token, "fifo")
+        if isinstance(command, ExtendTurn):
+            found.extended_ms = fifo.used_ms = self.now_ms
+            return TurnExtended(fifo.name, found.id, found.done_ms or None)
         self.remove(found)
         return TurnFinished(fifo.name, found.id)
 

@@ -747,7 +747,10 @@ class JobModel(JobTables):
         job = self.job(command.job)
         if job is None:
             return JobNotFound(command.job)
-        if command.token is None:
+        if isinstance(command, BuryJob) and command.force:
+            if job.state == "buried":
+                return JobMoved(job.id, job.tube, job.state)
+        elif command.token is None:
             if job.state == "reserved":
                 return self.taken(job)
         elif job.state != "reserved":

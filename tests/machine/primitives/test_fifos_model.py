@@ -14,6 +14,7 @@ from coterie.api.fifos import (
     AwaitTurn,
     CreateFifo,
     DeleteFifo,
+    ExtendTurn,
     FinishTurn,
     JoinFifo,
     LeaveFifo,
@@ -75,7 +76,7 @@ class FifoWalk:
         if draw < 0.11:
             return DeleteFifo(name, rng.random() < 0.5)
         if draw < 0.33 or not self.tickets:
-            self.tickets = [*self.tickets, (name, f"t{self.seq}")][-8:]
+            self.tickets = [*self.tickets, (name, f"t{self.seq}.secret")][-8:]
             own = [rng.choice((None, None, None, 0, 25)) for _ in range(3)]
             if rng.random() < 0.7:
                 own = [None, None, None]
@@ -85,17 +86,19 @@ class FifoWalk:
         name, ticket = rng.choice(self.tickets)
         if rng.random() < 0.03:
             name = rng.choice(NAMES)
+        if rng.random() < 0.1:
+            ticket = ticket.removesuffix(".secret")
         if draw < 0.38 and self.parked:
             return Abandon(rng.choice(self.parked))
         if draw < 0.55 and self.turns:
             turn = rng.choice(self.turns[-2:])
             token = rng.choice((None, turn.token, turn.token, turn.token - 1))
-            return FinishTurn(turn.fifo, turn.ticket, token)
+            return rng.choice((FinishTurn, FinishTurn, ExtendTurn))(turn.fifo, turn.ticket, token)
         if draw < 0.62 and self.turns:
             turn = rng.choice(self.turns[-3:])
             return ReturnTurn(turn.fifo, turn.ticket, turn.token - (rng.random() < 0.1))
         if draw < 0.66:
-            return LeaveFifo(name, ticket)
+            return LeaveFifo(name, ticket, force=rng.random() < 0.5)
         if draw < 0.68:
             return FinishTurn(name, ticket)
         return AwaitTurn(name, ticket, rng.choice((0, 5, 30, 80, 1000)))
@@ -133,7 +136,7 @@ def same_views(machine: Machine, model: FifoModel) -> None:
         assert info.destroyed_in_ms == model.destroyed_in_ms(info.fifo)
         turns = fifos.turns(info.fifo, now_ms)
         assert [(t.ticket, number, t.state) for number, t in turns.items()] == [
-            (t.id, t.number, t.state) for t in line
+            (t.public, t.number, t.state) for t in line
         ]
         for turn, ticket in zip(turns.values(), line, strict=True):
             assert (turn.eta_ms, turn.eta_samples) == model.eta(ticket)
@@ -152,6 +155,7 @@ def test_fifos_behave_like_the_model(number: int, seed: int) -> None:
         answers = applied(machine, index, walk.now_ms, asked)
         assert answers == model.entry(index, walk.now_ms, asked)
         same_views(machine, model)
+        assert "secret" not in str(machine.core.events)
         walk.read(answers)
 
 
@@ -241,12 +245,14 @@ def test_the_walks_cover_every_outcome() -> None:
         "FifoJoined",
         "FifoLeft",
         "FifoNotFound",
+        "NotYourTicket",
         "NotYourTurn",
         "OverridesNotAllowed",
         "Queued",
         "StaleToken",
         "TurnAccepted",
         "TurnDropped",
+        "TurnExtended",
         "TurnFinished",
         "TurnNotAccepted",
         "TurnNotFound",

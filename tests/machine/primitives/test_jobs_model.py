@@ -113,6 +113,8 @@ class Walk:
                 return replace(command, group=group, keep_ms=keep_ms, replace=rng.random() < 0.5)
             case DeleteJob():
                 return replace(command, result=rng.choice((None, b"ok")), is_text=True)
+            case BuryJob() if rng.random() < 0.5:
+                return replace(command, job=rng.choice(self.jobs[-8:]), token=0, force=True)
             case ReleaseJob() | BuryJob():
                 return replace(command, traceback=rng.choice((None, "line 7")))
         return command

@@ -62,6 +62,14 @@ GROUP = PrimitiveCommand(
         Verb(
             name="leave",
             operation=operations.leave_fifo,
+            parameters=(
+                option(
+                    "force",
+                    "Remove the ticket of another client by its id. That client may still be working.",
+                    location="query",
+                    kind="switch",
+                ),
+            ),
             done_text="given up",
             examples=(
                 "SECOND=$(coterie fifos ticket $FIFO -o name)",

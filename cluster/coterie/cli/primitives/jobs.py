@@ -213,7 +213,7 @@ GROUP = PrimitiveCommand(
             prepare=with_error,
             columns=_COLUMNS,
             id_field="job",
-            examples=(_RESERVE, "coterie jobs bury $1 --token $2"),
+            examples=(_RESERVE, "coterie jobs bury $1 --token $2", "coterie jobs bury $1 --force"),
         ),
         Verb(
             name="kick",

@@ -421,7 +421,7 @@ class TurnExtended(Result, frozen=True, kw_only=True):
 
 
 class FifoTicketView(Result, frozen=True, kw_only=True):
-    """One ticket. `token` is present once its turn is accepted.
+    """One ticket. `ticket` is only its public id. `token` is present once its turn is accepted.
 
     `ends_in_ms` is the time until the ticket loses its turn, or its accepted turn ends; null if
     it has no timeout. `waiters` is the number of requests that wait for its turn.

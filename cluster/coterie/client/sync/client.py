@@ -1645,7 +1645,7 @@ class Turn(SyncAcquirable):
 
     @property
     def ticket(self) -> str:
-        """The id of the ticket; empty before the client joins the queue."""
+        """The ticket, which is a secret; empty before the client joins the queue."""
         return self._inner.ticket
 
     def status(self) -> FifoTicketView:

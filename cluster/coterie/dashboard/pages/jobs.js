@@ -192,7 +192,24 @@ const canChange = (job) => !["reserved", "done", "cancelled"].includes(job.state
 const canRetry = (job) => canChange(job) && (job.state !== "ready" || Boolean(job.came_from));
 
 /** @param {Api.JobView} job */
-const actionsOf = (job) => (canChange(job) ? [canRetry(job) && retry(job), cancel(job)] : "");
+function actionsOf(job) {
+  if (job.state === "reserved") return bury(job);
+  return canChange(job) ? [canRetry(job) && retry(job), cancel(job)] : "";
+}
+
+/** @param {Api.JobView} job */
+const bury = ({ job, tube }) =>
+  button({
+    label: "Bury",
+    question: `Take job #${job} from its worker?`,
+    effect: "The worker continues until its next touch. The job stays buried until you kick or cancel it.",
+    needs: [`admin jobs/${tube}`],
+    isDangerous: true,
+    async run(send) {
+      await send("POST /v1/jobs/{job}/bury", { job }, { force: true });
+      return `Job #${job} is buried.`;
+    },
+  });
 
 /**
  * Return the command of a batch that makes a job ready, a dead one in its former tube.

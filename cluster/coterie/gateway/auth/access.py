@@ -14,7 +14,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from coterie.api.batch import Batch
-from coterie.api.jobs import JobNotFound, ReserveJob
+from coterie.api.fifos import LeaveFifo
+from coterie.api.jobs import BuryJob, JobNotFound, ReserveJob
 from coterie.api.locks import ReleaseLock, ReleaseLocks
 from coterie.api.overview import RIGHTS
 from coterie.api.schema.base import Command
@@ -164,7 +165,9 @@ def _holds(session: Session | None, need: Need) -> bool:
 
 
 def _administers(machine: Machine, command: Command) -> bool:
-    """Return whether a command for users removes tasks, configures an object, or overrides a pause or a limit."""
+    """Return whether a command for users removes tasks, configures an object, or overrides a holder, pause or limit."""
+    if isinstance(command, BuryJob | LeaveFifo):
+        return command.force
     if type(command) is PutTasks:
         if command.replace or command.cap is not None or command.give_back is not None:
             return True

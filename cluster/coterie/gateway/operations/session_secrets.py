@@ -26,6 +26,7 @@ from coterie.gateway.replies import Response
 _SECRET: Final = re.compile(
     r"(?P<id>[0-9a-f]{1,16}-(?P<nonce>[0-9a-f]{16})(?:-[0-9a-f]{12})?)\.(?P<random>[0-9a-f]{32})"
 )
+_FIFO_TICKET: Final = re.compile(r"(/tickets/[0-9a-f]{16})\.[0-9a-f]{32}")
 
 
 def nonce_of(random: str) -> str:
@@ -69,15 +70,14 @@ def _is_valid(match: re.Match[str]) -> bool:
 
 
 def redact(url: str) -> str:
-    """Return a part of a URL with ids instead of secrets."""
-    if "." not in url:
-        return url
+    """Return a part of a URL with ids instead of the secrets of sessions and FIFO tickets."""
+    url = _FIFO_TICKET.sub(r"\1", url)
     return _SECRET.sub(lambda match: match["id"] if _is_valid(match) else match[0], url)
 
 
 def check_url(url: str, field: str) -> None:
     """Refuse a secret in a part of a URL, because proxies log it."""
-    if redact(url) != url:
+    if "." in url and any(map(_is_valid, _SECRET.finditer(url))):
         raise bad_request(field, "contains the secret of a session; use its `id` in URLs")
 
 

@@ -17,6 +17,7 @@ from coterie.api.fifos import (
     FifoTicketView,
     FifoView,
     JoinFifo,
+    LeaveFifo,
     Take,
     TurnNotFound,
 )
@@ -71,8 +72,13 @@ def take(request: ParsedRequest) -> JoinFifo:
 
 
 def with_ticket(command: Command) -> Command:
-    """Choose the random id of a ticket. Its owner needs nothing else to use it."""
-    return replace(command, ticket=secrets.token_hex(ID_BYTES))
+    """Choose the random id and secret of a ticket. Its owner needs nothing else to use it."""
+    return replace(command, ticket=f"{secrets.token_hex(8)}.{secrets.token_hex(ID_BYTES)}")
+
+
+def leave(request: ParsedRequest) -> LeaveFifo:
+    """Return the command that removes a ticket."""
+    return LeaveFifo(name_in(request, "fifo"), name_in(request, "ticket"), request.query["force"])
 
 
 def show_ticket(context: ReadContext, request: ParsedRequest) -> FifoTicketView:
@@ -117,6 +123,7 @@ ROUTES = routes(
         "POST /v1/fifos": create,
         "DELETE /v1/fifos/{fifo}": delete,
         "POST /v1/fifos/{fifo}/tickets": take,
+        "DELETE /v1/fifos/{fifo}/tickets/{ticket}": leave,
     },
     more={
         "POST /v1/fifos": {"seal": with_name},

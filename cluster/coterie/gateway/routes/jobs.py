@@ -148,7 +148,11 @@ def bury(request: ParsedRequest) -> BuryJob:
     """Return the command that buries a job."""
     job, body = check_id(request.path["job"], "job"), request.body
     error = None if body.error is None else body.error.failure()
-    return BuryJob(job, body.token, body.priority, error, _traceback(body))
+    if body.token is None and not body.force:
+        raise bad_request("token", "is missing; send that of the reservation, or use force")
+    if body.token is not None and body.force:
+        raise bad_request("token", "cannot be used together with force")
+    return BuryJob(job, body.token or 0, body.priority, error, _traceback(body), body.force)
 
 
 def _traceback(body: ReleaseJobBody | BuryJobBody) -> str | None:

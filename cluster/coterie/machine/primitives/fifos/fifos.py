@@ -1,7 +1,7 @@
 """FIFO queues: tickets in the order in which they were taken; one at a time has its turn.
 
 The oldest ticket is *notified*. It is *accepted* when a client receives its turn, and is removed
-when it is done, given up, or too late. Every client that knows its id can use a ticket. Several
+when it is done, given up, or too late. Every client that knows its secret can use a ticket. Several
 clients can wait for one ticket; all of them receive its turn, with the same token.
 
 A timer runs in each state in which a ticket blocks the others: a turn that is not accepted is lost,
@@ -41,6 +41,7 @@ from coterie.api.fifos import (
     FinishTurn,
     JoinFifo,
     LeaveFifo,
+    NotYourTicket,
     NotYourTurn,
     OverridesNotAllowed,
     ReturnTurn,
@@ -53,6 +54,7 @@ from coterie.api.fifos import (
     TurnReturned,
 )
 from coterie.api.schema.base import Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.sessions import id_of
 from coterie.machine.kernel.accounts import new_bytes
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, FIFO_UNUSED
@@ -152,7 +154,7 @@ class Fifos(Primitive):
             return refusal
         core, fifo = self._core, self._by_name[command.fifo]
         self._use(fifo)
-        ticket = self._tickets.get(command.ticket)
+        ticket = self._tickets.get(id_of(command.ticket))
         if ticket is None:
             wait_ms, accept_ms, done_ms = (
                 default_ms if own_ms is None else own_ms
@@ -181,7 +183,7 @@ class Fifos(Primitive):
                 self._notify(ticket)
         position = fifo.position(ticket)
         eta_ms, samples = self._eta(fifo, position, core.now_ms)
-        return FifoJoined(fifo.name, ticket.id, ticket.state, position, eta_ms, samples)
+        return FifoJoined(fifo.name, ticket.secret, ticket.state, position, eta_ms, samples)
 
     def wait(self, command: AwaitTurn, _: RequestId) -> Outcome | Parked:
         """Accept the ticket's turn, let the request wait for it, or refuse."""
@@ -191,7 +193,7 @@ class Fifos(Primitive):
         self._use(ticket.fifo)
         if ticket.state == ACCEPTED:
             ticket.receivers += 1
-            return TurnAccepted(command.fifo, ticket.id, ticket.token)
+            return TurnAccepted(command.fifo, ticket.secret, ticket.token)
         if ticket.state == NOTIFIED:
             return self._accept(ticket, 1)
         wait_ms = command.wait_ms
@@ -207,34 +209,34 @@ class Fifos(Primitive):
         """Move the deadline of a turn. Its timeout is constant, so the deadline never becomes earlier."""
         if (refusal := self._refuse_finish(command)) is not None:
             return refusal
-        ticket = self._tickets[command.ticket]
+        ticket = self._tickets[id_of(command.ticket)]
         self._use(ticket.fifo)
         if ticket.timer is not None:
             ticket.timer.deadline_ms = self._core.now_ms + ticket.done_timeout_ms
-        return TurnExtended(command.fifo, ticket.id, ticket.done_timeout_ms or None)
+        return TurnExtended(command.fifo, ticket.secret, ticket.done_timeout_ms or None)
 
     def finish(self, command: FinishTurn, _: RequestId) -> Outcome:
         """End a turn; the next ticket gets its turn in this step."""
         if (refusal := self._refuse_finish(command)) is not None:
             return refusal
-        ticket = self._tickets[command.ticket]
+        ticket = self._tickets[id_of(command.ticket)]
         self._remove(ticket, "done")
-        return TurnFinished(command.fifo, ticket.id)
+        return TurnFinished(command.fifo, ticket.secret)
 
     def give_up(self, command: LeaveFifo, _: RequestId) -> Outcome:
         """Remove a ticket in any state; requests that wait for it are refused."""
         if (refusal := self._refuse_leave(command)) is not None:
             return refusal
-        ticket = self._tickets[command.ticket]
+        ticket = self._tickets[id_of(command.ticket)]
         entry = ticket.fifo.remove_wait(ticket)
         self._remove(ticket, "left")
         if entry is not None:
-            self._core.grant(entry, TurnDropped(command.fifo, ticket.id))
-        return FifoLeft(command.fifo, ticket.id)
+            self._core.grant(entry, TurnDropped(command.fifo, ticket.secret))
+        return FifoLeft(command.fifo, command.ticket)
 
     def return_turn(self, command: ReturnTurn, _: RequestId) -> Outcome:
         """Notify the ticket again, if no client is left that received its turn."""
-        core, ticket = self._core, self._tickets.get(command.ticket)
+        core, ticket = self._core, self._tickets.get(id_of(command.ticket))
         if (
             ticket is None
             or ticket.fifo.name != command.fifo
@@ -243,11 +245,11 @@ class Fifos(Primitive):
             return TurnReturned(command.fifo, command.ticket, is_back=False)
         ticket.receivers -= 1
         if ticket.receivers:
-            return TurnReturned(command.fifo, ticket.id, is_back=False)
+            return TurnReturned(command.fifo, ticket.secret, is_back=False)
         core.events.append(_event("unheard", ticket))
         self._stop(ticket)
         self._notify(ticket)
-        return TurnReturned(command.fifo, ticket.id, is_back=True)
+        return TurnReturned(command.fifo, ticket.secret, is_back=True)
 
     # The interface of all primitives.
 
@@ -311,7 +313,7 @@ class Fifos(Primitive):
 
     def fifo_of(self, ticket: str) -> str | None:
         """Return the name of the queue that has this ticket."""
-        found = self._tickets.get(ticket)
+        found = self._tickets.get(id_of(ticket))
         return None if found is None else found.fifo.name
 
     def view(self, name: str, now_ms: int) -> FifoSummary | None:
@@ -330,7 +332,7 @@ class Fifos(Primitive):
 
     def turn(self, name: str, ticket: str, now_ms: int) -> FifoTicketView | None:
         """Return the state of one ticket; None if it does not exist."""
-        found = self._tickets.get(ticket)
+        found = self._tickets.get(id_of(ticket))
         if found is None or found.fifo.name != name:
             return None
         return self._turn(found, found.fifo.position(found), now_ms)
@@ -384,10 +386,9 @@ class Fifos(Primitive):
             return FifoNotFound(command.fifo)
         if not fifo.allow_overrides and any(own is not None for own in _overrides(command, fifo)):
             return OverridesNotAllowed(command.fifo)
-        ticket = self._tickets.get(command.ticket)
-        if ticket is not None:
-            # Ids are random, so the ticket of another queue is not a coincidence.
-            return None if ticket.fifo is fifo else TurnNotFound(command.fifo, command.ticket)
+        if id_of(command.ticket) in self._tickets:
+            found = self._find(command.fifo, command.ticket)
+            return None if isinstance(found, FifoTicket) else found
         if len(fifo) >= limits.TICKETS_PER_FIFO_MAX:
             return QueueFull("tickets of a fifo", limits.TICKETS_PER_FIFO_MAX)
         return core.too_many(
@@ -400,25 +401,26 @@ class Fifos(Primitive):
             return ticket
         if ticket.state != ACCEPTED:
             position = ticket.fifo.position(ticket)
-            return TurnNotAccepted(command.fifo, ticket.id, ticket.state, position)
+            return TurnNotAccepted(command.fifo, ticket.secret, ticket.state, position)
         if command.token is not None and command.token != ticket.token:
             return StaleToken(command.fifo, command.token, ticket.token, KIND)
         return None
 
     def _refuse_leave(self, command: LeaveFifo) -> Refusal | None:
-        ticket = self._find(command.fifo, command.ticket)
+        ticket = self._find(command.fifo, command.ticket, force=command.force)
         return None if isinstance(ticket, FifoTicket) else ticket
 
-    def _find(self, name: str, ticket: str) -> FifoTicket | FifoNotFound | TurnNotFound:
-        found = self._tickets.get(ticket)
+    def _find(self, name: str, ticket: str, *, force: bool = False) -> FifoTicket | Refusal:
+        """Return the ticket with this secret; with `force`, also the one with this id."""
+        found = self._tickets.get(id_of(ticket))
         if found is not None and found.fifo.name == name:
-            return found
+            return found if force or found.secret == ticket else NotYourTicket(name, found.id)
         return TurnNotFound(name, ticket) if name in self._by_name else FifoNotFound(name)
 
     # Implementation.
 
     def _refresh(self, turn: TurnAccepted) -> Outcome | None:
-        ticket = self._tickets.get(turn.ticket)
+        ticket = self._tickets.get(id_of(turn.ticket))
         return turn if ticket is not None and ticket.token == turn.token else None
 
     def _use(self, fifo: Fifo) -> None:
@@ -446,7 +448,7 @@ class Fifos(Primitive):
         ticket.token = core.tokens.next()
         ticket.start_timer(core.deadlines)
         core.events.append(_event("accepted", ticket))
-        return TurnAccepted(ticket.fifo.name, ticket.id, ticket.token)
+        return TurnAccepted(ticket.fifo.name, ticket.secret, ticket.token)
 
     def _stop(self, ticket: FifoTicket) -> None:
         if ticket.timer is not None:
@@ -498,7 +500,7 @@ class Fifos(Primitive):
         fifo = ticket.fifo
         position = fifo.position(ticket)
         eta_ms, samples = self._eta(fifo, position, self._core.now_ms)
-        return NotYourTurn(fifo.name, ticket.id, position, eta_ms, samples)
+        return NotYourTurn(fifo.name, ticket.secret, position, eta_ms, samples)
 
     def _turn(self, ticket: FifoTicket, position: int, now_ms: int) -> FifoTicketView:
         fifo, entry, timer = ticket.fifo, ticket.entry, ticket.timer

@@ -40,7 +40,7 @@ class TicketRecord(Record):
     """One ticket; `deadline_ms` is of its timer, `arrival` of its queue entry or 0."""
 
     fifo: str
-    id: str
+    secret: str
     number: int
     taken_ms: int
     wait_timeout_ms: int

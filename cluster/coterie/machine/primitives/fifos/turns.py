@@ -10,6 +10,7 @@ from typing import ClassVar, Final
 from sortedcontainers import SortedKeyList
 
 from coterie.api.fifos import ACCEPTED, WAITING, TurnState
+from coterie.api.sessions import id_of
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, Deadlines
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import QueueEntry
@@ -31,6 +32,7 @@ class FifoTicket:
     """A ticket in a fifo.
 
     Attributes:
+        secret: the whole ticket, as its client has it.
         number: order among all tickets; the token at which it was taken.
         token: of the accepted turn, or of the notification; 0 before.
         since_ms: time of the last change of state.
@@ -42,7 +44,7 @@ class FifoTicket:
     counts_as: ClassVar[str] = "fifo tickets"
 
     fifo: Fifo
-    id: str
+    secret: str
     number: int
     taken_ms: int
     since_ms: int
@@ -58,8 +60,13 @@ class FifoTicket:
     note: str | None = None
 
     @property
+    def id(self) -> str:
+        """The part of the secret that other clients see."""
+        return id_of(self.secret)
+
+    @property
     def data_bytes(self) -> int:
-        return text_bytes(self.id, self.note)
+        return text_bytes(self.id, self.secret, self.note)
 
     def start_timer(self, deadlines: Deadlines, extended_ms: int = 0) -> None:
         """Start the timer of a turn that is notified or accepted, if it has a timeout.

@@ -132,7 +132,7 @@ class Jobs(WallTimePrimitive):
             PutJob: Check(self._put_target, self._refuse_put),
             DeleteJob: Check(_job_target, self._refuse_delete),
             ReleaseJob: Check(_job_target, self._check_token),
-            BuryJob: Check(_job_target, self._check_token),
+            BuryJob: Check(_job_target, self._refuse_bury),
             TouchJob: Check(_job_target, self._check_touch),
             CancelJob: Check(_job_target, self._missing_or_reserved),
         }
@@ -274,16 +274,22 @@ class Jobs(WallTimePrimitive):
         return self._moved(job)
 
     def bury(self, command: BuryJob, _: RequestId) -> JobMoved | Refusal:
-        """Bury a reserved job."""
-        if (refusal := self._check_token(command)) is not None:
+        """Bury a reserved job; with `force`, any job, because an operator cannot know its current state."""
+        if (refusal := self._refuse_bury(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
-        hold = self.store.end_hold(job)
+        if job.state == BURIED:
+            return self._moved(job)
+        hold, session = job.hold, None
+        if hold is None:
+            self.store.dequeue(job)
+        else:
+            session = self.store.session_of(self.store.end_hold(job))
         if command.priority is not None:
             job.priority = command.priority
         job.counters.buries += 1
         if command.error is not None:
-            self.store.fail(job, command.error, self.store.session_of(hold), command.traceback)
+            self.store.fail(job, command.error, session, command.traceback)
         self.store.emit("buried", job, hold)
         self.store.bury(job)
         return self._moved(job)
@@ -621,6 +627,11 @@ class Jobs(WallTimePrimitive):
         assert hold is not None
         worker = self._worker(hold.session)
         return worker if isinstance(worker, Revoked) else None
+
+    def _refuse_bury(self, command: BuryJob) -> Refusal | None:
+        if command.force and command.job in self.store.jobs:
+            return None
+        return self._check_token(command)
 
     def _refuse_delete(self, command: DeleteJob) -> Refusal | None:
         if command.token is not None:
