@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trustme
@@ -144,6 +146,29 @@ async def test_an_unreachable_server_is_a_definite_error() -> None:
             first, second = await both(address, WRITE)
             assert first == second
             assert first[1:3] == ("unreachable", True)
+
+
+async def test_a_timeout_before_the_connection_is_a_definite_error(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The name is resolved only after the calls have failed. They must send nothing then."""
+    has_failed, resolve = threading.Event(), socket.getaddrinfo
+
+    def resolve_late(_: str, *args: Any, **options: Any) -> Any:
+        has_failed.wait()
+        return resolve("127.0.0.1", *args, **options)
+
+    monkeypatch.setenv("COTERIE_NO_CHANNEL", "1")
+    monkeypatch.setattr(socket, "getaddrinfo", resolve_late)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        try:
+            endings = await both(f"node.example:{server.getsockname()[1]}", WRITE, timeout_ms=100)
+        finally:
+            has_failed.set()
+        assert [each[1:3] for each in endings] == [("unreachable", True)] * 2
+        # The thread of the blocking client cannot be cancelled, so it still connects.
+        with server.accept()[0] as connection:
+            assert connection.recv(1) == b""
 
 
 async def test_tls_certificates_are_verified(tmp_path: Path) -> None:

@@ -37,7 +37,7 @@ from coterie.client.rpc.retry import (
     Send,
 )
 from coterie.client.rpc.slots import Slots
-from coterie.errors import CoterieError, Timeout, WrongCluster
+from coterie.errors import CoterieError, WrongCluster
 
 # Attempts have their own time limits, but resolving a name can take longer.
 OVERTIME_MS = 500
@@ -116,7 +116,9 @@ class BlockingClient:
         probes = self._endpoints.probes(now_ms())
         ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]] = SimpleQueue()
         for probe in probes:
-            threading.Thread(target=self._attempt, args=(probe, ended), daemon=True).start()
+            threading.Thread(
+                target=self._attempt, args=(probe, ended, threading.Lock()), daemon=True
+            ).start()
         results: dict[str, object] = {probe.endpoint: None for probe in probes}
         with contextlib.suppress(Empty):
             for probe in probes:
@@ -138,18 +140,33 @@ class BlockingClient:
         deadline_ms = now_ms() + timeout_ms + request.wait_ms + request.later_ms
         call = Call(request, self._endpoints, self._policy, backoff, deadline_ms)
         ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]] = SimpleQueue()
+        # The attempts in progress by endpoint, each with the lock for `_exchange`.
+        running: dict[str, tuple[Send, threading.Lock]] = {}
         step = call.begin(now_ms())
         while not isinstance(step, Done | Failed):
             if isinstance(step, Send):
-                threading.Thread(target=self._attempt, args=(step, ended), daemon=True).start()
+                sending = threading.Lock()
+                running[step.endpoint] = step, sending
+                threading.Thread(
+                    target=self._attempt, args=(step, ended, sending), daemon=True
+                ).start()
             left_ms = deadline_ms + OVERTIME_MS - now_ms()
             pause_ms = left_ms if step.pause_ms is None else step.pause_ms
             try:
                 sent, outcome = ended.get(timeout=max(0, pause_ms) / 1_000)
             except Empty:
-                if step.pause_ms is None:
-                    raise Timeout("no response in time; check the name service") from None
-                step = call.resumed(now_ms())
+                if step.pause_ms is not None:
+                    step = call.resumed(now_ms())
+                    continue
+                sent, sending = next(iter(running.values()))
+                if sending.acquire(blocking=False):
+                    outcome = AttemptFailed(
+                        "unsent", "no connection in time; check the name service"
+                    )
+                else:
+                    outcome = AttemptFailed("late", "no response in time")
+            if running.pop(sent.endpoint, None) is None:
+                # It was given up above.
                 continue
             if isinstance(outcome, AttemptFailed):
                 step = call.failed(sent, outcome.how, outcome.why, now_ms())
@@ -160,15 +177,21 @@ class BlockingClient:
         return step.response
 
     def _attempt(
-        self, step: Send, ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]]
+        self,
+        step: Send,
+        ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]],
+        sending: threading.Lock,
     ) -> None:
         try:
-            ended.put((step, self._exchange(step)))
+            ended.put((step, self._exchange(step, sending)))
         except AttemptFailed as broken:
             ended.put((step, broken))
 
-    def _exchange(self, step: Send) -> RawResponse:
+    def _exchange(self, step: Send, sending: threading.Lock) -> RawResponse:
         """Send one HTTP request on a new connection, and read the response.
+
+        Args:
+            sending: if the caller acquires it first, the request is never sent.
 
         Raises:
             AttemptFailed: the response is missing or incomplete.
@@ -178,6 +201,8 @@ class BlockingClient:
         connection = http.client.HTTPConnection(url.netloc)
         try:
             connected = connection.sock = self._connected(step, until_ms)
+            if not sending.acquire(blocking=False):
+                raise AttemptFailed("unsent", "no connection in time")
             fields = authorization() | step.headers
             headers = {name: value.encode() for name, value in fields.items()}
             connection.request(step.method, step.path, step.body, headers)

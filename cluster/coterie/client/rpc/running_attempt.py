@@ -14,11 +14,22 @@ class RunningAttempt:
     Attributes:
         began, due: loop time of its start, and of its timeout.
         withdraw: while it is on a channel, cancels it by its `id`, and returns whether it was sent.
+        has_connected: its task has got an HTTP connection, so it may have been sent.
         result: None while it is in progress. An exception is raised in the caller.
         woken: the caller waits for this future.
     """
 
-    __slots__ = ("began", "due", "id", "result", "sent", "task", "withdraw", "woken")
+    __slots__ = (
+        "began",
+        "due",
+        "has_connected",
+        "id",
+        "result",
+        "sent",
+        "task",
+        "withdraw",
+        "woken",
+    )
 
     def __init__(self, sent: Send, now: float) -> None:
         self.sent = sent
@@ -27,6 +38,7 @@ class RunningAttempt:
         self.withdraw: Callable[[int], bool] | None = None
         self.id = 0
         self.task: asyncio.Task[None] | None = None
+        self.has_connected = False
         self.result: RawResponse | AttemptFailed | Exception | None = None
         self.woken: asyncio.Future[None] | None = None
 
@@ -41,6 +53,8 @@ class RunningAttempt:
         if self.result is None:
             if self.task is not None:
                 self.task.cancel()
+                if not self.has_connected:
+                    how = "unsent"
             elif self.withdraw is not None and not self.withdraw(self.id):
                 how = "unsent"
             self.end(AttemptFailed(how, why))

@@ -14,6 +14,7 @@ import ssl
 import weakref
 from collections import defaultdict
 from collections.abc import Callable
+from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final, Protocol
 
@@ -33,7 +34,6 @@ from coterie.client.rpc.retry import (
     Call,
     Endpoints,
     Failed,
-    FailureKind,
     Pause,
     RawResponse,
     Send,
@@ -50,6 +50,8 @@ TICK_S: Final = 0.01
 # After a failed connection, a node keeps its polls if it responds within this time.
 PROBE_MS: Final = 5_000
 _CHANNEL_PATHS: Final = ("/v1/", operations.get_liveness.path)
+# The attempt that the current task sends over HTTP.
+_ATTEMPT: Final[ContextVar[RunningAttempt]] = ContextVar("attempt")
 
 
 class Subscriber(Protocol):
@@ -314,7 +316,7 @@ class Transport:
     def _send_http(self, running: RunningAttempt) -> None:
         """Send a request over HTTP, in the time that is left."""
         left_s = max(0.001, running.due - self.loop.time())
-        # aiohttp has the timer now: only it knows whether the request was sent.
+        # aiohttp has the timer now.
         running.withdraw, running.due = None, math.inf
         running.task = self.loop.create_task(self._request(running, left_s))
 
@@ -328,7 +330,7 @@ class Transport:
 
     async def _request(self, running: RunningAttempt, left_s: float) -> None:
         sent = running.sent
-        connect_s = min(sent.connect_ms / 1_000, left_s * 0.9)
+        _ATTEMPT.set(running)
         result: RawResponse | AttemptFailed | Exception = AttemptFailed(
             "lost", "the request was cancelled"
         )
@@ -339,13 +341,13 @@ class Transport:
                 URL(sent.endpoint + sent.path, encoded=True),
                 headers=authorization(self._token) | sent.headers,
                 data=sent.body,
-                timeout=aiohttp.ClientTimeout(total=left_s, sock_connect=connect_s),
+                timeout=aiohttp.ClientTimeout(total=left_s, sock_connect=sent.connect_ms / 1_000),
                 allow_redirects=False,
                 proxy=proxy_for(sent.endpoint),
             ) as response:
                 result = response.status, response.headers, await read_body(response)
         except (aiohttp.ClientError, OSError) as error:
-            result = AttemptFailed(_failure_kind(error), _reason(error))
+            result = _failure_of(running, error)
         except Exception as error:  # noqa: BLE001 - raised in the caller
             result = error
         finally:
@@ -359,7 +361,7 @@ class Transport:
         if self._http is None:
             # Every call has its own time limit, and no call should wait for a free connection.
             self._http = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(
+                connector=_Connector(
                     limit=0,
                     ssl=True if self._tls is None else self._tls,
                     socket_factory=_socket,
@@ -372,6 +374,16 @@ class Transport:
             # nothing was sent.
             self._http._retry_connection = False
         return self._http
+
+
+class _Connector(aiohttp.TCPConnector):
+    """Notes when an attempt gets its connection. A timeout or a cancellation does not show that."""
+
+    async def connect(self, *args: Any, **options: Any) -> aiohttp.connector.Connection:
+        connection = await super().connect(*args, **options)
+        if (running := _ATTEMPT.get(None)) is not None:
+            running.has_connected = True
+        return connection
 
 
 def _ended(attempts: list[RunningAttempt], now: float) -> RunningAttempt | None:
@@ -422,13 +434,8 @@ def _reason(error: Exception) -> str:
     return prefix + (reason.lower() if reason else str(error))
 
 
-def _failure_kind(error: Exception) -> FailureKind:
-    """Return how an attempt failed. Without a connection, nothing was sent."""
-    if isinstance(
-        error,
-        aiohttp.ClientConnectorError
-        | aiohttp.ConnectionTimeoutError
-        | aiohttp.ClientHttpProxyError,
-    ):
-        return "unsent"
-    return "late" if isinstance(error, TimeoutError) else "lost"
+def _failure_of(running: RunningAttempt, error: Exception) -> AttemptFailed:
+    """Return how an attempt over HTTP has failed."""
+    if not running.has_connected:
+        return AttemptFailed("unsent", _reason(error) or "no connection in time")
+    return AttemptFailed("late" if isinstance(error, TimeoutError) else "lost", _reason(error))
