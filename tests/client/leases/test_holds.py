@@ -7,12 +7,13 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 import pytest
+from aiohttp import web
 
 from coterie import AsyncClient, LockLost, Request
 from coterie.client.rpc import polls
 from coterie.errors import Occupied, Refused
 from coterie.testing import VirtualCluster
-from tests.client.proxied_node import ProxiedNode
+from tests.client.proxied_node import ProxiedNode, problem
 from tests.polling import until
 
 Create = Callable[[Any], Any]
@@ -242,3 +243,35 @@ def test_a_turn_lasts_as_long_as_its_block(coterie: VirtualCluster, timeout: str
         coterie.advance("1h")
         assert (turn.state, turn.status().note) == ("held", "deploy 812")
         assert not fifo.turn().acquire(blocking=False)
+
+
+async def test_a_withdrawn_poll_does_not_end_its_hold(
+    node: ProxiedNode, far: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node refuses to wait on a connection that a proxy has half closed."""
+
+    async def withdraw(path: str) -> web.Response | None:
+        if not (path.endswith("/acquire") and node.waiters):
+            return None
+        node.release("x")
+        return problem("withdrawn")
+
+    monkeypatch.setattr(polls, "POLL_MS_MAX", 10)
+    node.hold("x")
+    node.gate = withdraw
+    async with far.lock("x") as held:
+        assert node.holder("x") == (held.session_id, held.token)
+
+
+async def test_a_loss_does_not_hide_a_cancellation(near: AsyncClient) -> None:
+    """A task that acquires again after `LockLost` would never stop."""
+
+    async def work() -> None:
+        async with near.lock("x", on_state=lambda _: working.cancel()):
+            await near.revoke("x")
+            await asyncio.Future()
+
+    working = asyncio.create_task(work())
+    with pytest.raises(asyncio.CancelledError):
+        await working
+    assert await near.lock("x").acquire()

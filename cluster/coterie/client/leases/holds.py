@@ -216,8 +216,10 @@ class Hold:
         self.exit_scope(error)
         if self.grant is None:
             return
-        # An error of the block is more specific than a loss noticed by the release.
-        reports_loss = error is None or self.state == "lost"
+        # An error of the block is more specific than a loss noticed by the release. A cancellation
+        # that the scope has let through comes from other code, and must continue.
+        is_cancelled = isinstance(error, asyncio.CancelledError)
+        reports_loss = error is None or (self.state == "lost" and not is_cancelled)
         try:
             await self.release()
         except LockLost:
