@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 
 import pytest
@@ -13,8 +14,8 @@ from aiohttp import web
 from coterie.client.aio import AsyncClient, connection_of
 from coterie.client.rpc import operations, polls
 from coterie.client.rpc.blocking import BlockingClient
-from coterie.client.rpc.retry import AttemptFailed, Call, Done, Endpoints, Failed, Policy, Send
-from coterie.client.rpc.running_attempt import RunningAttempt
+from coterie.client.rpc.requests import Request
+from coterie.client.rpc.retry import Call, Done, Endpoints, Failed, Pause, Policy, Send
 from coterie.errors import Indefinite, LockHeld, LockLost
 from coterie.testing.served_node import ServedNode
 from tests.client.adapter import either_client
@@ -222,34 +223,32 @@ async def test_a_revocation_whose_wait_fails_is_not_definite() -> None:
             await client.revoke("orders", wait_ms=50)
 
 
-@pytest.mark.parametrize("is_alive", [True, False])
-async def test_an_unsent_attempt_moves_polls_only_from_a_dead_node(
-    monkeypatch: pytest.MonkeyPatch, is_alive: bool
-) -> None:
-    """In a burst, the client is too busy to connect in time. Repeating all polls would be the next burst."""
-    async with ProxiedNode() as server, AsyncClient(server.endpoint, policy=FAST) as client:
-        server.hold("orders")
-        session = await client.session(ttl="1h").open()
-        waiting = asyncio.create_task(session.lock("orders").acquire())
-        await until(lambda: server.waiters)
-        transport = connection_of(client)._transport()
-        [poll] = open_polls = transport.polls[f"http://{server.endpoint}"]
-        send = transport._send_http
-        failing = {"/v1/locks/orders"} | (set() if is_alive else {operations.get_liveness.path})
+@pytest.mark.parametrize("urls", [["http://a:1"], ["http://a:1", "http://b:1"]])
+def test_polls_that_fail_together_are_repeated_one_after_another(urls: list[str]) -> None:
+    """This delays neither a keepalive nor the end of a wait."""
+    endpoints = Endpoints(urls)
 
-        def fail_once(running: RunningAttempt) -> None:
-            if running.sent.path in failing:
-                failing.remove(running.sent.path)
-                running.end(AttemptFailed("unsent", "no connection in time"))
-            else:
-                send(running)
+    def pause_ms(request: Request, now_ms: int = 0) -> int | None:
+        call = Call(request, endpoints, Policy(), ConstantBackoff(), 60_000)
+        sent = call.begin(now_ms)
+        assert isinstance(sent, Send)
+        step = call.failed(sent, "lost", "the response was overdue", now_ms)
+        return step.pause_ms if isinstance(step, Pause) else 0
 
-        monkeypatch.setattr(transport, "_send_http", fail_once)
-        await connection_of(client).send(operations.get_lock("orders"))
-        await until(lambda: poll not in open_polls or not transport._probes)
-        assert (poll in open_polls) == is_alive
-        server.release("orders")
-        assert await waiting
+    poll = operations.acquire_lock("a", session="s", hold=1, wait_ms=20_000)
+    usual_ms = 0 if endpoints.others else ConstantBackoff().next_ms()
+    assert [pause_ms(poll) for _ in range(100)] == [max(usual_ms, 2 * at) for at in range(100)]
+    assert pause_ms(operations.renew_session("s", session="s")) == usual_ms
+    assert pause_ms(poll.with_wait(50)) == 50
+    assert pause_ms(poll, now_ms=200) == usual_ms
+
+
+async def test_the_oldest_poll_leaves_a_silent_node_first(near: AsyncClient) -> None:
+    transport = connection_of(near)._transport()
+    moved: list[int] = []
+    transport.polls["http://a:1"] = {at: partial(moved.append, at) for at in range(3)}
+    transport.node_is_silent("http://a:1", 0)
+    assert moved == [0, 1, 2]
 
 
 async def test_the_waiters_of_an_ended_session_send_one_release() -> None:

@@ -68,6 +68,9 @@ OVERDUE_TIMES = 4
 COMPARISON_MS_MIN = 500
 # A later repeat could find its slot expired, and take effect again.
 REPEAT_MS_MAX = SLOT_MS // 2
+# The polls of a client are repeated this far apart. Thousands fail together, and repeating them at once would
+# delay the keepalives, so that the next node seems to fail too.
+POLL_GAP_MS = 2
 _PROBLEM_MEMBERS = frozenset(
     {"type", "title", "status", "detail", "instance", "code", "retryable", "definite", "hint"}
 )
@@ -203,7 +206,16 @@ class Endpoints:
         cluster: the cluster of the nodes.
     """
 
-    __slots__ = ("_index", "_typical_ms", "_urls", "cluster", "current", "freshest", "has_answered")
+    __slots__ = (
+        "_index",
+        "_next_poll_ms",
+        "_typical_ms",
+        "_urls",
+        "cluster",
+        "current",
+        "freshest",
+        "has_answered",
+    )
 
     def __init__(self, urls: Iterable[str]):
         self._urls = tuple(urls)
@@ -212,7 +224,7 @@ class Endpoints:
         if not self._urls:
             raise ValueError("no endpoints; expected host:port such as 127.0.0.1:7101")
         self.current = self.freshest = self._urls[0]
-        self._index = 0
+        self._index = self._next_poll_ms = 0
         self.cluster = KnownCluster(len(self._urls))
 
     def __iter__(self) -> Iterator[str]:
@@ -233,6 +245,12 @@ class Endpoints:
             self.has_answered = False
         if url == self.freshest:
             self.freshest, self._index = self.current, 0
+
+    def schedule_poll(self, now_ms: int, latest_ms: int) -> int:
+        """Return the pause before a failed poll is repeated, at `latest_ms` at the latest."""
+        at_ms = max(now_ms, min(self._next_poll_ms, latest_ms))
+        self._next_poll_ms = max(self._next_poll_ms, at_ms + POLL_GAP_MS)
+        return at_ms - now_ms
 
     def note_index(self, url: str, index: int | None) -> None:
         """Note the log position in a response."""
@@ -503,15 +521,18 @@ class Call:
             if not self._request.may_repeat:
                 return Failed(self._final(error))
         if self._attempts < self._policy.attempts_max:
+            turn_ms = 0
+            if self._request.wait_ms:
+                turn_ms = self._endpoints.schedule_poll(now_ms, self._wait_ends_ms)
             # A node without a leader may be disconnected from the others: ask all nodes before a pause.
             if (
                 untried := self._endpoints.next(self._tried | self._in_progress.keys())
             ) is not None:
-                return self._send(untried, now_ms)
+                return Pause(turn_ms) if turn_ms else self._send(untried, now_ms)
             self._tried.clear()
             pause_ms = max(self._backoff.next_ms(), min(retry_after_ms, self._policy.pause_most_ms))
             if now_ms + pause_ms < self._deadline_ms:
-                return Pause(pause_ms)
+                return Pause(max(pause_ms, turn_ms))
         return Pause(None) if self._in_progress else Failed(self._final(error))
 
     def _attempt_ms(self, now_ms: int, wait_ms: int) -> int:

@@ -47,8 +47,6 @@ from coterie.net.keepalive import keep_alive
 HTTP_ONLY_S: Final = 30.0
 # Calls whose time limits end within the same tick share a timer.
 TICK_S: Final = 0.01
-# After a failed connection, a node keeps its polls if it responds within this time.
-PROBE_MS: Final = 5_000
 _CHANNEL_PATHS: Final = ("/v1/", operations.get_liveness.path)
 # The attempt that the current task sends over HTTP.
 _ATTEMPT: Final[ContextVar[RunningAttempt]] = ContextVar("attempt")
@@ -92,7 +90,6 @@ class Transport:
         self._http_until: dict[str, float] = {}
         # Futures of callers, by the tick in which to wake them.
         self._alarms: dict[int, set[asyncio.Future[None]]] = {}
-        self._probes: dict[str, asyncio.Task[None]] = {}
         self._is_closed = False
 
     async def close(self) -> None:
@@ -104,9 +101,6 @@ class Transport:
         channels = [channel for some in self._channels.values() for channel in some]
         for channel in channels:
             channel.close("the client was closed")
-        for probe in self._probes.values():
-            probe.cancel()
-        await asyncio.gather(*self._probes.values(), return_exceptions=True)
         if self._http is not None:
             await self._http.close()
         for channel in channels:
@@ -180,37 +174,10 @@ class Transport:
         assert result is not None
         if not isinstance(result, AttemptFailed):
             raise result
-        if result.how == "unsent" and self.polls[sent.endpoint]:
-            self._forget_addresses()
-            if sent.endpoint not in self._probes:
-                self._probes[sent.endpoint] = probe = self.loop.create_task(self._probe(sent))
-                probe.add_done_callback(lambda _: self._probes.pop(sent.endpoint))
-        elif result.how == "unsent" or (result.how == "late" and not sent.is_cut_short):
+        if result.how == "unsent" or (result.how == "late" and not sent.is_cut_short):
             self.node_is_silent(sent.endpoint, running.began)
         why = result.why or f"no response within {roughly(sent.timeout_ms)}"
         return call.failed(sent, result.how, why, self._clock())
-
-    async def _probe(self, unsent: Send) -> None:
-        """Ask a node whether it is alive, before its polls are moved because of an unsent attempt.
-
-        In a burst, this process is too busy to connect in time. Moving all polls would be the next burst.
-        """
-        if self._is_closed:
-            return
-        request, endpoint = operations.get_liveness(), unsent.endpoint
-        headers = {name: value for name, value in unsent.headers.items() if name == CLUSTER}
-        sent = Send(
-            endpoint, "GET", request.path, headers, None, PROBE_MS, PROBE_MS, self._clock(), None
-        )
-        running = self._start(sent, request, self.loop.time())
-        try:
-            if running.result is None:
-                running.woken = self.loop.create_future()
-                await asyncio.wait({running.woken}, timeout=PROBE_MS / 1_000)
-        finally:
-            await self._cancel([running])
-        if not isinstance(running.result, tuple):
-            self.node_is_silent(endpoint, running.began)
 
     async def _cancel(self, attempts: list[RunningAttempt]) -> None:
         for running in attempts:
@@ -253,19 +220,17 @@ class Transport:
         Args:
             since: loop time of the request. Channels that were silent since then are replaced.
         """
-        self._forget_addresses()
+        if self._http is not None and isinstance(self._http.connector, aiohttp.TCPConnector):
+            self._http.connector.clear_dns_cache()
         self._cancel_polls(endpoint)
         for channel in self._channels[endpoint]:
             channel.suspect(since)
 
-    def _forget_addresses(self) -> None:
-        if self._http is not None and isinstance(self._http.connector, aiohttp.TCPConnector):
-            self._http.connector.clear_dns_cache()
-
     def _cancel_polls(self, endpoint: str) -> None:
         polls = self.polls[endpoint]
-        while polls:
-            polls.popitem()[1]()
+        # They are repeated in this order, and the oldest is likely to be granted first.
+        for poll in list(polls):
+            polls.pop(poll)()
 
     # Channels.
 
