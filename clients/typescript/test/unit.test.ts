@@ -9,10 +9,13 @@ import { usableMs } from "../src/lease.js";
 import { fromPayload, operation, rawOperation, toPayload } from "../src/operations.js";
 import { parseEndpoints } from "../src/platform/endpoints.js";
 import { serverSentEvents } from "../src/rpc/http.js";
+import { Link } from "../src/rpc/link.js";
 import { Session } from "../src/session.js";
 import { onAbort, Scope } from "../src/signals.js";
 import { after, backoffMs, fromDuration, now } from "../src/time.js";
 import { Cursor } from "../src/watch.js";
+
+const reply = (status: number, body: object) => ({ status, body, index: null, retryAfterS: 0 });
 
 test("the members of a request go to path, query and body", () => {
   const check = operation("checkLock", { name: "a/b é", consistency: "stale", token: 7 });
@@ -177,4 +180,23 @@ test("a lost session does not restart the timeout", async (t) => {
   const { mock } = t.mock.method(client, "session", () => new Promise<Session>(() => {}));
   mock.mockImplementationOnce(() => Promise.reject(new LostError("lost")));
   await assert.rejects(client.lock("a", { waitMs: 0 }), UnavailableError);
+});
+
+test("a call with a slot is repeated for 15 minutes", async (t) => {
+  let wallMs = Date.now();
+  t.mock.method(Date, "now", () => wallMs);
+  const { mock } = t.mock.method(Link.prototype, "send", async () => reply(200, {}));
+  const putInOutage = async (minutes: number, definite: boolean, idempotencyKey?: string) => {
+    await using client = new Client({ endpoints: "127.0.0.1:1", timeoutMs: Infinity });
+    mock.mockImplementationOnce(async (_attempt, _signal, onSent) => {
+      onSent?.();
+      wallMs += minutes * 60_000;
+      return reply(503, { code: "no_leader", definite });
+    });
+    await client.put("a", 1, { idempotencyKey });
+  };
+  await putInOutage(14, false);
+  await assert.rejects(putInOutage(16, false), { name: "UnavailableError", definite: false });
+  await putInOutage(16, true);
+  await putInOutage(16, false, "order-4711");
 });
