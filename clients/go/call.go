@@ -56,7 +56,7 @@ func (c *Client) Do(ctx context.Context, request api.Request) (*Response, error)
 		response, err := c.send(ctx, keyed, attemptTimeout)
 		done()
 		// A failed node has removed the request from its queue.
-		if !errors.Is(err, api.ErrWithdrawn) || request.IdempotencyKey != "" {
+		if !hasCode(err, api.ErrWithdrawn) || request.IdempotencyKey != "" {
 			return response, err
 		}
 	}
@@ -92,6 +92,9 @@ func (c *Client) send(ctx context.Context, request api.Request, timeout time.Dur
 		if problem == nil {
 			response.sent = sent
 			return response, nil
+		}
+		if errors.Is(context.Cause(ctx), problem) {
+			break // The attempt was not sent, and this is the error of another call.
 		}
 		if problem.Code != "" || ctx.Err() == nil || attempts == 1 {
 			last = *problem

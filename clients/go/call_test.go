@@ -1,6 +1,7 @@
 package coterie
 
 import (
+	"context"
 	"errors"
 	"net/http"
 	"net/http/httptest"
@@ -59,5 +60,18 @@ func TestACallWithASlotIsRepeatedFor15Minutes(t *testing.T) {
 				t.Errorf("%v: got %v", test, err)
 			}
 		})
+	}
+}
+
+func TestAnUnsentAttemptDoesNotAdoptTheErrorOfAnotherCall(t *testing.T) {
+	ctx, cancel := context.WithCancelCause(t.Context())
+	// The first request is the handshake of the channel.
+	c := clientOf(t, func(*http.Request) (int, string) {
+		cancel(&Error{Code: api.ErrLockHeld, Status: http.StatusConflict, Definite: true})
+		return http.StatusNotFound, ""
+	})
+	_, err := Call(ctx, c, api.PutJob{Tube: "a", Body: "b"})
+	if problem, ok := errors.AsType[*Error](err); !ok || problem.Code != "" {
+		t.Errorf("got %#v", err)
 	}
 }

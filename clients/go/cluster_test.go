@@ -254,3 +254,22 @@ func TestCallersDoNotQueueUpForASessionThatCannotBeOpened(t *testing.T) {
 		}
 	})
 }
+
+// An errgroup cancels its context with the error of another call.
+func TestTheCauseOfACancellationIsNotARefusal(t *testing.T) {
+	for _, code := range []api.Code{api.ErrLockHeld, api.ErrSessionExpired} {
+		client, name := setUp(t)
+		holder := must(client.Lock(t.Context(), name))
+		waiters := func() int64 { return must(coterie.Call(t.Context(), client, api.GetLock{Name: name})).QueueLength }
+		ctx, cancel := context.WithCancelCause(t.Context())
+		var waiter sync.WaitGroup
+		waiter.Go(func() { client.Lock(ctx, name) })
+		until(t, func() bool { return waiters() == 1 })
+		cancel(&coterie.Error{Code: code, Status: 409, Definite: true})
+		waiter.Wait()
+		if err := holder.Err(); err != nil {
+			t.Fatal(err)
+		}
+		until(t, func() bool { return waiters() == 0 })
+	}
+}

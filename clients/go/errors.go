@@ -107,8 +107,15 @@ func isAny(err error, targets ...error) bool {
 	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })
 }
 
+// hasCode reports whether the response had one of these codes. Unlike errors.Is, it ignores the cause
+// of a cancellation, which can be the error of another call.
+func hasCode(err error, codes ...api.Code) bool {
+	problem, ok := errors.AsType[*Error](err)
+	return ok && slices.Contains(codes, problem.Code)
+}
+
 func hasSessionEnded(err error) bool {
-	return isAny(err, api.ErrSessionExpired, api.ErrSessionNotFound)
+	return hasCode(err, api.ErrSessionExpired, api.ErrSessionNotFound)
 }
 
 // detailsOf returns the details of a refusal if it has this code.

@@ -129,13 +129,13 @@ func (s *Session) poll(ctx context.Context, w want, grant *Grant) (result *grant
 		request := w.acquire(s.secret, &grant.number, wait, poll)
 		request.Wait = poll
 		response, err := s.client.send(ctx, request, attemptTimeout)
-		isOccupied := isAny(err, api.ErrLockHeld, api.ErrSemaphoreFull, api.ErrNoTicketFree)
+		isOccupied := hasCode(err, api.ErrLockHeld, api.ErrSemaphoreFull, api.ErrNoTicketFree)
 		switch {
-		case errors.Is(err, api.ErrWithdrawn):
-		case errors.Is(err, api.ErrHoldEnded), isOccupied && isCapped:
+		case hasCode(err, api.ErrWithdrawn):
+		case hasCode(err, api.ErrHoldEnded), isOccupied && isCapped:
 			return nil, false, errHoldOver
 		case err != nil:
-			return nil, !isOccupied && (mayExist || !isDefinite(err) || errors.Is(err, api.ErrRevoked)), err
+			return nil, !isOccupied && (mayExist || !isDefinite(err) || hasCode(err, api.ErrRevoked)), err
 		case response.Status != http.StatusAccepted:
 			result, err = decode(response, nil, new(granted))
 			return result, true, err

@@ -6,7 +6,7 @@ import { checkOptions, checkType } from "./options.js";
 import { CLEAN_UP_MS } from "./rpc/connection.js";
 import { LATE_MS, POLL_MS } from "./rpc/waits.js";
 import type { SessionState } from "./session-state.js";
-import { abortable, Scope, settled } from "./signals.js";
+import { abortable, ownError, Scope, settled } from "./signals.js";
 import { now, toDuration } from "./time.js";
 
 /** The longest wait of one hold that the cluster allows. */
@@ -191,8 +191,9 @@ export class Session implements AsyncDisposable {
       hold.tokens = [body.token];
       return this.#expose({ hold, send: () => remove(-body.token).finally(onRemoved) }, {});
     } catch (error) {
-      state.onError(error);
-      if (wasSent && !isDefinite(error)) {
+      const own = ownError(error, scope.signal);
+      state.onError(own);
+      if (wasSent && !isDefinite(own)) {
         // After a response, a late copy cannot issue the ticket again.
         issued = state.connection.persist(issue, { idempotencyKey, signal: state.closed });
         void state.cleanUp(subject, issued.then(() => remove()).finally(onRemoved));
@@ -270,11 +271,12 @@ export class Session implements AsyncDisposable {
         hasWaited = true;
       } while (now() < until);
     } catch (error) {
-      state.onError(error);
-      if (isRefusal(error)) mayExist = isProblem(error, "revoked");
-      else if (isDefinite(error)) mayExist = hasWaited;
-      const isOccupied = isProblem(error, "lock_held", "semaphore_full", "no_ticket_free");
-      if (hold.isHeld() && !isProblem(error, "hold_ended") && !(isOccupied && isCapped)) failure = { error };
+      const own = ownError(error, scope.signal);
+      state.onError(own);
+      if (isRefusal(own)) mayExist = isProblem(own, "revoked");
+      else if (isDefinite(own)) mayExist = hasWaited;
+      const isOccupied = isProblem(own, "lock_held", "semaphore_full", "no_ticket_free");
+      if (hold.isHeld() && !isProblem(own, "hold_ended") && !(isOccupied && isCapped)) failure = { error };
     }
     state.drop(hold);
     if (!mayExist) state.forget(name.hold);

@@ -63,6 +63,11 @@ export function abortable<T>(promise: Promise<T>, signal: AbortSignal): Promise<
   });
 }
 
+/** Return the error of a call, unless it is the reason of its signal: that can be the error of another call. */
+export function ownError(error: unknown, signal: AbortSignal): unknown {
+  return error === signal.reason ? undefined : error;
+}
+
 /** Wait until the time has passed or one of the signals is aborted. Never throws. */
 export async function sleep(ms: number, ...signals: AbortSignal[]): Promise<void> {
   using scope = new Scope(...signals).abortAfter(ms);

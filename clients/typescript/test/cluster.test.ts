@@ -191,3 +191,23 @@ test("the release of a part is refused, and releases nothing", async () => {
     assert.ok(!grant.signal.aborted);
   }
 });
+
+test("the reason of a cancellation is not a refusal", async () => {
+  await using client = new Client(patient);
+  await using holder = await client.lock("reason");
+  const waiters = async () => (await client.call("getLock", { name: "reason" })).queue_length;
+  const closed = await client.session();
+  await closed.close();
+  for (const refused of [
+    () => client.lock("reason", { waitMs: 0 }),
+    () => client.call("renewSession", { id: closed.id, session: closed.secret }),
+  ]) {
+    const group = new AbortController();
+    const waiting = assert.rejects(client.lock("reason", { signal: group.signal }));
+    await until(async () => (await waiters()) === 1);
+    await refused().catch((error) => group.abort(error));
+    await waiting;
+    assert.ok(!holder.signal.aborted);
+    await until(async () => (await waiters()) === 0);
+  }
+});

@@ -1,6 +1,6 @@
 import { CoterieError, isProblem, isRefusal, UnavailableError } from "../errors.js";
 import type { Operation } from "../operations.js";
-import { Scope } from "../signals.js";
+import { ownError, Scope } from "../signals.js";
 import { now, toDuration } from "../time.js";
 import type { Connection, Result } from "./connection.js";
 
@@ -65,7 +65,8 @@ export async function poll<Body>(connection: Connection, wait: Wait<Body>): Prom
     using search = new Scope(wait.signal).abortAfter(connection.timeoutMs, unavailable);
     return { ...(await findOutcome(search.signal)), firstSentAt: startedAt };
   } catch (error) {
-    const isKnown = isRefusal(error) || (error instanceof CoterieError && error.definite);
+    const own = ownError(error, wait.signal);
+    const isKnown = isRefusal(own) || (own instanceof CoterieError && own.definite);
     if (firstSentAt !== undefined && !isKnown) wait.onAbandoned((outcome = findOutcome()));
     throw error;
   } finally {
