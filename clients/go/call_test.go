@@ -3,8 +3,10 @@ package coterie
 import (
 	"context"
 	"errors"
+	"io"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -74,4 +76,26 @@ func TestAnUnsentAttemptDoesNotAdoptTheErrorOfAnotherCall(t *testing.T) {
 	if problem, ok := errors.AsType[*Error](err); !ok || problem.Code != "" {
 		t.Errorf("got %#v", err)
 	}
+}
+
+func TestALockIsReleasedAtOnceIfItsDelayIsRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		isReleased := false
+		c := clientOf(t, func(request *http.Request) (int, string) {
+			if request.URL.Path == "/v1/locks/a/release" {
+				if body, _ := io.ReadAll(request.Body); strings.Contains(string(body), "after") {
+					return http.StatusForbidden, `{"code": "forbidden", "definite": true}`
+				}
+				isReleased = true
+			}
+			return http.StatusOK, `{"token": 1, "expires_in_ms": 10000}`
+		})
+		lock, err := c.Lock(t.Context(), "a")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := lock.ReleaseAfter(time.Hour); !errors.Is(err, api.ErrForbidden) || errors.Is(err, ErrLost) || !isReleased {
+			t.Errorf("got %v; released: %v", err, isReleased)
+		}
+	})
 }

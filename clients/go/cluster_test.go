@@ -273,3 +273,18 @@ func TestTheCauseOfACancellationIsNotARefusal(t *testing.T) {
 		until(t, func() bool { return waiters() == 0 })
 	}
 }
+
+func TestReleaseAfterOutlastsTheSession(t *testing.T) {
+	client, name := setUp(t)
+	session := must(client.NewSession(t.Context(), time.Minute))
+	lock, ticket := must(session.Lock(t.Context(), name)), must(session.Issue(t.Context(), name, "a", nil))
+	if lock.ReleaseAfter(-1) == nil || lock.ReleaseAfter(31*24*time.Hour) == nil || ticket.ReleaseAfter(time.Hour) == nil {
+		t.Error("an invalid call was accepted")
+	}
+	if err := errors.Join(lock.Err(), ticket.Err(), lock.ReleaseAfter(time.Hour), lock.Release(), session.Close()); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := client.Lock(t.Context(), name, coterie.MaxWait(0)); !errors.Is(err, api.ErrLockHeld) {
+		t.Errorf("got %v", err)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"slices"
 	"sync"
@@ -19,6 +20,8 @@ const (
 	pollMargin = 250 * time.Millisecond
 	// waitMax is the longest wait of one hold that the cluster allows.
 	waitMax = 365 * 24 * time.Hour
+	// afterMax is the longest delay of a release that the cluster allows.
+	afterMax = 30 * 24 * time.Hour
 )
 
 // A Grant is something that a session holds: a lock, units of a semaphore, or a ticket.
@@ -26,7 +29,8 @@ type Grant struct {
 	held
 	name    string // for messages
 	number  int64  // of its hold; for a task or an issued ticket, minus its token
-	release func() error
+	isLock  bool
+	release func(after time.Duration) error
 
 	// These change under the mutex of the session.
 	details   granted
@@ -47,7 +51,21 @@ func (g *Grant) Context() context.Context { return g.ctx }
 // If the grant was lost, the error matches [ErrLost]. If the cluster does not respond within a few
 // seconds, Release returns [ErrUnavailable], and continues in the background. Further calls return
 // the same result.
-func (g *Grant) Release() error { return g.release() }
+func (g *Grant) Release() error { return g.release(0) }
+
+// ReleaseAfter is like [Grant.Release], but other clients get the lock only after d, even if this
+// process ends. If the cluster refuses that, the lock is released at once, and the error is the refusal.
+//
+// It fails and releases nothing unless the grant is a lock, and d is between 0 and 30 days.
+func (g *Grant) ReleaseAfter(d time.Duration) error {
+	if !g.isLock {
+		return fmt.Errorf("coterie: %s is not a lock; use Release", g.name)
+	}
+	if d < 0 || d > afterMax {
+		return fmt.Errorf("coterie: invalid delay %v; expected 0 to 30 days", d)
+	}
+	return g.release(d)
+}
 
 // granted has the members of the responses of all primitives.
 type granted struct {
@@ -66,7 +84,8 @@ type want struct {
 	options
 	name    string // such as `lock "orders"`
 	acquire func(secret string, hold *int64, wait, poll time.Duration) api.Request
-	release func(secret string, hold *int64) api.Request
+	release func(secret string, hold *int64, after time.Duration) api.Request
+	isLock  bool
 }
 
 // errHoldOver means that a hold has brought neither a usable grant nor a refusal for the caller.
@@ -89,7 +108,8 @@ func (s *Session) acquire(ctx context.Context, w want) (*Grant, error) {
 // acquireHold acquires with a new number, and releases that number unless the caller gets the grant.
 func (s *Session) acquireHold(ctx context.Context, w want) (*Grant, error) {
 	grant := s.track(w.name, s.numbers.Add(1))
-	giveBack := func() error { return s.giveBack(grant, w.release(s.secret, &grant.number)) }
+	grant.isLock = w.isLock
+	giveBack := func(after time.Duration) error { return s.giveBackAfter(grant, w, after) }
 	result, mayExist, err := s.poll(ctx, w, grant)
 	if err == nil {
 		if s.handOver(grant, *result, giveBack); grant.Err() == nil {
@@ -103,7 +123,7 @@ func (s *Session) acquireHold(ctx context.Context, w want) (*Grant, error) {
 	}
 	grant.cancel(ErrReleased)
 	released := make(chan struct{})
-	if !mayExist || !s.client.background.start(func() { defer close(released); giveBack() }) {
+	if !mayExist || !s.client.background.start(func() { defer close(released); giveBack(0) }) {
 		s.forget(grant)
 	} else if err == errHoldOver {
 		// The next hold must not wait for this one.
@@ -147,18 +167,47 @@ func (s *Session) poll(ctx context.Context, w want, grant *Grant) (result *grant
 }
 
 // handOver prepares a grant for the application, whose release calls giveBack.
-func (s *Session) handOver(grant *Grant, details granted, giveBack func() error) {
+func (s *Session) handOver(grant *Grant, details granted, giveBack func(after time.Duration) error) {
 	s.beginUse(grant, details)
-	grant.release = sync.OnceValue(func() error {
-		loss := s.endUse(grant)
-		return cmp.Or(loss, s.client.finish(giveBack))
-	})
+	var once sync.Once
+	var err error
+	grant.release = func(after time.Duration) error {
+		once.Do(func() {
+			loss := s.endUse(grant)
+			if loss != nil {
+				after = 0
+			}
+			err = cmp.Or(loss, s.client.finish(func() error { return giveBack(after) }))
+		})
+		return err
+	}
+}
+
+// giveBackAfter releases a hold with a delay, or at once if the delay is 0 or is refused.
+func (s *Session) giveBackAfter(grant *Grant, w want, after time.Duration) error {
+	var refusal error
+	for after > 0 && refusal == nil {
+		response, err := s.client.send(s.unclosed, w.release(s.secret, &grant.number, after), attemptTimeout)
+		if err == nil {
+			return s.released(grant, response, nil)
+		}
+		// The access token may be replaced soon.
+		if !hasCode(err, api.ErrAccessTokenInvalid) || !sleep(s.unclosed, longestPause/2) {
+			refusal = err
+		}
+	}
+	return cmp.Or(s.giveBack(grant, w.release(s.secret, &grant.number, 0)), refusal)
 }
 
 // giveBack repeats a release until it has a response, or the session is closed.
 func (s *Session) giveBack(grant *Grant, request api.Request) error {
-	defer s.forget(grant)
 	response, err := s.client.repeat(s.unclosed, request)
+	return s.released(grant, response, err)
+}
+
+// released forgets a grant whose release has ended, and returns the error for the application.
+func (s *Session) released(grant *Grant, response *Response, err error) error {
+	s.forget(grant)
 	released, err := decode(response, err, new(struct{ Revoked bool }))
 	switch {
 	case err == nil && released.Revoked:

@@ -90,14 +90,14 @@ func (a acquirer) RLock(ctx context.Context, name string, opts ...Option) (*Gran
 
 func wantLock(name, mode string, o options) want {
 	return want{
-		options: o, name: fmt.Sprintf("lock %q", name),
+		options: o, name: fmt.Sprintf("lock %q", name), isLock: true,
 		acquire: func(secret string, hold *int64, wait, poll time.Duration) api.Request {
 			return requestOf(api.AcquireLock{
 				Name: name, Session: secret, Hold: hold, Wait: wait, Poll: poll, Mode: mode, Priority: o.priority, Note: o.note,
 			})
 		},
-		release: func(secret string, hold *int64) api.Request {
-			return requestOf(api.ReleaseLock{Name: name, Session: secret, Hold: hold})
+		release: func(secret string, hold *int64, after time.Duration) api.Request {
+			return requestOf(api.ReleaseLock{Name: name, Session: secret, Hold: hold, After: after})
 		},
 	}
 }
@@ -116,7 +116,7 @@ func (a acquirer) Acquire(ctx context.Context, semaphore string, units int64, op
 				Name: semaphore, Session: secret, Hold: hold, Wait: wait, Poll: poll, Units: units, Priority: o.priority, Note: o.note,
 			})
 		},
-		release: func(secret string, hold *int64) api.Request {
+		release: func(secret string, hold *int64, _ time.Duration) api.Request {
 			return requestOf(api.ReleaseSemaphore{Name: semaphore, Session: secret, Hold: hold})
 		},
 	})
@@ -154,7 +154,7 @@ func (a acquirer) ClaimSeveral(ctx context.Context, resource string, count int64
 			claim.Session, claim.Hold, claim.Wait, claim.Poll = secret, hold, wait, poll
 			return requestOf(claim)
 		},
-		release: func(secret string, hold *int64) api.Request {
+		release: func(secret string, hold *int64, _ time.Duration) api.Request {
 			return requestOf(api.ReleaseTicket{Name: resource, Session: secret, Hold: hold})
 		},
 	})
@@ -209,7 +209,7 @@ func (s *Session) Issue(ctx context.Context, resource, ticket string, data any, 
 	}
 	done()
 	grant := s.track(name, -result.Token)
-	s.handOver(grant, *result, func() error {
+	s.handOver(grant, *result, func(time.Duration) error {
 		defer s.issued.Delete(name)
 		remove, done := c.slots.withKey(remove)
 		defer done()

@@ -31,6 +31,7 @@ import {
   type ClaimOptions,
   deadlineOf,
   type Grant,
+  type Lock,
   type LockOptions,
   type SemaphoreOptions,
   Session,
@@ -138,7 +139,7 @@ export class Client implements AsyncDisposable {
   }
 
   /** Acquire a lock in the client's own session; see {@link Session.lock}. */
-  async lock(name: string, options: LockOptions = {}): Promise<Grant> {
+  async lock(name: string, options: LockOptions = {}): Promise<Lock> {
     checkOptions("lock", options);
     checkType("name", name, "string");
     if (arguments.length > 2) throw new TypeError("lock takes no callback; use `await using`");

@@ -23,6 +23,7 @@ export type {
   Claim,
   ClaimOptions,
   Grant,
+  Lock,
   LockOptions,
   SemaphoreOptions,
   Ticket,

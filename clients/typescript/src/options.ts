@@ -54,6 +54,7 @@ const OPTIONS = {
   worker,
   runner: { ...worker, ttlMs: 1, name: 1, only: 1 } satisfies Names<RunnerOptions>,
   election: { signal: 1, graceMs: 1, ttlMs: 1, name: 1, value: 1 } satisfies Names<ElectionOptions>,
+  release: { afterMs: 1 },
   stop: { graceMs: 1 },
   observe: { signal: 1 },
   watch: { path: 1, prefix: 1, session: 1, after: 1, signal: 1 } satisfies Names<WatchOptions>,

@@ -4,8 +4,10 @@ import { hasEnded, Hold, Lease } from "./lease.js";
 import { type Operation, operation } from "./operations.js";
 import type { Connection } from "./rpc/connection.js";
 import type { Push } from "./rpc/transport.js";
-import { onAbort } from "./signals.js";
+import { onAbort, sleep } from "./signals.js";
 import { now, toDuration } from "./time.js";
+
+const TOKEN_PAUSE_MS = 500;
 
 export interface SessionOptions {
   /** How long the cluster keeps the session and its grants without a renewal. Default: 10,000. */
@@ -106,6 +108,22 @@ export class SessionState {
       return (await this.connection.persist(release, { signal: this.closed })).body;
     } finally {
       if (number !== undefined) this.forget(number);
+    }
+  }
+
+  /** Send a release with a delay. If that is refused, send the plain one, and add `refusal` to its response. */
+  async releaseAfter(delayed: Operation<object>, plain: Operation<object>, number: number): Promise<object> {
+    for (;;) {
+      try {
+        const { body } = await this.connection.send(delayed, { signal: this.closed, timeoutMs: Infinity });
+        this.forget(number);
+        return body;
+      } catch (refusal) {
+        // The access token may be replaced soon.
+        if (!isProblem(refusal, "access_token_invalid"))
+          return { ...(await this.release(plain, number)), refusal };
+      }
+      await sleep(TOKEN_PAUSE_MS, this.closed);
     }
   }
 

@@ -11,6 +11,8 @@ import { now, toDuration } from "./time.js";
 
 /** The longest wait of one hold that the cluster allows. */
 const WAIT_MAX_MS = 365 * 86_400_000;
+/** The longest delay of a release that the cluster allows. */
+const AFTER_MAX_MS = 30 * 86_400_000;
 
 /** A lock, units of a semaphore, or a ticket. Release it when the work has stopped, also after a loss. */
 export interface Grant extends Held, AsyncDisposable {
@@ -21,6 +23,17 @@ export interface Grant extends Held, AsyncDisposable {
    * @throws {TypeError} if a grant of several units or tickets gets an argument: it has no partial release
    */
   release(): Promise<void>;
+}
+
+/** The grant of a lock. */
+export interface Lock extends Grant {
+  /**
+   * See {@link Grant.release}. With `afterMs`, up to 30 days, other clients get the lock only after this time, even
+   * if this process ends.
+   *
+   * @throws {ProblemError} if the cluster refuses `afterMs`; the lock is then released at once
+   */
+  release(options?: { afterMs?: number }): Promise<void>;
 }
 
 /** A claimed ticket. */
@@ -84,7 +97,7 @@ type HoldName = { session: string; hold: number };
 interface Kind<Granted> {
   subject: string;
   acquire(members: HoldName & { wait?: string; poll?: string }): Operation<Granted | HoldWaiting>;
-  release(members: HoldName): Operation<object>;
+  release(members: HoldName & { after?: string }): Operation<object>;
 }
 
 type Tokens = { token: number; tickets?: { token: number }[] | null };
@@ -92,7 +105,7 @@ type Tokens = { token: number; tickets?: { token: number }[] | null };
 /** A hold for the application, and the function that sends its release. */
 interface Acquired {
   hold: Hold;
-  send(): Promise<object>;
+  send(afterMs?: number): Promise<object>;
 }
 
 /** A session is renewed in the background. Its grants are lost when it ends. Create it with `Client.session`. */
@@ -124,7 +137,7 @@ export class Session implements AsyncDisposable {
   }
 
   /** Acquire a lock. Callers in one session exclude each other too, so it is not reentrant. */
-  async lock(name: string, options: LockOptions = {}): Promise<Grant> {
+  async lock(name: string, options: LockOptions = {}): Promise<Lock> {
     checkOptions("lock", options);
     checkType("name", name, "string");
     if (arguments.length > 2) throw new TypeError("lock takes no callback; use `await using`");
@@ -135,7 +148,7 @@ export class Session implements AsyncDisposable {
       acquire: (hold) => operation("acquireLock", { name, ...hold, mode, priority, note }),
       release: (hold) => operation("releaseLock", { name, ...hold }),
     });
-    return this.#expose(acquired, {});
+    return this.#expose(acquired, {}, afterMsOf);
   }
 
   /** Acquire units of a semaphore. Create it first, with the operation `setSemaphore`. */
@@ -147,7 +160,7 @@ export class Session implements AsyncDisposable {
       acquire: (hold) => operation("acquireSemaphore", { name, ...hold, units, priority, note }),
       release: (hold) => operation("releaseSemaphore", { name, ...hold }),
     });
-    return this.#expose(acquired, {}, units);
+    return this.#expose(acquired, {}, refusePart(units));
   }
 
   /** Claim a ticket of a resource, or several. The claim is lost when an issuer withdraws its ticket, or ends. */
@@ -161,7 +174,7 @@ export class Session implements AsyncDisposable {
       release: (hold) => operation("releaseTicket", { name: resource, ...hold }),
     });
     const members = { ...ticketOf(granted), tickets: (granted.tickets ?? [granted]).map(ticketOf) };
-    return this.#expose(acquired, members, count);
+    return this.#expose(acquired, members, refusePart(count));
   }
 
   /**
@@ -239,7 +252,10 @@ export class Session implements AsyncDisposable {
     const state = this.#state;
     const name = { session: this.secret, hold: ++this.#lastNumber };
     const release = kind.release(name);
-    const send = () => state.release(release, name.hold);
+    const send = (afterMs = 0) =>
+      afterMs
+        ? state.releaseAfter(kind.release({ ...name, after: toDuration(afterMs) }), release, name.hold)
+        : state.release(release, name.hold);
     const hold = state.track(kind.subject, name.hold);
     const isCapped = until - now() > WAIT_MAX_MS;
     using scope = new Scope(signal, hold.signal);
@@ -287,29 +303,54 @@ export class Session implements AsyncDisposable {
     return undefined;
   }
 
-  #expose<Members extends object>({ hold, send }: Acquired, members: Members, parts = 1): Grant & Members {
+  /** Return the object for the application. `read` checks the argument of its `release`, and returns the delay. */
+  #expose<Members extends object>(
+    { hold, send }: Acquired,
+    members: Members,
+    read = refusePart(),
+  ): Grant & Members {
     let released: Promise<void> | undefined;
-    const releaseOnce = async () => {
+    const releaseOnce = async (afterMs: number) => {
+      let refusal: unknown;
       let loss: unknown = hold.isHeld() ? undefined : hold.signal.reason;
       const lose = (why: string, cause?: unknown) =>
         (loss ??= new LostError(`${hold.subject} was lost before its release: ${why}`, { cause }));
       this.#state.drop(hold);
-      const sent = send();
+      const sent = send(loss ? 0 : afterMs);
       sent.then(
-        (body) => "revoked" in body && body.revoked && lose("it was revoked"),
+        (body) => {
+          if ("revoked" in body && body.revoked) lose("it was revoked");
+          if ("refusal" in body) refusal = body.refusal;
+        },
         (error: unknown) => isRefusal(error) && lose(messageOf(error), error),
       );
       await settled(this.#state.cleanUp(hold.subject, sent), CLEAN_UP_MS);
       if (loss) throw loss;
+      if (refusal) throw refusal;
     };
-    const release = async (part?: unknown) => {
-      // With one part, an argument does no harm, and may come from the use as a callback.
-      if (part !== undefined && parts > 1)
-        throw new TypeError(`release takes no arguments; acquire the ${parts} units or tickets separately`);
-      return released ? released.catch(() => {}) : (released = releaseOnce());
+    const release = async (argument?: unknown) => {
+      const afterMs = read(argument);
+      return released ? released.catch(() => {}) : (released = releaseOnce(afterMs));
     };
     return hold.expose({ ...members, release, [Symbol.asyncDispose]: release });
   }
+}
+
+function afterMsOf(options: unknown): number {
+  // Other arguments may come from the use as a callback, and must not prevent the release.
+  if (!Object.keys(options ?? {}).some((name) => name.startsWith("after"))) return 0;
+  checkOptions("release", options);
+  const { afterMs = 0 } = options as { afterMs?: number };
+  if (afterMs >= 0 && afterMs <= AFTER_MAX_MS) return afterMs;
+  throw new RangeError(`invalid afterMs: ${afterMs}; expected 0 to 30 days in milliseconds`);
+}
+
+function refusePart(parts = 1): (part: unknown) => number {
+  return (part) => {
+    // With one part, an argument does no harm, and may come from the use as a callback.
+    if (part === undefined || parts <= 1) return 0;
+    throw new TypeError(`release takes no arguments; acquire the ${parts} units or tickets separately`);
+  };
 }
 
 function isDefinite(error: unknown): boolean {

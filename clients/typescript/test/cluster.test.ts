@@ -211,3 +211,16 @@ test("the reason of a cancellation is not a refusal", async () => {
     await until(async () => (await waiters()) === 0);
   }
 });
+
+test("a release with afterMs outlasts the session", async () => {
+  await using client = new Client(patient);
+  {
+    await using session = await client.session(patient.session);
+    await using lock = await session.lock("after");
+    for (const afterMs of [-1, NaN, 31 * 86_400_000])
+      await assert.rejects(lock.release({ afterMs }), RangeError);
+    await assert.rejects(lock.release({ after: "1h" } as never), /use afterMs/);
+    await lock.release({ afterMs: 3_600_000 });
+  }
+  await assert.rejects(client.lock("after", { waitMs: 0 }), { code: "lock_held" });
+});

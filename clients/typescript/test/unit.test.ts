@@ -10,6 +10,7 @@ import { fromPayload, operation, rawOperation, toPayload } from "../src/operatio
 import { parseEndpoints } from "../src/platform/endpoints.js";
 import { serverSentEvents } from "../src/rpc/http.js";
 import { Link } from "../src/rpc/link.js";
+import type { Attempt } from "../src/rpc/transport.js";
 import { Session } from "../src/session.js";
 import { onAbort, Scope } from "../src/signals.js";
 import { after, backoffMs, fromDuration, now } from "../src/time.js";
@@ -199,4 +200,18 @@ test("a call with a slot is repeated for 15 minutes", async (t) => {
   await assert.rejects(putInOutage(16, false), { name: "UnavailableError", definite: false });
   await putInOutage(16, true);
   await putInOutage(16, false, "order-4711");
+});
+
+test("a lock is released at once if its delay is refused", async (t) => {
+  let isReleased = false;
+  t.mock.method(Link.prototype, "send", async ({ call, body }: Attempt, _: unknown, onSent: () => void) => {
+    onSent();
+    if (body?.includes('"after"')) return reply(429, { code: "queue_full", definite: true });
+    isReleased ||= call.endsWith("/release");
+    return reply(200, { id: "a", session: "b", token: 1, ttl_ms: 600_000, expires_in_ms: 600_000 });
+  });
+  await using client = new Client({ endpoints: "127.0.0.1:1" });
+  const [lock, other] = [await client.lock("a"), await client.lock("b")];
+  await assert.rejects(lock.release({ afterMs: 1000 }), { code: "queue_full" });
+  assert.ok(isReleased && !other.signal.aborted);
 });
