@@ -346,8 +346,6 @@ class Reference:
             del state.locks[name]
             self._event("released", name, session, value["token"])
             return "", {"released": True}
-        if held is not None and held[0] == session:
-            return "", {"token": held[1], "mode": "exclusive"}
         if held is not None and not (self._defect == "two holders" and self._rng.random() < 0.3):
             return "lock_held", {"holder_token": held[1]}
         token = self._next()

@@ -102,7 +102,7 @@ def _positions(fifo: str, some: Sequence[Call], complaints: Violations) -> None:
     """The position of a ticket never increases."""
     seen: dict[str, list[Call]] = {}
     for call in some:
-        ticket = call.answer.get("ticket") or call.value.get("ticket")
+        ticket = call.value.get("ticket") or call.answer.get("ticket")
         position = call.answer.get("position")
         if ticket and position is not None and (call.is_ok or call.code == "not_your_turn"):
             seen.setdefault(str(ticket), []).append(call)
