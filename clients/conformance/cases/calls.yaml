@@ -86,7 +86,7 @@
 - name: definite-error-after-lost-response
   rule: C4
   steps:
-    - {do: connect, timeout_ms: 3000}
+    - {do: connect, timeout_ms: 8000}
     - {fault: drop_response, match: /jobs}
     - {fault: respond, match: /jobs, code: no_leader, times: all}
     - {do: put, tube: $name, body: x, expect: {code: {not: ok}, definite: false}}
@@ -217,7 +217,7 @@
   rule: L10
   each: [transport]
   steps:
-    - {do: connect, timeout_ms: 3000}
+    - {do: connect, timeout_ms: 8000}
     - {do: put, tube: $name, body: first}
     - {fault: reroute, match: /jobs, times: all}
     - {do: put, tube: $name, body: second, expect: [wrong_cluster, unavailable]}

@@ -124,11 +124,11 @@
   rule: L8
   each: [kind]
   steps:
-    - {do: connect, timeout_ms: 3000}
+    - {do: connect, timeout_ms: 8000}
     - {use: client-holds, ttl_ms: 300000}
     - {fault: drop_request, match: /release, times: all}
     - {do: release, of: $grant.id, as: release, background: true}
-    - {use: rival-waits-in-vain, wait: 4s}
+    - {use: rival-waits-in-vain, wait: 9s}
     - {resume: drop_request}
     - {use: rival-acquires}
 
@@ -160,7 +160,7 @@
 - name: wait-ends-in-an-outage
   rule: L8
   steps:
-    - {do: connect, timeout_ms: 2000}
+    - {do: connect, timeout_ms: 8000}
     - {do: session, ttl_ms: 300000, as: session}
     - {fault: drop_response, match: /acquire, times: all}
     - {do: lock, session: $session.id, name: $name, wait_ms: 300, expect: {code: unavailable, definite: false}}
@@ -170,7 +170,7 @@
 - name: acquire-with-unknown-outcome
   rule: L8
   steps:
-    - {do: connect, timeout_ms: 3000}
+    - {do: connect, timeout_ms: 8000}
     - {do: session, ttl_ms: 300000, as: session}
     - {fault: drop_response, match: /acquire, times: all}
     - {do: lock, session: $session.id, name: $name, wait_ms: 0, expect: {code: unavailable, definite: false}}

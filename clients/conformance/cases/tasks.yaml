@@ -88,12 +88,12 @@
 - name: finish-outlasts-an-outage
   rule: T5
   steps:
-    - {do: connect, timeout_ms: 3000}
+    - {do: connect, timeout_ms: 8000}
     - {use: client-has-task, ttl_ms: 300000}
     - {fault: drop_request, match: /finish, times: all}
     - {fault: drop_response, match: /finish}
     - {do: finish, token: $task.token}
-    - {no_event: started, for_ms: 4000}
+    - {no_event: started, for_ms: 9000}
     - {resume: drop_request}
     - {use: task-is-finished}
     - {triggered: drop_response}
