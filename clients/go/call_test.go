@@ -99,3 +99,22 @@ func TestALockIsReleasedAtOnceIfItsDelayIsRefused(t *testing.T) {
 		}
 	})
 }
+
+func TestADelayedReleaseOutlastsAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		c := clientOf(t, func(request *http.Request) (int, string) {
+			if request.URL.Path == "/v1/locks/a/release" && time.Since(began) < 2*closeTimeout {
+				return http.StatusServiceUnavailable, `{"code": "no_leader", "definite": false}`
+			}
+			return http.StatusOK, `{"token": 1, "expires_in_ms": 10000}`
+		})
+		lock, err := c.Lock(t.Context(), "a")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := lock.ReleaseAfter(time.Hour); err != nil {
+			t.Error(err)
+		}
+	})
+}

@@ -146,9 +146,9 @@ func (c *Client) pushed(name string, data api.WatchEvent) {
 	}
 }
 
-// finish runs f, and returns its result. If that takes more than a short time, it returns, and f
+// finish runs f, and returns its result. If that takes longer than limit, it returns, and f
 // continues in the background.
-func (c *Client) finish(f func() error) error {
+func (c *Client) finish(limit time.Duration, f func() error) error {
 	result := make(chan error, 1)
 	if !c.background.start(func() { result <- f() }) {
 		return ErrClosed
@@ -156,7 +156,7 @@ func (c *Client) finish(f func() error) error {
 	select {
 	case err := <-result:
 		return err
-	case <-time.After(min(closeTimeout, c.config.Timeout)):
+	case <-time.After(min(limit, c.config.Timeout)):
 		return &Error{Detail: "no response yet", Retryable: true, causes: []error{ErrUnavailable}}
 	}
 }

@@ -55,6 +55,7 @@ func (g *Grant) Release() error { return g.release(0) }
 
 // ReleaseAfter is like [Grant.Release], but other clients get the lock only after d, even if this
 // process ends. If the cluster refuses that, the lock is released at once, and the error is the refusal.
+// It waits for a response for [Config.Timeout]; after [ErrUnavailable], the lock may be free earlier.
 //
 // It fails and releases nothing unless the grant is a lock, and d is between 0 and 30 days.
 func (g *Grant) ReleaseAfter(d time.Duration) error {
@@ -173,11 +174,14 @@ func (s *Session) handOver(grant *Grant, details granted, giveBack func(after ti
 	var err error
 	grant.release = func(after time.Duration) error {
 		once.Do(func() {
-			loss := s.endUse(grant)
+			loss, limit := s.endUse(grant), closeTimeout
 			if loss != nil {
 				after = 0
+			} else if after > 0 {
+				// The close of the session could overtake the release, and free the lock at once.
+				limit = s.client.config.Timeout
 			}
-			err = cmp.Or(loss, s.client.finish(func() error { return giveBack(after) }))
+			err = cmp.Or(loss, s.client.finish(limit, func() error { return giveBack(after) }))
 		})
 		return err
 	}

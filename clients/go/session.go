@@ -71,7 +71,7 @@ func (c *Client) openSession(ctx context.Context, spec sessionSpec) (*Session, e
 	s.unclosed, setClosed = context.WithCancel(c.ctx)
 	s.close = sync.OnceValue(func() error {
 		setClosed()
-		return c.finish(s.delete)
+		return c.finish(closeTimeout, s.delete)
 	})
 	s.lease = c.startLease(spec.parent, "session "+s.id, first, s.renew)
 	c.mu.Lock()

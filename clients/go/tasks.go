@@ -92,7 +92,7 @@ func (r *runner) run(ctx, accepting context.Context) error {
 		cancel()
 		r.attempts.Wait()
 		// Unlike the end of the session, this does not count as a failure of tasks that never started.
-		s.client.finish(func() error {
+		s.client.finish(closeTimeout, func() error {
 			_, err := s.client.insist(s.unclosed, requestOf(api.LeavePool{Pool: r.config.Pool, Session: s.secret}))
 			return err
 		})

@@ -28,6 +28,7 @@ from coterie.api.fifos import (
     HoldTimes,
     JoinFifo,
     LeaveFifo,
+    ticket_id,
 )
 from coterie.api.schema.base import Command
 from coterie.config.loading import load
@@ -85,8 +86,8 @@ def info(api: FrontClient, fifo: str) -> FifoSummary:
 
 def line(api: FrontClient, fifo: str) -> list[tuple[str, str]]:
     """Return the tickets and their states."""
-    turns = api.node.machine.fifos.turns(fifo, api.node.now_ms())
-    return [(turn.ticket, turn.state) for turn in turns.values()]
+    queues = (queue for queue in api.node.machine.fifos if queue.name == fifo)
+    return [(ticket.secret, ticket.state) for queue in queues for ticket in queue.tickets()]
 
 
 class TestNew:
@@ -234,7 +235,7 @@ class TestTicket:
         """The first invalid one is reported."""
         fifo = await made(api, "?allow_overrides=true")
         ticket = await taken(api, fifo, "?wait_timeout=3s&accept_timeout=0&done_timeout=1d")
-        found = api.node.machine.fifos._tickets[ticket]
+        found = api.node.machine.fifos._tickets[ticket_id(ticket)]
         times = (found.wait_timeout_ms, found.accept_timeout_ms, found.done_timeout_ms)
         assert times == (3_000, 0, 86_400_000)
         for query, fragment in (
@@ -253,7 +254,7 @@ class TestTicket:
         fifo = await made(api)
         for query in ("?wait_timeout=3s", "?wait_timeout=soon&done_timeout=3s"):
             ticket = await taken(api, fifo, query)
-            found = api.node.machine.fifos._tickets[ticket]
+            found = api.node.machine.fifos._tickets[ticket_id(ticket)]
             assert (found.wait_timeout_ms, found.done_timeout_ms) == (6 * HOUR_MS, 1_200_000)
 
     async def test_too_many_tickets_are_a_database_error(
@@ -666,6 +667,10 @@ class TestCluster:
         await api.front._client.execute(CreateFifo(NOBODY, 0, 0, 0, 0))  # type: ignore[attr-defined]
         ticket = await taken(api, NOBODY)
         assert line(api, NOBODY) == [(ticket, "notified")]
+        [listed] = api.node.machine.fifos.turns(NOBODY, 0).values()
+        guessed = listed.ticket + NOBODY[len(listed.ticket) :]
+        for call in ("wait", "done"):
+            assert (await api.get(f"/fifo/{NOBODY}/{call}/{guessed}")).status == 404
 
     async def test_settings(self) -> None:
         """With `front_sync_strict`."""

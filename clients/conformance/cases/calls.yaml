@@ -141,6 +141,15 @@
     - {use: rival-leaves}
     - {reply: grant}
 
+- name: withdrawn-poll
+  rule: L7
+  steps:
+    - {fault: respond, match: /acquire, code: withdrawn}
+    - {use: rival-acquires}
+    - {use: client-waits, ttl_ms: 60000, wait_ms: 60000}
+    - {use: rival-leaves}
+    - {reply: grant}
+
 - name: waiter-keeps-its-position
   rule: L7
   each: [transport]

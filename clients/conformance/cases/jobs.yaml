@@ -12,6 +12,12 @@
     - {use: client-has-job, ttr_ms: 300000}
     - {cluster: GET /v1/jobs/$job.job, expect: {attempts: 1, state: reserved}}
 
+- name: withdrawn-reserve
+  rule: C7
+  steps:
+    - {fault: respond, match: /reserve, code: withdrawn}
+    - {use: client-has-job, ttr_ms: 300000}
+
 - name: lost-response-of-delete
   rule: C1
   steps:

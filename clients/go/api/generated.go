@@ -3266,7 +3266,8 @@ type NotReserved struct {
 	State string `json:"state"`
 }
 
-// NotYourTicket is a schema of the API. The request has only the public id of a ticket.
+// NotYourTicket is a schema of the API. The request has the public id of a ticket, but not the rest of
+// it.
 type NotYourTicket struct {
 	Name   string `json:"name"`
 	Ticket string `json:"ticket"`

@@ -225,7 +225,7 @@ export type TurnNotAccepted = {
   state: string;
   position: number;
 };
-/** The request has only the public id of a ticket. */
+/** The request has the public id of a ticket, but not the rest of it. */
 export type NotYourTicket = {
   name: string;
   ticket: string;

@@ -1,5 +1,5 @@
 import type { ClaimedTicket, HoldWaiting, TicketClaimed } from "./api.js";
-import { CoterieError, isProblem, isRefusal, LostError, messageOf } from "./errors.js";
+import { CoterieError, isProblem, isRefusal, LostError, messageOf, UnavailableError } from "./errors.js";
 import type { Held, Hold } from "./lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "./operations.js";
 import { checkOptions, checkType } from "./options.js";
@@ -32,6 +32,7 @@ export interface Lock extends Grant {
    * if this process ends.
    *
    * @throws {ProblemError} if the cluster refuses `afterMs`; the lock is then released at once
+   * @throws {UnavailableError} if it has not confirmed `afterMs` within the timeout of the client
    */
   release(options?: { afterMs?: number }): Promise<void>;
 }
@@ -311,7 +312,8 @@ export class Session implements AsyncDisposable {
   ): Grant & Members {
     let released: Promise<void> | undefined;
     const releaseOnce = async (afterMs: number) => {
-      let refusal: unknown;
+      const unconfirmed = `${hold.subject}: no response to the release with afterMs; it may be free earlier`;
+      let failure: unknown = afterMs && new UnavailableError(unconfirmed, { definite: false });
       let loss: unknown = hold.isHeld() ? undefined : hold.signal.reason;
       const lose = (why: string, cause?: unknown) =>
         (loss ??= new LostError(`${hold.subject} was lost before its release: ${why}`, { cause }));
@@ -320,13 +322,15 @@ export class Session implements AsyncDisposable {
       sent.then(
         (body) => {
           if ("revoked" in body && body.revoked) lose("it was revoked");
-          if ("refusal" in body) refusal = body.refusal;
+          failure = "refusal" in body && body.refusal;
         },
         (error: unknown) => isRefusal(error) && lose(messageOf(error), error),
       );
-      await settled(this.#state.cleanUp(hold.subject, sent), CLEAN_UP_MS);
+      // The close of the session could overtake a release with a delay, and free the lock at once.
+      const limitMs = afterMs && !loss ? this.#state.connection.timeoutMs : CLEAN_UP_MS;
+      await settled(this.#state.cleanUp(hold.subject, sent), limitMs);
       if (loss) throw loss;
-      if (refusal) throw refusal;
+      if (failure) throw failure;
     };
     const release = async (argument?: unknown) => {
       const afterMs = read(argument);

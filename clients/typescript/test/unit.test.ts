@@ -215,3 +215,14 @@ test("a lock is released at once if its delay is refused", async (t) => {
   await assert.rejects(lock.release({ afterMs: 1000 }), { code: "queue_full" });
   assert.ok(isReleased && !other.signal.aborted);
 });
+
+test("a delay that is not confirmed is an error", async (t) => {
+  t.mock.method(Link.prototype, "send", async ({ body }: Attempt, _: unknown, onSent: () => void) => {
+    onSent();
+    if (body?.includes('"after"')) return reply(503, { code: "no_leader", definite: false });
+    return reply(200, { id: "a", session: "b", token: 1, ttl_ms: 600_000, expires_in_ms: 600_000 });
+  });
+  await using client = new Client({ endpoints: "127.0.0.1:1", timeoutMs: 1000, onError() {} });
+  const lock = await client.lock("a");
+  await assert.rejects(lock.release({ afterMs: 1000 }), { name: "UnavailableError", definite: false });
+});

@@ -1,7 +1,7 @@
 """FIFO queues: clients take tickets, and each ticket gets its turn in order.
 
-A ticket is `<id>.<random>`, and only its client receives all of it. Views and events have the id. The tickets
-of the sync front consist of their id.
+A ticket is a random UUID, as in sync, and only its client receives all of it. Views, events and refusals
+have its first half, the id.
 
 Commands and outcomes have the numbers 50 to 69.
 """
@@ -48,6 +48,11 @@ TurnState = Literal["waiting", "notified", "accepted"]
 WAITING: Final = "waiting"
 NOTIFIED: Final = "notified"
 ACCEPTED: Final = "accepted"
+
+
+def ticket_id(ticket: str) -> str:
+    """Return the public id of a ticket, given the ticket or its id. It has 60 of the 122 random bits."""
+    return ticket[:18]
 
 
 class CreateFifo(Command, frozen=True, tag=50):
@@ -395,7 +400,7 @@ class TurnExtended(Outcome, frozen=True, tag=65):
 
 
 class NotYourTicket(Refusal, frozen=True, tag=66):
-    """The request has only the public id of a ticket."""
+    """The request has the public id of a ticket, but not the rest of it."""
 
     code: ClassVar[str] = "not_your_ticket"
 
@@ -404,7 +409,7 @@ class NotYourTicket(Refusal, frozen=True, tag=66):
 
     def detail(self) -> str:
         return (
-            f'{self.ticket} is only the id of a ticket of FIFO queue "{self.name}"; use the whole '
+            f'ticket {self.ticket} of FIFO queue "{self.name}" is incomplete or wrong; use the whole '
             "ticket as you received it, or remove that of another client with leave and force"
         )
 

@@ -79,9 +79,9 @@ HoldsRevision = Annotated[
 ]
 
 
-def id_of(secret: str) -> str:
-    """Return the public id of a session or of a FIFO ticket, given its secret or its id."""
-    return secret.partition(".")[0]
+def id_of(session: str) -> str:
+    """Return the id of a session, given its secret or its id."""
+    return session.partition(".")[0]
 
 
 class OpenSession(Command, frozen=True, tag=1):

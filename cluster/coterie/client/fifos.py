@@ -21,14 +21,15 @@ from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
 from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
-from coterie.client.rpc.requests import ApiRequest
+from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import FifoCreated, FifoJoined, FifoTicketView, FifoView
-from coterie.errors import CoterieError, Refused
+from coterie.errors import AccessTokenInvalid, AccessTokenMissing, CoterieError
 
 # Timeouts of turns are long, and a tenth of them would be more than clocks differ.
 MARGIN_MS_MAX = 5_000
 # For turns without a timeout.
 YEAR_MS = 366 * 86_400_000
+TOKEN_PAUSE_S = 0.5
 # Refusals that mean that the turn has ended.
 TURN_ENDED = frozenset({"ticket_not_found", "fifo_not_found", "not_accepted", "stale_token"})
 
@@ -215,8 +216,8 @@ class AsyncTurn(Acquirable):
 
     async def _leave_queue(self, ticket: str) -> None:
         with contextlib.suppress(CoterieError):
-            await self._connection.call(
-                operations.leave_fifo(self.name, ticket), timeout_ms=RELEASE_TIMEOUT_MS
+            await _give_back(
+                self._connection, operations.leave_fifo(self.name, ticket), RELEASE_TIMEOUT_MS
             )
 
 
@@ -251,15 +252,25 @@ class _TurnHold(Hold):
         if finishing.done() and not finishing.cancelled() and (refusal := finishing.result()):
             raise lock_lost(self.kind, self.name, token, refusal.detail)
 
-    async def _finish(self, token: int) -> Refused | None:
+    async def _finish(self, token: int) -> CoterieError | None:
         request = operations.finish_turn(self.name, self.ticket, token=token)
         limit_ms = max(1_000, self.lease.ends_ms - self._connection.clock())
         try:
-            await self._connection.call(request, timeout_ms=limit_ms)
+            await _give_back(self._connection, request, limit_ms)
         except CoterieError as error:
             # Without a response, the turn ends after `done_timeout`.
-            return error if isinstance(error, Refused) else None
+            return error if error.code in TURN_ENDED else None
         return None
+
+
+async def _give_back(connection: Connection, request: Request, limit_ms: int) -> None:
+    """Send a request that other clients wait for, also while the access token is being replaced."""
+    until_ms = connection.clock() + limit_ms
+    while (left_ms := until_ms - connection.clock()) > 0:
+        with contextlib.suppress(AccessTokenInvalid, AccessTokenMissing):
+            await connection.call(request, timeout_ms=left_ms)
+            return
+        await asyncio.sleep(TOKEN_PAUSE_S)
 
 
 async def _extend(

@@ -71,6 +71,7 @@ class AsyncLock(HeldBySession):
 
         Raises:
             LockLost: it was not held any more.
+            Timeout: the cluster has not confirmed `after` within the timeout of the client.
 
         Examples:
             >>> async with client.lock("nightly-report") as lock:

@@ -640,7 +640,7 @@ class NotAccepted(KnownRefusal):
 
 
 class NotYourTicket(KnownRefusal):
-    """The request has only the public id of a ticket."""
+    """The request has the public id of a ticket, but not the rest of it."""
 
     code = "not_your_ticket"
     member_names = ("name", "ticket")

@@ -38,6 +38,7 @@ from coterie.api.fifos import (
     FifoTicketView,
     JoinFifo,
     LeaveFifo,
+    NotYourTicket,
     NotYourTurn,
     TurnAccepted,
     TurnDropped,
@@ -220,7 +221,7 @@ class SyncFront(Front):
             return GoResponse()
         if isinstance(outcome, NotYourTurn):
             return error_response("wait timeout reached", 408)
-        if not isinstance(outcome, TurnNotFound | FifoNotFound):
+        if not isinstance(outcome, TurnNotFound | NotYourTicket | FifoNotFound):
             return error_response("updating ticket queue failed", 500)
         reason = _timeout_of(turn, self._node.now_ms() - began_ms)
         if reason is None:

@@ -19,8 +19,10 @@ import structlog
 from msgspec.structs import replace
 
 from coterie.api.batch import Batch
+from coterie.api.revocations import Revoke
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
+from coterie.api.sessions import RevokeSession
 from coterie.api.tasks import Work
 from coterie.errors import CoterieError, NoLeader, Refused
 from coterie.gateway import replies
@@ -438,7 +440,7 @@ class Exchange(ABC):
         """
         assert self._command is not None
         try:
-            principal = self._context.principal_of(self._head, self.connection)
+            principal = self._principal_after_wait()
             if principal is not self._principal:
                 check_command(self._context.node.machine, self._command, principal)
         except Problem as problem:
@@ -450,6 +452,21 @@ class Exchange(ABC):
             self._finish(problem.response(self._is_cbor))
             return None
         return principal
+
+    def _principal_after_wait(self) -> Principal:
+        """Return the current principal of the request.
+
+        Raises:
+            Problem: its access token has ended. The client may have a new one by now, so the code is
+                `withdrawn`, after which clients request again.
+        """
+        try:
+            return self._context.principal_of(self._head, self.connection)
+        except Problem:
+            if isinstance(self._command, Revoke | RevokeSession):
+                raise  # A second revocation could hit the next holder.
+            detail = "the access token has ended during the wait; request again with a valid one"
+            raise Problem("withdrawn", detail) from None
 
     def _withdraw(self, *, is_cancelled: bool) -> None:
         self.is_abandoned = True
@@ -548,7 +565,7 @@ class Exchange(ABC):
                         await context.hub.next_event(wanted, self.owner)
             self._enter(Lane.WAIT)
             if self._is_guarded and context.principals.is_on:
-                principal = context.principal_of(self._head, self.connection)
+                principal = self._principal_after_wait()
                 check(context.node.machine, route, replace(request, principal=principal), None)
             self._stale_ms, self._read_request = self._accepted_age_ms(request), request
         except Exception as error:  # noqa: BLE001 - as above

@@ -10,8 +10,9 @@ import pytest
 from aiohttp import web
 
 from coterie import AsyncClient, LockLost, Request
+from coterie.client.aio import connection_of
 from coterie.client.rpc import polls
-from coterie.errors import Occupied, Refused
+from coterie.errors import Occupied, Refused, Timeout
 from coterie.testing import VirtualCluster
 from tests.client.proxied_node import ProxiedNode, problem
 from tests.polling import until
@@ -275,3 +276,27 @@ async def test_a_loss_does_not_hide_a_cancellation(near: AsyncClient) -> None:
     with pytest.raises(asyncio.CancelledError):
         await working
     assert await near.lock("x").acquire()
+
+
+def test_the_end_of_a_turn_outlasts_the_rotation_of_an_access_token(
+    coterie: VirtualCluster,
+) -> None:
+    fifo = coterie.client().fifo("x")
+    fifo.create()
+    with fifo.turn():
+        coterie.fail_next("access_token_invalid", on="/done")
+    assert fifo.turn().acquire()
+
+
+async def test_an_unconfirmed_delay_is_an_error(node: ProxiedNode, far: AsyncClient) -> None:
+    """The close of the session would overtake the release, and free the lock at once."""
+
+    async def fail(path: str) -> web.Response | None:
+        return problem("no_leader") if path.endswith("/release") else None
+
+    lock = far.lock("x")
+    await lock.acquire()
+    node.gate, connection_of(far).timeout_ms = fail, 100
+    with pytest.raises(Timeout, match="after"):
+        await lock.release(after="1m")
+    node.gate = None

@@ -96,7 +96,9 @@ async def test_every_wait_ends(
         await until(lambda: api.node.parked == len(started) or started[-1].done())
         assert not started[-1].done(), (call, started[-1].result())
     api.node.carry_out(change)
-    assert {got.status for got in await asyncio.gather(*started)} == {status}
+    for name, got in zip(calls, await asyncio.gather(*started), strict=True):
+        is_withdrawn = status == 401 and not name.endswith("/revoke")
+        assert got.body["code"] == "withdrawn" if is_withdrawn else got.status == status, name
     assert (api.node.parked, api.node.machine.core.parked, api.gateway.in_progress) == (0, 0, 0)
 
 
@@ -109,7 +111,7 @@ async def test_a_wait_stays_while_its_rights_suffice(make_api: MakeApi) -> None:
     stays, ends = (api.start(caller.call(RESERVE, WAIT)) for caller in (ann, bob))
     await until(lambda: api.node.parked == 2)
     api.node.carry_out(Batch((SetRole("of-ann", ("use jobs/t",)), DeleteToken("bob"))))
-    assert (await ends).status == 401
+    assert (await ends).code == "withdrawn"
     await root.call("POST /v1/tubes/t/jobs", {"body": "x"})
     assert len((await stays).body["jobs"]) == 1
 
@@ -128,7 +130,7 @@ async def test_a_wait_ends_when_its_token_expires(
         started.append(api.start(Caller(api, f"ct_t{ttl_ms}_secret").call(RESERVE, WAIT)))
     await until(lambda: api.node.parked == 2)
     for now_ms, waiting in zip((1_000, 2_000), started, strict=True):
-        assert (await waiting).status == 401
+        assert (await waiting).code == "withdrawn"
         assert api.node.parked == (now_ms == 1_000)
 
 
@@ -151,7 +153,7 @@ async def test_a_grant_after_the_deletion_is_undone(
     await until(lambda: node.parked == 2)
     release = ReleaseLock(str(theirs["session"]), "l", token)
     node.issue(Batch((DeleteToken("ann"), PutJob("t", b"x"), release)))
-    assert [(await each).status for each in started] == [401, 401]
+    assert [(await each).status for each in started] == [409, 409]
     await until(lambda: not node.in_progress)
     assert (len(node.machine.locks), node.machine.counts().jobs_reserved) == (0, 0)
     if key:
@@ -170,7 +172,7 @@ async def test_a_grant_stays_if_another_request_receives_it(make_api: MakeApi) -
         started.append(api.start(call))
     await until(lambda: api.node.parked == 2)
     api.node.carry_out(Batch((DeleteToken("old"), PutJob("t", b"x"))))
-    assert [(await each).status for each in started] == [401, 200]
+    assert [(await each).status for each in started] == [409, 200]
     await until(lambda: not api.node.in_progress)
     assert api.node.machine.counts().jobs_reserved == 1
 
@@ -191,7 +193,7 @@ async def test_a_hold_outlasts_the_access_token_of_a_poll(
     await until(lambda: api.node.machine.core.parked == 1)
     releases = [ReleaseLock(str(theirs["session"]), "l", token)] if is_granted else []
     api.node.carry_out(Batch((DeleteToken("old"), *releases)))
-    assert (await poll).status == 401
+    assert (await poll).code == "withdrawn"
     assert (await new.call(acquire, hold | {"poll": 0})).status == (200 if is_granted else 202)
 
 

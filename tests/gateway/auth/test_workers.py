@@ -37,7 +37,7 @@ async def test_a_worker_leaves_with_its_wait(make_api: MakeApi) -> None:
     waiting = api.start(ann.call(WORK, await session_of(ann) | WAIT))
     await until(lambda: api.node.parked == 1)
     api.node.carry_out(DeleteToken("ann"))
-    assert (await waiting).status == 401
+    assert (await waiting).code == "withdrawn"
     await put(root, "abcd")
     assert await tasks(root, await session_of(root)) == "abcd"
 

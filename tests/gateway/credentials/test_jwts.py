@@ -179,7 +179,7 @@ async def test_a_wait_ends_when_its_key_is_removed(node: Node, provider: Provide
     await until(lambda: node.api.node.parked)
     provider.renew()
     node.issuer.renew()
-    assert (await waiting).status == 401
+    assert (await waiting).code == "withdrawn"
 
 
 async def test_renewed_keys_replace_the_old_ones(node: Node, provider: Provider) -> None:

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from coterie.api.fifos import ticket_id
 from coterie.gateway.operations.session_secrets import redact
 from tests.gateway.conftest import Api, ApiResponse
 from tests.polling import until
@@ -215,7 +216,7 @@ async def test_show_a_queue_with_pages_of_its_tickets(any_api: Api) -> None:
     await any_api.advance(125)
     page = (await any_api.get("/v1/fifos/q?limit=2")).body
     rest = (await any_api.get(f"/v1/fifos/q?limit=2&after={page['next']}")).body
-    ids = [ticket.split(".")[0] for ticket in tickets]
+    ids = [ticket_id(ticket) for ticket in tickets]
     assert [one["ticket"] for one in (*page["tickets"], *rest["tickets"])] == ids
     assert "next" not in rest
     assert rest["tickets"][0]["position"] == 3

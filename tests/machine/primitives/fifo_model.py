@@ -201,7 +201,7 @@ class FifoModel:
 
     def not_yet(self, ticket: ModelTicket) -> NotYourTurn:
         """Return the refusal of a ticket that has to wait."""
-        return NotYourTurn(ticket.fifo, ticket.id, self.position(ticket), *self.eta(ticket))
+        return NotYourTurn(ticket.fifo, ticket.public, self.position(ticket), *self.eta(ticket))
 
     # Changing.
 
@@ -300,25 +300,25 @@ class FifoModel:
             (ticket for ticket in line if command.ticket in {ticket.id, ticket.public}), None
         )
         if found is None:
-            return TurnNotFound(fifo.name, command.ticket)
+            return TurnNotFound(fifo.name, command.ticket.split(".")[0])
         if command.ticket != found.id and not getattr(command, "force", False):
             return NotYourTicket(fifo.name, found.public)
         if isinstance(command, AwaitTurn):
             return self.wait(seq, fifo, found, command.wait_ms)
         if isinstance(command, LeaveFifo):
             self.remove(found)
-            self.resolve(found, TurnDropped(fifo.name, found.id))
-            return FifoLeft(fifo.name, command.ticket)
+            self.resolve(found, TurnDropped(fifo.name, found.public))
+            return FifoLeft(fifo.name, command.ticket.split(".")[0])
         if found.state != "accepted":
-            return TurnNotAccepted(fifo.name, found.id, found.state, self.position(found))
+            return TurnNotAccepted(fifo.name, found.public, found.state, self.position(found))
         if command.token not in (None, found.token):
             assert command.token is not None
             return StaleToken(fifo.name, command.token, found.token, "fifo")
         if isinstance(command, ExtendTurn):
             found.extended_ms = fifo.used_ms = self.now_ms
-            return TurnExtended(fifo.name, found.id, found.done_ms or None)
+            return TurnExtended(fifo.name, found.public, found.done_ms or None)
         self.remove(found)
-        return TurnFinished(fifo.name, found.id)
+        return TurnFinished(fifo.name, found.public)
 
     def create(self, command: CreateFifo) -> Outcome:
         """Create a queue, or return the existing one."""
@@ -345,7 +345,7 @@ class FifoModel:
             own = [None, None, None]
         ticket = next((t for t in self.tickets if t.id == command.ticket), None)
         if ticket is not None and ticket.fifo != fifo.name:
-            return TurnNotFound(fifo.name, command.ticket)
+            return TurnNotFound(fifo.name, command.ticket.split(".")[0])
         if ticket is None:
             if len(self.ordered(fifo.name)) >= limits.TICKETS_PER_FIFO_MAX:
                 return QueueFull("tickets of a fifo", limits.TICKETS_PER_FIFO_MAX)

@@ -21,7 +21,7 @@ from coterie.api.fifos import (
     ReturnTurn,
     TurnAccepted,
 )
-from coterie.api.schema.base import Abandon, Command, Outcome, Queued
+from coterie.api.schema.base import Abandon, Command, Outcome, Queued, Refusal
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands
@@ -76,7 +76,7 @@ class FifoWalk:
         if draw < 0.11:
             return DeleteFifo(name, rng.random() < 0.5)
         if draw < 0.33 or not self.tickets:
-            self.tickets = [*self.tickets, (name, f"t{self.seq}.secret")][-8:]
+            self.tickets = [*self.tickets, (name, f"{self.seq:018}.secret")][-8:]
             own = [rng.choice((None, None, None, 0, 25)) for _ in range(3)]
             if rng.random() < 0.7:
                 own = [None, None, None]
@@ -155,7 +155,8 @@ def test_fifos_behave_like_the_model(number: int, seed: int) -> None:
         answers = applied(machine, index, walk.now_ms, asked)
         assert answers == model.entry(index, walk.now_ms, asked)
         same_views(machine, model)
-        assert "secret" not in str(machine.core.events)
+        refusals = [outcome for _, outcome in answers if isinstance(outcome, Refusal)]
+        assert "secret" not in str([machine.core.events, refusals])
         walk.read(answers)
 
 

@@ -35,7 +35,7 @@ GROUP = PrimitiveCommand(
                 option("wait", "How long to wait; 0: do not wait.", kind="time", default="forever"),
             ),
             is_repeatable=True,
-            columns=("fifo", "ticket", "state", "token"),
+            columns=("fifo", "state", "token"),
             id_field="token",
             examples=("TOKEN=$(coterie fifos wait $FIFO $TICKET --wait 30s -o name)",),
         ),

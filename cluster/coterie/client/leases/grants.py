@@ -20,7 +20,15 @@ from coterie.client.leases.renewer import CancelScope, OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.requests import ApiRequest, Response, text_of
-from coterie.errors import ClientClosed, CoterieError, HoldEnded, LockLost, Refused, Revoked
+from coterie.errors import (
+    ClientClosed,
+    CoterieError,
+    HoldEnded,
+    LockLost,
+    Refused,
+    Revoked,
+    Timeout,
+)
 from coterie.errors.refusals import NODE_CODES
 
 # Time for the replacement of a lost session, even after a pause of the process beyond its deadline.
@@ -67,10 +75,21 @@ class NumberedHold(Hold):
             raise lock_lost(self.kind, self.name, token, self.why_lost or "it was revoked")
 
     async def release_number(self, after_ms: int = 0) -> Response | Refused | None:
-        """End the hold in any state; return the outcome if it arrives soon."""
+        """End the hold in any state; return the outcome if it arrives soon.
+
+        Raises:
+            Timeout: `after_ms` was not confirmed. Closing the session now would free the lock at once.
+        """
         if (releasing := self.start_release(after_ms)) is None:
             return None
-        await self.session.connection.wait(releasing, RELEASE_TIMEOUT_MS / 1_000)
+        connection = self.session.connection
+        is_delayed = self.kept_until_ms > connection.clock()
+        limit_ms = connection.timeout_ms if is_delayed else RELEASE_TIMEOUT_MS
+        await connection.wait(releasing, limit_ms / 1_000)
+        if is_delayed and not releasing.done():
+            raise Timeout(
+                f'lock "{self.name}": no response to the release with after; it may be free earlier'
+            )
         return releasing.result() if releasing.done() and not releasing.cancelled() else None
 
     def start_release(self, after_ms: int = 0) -> asyncio.Task[Response | Refused | None] | None:

@@ -572,6 +572,7 @@ class Lock(SyncHeldBySession):
 
         Raises:
             LockLost: it was not held any more.
+            Timeout: the cluster has not confirmed `after` within the timeout of the client.
 
         Examples:
             >>> with client.lock("nightly-report") as lock:

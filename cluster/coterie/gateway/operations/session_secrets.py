@@ -18,6 +18,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from coterie.api.batch import Batch, BatchDone
+from coterie.api.fifos import ticket_id
 from coterie.api.schema.base import Command
 from coterie.api.sessions import OpenSession
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request
@@ -26,7 +27,7 @@ from coterie.gateway.replies import Response
 _SECRET: Final = re.compile(
     r"(?P<id>[0-9a-f]{1,16}-(?P<nonce>[0-9a-f]{16})(?:-[0-9a-f]{12})?)\.(?P<random>[0-9a-f]{32})"
 )
-_FIFO_TICKET: Final = re.compile(r"(/tickets/[0-9a-f]{16})\.[0-9a-f]{32}")
+_FIFO_TICKET: Final = re.compile(r"(/fifos/[^/]+/tickets/)([^/]+)")
 
 
 def nonce_of(random: str) -> str:
@@ -71,7 +72,7 @@ def _is_valid(match: re.Match[str]) -> bool:
 
 def redact(url: str) -> str:
     """Return a part of a URL with ids instead of the secrets of sessions and FIFO tickets."""
-    url = _FIFO_TICKET.sub(r"\1", url)
+    url = _FIFO_TICKET.sub(lambda match: match[1] + ticket_id(match[2]), url)
     return _SECRET.sub(lambda match: match["id"] if _is_valid(match) else match[0], url)
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import secrets
+import uuid
 from typing import Any, Final
 
 from msgspec.structs import asdict, replace
@@ -20,6 +21,7 @@ from coterie.api.fifos import (
     LeaveFifo,
     Take,
     TurnNotFound,
+    ticket_id,
 )
 from coterie.api.schema.base import Command
 from coterie.gateway.operations.derived import routes
@@ -72,8 +74,8 @@ def take(request: ParsedRequest) -> JoinFifo:
 
 
 def with_ticket(command: Command) -> Command:
-    """Choose the random id and secret of a ticket. Its owner needs nothing else to use it."""
-    return replace(command, ticket=f"{secrets.token_hex(8)}.{secrets.token_hex(ID_BYTES)}")
+    """Choose a random ticket. Its owner needs nothing else to use it."""
+    return replace(command, ticket=str(uuid.uuid4()))
 
 
 def leave(request: ParsedRequest) -> LeaveFifo:
@@ -83,7 +85,7 @@ def leave(request: ParsedRequest) -> LeaveFifo:
 
 def show_ticket(context: ReadContext, request: ParsedRequest) -> FifoTicketView:
     """Return one ticket."""
-    fifo, ticket = name_in(request, "fifo"), name_in(request, "ticket")
+    fifo, ticket = name_in(request, "fifo"), ticket_id(name_in(request, "ticket"))
     fifos = context.machine.fifos
     found = fifos.turn(fifo, ticket, context.now_ms)
     if found is None:

@@ -52,9 +52,9 @@ from coterie.api.fifos import (
     TurnNotAccepted,
     TurnNotFound,
     TurnReturned,
+    ticket_id,
 )
 from coterie.api.schema.base import Outcome, QueueFull, Refusal, StaleToken
-from coterie.api.sessions import id_of
 from coterie.machine.kernel.accounts import new_bytes
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, FIFO_UNUSED
@@ -154,7 +154,7 @@ class Fifos(Primitive):
             return refusal
         core, fifo = self._core, self._by_name[command.fifo]
         self._use(fifo)
-        ticket = self._tickets.get(id_of(command.ticket))
+        ticket = self._tickets.get(ticket_id(command.ticket))
         if ticket is None:
             wait_ms, accept_ms, done_ms = (
                 default_ms if own_ms is None else own_ms
@@ -209,34 +209,34 @@ class Fifos(Primitive):
         """Move the deadline of a turn. Its timeout is constant, so the deadline never becomes earlier."""
         if (refusal := self._refuse_finish(command)) is not None:
             return refusal
-        ticket = self._tickets[id_of(command.ticket)]
+        ticket = self._tickets[ticket_id(command.ticket)]
         self._use(ticket.fifo)
         if ticket.timer is not None:
             ticket.timer.deadline_ms = self._core.now_ms + ticket.done_timeout_ms
-        return TurnExtended(command.fifo, ticket.secret, ticket.done_timeout_ms or None)
+        return TurnExtended(command.fifo, ticket.id, ticket.done_timeout_ms or None)
 
     def finish(self, command: FinishTurn, _: RequestId) -> Outcome:
         """End a turn; the next ticket gets its turn in this step."""
         if (refusal := self._refuse_finish(command)) is not None:
             return refusal
-        ticket = self._tickets[id_of(command.ticket)]
+        ticket = self._tickets[ticket_id(command.ticket)]
         self._remove(ticket, "done")
-        return TurnFinished(command.fifo, ticket.secret)
+        return TurnFinished(command.fifo, ticket.id)
 
     def give_up(self, command: LeaveFifo, _: RequestId) -> Outcome:
         """Remove a ticket in any state; requests that wait for it are refused."""
         if (refusal := self._refuse_leave(command)) is not None:
             return refusal
-        ticket = self._tickets[id_of(command.ticket)]
+        ticket = self._tickets[ticket_id(command.ticket)]
         entry = ticket.fifo.remove_wait(ticket)
         self._remove(ticket, "left")
         if entry is not None:
-            self._core.grant(entry, TurnDropped(command.fifo, ticket.secret))
-        return FifoLeft(command.fifo, command.ticket)
+            self._core.grant(entry, TurnDropped(command.fifo, ticket.id))
+        return FifoLeft(command.fifo, ticket.id)
 
     def return_turn(self, command: ReturnTurn, _: RequestId) -> Outcome:
         """Notify the ticket again, if no client is left that received its turn."""
-        core, ticket = self._core, self._tickets.get(id_of(command.ticket))
+        core, ticket = self._core, self._tickets.get(ticket_id(command.ticket))
         if (
             ticket is None
             or ticket.fifo.name != command.fifo
@@ -313,8 +313,8 @@ class Fifos(Primitive):
 
     def fifo_of(self, ticket: str) -> str | None:
         """Return the name of the queue that has this ticket."""
-        found = self._tickets.get(id_of(ticket))
-        return None if found is None else found.fifo.name
+        found = self._tickets.get(ticket_id(ticket))
+        return None if found is None or found.secret != ticket else found.fifo.name
 
     def view(self, name: str, now_ms: int) -> FifoSummary | None:
         """Return the state of one queue, without its tickets; None if it does not exist."""
@@ -332,7 +332,7 @@ class Fifos(Primitive):
 
     def turn(self, name: str, ticket: str, now_ms: int) -> FifoTicketView | None:
         """Return the state of one ticket; None if it does not exist."""
-        found = self._tickets.get(id_of(ticket))
+        found = self._tickets.get(ticket_id(ticket))
         if found is None or found.fifo.name != name:
             return None
         return self._turn(found, found.fifo.position(found), now_ms)
@@ -386,7 +386,7 @@ class Fifos(Primitive):
             return FifoNotFound(command.fifo)
         if not fifo.allow_overrides and any(own is not None for own in _overrides(command, fifo)):
             return OverridesNotAllowed(command.fifo)
-        if id_of(command.ticket) in self._tickets:
+        if ticket_id(command.ticket) in self._tickets:
             found = self._find(command.fifo, command.ticket)
             return None if isinstance(found, FifoTicket) else found
         if len(fifo) >= limits.TICKETS_PER_FIFO_MAX:
@@ -401,7 +401,7 @@ class Fifos(Primitive):
             return ticket
         if ticket.state != ACCEPTED:
             position = ticket.fifo.position(ticket)
-            return TurnNotAccepted(command.fifo, ticket.secret, ticket.state, position)
+            return TurnNotAccepted(command.fifo, ticket.id, ticket.state, position)
         if command.token is not None and command.token != ticket.token:
             return StaleToken(command.fifo, command.token, ticket.token, KIND)
         return None
@@ -412,15 +412,17 @@ class Fifos(Primitive):
 
     def _find(self, name: str, ticket: str, *, force: bool = False) -> FifoTicket | Refusal:
         """Return the ticket with this secret; with `force`, also the one with this id."""
-        found = self._tickets.get(id_of(ticket))
+        found = self._tickets.get(ticket_id(ticket))
         if found is not None and found.fifo.name == name:
             return found if force or found.secret == ticket else NotYourTicket(name, found.id)
-        return TurnNotFound(name, ticket) if name in self._by_name else FifoNotFound(name)
+        return (
+            TurnNotFound(name, ticket_id(ticket)) if name in self._by_name else FifoNotFound(name)
+        )
 
     # Implementation.
 
     def _refresh(self, turn: TurnAccepted) -> Outcome | None:
-        ticket = self._tickets.get(id_of(turn.ticket))
+        ticket = self._tickets.get(ticket_id(turn.ticket))
         return turn if ticket is not None and ticket.token == turn.token else None
 
     def _use(self, fifo: Fifo) -> None:
@@ -500,7 +502,7 @@ class Fifos(Primitive):
         fifo = ticket.fifo
         position = fifo.position(ticket)
         eta_ms, samples = self._eta(fifo, position, self._core.now_ms)
-        return NotYourTurn(fifo.name, ticket.secret, position, eta_ms, samples)
+        return NotYourTurn(fifo.name, ticket.id, position, eta_ms, samples)
 
     def _turn(self, ticket: FifoTicket, position: int, now_ms: int) -> FifoTicketView:
         fifo, entry, timer = ticket.fifo, ticket.entry, ticket.timer

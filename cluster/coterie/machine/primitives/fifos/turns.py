@@ -9,8 +9,7 @@ from typing import ClassVar, Final
 
 from sortedcontainers import SortedKeyList
 
-from coterie.api.fifos import ACCEPTED, WAITING, TurnState
-from coterie.api.sessions import id_of
+from coterie.api.fifos import ACCEPTED, WAITING, TurnState, ticket_id
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, Deadlines
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import QueueEntry
@@ -62,7 +61,7 @@ class FifoTicket:
     @property
     def id(self) -> str:
         """The part of the secret that other clients see."""
-        return id_of(self.secret)
+        return ticket_id(self.secret)
 
     @property
     def data_bytes(self) -> int:
