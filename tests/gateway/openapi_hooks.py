@@ -53,6 +53,7 @@ BEYOND_SCHEMAS = re.compile(
     "|cannot be used together with session|is missing; send the secret of a session, or a ttl"
     "|requires (?:an error|a key|a schedule|the token)|cannot be used together with ticket"
     "|is not the secret of a session|is not allowed in a batch that opens a session"
+    "|contains the secret of a session|or use force|cannot be used together with force"
     "|cannot be used together with hold|needs hold;|is missing; send it, or the number of the hold"
     "|is missing, and required with (?:the options of a restore|replace)"
     "|schedule: .* is not a duration"  # too many digits
