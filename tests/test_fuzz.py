@@ -94,7 +94,7 @@ def test_a_quadratic_parser_exceeds_the_limit() -> None:
 @pytest.mark.long
 def test_quadratic_time_in_c_code_is_found() -> None:
     with pytest.raises(TooExpensive, match="us"):
-        check_linear(copy_all_suffixes, repeated(b"", b"a"), 96 * KIB)
+        check_linear(copy_all_suffixes, repeated(b"", b"a"), 256 * KIB)
 
 
 def test_stretching_finds_a_parser_that_allocates_a_declared_length(rng: random.Random) -> None:

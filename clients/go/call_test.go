@@ -105,7 +105,7 @@ func TestADelayedReleaseOutlastsAnOutage(t *testing.T) {
 		began := time.Now()
 		c := clientOf(t, func(request *http.Request) (int, string) {
 			if request.URL.Path == "/v1/locks/a/release" && time.Since(began) < 2*closeTimeout {
-				return http.StatusServiceUnavailable, `{"code": "no_leader", "definite": false}`
+				return http.StatusServiceUnavailable, `{"code": "no_leader", "retryable": true, "definite": false}`
 			}
 			return http.StatusOK, `{"token": 1, "expires_in_ms": 10000}`
 		})

@@ -79,6 +79,10 @@ HoldsRevision = Annotated[
 ]
 
 
+KEEPER_NONCE = "released"
+"""The id of a session that keeps a lock after a release with `after` ends with this."""
+
+
 def id_of(session: str) -> str:
     """Return the id of a session, given its secret or its id."""
     return session.partition(".")[0]

@@ -256,3 +256,10 @@ def test_the_list_marks_revoked_sessions(shell: Shell) -> None:
 def test_a_principal_without_sessions_is_reported(shell: Shell) -> None:
     ran = shell.line("coterie sessions revoke-all --principal tennant")
     assert 'nothing was revoked: "tennant" has no sessions' in ran.err
+
+
+def test_a_lock_that_is_kept_after_its_release_needs_force(shell: Shell) -> None:
+    shell.line("HOLD=$(coterie locks acquire kept --ttl 1m -o name)")
+    shell.line("coterie locks release --hold $HOLD --after 1h")
+    assert "is revoked with --force" in shell.line("coterie locks revoke kept --wait 0").err
+    assert shell.line("coterie locks revoke kept --force").code == 0

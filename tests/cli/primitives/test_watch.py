@@ -7,7 +7,11 @@ import json
 from aiohttp import web
 
 from tests.cli.machine import Shell
-from tests.cli.running import finish
+from tests.cli.running import clean_environ, finish
+from tests.gateway.auth.test_access import client, guarded
+from tests.gateway.conftest import MakeApi, make_api
+
+__all__ = ["make_api"]
 
 
 def test_events_are_shown_after_a_position(shell: Shell) -> None:
@@ -60,12 +64,12 @@ async def test_a_broken_stream_is_resumed() -> None:
             await response.write(told("granted", 31))
         return response
 
-    async def cluster(_request: web.Request) -> web.StreamResponse:
+    async def whoami(_request: web.Request) -> web.StreamResponse:
         return web.Response(text="{}", content_type="application/json")
 
     app = web.Application()
     app.router.add_get("/v1/watch", stream)
-    app.router.add_get("/v1/cluster", cluster)
+    app.router.add_get("/v1/whoami", whoami)
     runner = web.AppRunner(app)
     await runner.setup()
     try:
@@ -88,3 +92,12 @@ async def test_a_broken_stream_is_resumed() -> None:
 def test_an_unreachable_cluster_ends_with_4(shell: Shell) -> None:
     """After the timeout."""
     assert shell.line("coterie watch --endpoints 127.0.0.1:1 --timeout 10ms").code == 4
+
+
+async def test_the_right_for_the_objects_is_enough(make_api: MakeApi) -> None:
+    api, root = await guarded(make_api)
+    token = (await client(root, "ann", "read locks")).headers["Authorization"].split()[1]
+    environ = clean_environ(COTERIE_ENDPOINTS=f"{api.host}:{api.port}", COTERIE_ACCESS_TOKEN=token)
+    await root.call("POST /v1/locks/x/acquire", {"ttl": "1m"})
+    _, out, err = await finish("watch", "/locks/x", "--after=1", "--count=1", environ=environ)
+    assert "granted" in out, err

@@ -10,6 +10,7 @@ from urllib.parse import unquote
 import click
 
 from coterie.api.schema.durations import MS_MAX, roughly
+from coterie.api.sessions import KEEPER_NONCE
 from coterie.cli.support.options import echo_err
 from coterie.cli.support.session_names import id_with_name
 from coterie.cli.support.verbs import WAIT, CliParameter, FieldValues, Verb
@@ -59,6 +60,8 @@ def _revoke(kind: str, client: BlockingClient, request: Request) -> FieldValues:
     echo_err(f"{command}: revoked; ends within {roughly(status['ends_within_ms'])}, or when")
     for holder in holders[:LISTED_MAX]:
         what = "is closed" if kind == "session" else f"releases token {holder['token']}"
+        if holder["session"].endswith(KEEPER_NONCE):
+            what = "is revoked with --force; it only keeps the lock after its release"
         echo_err(f"  session {id_with_name(client, holder['session'])} {what}")
     if len(holders) > LISTED_MAX:
         echo_err(f"  … and {len(holders) - LISTED_MAX} more")

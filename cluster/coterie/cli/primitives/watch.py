@@ -79,7 +79,7 @@ def command(
             async_client(endpoints, timeout_ms) as client,
         ):
             # `client.watch` retries forever; fail early if the cluster is unreachable.
-            await client.call(operations.get_cluster())
+            await client.call(operations.get_identity())
             printed = 0
             async with contextlib.aclosing(
                 client.watch(*paths, session=session and id_of(session), after=after)

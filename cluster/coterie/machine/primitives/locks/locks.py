@@ -38,7 +38,7 @@ from coterie.api.locks import (
     mode_of,
 )
 from coterie.api.schema.base import Outcome, QueueFull, Refusal
-from coterie.api.sessions import OpenSession
+from coterie.api.sessions import KEEPER_NONCE, OpenSession
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
@@ -405,7 +405,7 @@ class Locks(Primitive):
     def _keep(self, name: str, grant: LockGrant, releaser: Session, for_ms: int) -> None:
         """Grant a lock that was just released to a new session, which no client can renew or close."""
         core = self._core
-        opening = OpenSession("released", for_ms, releaser.name)
+        opening = OpenSession(KEEPER_NONCE, for_ms, releaser.name)
         keeper = core.sessions.open(opening, core.now_ms, releaser.principal)
         core.events.append(core.start(keeper))
         self._table.grant(self._table.ensure(name), keeper, grant.shared, grant.note)
