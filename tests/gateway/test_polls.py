@@ -8,7 +8,7 @@ import pytest
 
 from coterie.machine.kernel import holds
 from coterie.machine.machine import Machine
-from tests.gateway.conftest import Api, ApiResponse, until
+from tests.gateway.conftest import Api, ApiResponse, MakeApi, until
 
 KINDS = {
     "lock": ("/v1/locks/x", "acquire", {}, "lock_held"),
@@ -125,3 +125,13 @@ async def test_members_that_do_not_fit_are_named(api: Api, kind: str) -> None:
     assert (await case.acquire(2, ttl="1s")).body["field"] == "ttl"
     assert (await case.release(1, token=5)).body["field"] == "token"
     assert "number of the hold" in (await case.release(None)).body["detail"]
+
+
+async def test_other_waits_do_not_keep_a_grant_from_its_waiter(make_api: MakeApi) -> None:
+    api = await make_api(waits_max=1)
+    session = (await api.post("/v1/sessions", {"ttl": 30})).body["session"]
+    acquire, hold = "/v1/locks/l/acquire", {"session": session, "hold": 1, "wait": "1h"}
+    await api.post(acquire, hold)
+    api.start(api.post(acquire, hold | {"hold": 2}))
+    await until(lambda: api.node.machine.core.parked)
+    assert (await api.post(acquire, hold)).status == 200

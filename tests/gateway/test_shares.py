@@ -124,6 +124,20 @@ async def test_unknown_tokens_wait_for_the_log_only_within_the_allowance(
     assert not any(pool == "requests" for pool, _ in await shares_of(root, "?all=true"))
 
 
+async def test_a_rate_does_not_keep_a_grant_from_its_waiter(make_api: MakeApi) -> None:
+    """The unused grant would block the waiters of all principals."""
+    _, root, ann, _ = await tenants(make_api, clock=lambda: 0.0)
+    await root.call("POST /v1/fifos", {"name": "f"})
+    ticket = (await ann.call("POST /v1/fifos/f/tickets")).body["ticket"]
+    session = (await ann.call("POST /v1/sessions", {"ttl": 30})).body["session"]
+    acquire, hold = "POST /v1/locks/l/acquire", {"session": session, "hold": 1, "wait": "1h"}
+    await root.call("PUT /v1/roles/of-ann", {"rate": 1})
+    for _ in range(3):
+        assert (await ann.call(acquire, hold)).status == 200
+        assert (await ann.call(f"POST /v1/fifos/f/tickets/{ticket}/wait")).status == 200
+    assert (await ann.call(acquire, hold | {"hold": 2})).code == "rate_limited"
+
+
 async def test_a_role_limits_the_rate_but_not_the_leases(make_api: MakeApi) -> None:
     """The lowest rate of a principal counts, and so does each command of a batch."""
     now = [0.0]

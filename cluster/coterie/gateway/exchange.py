@@ -19,6 +19,8 @@ import structlog
 from msgspec.structs import replace
 
 from coterie.api.batch import Batch
+from coterie.api.fifos import AwaitTurn
+from coterie.api.holds import HoldWaiting
 from coterie.api.revocations import Revoke
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
@@ -230,7 +232,13 @@ class Exchange(ABC):
         return request
 
     def _count_rate(self, rate: int, command: Command | None) -> None:
-        """Count the request, or each command of a batch. Leases must not depend on the rate."""
+        """Count the request, or each command of a batch.
+
+        Leases must not depend on the rate. Nor must polls: a grant that its client cannot fetch blocks all others.
+        """
+        core = self._context.node.machine.core
+        if command is not None and (type(command) is AwaitTurn or core.is_repeat(command)):
+            return
         commands = command.commands if isinstance(command, Batch) else (command,)
         if number := sum(one is None or not one.is_urgent for one in commands):
             self._context.admission.count_rate(self.owner, rate, number, self._started)
@@ -256,7 +264,7 @@ class Exchange(ABC):
             self._authorize(request, command)
         if getattr(command, "wait_ms", 0) > 0:
             self._begin_wait()
-            self._enter(Lane.WAIT)
+            self._enter(route.lane if self._is_decided(command) else Lane.WAIT)
             self._count_names(len(self._needs) + len(getattr(command, "only", None) or ()))
         else:
             self._enter(Lane.KEEPALIVE if command.is_urgent else route.lane)
@@ -269,6 +277,15 @@ class Exchange(ABC):
             self._submit(command, key, fingerprint)
         if self.waits and self._command is not None:
             self._context.waits.add(self._check_wait, self._principal)
+
+    def _is_decided(self, command: Command) -> bool:
+        """Return whether a poll only fetches a grant or a refusal, which other waits must not prevent."""
+        node = self._context.node
+        return (
+            isinstance(command, Acquire)
+            and node.machine.core.is_repeat(command)
+            and (type(node.machine.holds.state(command, node.now_ms())) is not HoldWaiting)
+        )
 
     def _submit(self, command: Command, key: str | None, fingerprint: bytes | None) -> None:
         self._handle = self._context.node.submit(
