@@ -122,6 +122,7 @@ class TaskStore:
             self.runs.end(run, "finished")
         else:
             self.runs.take_away(run, "finished")
+            self.runs.block(task)
         if not task.runs:
             if task.timing is not None:
                 self.slots.ended(task)
