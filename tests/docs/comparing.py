@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import re
 
+_FIFO_TICKET = r"[0-9a-f]{8}(?:-[0-9a-f]{4}){2}(?:-[0-9a-f]{4}-[0-9a-f]{12})?"
 # In this order: longer and more specific patterns first.
 _WORDS = re.compile(
-    r"(?P<word>eyJ[\w-]+\.[\w-]+\.[\w-]+|\b[0-9a-f]{32}\b|\b[0-9a-f]+-[0-9a-f]{16}\b|\b[0-9a-f]{16}\b)"
+    rf"(?P<ticket>\b{_FIFO_TICKET}\b)"
+    r"|(?P<word>eyJ[\w-]+\.[\w-]+\.[\w-]+|\b[0-9a-f]{32}\b|\b[0-9a-f]+-[0-9a-f]{16}\b|\b[0-9a-f]{16}\b)"
     r"|(?P<duration>(?<![\w.])(?:\d+(?:\.\d)?(?:ms|[smhd]))+\b)"
     r"|(?P<dots>…)|(?P<digit>(?<!\d)\d(?!\d))|(?P<number>\d{2,})|(?P<blank>[ \t]+)"
 )
 _MEANS = {
+    "ticket": _FIFO_TICKET,
     "word": r"(?:eyJ[\w-]+\.[\w-]+\.[\w-]+|[0-9a-f]{32}|[0-9a-f]+-[0-9a-f]{16}|[0-9a-f]{16})",
     "duration": r"(?:\d+(?:\.\d)?(?:ms|[smhd]))+",
     "dots": ".*",

@@ -140,6 +140,9 @@ class Invariants:
             elif kind in {"jobs", "finished jobs", "tasks"}:
                 # The last error, and the last run of a task, can have the session id.
                 rows = [[one for one in row if not isinstance(one, list | tuple)] for row in rows]
+            elif kind == "holds":
+                # The stored response of a claim has the issuer of that time.
+                rows = [row[:5] for row in rows]
             if kind not in MEMORY:
                 left = ended.intersection(texts(rows))
                 assert not left, f"{kind} still know of {left}"

@@ -16,6 +16,7 @@ from coterie.api.contract import COMMANDS
 from coterie.api.failures import Failure
 from coterie.api.indirect import RetireWorker
 from coterie.api.jobs import DeadLetter, PutJob, ReleaseJob, Reserved, ReserveJobs, RetryJobs
+from coterie.api.rooms import ConfirmPlace, DeleteRoom, JoinRoom, SetRoom
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
 from coterie.api.schema.levels import RaiseLevel
@@ -107,6 +108,8 @@ class Run:
             self.apply(self.value(TYPES[OpenSession], ""))
         if kind is RetryJobs:
             self.add_dead_job()
+        elif kind is ConfirmPlace and unused:
+            self.invite_visitors()
         before = self.objects()
         for attempts_left in reversed(range(60 if unused else 6)):
             try:
@@ -126,6 +129,16 @@ class Run:
         reserved = self.apply(ReserveJobs(("a",)))
         for job in reserved.jobs if isinstance(reserved, Reserved) else ():
             self.apply(ReleaseJob(job.job, job.token, error=Failure("Error", "no")))
+
+    def invite_visitors(self) -> None:
+        """Let a gate await confirmations, which random commands rarely do."""
+        self.apply(DeleteRoom("a"))
+        self.apply(SetRoom("a", 1, 30_000, 1))
+        for _ in range(9):
+            self.apply(JoinRoom("a", at_gate=True))
+        for _ in range(2):
+            self.drive.at(self.drive.machine.now_ms + 30_000)
+        self.ids["position"] = [3, 4, 5]
 
     def apply(self, command: Command) -> Outcome:
         """Apply a command, and remember the ids that it has created."""

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from coterie.storage import journal as records
 from coterie.storage.disk import Disk, DiskFailed, OsDisk
 from coterie.storage.journal import Entry, Journal, JournalCorrupt, JournalMisuse
+from coterie.version import FORMAT
 from jepsen.simulation.disk import SimDisk, Stopped
 from tests.walks import scaled
 
@@ -630,9 +631,9 @@ def test_a_newer_format_is_refused() -> None:
     Journal.open(disk, reserve=False)
     data = disk.read(FIRST)
     payload = bytearray(data[8:])
-    payload[9] = 7
+    payload[9] = FORMAT + 1
     crc = crc32(payload, 1).to_bytes(4, "little")
-    with pytest.raises(JournalCorrupt, match="has format 7"):
+    with pytest.raises(JournalCorrupt, match=f"has format {FORMAT + 1}"):
         Journal.open(replaced(disk, FIRST, data[:4] + crc + payload))
 
 

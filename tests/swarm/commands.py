@@ -133,7 +133,7 @@ class RandomCommands:
         tickets = [one for fifo in machine.fifos.names.values() for one in fifo.tickets()]
         if "fifo" in fields and tickets:
             ticket = pick([tickets[0], pick(tickets)])
-            ids |= {"fifo": ticket.fifo.name, "ticket": ticket.id, "token": ticket.token}
+            ids |= {"fifo": ticket.fifo.name, "ticket": ticket.secret, "token": ticket.token}
         return ids
 
     def _struct(self, info: Any, ids: dict[str, Any]) -> Any:

@@ -75,7 +75,7 @@ def take(request: ParsedRequest) -> JoinFifo:
 
 def with_ticket(command: Command) -> Command:
     """Choose a random ticket. Its owner needs nothing else to use it."""
-    return replace(command, ticket=str(uuid.uuid4()))
+    return replace(command, ticket=str(uuid.UUID(secrets.token_hex(ID_BYTES), version=4)))
 
 
 def leave(request: ParsedRequest) -> LeaveFifo:
