@@ -23,7 +23,7 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import FifoCreated, FifoJoined, FifoTicketView, FifoView
-from coterie.errors import AccessTokenInvalid, AccessTokenMissing, CoterieError
+from coterie.errors import AccessTokenInvalid, AccessTokenMissing, CoterieError, Refused
 
 # Timeouts of turns are long, and a tenth of them would be more than clocks differ.
 MARGIN_MS_MAX = 5_000
@@ -252,14 +252,14 @@ class _TurnHold(Hold):
         if finishing.done() and not finishing.cancelled() and (refusal := finishing.result()):
             raise lock_lost(self.kind, self.name, token, refusal.detail)
 
-    async def _finish(self, token: int) -> CoterieError | None:
+    async def _finish(self, token: int) -> Refused | None:
         request = operations.finish_turn(self.name, self.ticket, token=token)
         limit_ms = max(1_000, self.lease.ends_ms - self._connection.clock())
         try:
             await _give_back(self._connection, request, limit_ms)
         except CoterieError as error:
             # Without a response, the turn ends after `done_timeout`.
-            return error if error.code in TURN_ENDED else None
+            return error if isinstance(error, Refused) else None
         return None
 
 

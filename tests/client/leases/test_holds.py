@@ -300,3 +300,11 @@ async def test_an_unconfirmed_delay_is_an_error(node: ProxiedNode, far: AsyncCli
     with pytest.raises(Timeout, match="after"):
         await lock.release(after="1m")
     node.gate = None
+
+
+def test_a_refused_end_of_a_turn_is_reported(coterie: VirtualCluster) -> None:
+    """The turn then blocks its queue until its timeout."""
+    fifo = coterie.client().fifo("x")
+    fifo.create()
+    with pytest.raises(LockLost), fifo.turn():
+        coterie.fail_next("forbidden", on="/done")
