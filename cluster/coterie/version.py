@@ -2,14 +2,21 @@
 
 __version__ = "0.4.0.dev0"
 
-FORMAT = 7
+FORMAT = 8
 """The version of data folders, backups and the peer protocol. A node refuses all others.
 
 Raising it is a break without an upgrade. After the first release, changes get a feature level instead
 (`api/schema/levels.py`).
 """
 
-LAST_COMMITS = {2: "5bbcfcf8", 3: "0c63b320", 4: "8711f251", 5: "e7ca0000", 6: "a537ad65"}
+LAST_COMMITS = {
+    2: "5bbcfcf8",
+    3: "0c63b320",
+    4: "8711f251",
+    5: "e7ca0000",
+    6: "a537ad65",
+    7: "7d944a49",
+}
 """For earlier formats, the last commit that reads them."""
 
 
