@@ -68,7 +68,7 @@ test-stalled: $(TESTING) ## the short tests, while their processes are stopped f
 	@$(BIN)/python -m tests.stalls --every $(EVERY) $(TESTS) -m "not long" $(ARGS)
 
 # tests/parts.py assigns each long test to one of them.
-PARTS = models storage gateway fronts sdk clients cli dashboard deploy docs recipes jepsen cluster floods
+PARTS = models storage gateway fronts sdk clients cli dashboard deploy docs recipes jepsen cost cluster floods
 LONG := $(addprefix long-,$(PARTS))
 
 .PHONY: long $(LONG)

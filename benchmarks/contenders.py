@@ -160,12 +160,6 @@ class Contender(ABC):
         self._processes[number] = None
         process.wait()
 
-    def signal(self, number: int) -> None:
-        """Send a signal to all nodes."""
-        for process in self._processes:
-            if process is not None:
-                process.send_signal(number)
-
     def stop(self) -> None:
         """Stop all nodes."""
         for process in self._processes:
@@ -271,15 +265,12 @@ class Coterie(Contender):
         *,
         learners: int = 0,
         checkout: Path = REPOSITORY,
-        wrapper: Sequence[str] = (),
     ):
         """Create a cluster that is not running.
 
         Args:
             learners: their numbers follow those of the voters.
             checkout: has the code of the nodes and the SDK, and perhaps its own `.venv`.
-            wrapper: arguments for Python instead of `-m coterie`; `{node}` is the number of the
-                node.
         """
         if checkout != REPOSITORY:
             self.name = "other checkout"
@@ -287,7 +278,6 @@ class Coterie(Contender):
         super().__init__(folder, rng, conditions)
         self._checkout = checkout.resolve()
         self._job_ports = processes.free_ports(self.nodes, rng)
-        self._wrapper = wrapper or ("-m", "coterie")
         self._secret = secrets.token_hex(16)
 
     @property
@@ -312,8 +302,7 @@ class Coterie(Contender):
         peers = ",".join(f"n{i}=127.0.0.1:{self.dialled_ports[i]}" for i in range(NODES))
         return (
             self.python(),
-            *(part.format(node=number) for part in self._wrapper),
-            "serve",
+            *("-m", "coterie", "serve"),
             *("--cluster", "bench"),
             *("--node", f"n{number}"),
             *("--data", str(self.folder / f"n{number}")),

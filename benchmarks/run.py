@@ -21,7 +21,6 @@ from benchmarks import (
     machine,
     machine_restart,
     processes,
-    profiles,
     results,
     throughput,
     ttl,
@@ -40,7 +39,6 @@ SYSTEMS: dict[str, tuple[type[Contender], ...]] = {
     "handover": (Coterie, Etcd),
     "machine": (),
     "restart": (),
-    "profile": (),
 }
 """The benchmarks, and the systems that they share. Those without any start their own."""
 
@@ -207,10 +205,6 @@ def _run(options: argparse.Namespace, folder: Path, report: Report) -> None:
     if "restart" in names:
         restart = machine_restart.measure(folder, figures.progress)
         report.add("restart", machine_restart.report(restart), restart)
-    if "profile" in names:
-        for checkout in filter(None, (options.beside, REPOSITORY)):
-            calls = profiles.measure(folder, checkout, options.seconds, rng, added)
-            report.add("profile", f"{checkout}:\n\n{profiles.report(calls)}", calls)
 
 
 def _usable(kinds: Iterable[type[Contender]], options: argparse.Namespace) -> list[type[Contender]]:

@@ -20,6 +20,7 @@ PATHS = {
     "docs": r"(integration/)?docs/",
     "recipes": r"integration/recipes/",
     "jepsen": r"jepsen/",
+    "cost": r"integration/test_cost",
     "cluster": r"",
 }
 """For each other part, how its paths in `tests/` begin. The last one gets all remaining files."""

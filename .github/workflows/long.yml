@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [models, storage, gateway, fronts, sdk, clients, cli, dashboard, deploy, docs, recipes, jepsen, cluster, floods]
+        part: [models, storage, gateway, fronts, sdk, clients, cli, dashboard, deploy, docs, recipes, jepsen, cost, cluster, floods]
     # The tests download Chromium and other programs from Debian; Ubuntu has Chromium only as a snap.
     container: python:3.11-bookworm
     steps:
