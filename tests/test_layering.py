@@ -42,6 +42,7 @@ TIMERS = (
     "peers/transport.py",
     "net/http.py",
     "net/listener.py",
+    "net/time_share.py",
     "net/tls.py",
     "net/tls_transport.py",
     "gateway/auth/audit.py",

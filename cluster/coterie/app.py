@@ -194,13 +194,14 @@ class App:
                 room_joins_per_minute=config.room_joins_per_minute,
                 room_page=room_page(config.room_page),
                 principals=principals,
+                audit_writes=config.audit_writes,
                 otel=self._otel,
             ),
         )
         self._gateway.metrics.watch(lambda: metrics.storage_metrics(node.engine, config.data))
         if self._certificates:
             self._gateway.metrics.watch(lambda: metrics.certificate_metrics(self._certificates))
-        self._front_access = FrontAccess(node, principals)
+        self._front_access = FrontAccess(node, principals, audit_writes=config.audit_writes)
         self._fronts = registry.create_fronts(
             config, _front_context(config, self._front_access, self._secrets)
         )

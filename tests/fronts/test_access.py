@@ -50,7 +50,7 @@ HTTP_WRITES = {
 def guarded(name: str, node: LocalNode, *rights: str) -> Any:
     """Return a front whose clients have these rights."""
     node.carry_out(SetRole("legacy", rights))
-    access = FrontAccess(node, Principals(is_on=True))
+    access = FrontAccess(node, Principals(is_on=True), audit_writes=True)
     context = replace(
         context_of(node),
         client=NodeClient(node, guard=access.with_role("legacy")),

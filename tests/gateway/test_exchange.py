@@ -93,8 +93,8 @@ class Pipe(asyncio.Transport):
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     """Large reads do not pause, however slow the machine is: each side has a number of steps, not a time."""
-    monkeypatch.setattr(scheduler, "_SLOW_S", math.inf)
-    monkeypatch.setattr(scheduler, "_DEFERRED_S", math.inf)
+    monkeypatch.setattr(scheduler, "SLOW_S", math.inf)
+    monkeypatch.setattr(scheduler, "_ITERATION_S", math.inf)
 
 
 class Server:

@@ -130,8 +130,8 @@ async def test_connections_above_the_limit_are_refused(make_api: MakeApi) -> Non
 
 async def test_slow_reads_do_not_delay_others(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     """There is a pause before the next one."""
-    monkeypatch.setattr(scheduler, "_SLOW_S", -1.0)
-    monkeypatch.setattr(scheduler, "_PAUSE", 10**9)
+    monkeypatch.setattr(scheduler, "SLOW_S", -1.0)
+    api.gateway._context.scheduler._slow_reads._is_scheduled = True  # The pause does not end.
     assert (await api.get("/v1/sessions")).status == 200
     slow = asyncio.create_task(api.get("/v1/sessions"))
     assert (await api.post("/v1/sessions", {"ttl": "30s"})).status == 201

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import gc
 import hashlib
 from collections.abc import Callable
@@ -13,12 +12,10 @@ import pytest
 from coterie.api.jobs import PutJob
 from coterie.api.sessions import KeepAlive
 from coterie.errors import ShareExceeded
-from coterie.gateway.channel.connection import ChannelExchange
 from coterie.gateway.credentials.principals import Principals, root_token
+from coterie.gateway.exchange.base import Exchange
 from coterie.gateway.operations import scheduler
-from coterie.gateway.operations.scheduler import TimeShare
 from coterie.node.pending import ignore_reply
-from coterie.shares import stranger
 from tests.gateway.auth.test_access import SECRET, Caller, client
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, MakeApi
@@ -170,12 +167,12 @@ async def test_slow_reads_of_a_client_that_has_left_take_no_time(
     make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Releases do not wait for them either, even without access control."""
-    monkeypatch.setattr(scheduler, "_SLOW_S", -1.0)
+    monkeypatch.setattr(scheduler, "SLOW_S", -1.0)
     api = await make_api(requests_max=50)
     session = await api.open()
     token = (await api.acquire("l", session)).body["token"]
     pauses = api.gateway._context.scheduler
-    pauses._is_pausing = True
+    pauses._slow_reads._is_scheduled = True
     await api.get("/v1/sessions")
     channel = await ChannelClient.open(api)
     await channel.send(*([id, "GET /v1/sessions"] for id in range(1, 51)))
@@ -187,37 +184,6 @@ async def test_slow_reads_of_a_client_that_has_left_take_no_time(
     assert len(pauses._slow_reads) == 0
 
 
-async def test_an_owner_pauses_after_a_slow_step() -> None:
-    """Meanwhile, the others have all the time."""
-    now, done = [0.0], []
-    time = TimeShare(asyncio.get_running_loop(), lambda: now[0])
-
-    def step(owner: str, seconds: float) -> None:
-        now[0] += seconds
-        done.append(owner)
-
-    for key in range(3):
-        time.add("slow", key, lambda: step("slow", 3_600))
-        time.add("fast", key, lambda: step("fast", 0.01))
-    await until(lambda: len(done) == 4)
-    assert (done, len(time.turns)) == (["slow", "fast", "fast", "fast"], 2)
-
-
-async def test_strangers_together_have_the_time_of_one_principal() -> None:
-    now, done = [0.0], []
-    time = TimeShare(asyncio.get_running_loop(), lambda: now[0])
-
-    def step(name: str) -> None:
-        now[0] += 0.001
-        done.append(name)
-
-    for key in range(100):
-        time.add(stranger(f"10.0.0.{key}"), key, lambda: step("stranger"))
-    time.add("ann", 0, lambda: step("ann"))
-    await until(lambda: len(done) == 101)
-    assert done.index("ann") == 1
-
-
 async def test_a_channel_keeps_no_requests_for_its_pushes(make_api: MakeApi) -> None:
     """Their header fields may be large, and would count for no principal."""
     api, _, ann, _ = await tenants(make_api)
@@ -225,8 +191,8 @@ async def test_a_channel_keeps_no_requests_for_its_pushes(make_api: MakeApi) -> 
     for _ in range(20):
         await channel.session()
     gc.collect()
-    kept = [each for each in gc.get_objects() if type(each) is ChannelExchange]
-    assert sum(each.channel in api.gateway._channels.channels for each in kept) <= 1
+    kept = [each for each in gc.get_objects() if issubclass(type(each), Exchange)]
+    assert sum(each.client in api.gateway._channels.channels for each in kept) <= 1
 
 
 async def test_writes_count_until_they_are_applied(solo: Callable[[], SoloNode]) -> None:

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
 
@@ -22,7 +22,7 @@ CBOR: Final = "coterie.v1.cbor"
 CANCEL: Final = "cancel"
 
 OPERATIONS_MAX: Final = 512
-"""Operations in progress on one channel."""
+"""Operations without a response on one channel. Renewals and releases may exceed it."""
 
 BODIES_BYTES_MAX: Final = 8 * 1024 * 1024
 """Sum of their request bodies."""
@@ -46,6 +46,17 @@ SESSIONS_MAX: Final = 10_000
 
 DRAINED: Final = 4000
 """Close code of a node that shuts down. Operations without a response were not started."""
+
+
+Text = Annotated[str, msgspec.Meta(max_length=TEXT_LENGTH_MAX)]
+
+
+class Headers(msgspec.Struct, frozen=True, gc=False, rename="kebab"):
+    """The header fields that an operation can have. Others are ignored."""
+
+    authorization: Text | None = None
+    traceparent: Text | None = None
+    last_event_id: Text | None = None
 
 
 class SessionExpiring(msgspec.Struct, frozen=True):

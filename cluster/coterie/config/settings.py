@@ -148,6 +148,9 @@ class Config:
         URL, "", "URL at which clients reach this node; default: from http"
     )
     access: bool = setting(SWITCH, False, "require access tokens, and check the rights of clients")
+    audit_writes: bool = setting(
+        SWITCH, False, "audit every write, not only administration, revocations and refused access"
+    )
     insecure: bool = setting(
         SWITCH, False, "serve other machines although access is off: they may do everything"
     )

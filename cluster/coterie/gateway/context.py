@@ -48,9 +48,11 @@ class Context:
 
     Attributes:
         clock: monotonic time in seconds.
-        route_metrics: by method and path of the route.
+        operations: the routes of channels, by operation id.
+        route_metrics: by route.
         unrouted_metrics: of requests that are refused before they have a route.
         request_timeout_ms: time limit for a command, in addition to its own wait.
+        queue_timeout_s: a request that has waited longer for its turn is refused, unless it is urgent.
         slow_s: requests that take longer are logged, except those that wait.
         passes: signs and checks the passes of waiting rooms.
         gatekeeper: decides about the visitors at their gates.
@@ -69,15 +71,17 @@ class Context:
     loop: asyncio.AbstractEventLoop
     clock: Callable[[], float]
     router: Router[Route]
+    operations: Mapping[str, Route]
     scheduler: Scheduler
     admission: RequestLimits
     connections: Limits
     usage: Usage
     trends: TrendStore
-    route_metrics: Mapping[tuple[str, str], RouteMetrics]
+    route_metrics: Mapping[Route, RouteMetrics]
     unrouted_metrics: RouteMetrics
     sampler: Sampler
     request_timeout_ms: int
+    queue_timeout_s: float
     slow_s: float
     passes: Passes
     gatekeeper: Gatekeeper
@@ -124,9 +128,8 @@ class Context:
             for end in range(5, len(parts) + 1)
         )
 
-    def principal_of(self, head: RequestHead, connection: HttpConnection) -> Principal:
+    def principal_of(self, authorization: str | None, connection: HttpConnection) -> Principal:
         """Return the principal of a request; see `Principals.find`."""
-        authorization = head.field(b"authorization")
         return self.principals.find(self.node.machine.access, authorization, connection.names)
 
     def has_new_rights(self, credentials: Credentials) -> bool:

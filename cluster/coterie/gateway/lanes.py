@@ -7,9 +7,22 @@ client whose keepalives are refused can lose everything it holds.
 from __future__ import annotations
 
 import math
+from typing import Final
 
-from coterie.gateway.replies import Problem
+from coterie.gateway.replies import Problem, Response
 from coterie.shares import EVERYBODY, FairPool, is_stranger
+
+
+def overloaded(detail: str) -> tuple[Response, Response]:
+    """Return a refusal in JSON and in CBOR. It is encoded once, because an overloaded node sends many."""
+    problem = Problem("overloaded", detail)
+    return problem.response(False), problem.response(True)
+
+
+TOO_LATE: Final = overloaded(
+    "this node gets more requests than it can process, and has not started this one; "
+    "send fewer, and try again in a second"
+)
 
 
 def refusal(pool: FairPool, owner: str, what: str) -> Problem:
@@ -41,14 +54,16 @@ class RequestLimits:
 
     Attributes:
         lanes: by the number of a `Lane`; health checks have no limit.
-        refused: number of requests that were refused by the limits of a channel.
+        queued: bytes of the operations that channels have not started yet.
+        refused: number of requests that were refused because they had waited too long, or by the limits of a channel.
     """
 
-    __slots__ = ("_ahead", "bytes", "lanes", "rate_limited", "refused")
+    __slots__ = ("_ahead", "bytes", "lanes", "queued", "rate_limited", "refused")
 
     def __init__(self, *, requests_max: int, keepalives_max: int, waits_max: int, bytes_max: int):
         self.lanes = (FairPool(requests_max), FairPool(waits_max), FairPool(keepalives_max))
         self.bytes = FairPool(bytes_max)
+        self.queued = FairPool(bytes_max // 2)
         self.refused = self.rate_limited = 0
         # By principal: the requests that its rate has not covered yet, and the time of that number.
         self._ahead: dict[str, tuple[float, float]] = {}

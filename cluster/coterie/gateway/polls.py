@@ -29,7 +29,6 @@ class Poll:
     command: Acquire
     length_s: float
     on_reply: OnReply
-    principal: str
     timer: asyncio.TimerHandle | None = None
     refusal: Refusal | None = None
 
@@ -40,43 +39,35 @@ class Poll:
 
 
 class Polls:
-    """All polls of a gateway.
+    """All polls of a gateway."""
 
-    Args:
-        timeout_ms: time limit for the acquire, or for a read.
-    """
-
-    def __init__(self, node: NodeApi, loop: asyncio.AbstractEventLoop, timeout_ms: int) -> None:
+    def __init__(self, node: NodeApi, loop: asyncio.AbstractEventLoop) -> None:
         self._node = node
         self._loop = loop
-        self._timeout_ms = timeout_ms
         self._by_hold: dict[tuple[str, int | None], dict[Poll, None]] = {}
         self._decisions = node.machine.core.decisions
         self._seen = self._decisions.total
         self._is_draining = False
         self._unsubscribe = node.on_applied(self._on_applied)
 
-    def start(self, poll: Poll) -> None:
+    def add(self, poll: Poll) -> None:
+        """Add a poll, so that it misses no refusal. `watch` or `discard` must follow."""
+        self._by_hold.setdefault(poll.hold, {})[poll] = None
+
+    def watch(self, poll: Poll, reply: Reply) -> None:
         """Reply once with the state of the hold, as soon as it does not wait or the poll is over.
 
-        The caller must call `discard` in the end, also after an exception.
-
-        Raises:
-            CoterieError: see `NodeApi.submit`.
+        Args:
+            reply: to the acquire that has made the hold wait, or to a read.
         """
-
-        def on_current(reply: Reply) -> None:
-            if poll in self._by_hold.get(poll.hold, ()):
-                self._watch(poll, reply)
-
-        self._by_hold.setdefault(poll.hold, {})[poll] = None
-        if self._node.machine.core.is_repeat(poll.command):
-            # A node that is cut off must not keep a client waiting for a hold that is granted.
-            self._node.read(on_current, timeout_ms=self._timeout_ms)
+        if poll not in self._by_hold.get(poll.hold, ()):
+            return
+        if isinstance(reply, RequestAnswered):
+            self._on_applied()  # The same round may have refused the hold.
+            poll.timer = self._loop.call_later(poll.length_s, self._examine, poll, True)
+            self._examine(poll)
         else:
-            self._node.submit(
-                poll.command, on_current, timeout_ms=self._timeout_ms, principal=poll.principal
-            )
+            self._reply(poll, reply)
 
     def discard(self, poll: Poll) -> None:
         """End a poll without a reply, unless it has ended."""
@@ -92,15 +83,6 @@ class Polls:
         self._is_draining = True
         self._unsubscribe()
         self._examine_all()
-
-    def _watch(self, poll: Poll, reply: Reply) -> None:
-        """Continue after the acquire was applied, or after the read."""
-        if isinstance(reply, RequestAnswered) and isinstance(reply.outcome, HoldWaiting | None):
-            self._on_applied()  # The same round may have refused the hold.
-            poll.timer = self._loop.call_later(poll.length_s, self._examine, poll, True)
-            self._examine(poll)
-        else:
-            self._reply(poll, reply)
 
     def _on_applied(self) -> None:
         decisions = self._node.machine.core.decisions

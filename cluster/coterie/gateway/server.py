@@ -92,6 +92,7 @@ class GatewaySettings:
         connections_max: open connections; fewer if the process may not open enough files.
         memory_max: of the process in bytes. With access control, all limits together fit into it.
         request_timeout_ms: timeout of a command, in addition to its own wait.
+        queue_timeout_ms: a request that has waited longer for its turn is refused, unless it is urgent.
         head_timeout_ms: timeout of the first request head of a connection.
         body_timeout_ms: timeout of a request body, after its head.
         idle_timeout_ms: timeout between requests; longer than that of most load balancers (60 s).
@@ -109,6 +110,7 @@ class GatewaySettings:
         room_joins_per_minute: at a gate, from one address that a trusted proxy names.
         room_page: template of the waiting page; None for the default.
         principals: finds out who sends a request. By default, every client may do everything.
+        audit_writes: see `AuditLog`.
         otel: records the spans of requests for OpenTelemetry.
     """
 
@@ -118,6 +120,7 @@ class GatewaySettings:
     connections_max: int = 16_384
     memory_max: int = 1 << 40
     request_timeout_ms: int = 10_000
+    queue_timeout_ms: int = 1_000
     head_timeout_ms: int = 10_000
     body_timeout_ms: int = 10_000
     idle_timeout_ms: int = 75_000
@@ -133,6 +136,7 @@ class GatewaySettings:
     room_joins_per_minute: int = 60
     room_page: str | None = field(default=None, repr=False)
     principals: Principals = field(default_factory=Principals, repr=False)
+    audit_writes: bool = False
     otel: Exporter | None = None
 
     def fitted(self, limit: int, size: int, part: int) -> int:
@@ -215,6 +219,7 @@ class Gateway:
             loop=loop,
             clock=self._clock,
             router=Router((route.method, route.path, route) for route in routes),
+            operations={route.operation: route for route in routes if route.is_on_channels},
             scheduler=Scheduler(loop, self._clock),
             admission=RequestLimits(
                 requests_max=settings.fitted(settings.requests_max, _REQUEST_BYTES, 16),
@@ -229,22 +234,20 @@ class Gateway:
                 is_shared=settings.principals.is_on,
             ),
             trends=self._trends,
-            route_metrics={
-                (route.method, route.path): metrics.route(route.method, route.path)
-                for route in routes
-            },
+            route_metrics={route: metrics.route(route.method, route.path) for route in routes},
             unrouted_metrics=metrics.route("*", "elsewhere"),
             sampler=Sampler(),
             request_timeout_ms=settings.request_timeout_ms,
+            queue_timeout_s=settings.queue_timeout_ms / 1000,
             slow_s=settings.slow_ms / 1000,
             hub=Hub(self._node, loop, watchers_max=settings.watchers_max),
-            polls=Polls(self._node, loop, settings.request_timeout_ms),
+            polls=Polls(self._node, loop),
             heartbeat_s=settings.heartbeat_ms / 1000,
             hosts=settings.hosts,
             principals=settings.principals,
             waits=WaitChecker(self._node, settings.principals),
             workers=WorkerChecker(self._node),
-            audit=AuditLog(),
+            audit=AuditLog(has_all_writes=settings.audit_writes),
             otel=settings.otel,
             passes=Passes(settings.room_keys or (secrets.token_bytes(),)),
             gatekeeper=Gatekeeper(self._node, wall_ms, settings.room_joins_per_minute),

@@ -19,12 +19,13 @@ from coterie.gateway import replies
 from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.context import Context
 from coterie.gateway.credentials.principals import NotYetKnown
-from coterie.gateway.exchange import LARGE_BYTES, Exchange, wait_for_reply
+from coterie.gateway.exchange import EXCHANGES
+from coterie.gateway.exchange.base import LARGE_BYTES, Exchange, wait_for_reply
 from coterie.gateway.gate.keeper import Decision
 from coterie.gateway.gate.page import cookies_of, response_of
 from coterie.gateway.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, wants_cbor
-from coterie.gateway.operations.route import Backup, Gate, Lane, Route
+from coterie.gateway.operations.route import Backup, Gate, Lane, Local, Route
 from coterie.gateway.replies import Problem, Response
 from coterie.net.http import SERVER, HttpConnection, HttpError, RequestHead
 from coterie.shares import is_stranger
@@ -34,6 +35,7 @@ _DEFERRED_BYTES: Final = 16 * 1024
 """Larger request bodies, such as batches, may take milliseconds to parse."""
 
 _GATE_PATH: Final = re.compile(r"/v1/rooms/[^/]+/gate")
+_BACKUP: Final = "application/octet-stream"
 _FORM: Final = "application/x-www-form-urlencoded"
 _CODES: Final = {
     HTTPStatus.BAD_REQUEST: "bad_request",
@@ -75,27 +77,32 @@ class HttpHandler:
             return _encode(context, problem.response(is_cbor), context.node.applied_index, is_cbor)
         if isinstance(refused, NotYetKnown) and not route.is_open:
             refused = await self._catch_up(connection.owner) or self._identify(head, connection)
+        client = HttpClient(context, connection, request, head, content_type, is_cbor)
         if refused is not None and not route.is_open:
-            exchange = HttpExchange(context, connection, route, head, is_cbor, names, request)
-            exchange.refuse(refused)
-            return await exchange.response
-        if type(route) is Gate:
-            await connection.read_body(request, BODY_BYTES_MAX)
-            visit = GateExchange(context, connection, route, head, False, names, request)
-            # Visitors are a crowd, so they get only a part of each loop iteration.
-            context.scheduler.defer(visit, partial(visit.start, b"", None, None))
-            return await visit.response
-        body = await connection.read_body(request, route.body_bytes_max)
-        exchange = HttpExchange(context, connection, route, head, is_cbor, names, request)
-        start = partial(exchange.start, body, content_type, head.field(b"idempotency-key"))
-        if connection.owner and (size := connection.head_bytes + len(body)) > LARGE_BYTES:
-            if exchange.count_bytes(size):
-                context.scheduler.defer(exchange, start)
-        elif len(body) > _DEFERRED_BYTES:
-            context.scheduler.defer(exchange, start)
+            client.open(route, names).refuse(refused)
         else:
-            start()
-        return await exchange.response
+            body = await connection.read_body(request, route.body_bytes_max)
+            self._start(client.open(route, names), body)
+        return await client.response
+
+    def _start(self, exchange: Exchange, body: bytes) -> None:
+        """Start a request, at once or in its turn."""
+        route, scheduler = exchange.route, self._context.scheduler
+        size = exchange.client.connection.head_bytes + len(body)
+        if type(route) is Gate:
+            # Visitors are a crowd, which must not delay the clients of the API.
+            scheduler.long.run_later(exchange, partial(exchange.start, b""))
+        elif size > (LARGE_BYTES if exchange.owner else _DEFERRED_BYTES):
+            try:
+                if exchange.owner:
+                    exchange.count_bytes(size)
+                scheduler.long.run_later(exchange, partial(exchange.start_in_time, body))
+            except Problem as problem:
+                exchange.refuse(problem)
+        elif route.is_urgent or type(route) is Local:
+            exchange.start(body)
+        else:
+            scheduler.ordinary.run(exchange, partial(exchange.start_in_time, body))
 
     def _route_of(self, head: RequestHead) -> tuple[Route, Mapping[str, str] | None]:
         """Check the sender, and return the route. The requests to a gate come from other sites."""
@@ -111,7 +118,8 @@ class HttpHandler:
         """
         context = self._context
         try:
-            context.assign(connection, context.principal_of(head, connection).name)
+            principal = context.principal_of(head.field(b"authorization"), connection)
+            context.assign(connection, principal.name)
         except Problem as problem:
             # A proxy sends the requests of different clients on one connection.
             context.assign(connection, connection.first_owner)
@@ -148,86 +156,132 @@ class HttpHandler:
             return False
 
 
-class HttpExchange(Exchange):
-    """An HTTP request in progress.
+class HttpClient:
+    """One HTTP request; see `exchange.base.Client`.
 
     Attributes:
         response: completes with the response for aiohttp; that of a stream at its end.
     """
 
-    __slots__ = ("_request", "response")
+    __slots__ = (
+        "_content_type",
+        "_context",
+        "_request",
+        "_stream",
+        "connection",
+        "head",
+        "is_cbor",
+        "response",
+    )
 
     def __init__(
         self,
         context: Context,
         connection: HttpConnection,
-        route: Route,
-        head: RequestHead,
-        is_cbor: bool,
-        names: Mapping[str, str] | None,
         request: web.BaseRequest,
+        head: RequestHead,
+        content_type: str | None,
+        is_cbor: bool,
     ):
-        super().__init__(context, connection, route, head, is_cbor, names)
-        self._request = request
+        self.connection = connection
+        self.head = head
+        self.is_cbor = is_cbor
         self.response: asyncio.Future[web.StreamResponse] = context.loop.create_future()
-        connection.on_lost = self.abandon
+        self._context = context
+        self._request = request
+        self._content_type = content_type
+        self._stream: web.StreamResponse | None = None
 
-    def _parse(self, body: bytes, content_type: str | None) -> ParsedRequest:
-        encoding = self._head.field(b"content-encoding")
+    def open(self, route: Route, names: Mapping[str, str] | None) -> Exchange:
+        """Return the exchange of the request, given the result of `Context.find_route`."""
+        context, connection, field = self._context, self.connection, self.head.field
+        exchange = _EXCHANGES[type(route)](
+            context,
+            self,
+            route,
+            channel.Headers(
+                field(b"authorization"), field(b"traceparent"), field(b"last-event-id")
+            ),
+            connection.owner,
+            context.clock(),
+            field(b"idempotency-key"),
+            path=self.head.path,
+            names=names,
+        )
+        connection.on_lost = exchange.abandon
+        return exchange
+
+    def decode(self, exchange: Exchange, body: bytes) -> ParsedRequest:
+        route, head = exchange.route, self.head
+        encoding = head.field(b"content-encoding")
         if body and encoding is not None and encoding.lower() != "identity":
             raise Problem(
                 "unsupported_media_type",
                 f'Content-Encoding: "{encoding[:40]}" is not supported; send the body without encoding',
             )
-        return super()._parse(body, content_type)
+        names, query = route.read_target(head.path, head.query, exchange.names)
+        value = route.body_reader.read(body, self._content_type)
+        return ParsedRequest(
+            names, value, query, exchange.headers.authorization, exchange.principal
+        )
 
-    def _send(self, response: Response, index: int) -> None:
-        self._complete(_encode(self._context, response, index, self._is_cbor))
+    def postpone(self, exchange: Exchange) -> bool:
+        return False  # A connection has one request at a time.
 
-    def _complete(self, response: web.StreamResponse) -> None:
+    def send(self, exchange: Exchange, response: Response, index: int) -> None:
+        encoded = self._stream
+        if encoded is None:
+            encoded = _encode(self._context, response, index, self.is_cbor)
+        elif response.status != HTTPStatus.OK:
+            self.connection.force_close()  # The stream must not seem complete.
         self.connection.on_lost = None
         if not self.response.cancelled():
-            self.response.set_result(response)
+            self.response.set_result(encoded)
 
-    # ---- streams
-
-    async def _send_events(self, events: AsyncIterator[bytes]) -> None:
-        stream = self._new_stream("text/event-stream; charset=utf-8")
-        if self._head.method != "HEAD":
-            await stream.prepare(self._request)
+    async def send_events(self, exchange: Exchange, events: AsyncIterator[bytes]) -> None:
+        stream = await self.begin_stream("text/event-stream; charset=utf-8")
+        if self.head.method != "HEAD":
             async for data in events:
                 await stream.write(data)
-        self._count(HTTPStatus.OK)
-        self._complete(stream)
 
-    async def _run(self, request: ParsedRequest) -> None:
-        await (self._back_up() if isinstance(self._route, Backup) else super()._run(request))
+    async def begin_stream(self, content_type: str) -> web.StreamResponse:
+        """Send the head of a response whose body follows in parts."""
+        headers = _headers(self._context, content_type, self._context.node.applied_index)
+        # Without this header, some proxies buffer responses and delay events.
+        self._stream = web.StreamResponse(headers=headers | {"X-Accel-Buffering": "no"})
+        self._stream.force_close()
+        await self._stream.prepare(self._request)
+        return self._stream
+
+
+class BackupExchange(Exchange, eq=False):
+    """A request for a backup, which is sent at the speed of the client."""
+
+    client: HttpClient
+
+    def _begin(self, request: ParsedRequest) -> None:
+        self._authorize(request)
+        self._continue_with(self._back_up)
 
     async def _back_up(self) -> None:
-        """Send a backup, at the speed of the client."""
+        await wait_for_reply(self._when_current, self.context.loop)
+        self._begin_wait()
         try:
-            await wait_for_reply(self._when_current, self._context.loop)
-            self._begin_wait()
-            stream = self._new_stream("application/octet-stream")
-            backup = None if self._head.method == "HEAD" else self._context.node.backup()
-        except Exception as error:  # noqa: BLE001 - the client gets a response, the log the error
-            self._finish(self._refusal(error))
-            return
-        try:
-            if backup is not None:
-                await self._send_backup(backup, stream)
+            if self.client.head.method == "HEAD":
+                await self.client.begin_stream(_BACKUP)
+            else:
+                await self._send_backup(self.context.node.backup())
         except (BackupInvalid, ConnectionError) as error:
             _log.warning("backup incomplete", reason=str(error))
-            self.connection.force_close()
+            self.force_close()
         else:
-            self._count(HTTPStatus.OK)
-            self._complete(stream)
+            self._finish(Response(HTTPStatus.OK))
 
-    async def _send_backup(self, backup: BackupStream, stream: web.StreamResponse) -> None:
+    async def _send_backup(self, backup: BackupStream) -> None:
         """Send a backup, and close it, also if the caller is cancelled."""
-        loop = self._context.loop
+        loop = self.context.loop
         try:
-            await stream.prepare(self._request)
+            stream = await self.client.begin_stream(_BACKUP)
             while data := await _read_backup(backup, loop):
                 await stream.write(data)
             backup.on_sent()
@@ -241,31 +295,26 @@ class HttpExchange(Exchange):
             finally:
                 backup.close()
 
-    def _new_stream(self, content_type: str) -> web.StreamResponse:
-        headers = _headers(self._context, content_type, self._context.node.applied_index)
-        # Without this header, some proxies buffer responses and delay events.
-        stream = web.StreamResponse(headers=headers | {"X-Accel-Buffering": "no"})
-        stream.force_close()
-        return stream
 
-
-class GateExchange(HttpExchange):
+class GateExchange(Exchange, eq=False):
     """The request of a proxy for a visitor at the gate of a waiting room."""
 
-    __slots__ = ()
+    client: HttpClient
 
     def _begin(self, request: ParsedRequest) -> None:
-        context, connection, room = self._context, self.connection, request.path["room"]
+        context, connection, head = self.context, self.client.connection, self.client.head
+        room = self._authorize(request).path["room"]
 
         def send(decision: Decision) -> None:
-            self._finish(response_of(decision, room, self._head, context.waiting_page))
+            self._finish(response_of(decision, room, head, context.waiting_page))
 
         def after_join(decision: Decision) -> None:
-            context.scheduler.defer(self, partial(send, decision))
+            if not self.is_abandoned:
+                context.scheduler.long.run_later(self, partial(send, decision))
 
         decision = context.gatekeeper.visit(
             room,
-            cookies_of(self._head, room),
+            cookies_of(head, room),
             # Without a trusted proxy, all visitors would share the limit of the proxy's address.
             None if connection.client == connection.peer else connection.client,
             self.owner,
@@ -275,9 +324,16 @@ class GateExchange(HttpExchange):
         if decision is not None:
             send(decision)
 
-    def _audit(self, status: int, index: int | None) -> None:
-        if status != HTTPStatus.UNAUTHORIZED:  # Here, it only means that the visitor waits.
-            super()._audit(status, index)
+    def _is_audited(self, status: int) -> bool:
+        # After the check of the proxy's rights, such a status only means that the visitor waits.
+        return not self._needs and super()._is_audited(status)
+
+
+_EXCHANGES: Final[Mapping[type[Route], type[Exchange]]] = {
+    **EXCHANGES,
+    Backup: BackupExchange,
+    Gate: GateExchange,
+}
 
 
 def _encode(context: Context, response: Response, index: int, is_cbor: bool) -> web.Response:

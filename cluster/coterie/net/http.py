@@ -21,12 +21,14 @@ import msgspec
 import structlog
 from aiohttp import StreamReader, web
 
+from coterie.host.clock import monotonic
 from coterie.net.limits import UNCOUNTED_BYTES, Limits
 from coterie.net.listener import Listener
 from coterie.net.senders import Networks, address_text, client_address
+from coterie.net.time_share import TimeShare
 from coterie.net.tls import call_at_expiry, lacks_certificate, names_in
 from coterie.net.tls_transport import TlsTransport
-from coterie.shares import EVERYBODY, FairPool, Turns, group_of
+from coterie.shares import EVERYBODY, FairPool
 
 SERVER: Final = "Coterie"
 """The header field Server. By default, aiohttp would send its version."""
@@ -44,7 +46,9 @@ _STEP_BYTES: Final = 2 * 1024
 """The part of a head or a chunked body that is parsed in one step, because each field and each chunk takes
 microseconds. The first step of a head usually runs immediately; all others take turns."""
 
-_TURNS_PER_ITERATION: Final = 8
+_PARSING_S: Final = 0.002
+_STEP_S: Final = 0.000_25
+"""The time in each loop iteration for those turns, and for one of them with the request that it starts."""
 
 _STARTS_PER_ITERATION: Final = 64
 """With access control, the requests that start without a turn in one loop iteration, shared by all owners."""
@@ -171,8 +175,7 @@ class HttpServer:
         )
         self._listener = Listener(limits, self.accept)
         self._sweeper: asyncio.Task[None] | None = None
-        self._turns: Turns[HttpConnection, Callable[[], None]] = Turns()
-        self._has_turns = False
+        self.parsing = TimeShare(monotonic, _PARSING_S, step_s_min=_STEP_S)
         self._starts: FairPool | None = None
 
     @property
@@ -200,28 +203,6 @@ class HttpServer:
             self._starts = FairPool(_STARTS_PER_ITERATION)
             asyncio.get_running_loop().call_soon(setattr, self, "_starts", None)
         return self._starts.take(owner)
-
-    def take_turn(self, connection: HttpConnection, step: Callable[[], None]) -> None:
-        """Call `step` in a later loop iteration. Each iteration runs only a few steps."""
-        if not self._has_turns:
-            self._has_turns = True
-            asyncio.get_running_loop().call_soon(self._run_turns)
-        self._turns.add(group_of(connection.owner), connection, step)
-
-    def cancel_turn(self, connection: HttpConnection) -> None:
-        """Drop the step of a connection."""
-        self._turns.discard(group_of(connection.owner), connection)
-
-    def _run_turns(self) -> None:
-        loop = asyncio.get_running_loop()
-        for _ in range(_TURNS_PER_ITERATION):
-            if (turn := self._turns.pop()) is None:
-                self._has_turns = False
-                return
-            owner, _, step = turn
-            self._turns.done(owner, 1)
-            loop.call_soon(step)
-        loop.call_soon(self._run_turns)
 
     async def wait_for_new_clients(self, within_s: float) -> None:
         """Wait until the clients that have just connected have sent a request.
@@ -408,7 +389,7 @@ class HttpConnection(web.RequestHandler):
         self._drop_data()
         self._server.limits.closed(self)
         self._server.limits.unsent.update(self, 0)
-        self._server.cancel_turn(self)
+        self._server.parsing.discard(self)
         for timer in (self._write_timer, self._end_timer, self._certificate_timer):
             if timer is not None:
                 timer.cancel()
@@ -612,7 +593,7 @@ class HttpConnection(web.RequestHandler):
 
         if not self._is_scheduled:
             self._is_scheduled = True
-            self._server.take_turn(self, step)
+            self._server.parsing.run_later(self, step)
 
     def _pass_data(self, *, has_turn: bool = False) -> None:
         if self._is_ending:

@@ -15,14 +15,16 @@ from typing import Any, Final, cast
 
 from coterie.host.clock import monotonic
 from coterie.net.limits import Limits
-from coterie.shares import Turns, group_of, stranger
+from coterie.net.time_share import TimeShare
+from coterie.shares import stranger
 
 HANDSHAKE_S: Final = 10.0
 CLOSE_S: Final = 1.0
 """Time limit for the client to confirm that a connection is closed."""
 
-ITERATION_S: Final = 0.005
-"""The time in each loop iteration for the handshakes of a server, and again for its received records."""
+RECORDS_S: Final = 0.005
+HANDSHAKES_S: Final = 0.002
+"""The times in each loop iteration. Open connections come first, because their clients may hold leases."""
 
 STEP_BYTES: Final = 4 * 1024
 OVERHEAD_BYTES_MAX: Final = 32 * 1024
@@ -36,38 +38,6 @@ _USE_HTTPS: Final = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: 45\r\n"
     b"Connection: close\r\n\r\nthis port expects TLS (HTTPS); use https://\r\n"
 )
-
-
-class Steps:
-    """Runs the steps of connections at once while there is time, and otherwise in the turns of their owners."""
-
-    def __init__(self) -> None:
-        self._turns: Turns[TlsTransport, None] = Turns()
-        self._left_s = ITERATION_S
-
-    def run(self, owner: str, connection: TlsTransport) -> bool:
-        """Run the next step of a connection; return False if it must wait for a turn."""
-        if self._left_s <= 0:
-            self._turns.add(owner, connection, None)
-            return False
-        self._spend(connection.step)
-        return True
-
-    def _spend(self, step: Callable[[], None]) -> float:
-        began = monotonic()
-        step()
-        seconds = monotonic() - began
-        self._left_s -= seconds
-        if self._left_s <= 0:
-            asyncio.get_running_loop().call_soon(self._run_turns)
-        return seconds
-
-    def _run_turns(self) -> None:
-        self._left_s = ITERATION_S
-        while self._left_s > 0 and (turn := self._turns.pop()) is not None:
-            owner, connection, _ = turn
-            self._turns.done(owner, self._spend(connection.step))
-            connection.end_turn()
 
 
 class TlsServer:
@@ -85,8 +55,8 @@ class TlsServer:
         self.limits = limits
         self.make = make
         self.negotiates_tls = negotiates_tls
-        # Separate, so that handshakes do not delay open connections.
-        self.handshakes, self.records = Steps(), Steps()
+        self.records = TimeShare(monotonic, RECORDS_S)
+        self.handshakes = TimeShare(monotonic, HANDSHAKES_S, group=lambda address: address)
         self.buffer = memoryview(bytearray(_READ_BYTES))
 
 
@@ -97,7 +67,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     with incomplete handshakes.
 
     Attributes:
-        owner: whose turns it uses: the address of the client, until the protocol knows better.
+        owner: whose turns it uses: during the handshake, the address of the client; then as for its protocol.
     """
 
     _tcp: asyncio.Transport
@@ -257,12 +227,31 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
 
     force_close = abort
 
-    # ---- called by `Steps`
+    # ---- received data
 
-    def step(self) -> None:
-        """Process the next part of the received data."""
-        if not self._has_step():
-            return
+    def _continue(self) -> None:
+        server = self._server
+        if not self._is_queued and self._has_step():
+            self._is_queued = True
+            (server.records if self._is_established else server.handshakes).run(self, self._turn)
+            if self._is_queued and not self._is_established:
+                server.limits.set_queued(self, True)
+        self._update_reading()
+
+    def _turn(self) -> bool:
+        """Take one step, and return whether another one of the same kind follows."""
+        was_established = self._is_established
+        if self._has_step():
+            self._step()
+        if self._has_step() and self._is_established == was_established:
+            return True
+        self._is_queued = False
+        if not self._is_established:
+            self._server.limits.set_queued(self, False)
+        self._continue()
+        return False
+
+    def _step(self) -> None:
         data, self._unread = self._unread[:STEP_BYTES], self._unread[STEP_BYTES:]
         try:
             self._receive(data)
@@ -270,32 +259,9 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
             if error.reason == "HTTP_REQUEST":
                 self._outgoing.write(_USE_HTTPS)
             self.close()
-        except Exception as error:  # noqa: BLE001 - an error must not affect other connections
-            context = {"message": "internal error; connection closed", "exception": error}
-            asyncio.get_running_loop().call_exception_handler(context)
-            self.abort()
-
-    def end_turn(self) -> None:
-        """Wait for the next turn, or for more data."""
-        self._is_queued = False
-        if not self._is_established:
-            self._server.limits.set_queued(self, False)
-        self._continue()
-
-    # ---- received data
 
     def _has_step(self) -> bool:
         return bool(self._unread) and not self._is_paused and not self.is_closing()
-
-    def _continue(self) -> None:
-        server = self._server
-        while not self._is_queued and self._has_step():
-            if self._is_established:
-                self._is_queued = not server.records.run(group_of(self.owner), self)
-            elif not server.handshakes.run(self.owner, self):
-                self._is_queued = True
-                server.limits.set_queued(self, True)
-        self._update_reading()
 
     def _update_reading(self) -> None:
         if self._tcp.is_closing():
@@ -330,6 +296,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         response = self._outgoing.read()
         self._tcp.write(response)
         if self._is_established:
+            self.owner = self._first_owner
             self._end_handshake()
             if self._protocol is None and not self.is_closing():
                 self._make_protocol()

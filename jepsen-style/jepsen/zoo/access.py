@@ -6,9 +6,9 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from coterie.api.batch import Batch
-from coterie.gateway import exchange
 from coterie.gateway.auth import access
 from coterie.gateway.credentials.principals import Principal
+from coterie.gateway.exchange import base
 from jepsen.zoo.bug import Plant, replaced
 
 _TESTS = "tests/gateway/auth/test_access.py"
@@ -22,7 +22,7 @@ def _route_without_check() -> AbstractContextManager[Any]:
             return request, []
         return check(machine, route, request, command)
 
-    return replaced(exchange, check=changed)
+    return replaced(base, check=changed)
 
 
 def _only_the_first_of_a_batch() -> AbstractContextManager[Any]:

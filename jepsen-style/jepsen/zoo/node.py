@@ -161,8 +161,8 @@ def _event_twice() -> Off:
 
 def _backup_at_once() -> Off:
     """A node writes a backup of its local state, although it may lack the latest writes."""
-    wait = "await wait_for_reply(self._when_current, self._context.loop)"
-    return edited(web.HttpExchange, "_back_up", (wait, "pass"))
+    wait = "await wait_for_reply(self._when_current, self.context.loop)"
+    return edited(web.BackupExchange, "_back_up", (wait, "pass"))
 
 
 def _position_not_raised() -> Off:

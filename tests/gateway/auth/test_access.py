@@ -49,9 +49,9 @@ class Caller:
         return await self.api.call(method, path, body, headers=self.headers | headers)
 
 
-async def guarded(make_api: MakeApi) -> tuple[Api, Caller]:
+async def guarded(make_api: MakeApi, **settings: Any) -> tuple[Api, Caller]:
     """Return an API with access control, and its root."""
-    api = await make_api(principals=Principals([SECRET], is_on=True))
+    api = await make_api(principals=Principals([SECRET], is_on=True), **settings)
     return api, Caller(api, root_token(SECRET))
 
 

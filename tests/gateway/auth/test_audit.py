@@ -24,7 +24,7 @@ def lines(monkeypatch: pytest.MonkeyPatch) -> AuditLines:
 
 async def test_a_line_names_the_token_and_the_command(make_api: MakeApi, lines: AuditLines) -> None:
     """That of a new token has its principal and roles, but not its digest. Reads have none."""
-    api, root = await guarded(make_api)
+    api, root = await guarded(make_api, audit_writes=True)
     ann = await client(root, "ann", "use jobs/ann")
     await ann.call("POST /v1/tubes/ann/jobs", {"body": "private"})
     await ann.call("GET /v1/tubes/ann")
@@ -50,6 +50,29 @@ async def test_a_line_names_the_token_and_the_command(make_api: MakeApi, lines: 
         "index": api.node.applied_index,
         "commands": [{"command": "PutJob", "tube": "ann"}],
     }
+
+
+async def test_by_default_only_administration_revocations_and_refused_access_have_lines(
+    make_api: MakeApi, lines: AuditLines
+) -> None:
+    api, root = await guarded(make_api)
+    ann = await client(root, "ann", "use locks/ann")
+    channel = await ChannelClient.open(api, headers=ann.headers)
+    session = await channel.session()
+    for name in "ann/1", "ann/1", "bob/1":
+        await channel.call("acquireLock", {"name": name, "session": session})
+    await root.call("POST /v1/tubes/t/jobs", {"body": "x"})
+    await root.call("POST /v1/locks/ann%2F1/revoke")
+    await root.call(
+        "POST /v1/batch", {"commands": [{"call": f"POST /v1/sessions/{session}/revoke"}]}
+    )
+    assert [(line["call"], line["status"]) for line in lines.take()] == [
+        ("PUT /v1/roles/of-ann", 200),
+        ("PUT /v1/tokens/ann", 200),
+        ("POST /v1/locks/bob%2F1/acquire", 403),
+        ("POST /v1/locks/ann%2F1/revoke", 200),
+        ("POST /v1/batch", 200),
+    ]
 
 
 async def test_a_batch_lists_its_commands(make_api: MakeApi, lines: AuditLines) -> None:
@@ -81,7 +104,7 @@ async def test_only_requests_without_an_effect_are_left_out(
     make_api: MakeApi, lines: AuditLines
 ) -> None:
     """They are counted for each principal and status. A request with an unknown outcome keeps its line."""
-    api, root = await guarded(make_api)
+    api, root = await guarded(make_api, audit_writes=True)
     channel, many = await ChannelClient.open(api), 3 * SAMPLE_LINES
     put = ("POST /v1/tubes/t/jobs", {"body": "x"})
     for _ in range(many):
@@ -121,7 +144,9 @@ async def test_only_a_trusted_proxy_names_the_address(
 ) -> None:
     """On a channel, it does so in the handshake."""
     principals = Principals([SECRET], is_on=True)
-    api = await make_api(principals=principals, trusted_proxies=[ip_network(trusted)])
+    api = await make_api(
+        principals=principals, audit_writes=True, trusted_proxies=[ip_network(trusted)]
+    )
     root = Caller(api, root_token(SECRET))
     root.headers["X-Forwarded-For"] = "203.0.113.1, 192.0.2.7"
     for caller in (root, await ChannelClient.open(api, headers=root.headers)):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import itertools
 from typing import Any
+from urllib.parse import parse_qsl
 
 import aiohttp
 import msgspec
@@ -29,8 +31,22 @@ def server_side(api: Api) -> list[connection.Channel]:
     return list(api.gateway._channels.channels)
 
 
+def as_operation(api: Api, method: str, target: str, body: Any) -> tuple[str, Any]:
+    """Return the operation id and the fields of an HTTP request."""
+    path, _, query = target.partition("?")
+    route, _ = api.gateway._context.find_route(method, path)
+    return route.operation, {
+        **route.path_reader.read(path),
+        **dict(parse_qsl(query)),
+        **(body or {}),
+    }
+
+
 @both_encodings
-async def test_all_examples_have_the_responses_of_http(api: Api, protocol: str) -> None:
+@pytest.mark.parametrize("by_id", [False, True])
+async def test_all_examples_have_the_responses_of_http(
+    api: Api, protocol: str, by_id: bool
+) -> None:
     """Each is repeated over HTTP with the same key, so the fingerprints are equal too."""
     channel = await ChannelClient.open(api, protocol)
     kept: dict[str, Any] = {}
@@ -43,8 +59,10 @@ async def test_all_examples_have_the_responses_of_http(api: Api, protocol: str) 
             continue  # It is for proxies, and only available over HTTP.
         headers = {"Idempotency-Key": f"~{number}", **example.headers}
         lower = {name.lower(): value for name, value in headers.items()}
-        call = f"{example.method} {target}"
-        got = await channel.call(call, example.body, headers["Idempotency-Key"], **lower)
+        call, fields = f"{example.method} {target}", example.body
+        if by_id:
+            call, fields = as_operation(api, example.method, target, example.body)
+        got = await channel.call(call, fields, headers["Idempotency-Key"], **lower)
         headers["Accept"] = "application/cbor" if protocol == CBOR else "application/json"
         # A repeat would open another session.
         has_secret = "." in str((got.body or {}).get("session"))
@@ -55,6 +73,32 @@ async def test_all_examples_have_the_responses_of_http(api: Api, protocol: str) 
         )
         assert (got.status, got.body) == (example.status, same.body), call
         kept |= example.kept(got.body)
+
+
+@both_encodings
+@pytest.mark.parametrize(
+    ("call", "fields", "field"),
+    [
+        ("acquire", {}, "call"),
+        ("getMetrics", {}, "call"),
+        ("getLock", None, "name"),
+        ("getLock", [], "body"),
+        ("getLock", {"name": ["l"]}, "name"),
+        ("getLock", {"name": "l" * 10_000}, "name"),
+        ("getLock", {"name": "l", "consistency": True}, "consistency"),
+        ("getSession", {"session": UNKNOWN}, "session"),
+        ("listLocks", {"limit": [1, 2]}, "limit"),
+        ("watchEvents", {"path": ["/locks/"] * 17}, "query"),
+        ("openSession", {"ttl": 1, "nonce": "1"}, "nonce"),
+        ("renewSession", {"id": "1-a", "session": UNKNOWN}, "session"),
+        ("acquireLock", {"name": "l", "session": UNKNOWN, "wait_ms": 1}, "wait_ms"),
+    ],
+)
+async def test_invalid_fields_are_named(
+    api: Api, protocol: str, call: str, fields: Any, field: str
+) -> None:
+    got = await (await ChannelClient.open(api, protocol)).call(call, fields)
+    assert (got.status, got.body["field"], api.node.taken) == (400, field, [])
 
 
 @both_encodings
@@ -270,7 +314,7 @@ async def test_little_work_of_one_channel_is_ahead_of_a_keepalive(
     with monkeypatch.context() as slow_log:
         slow_log.setattr(LocalNode, "_seal", lambda _: None)
         await flood.send(*items)
-        await until(lambda: api.node.taken and not api.gateway._channels._time.turns)
+        await until(lambda: api.node.taken and not api.gateway._context.scheduler.urgent)
         assert len(api.node.taken) == 3
         await other.send([1, f"POST /v1/sessions/{UNKNOWN}/keepalive", {"session": UNKNOWN}])
         await until(lambda: len(api.node.taken) == 4)
@@ -285,8 +329,12 @@ async def test_cancelled_commands_count_until_the_node_has_applied_them(
     channel = await ChannelClient.open(api)
     with monkeypatch.context() as slow_log:
         slow_log.setattr(LocalNode, "_seal", lambda _: None)
-        await channel.send(*[[1, "POST /v1/sessions", {"ttl": 1}], [1, "cancel"]] * 12)
-        assert [(await channel.next(1))[0] for _ in range(12)] == [499] * 10 + [503] * 2
+        for _ in range(10):
+            await channel.send([1, "openSession", {"ttl": 1}])
+            await until(lambda: api.gateway.in_progress)
+            await channel.send([1, "cancel"])
+            assert (await channel.next(1))[0] == 499
+        assert (await channel.call("openSession", {"ttl": 1})).status == 503
     api.node._seal()
     assert await channel.session()
 
@@ -296,8 +344,10 @@ async def test_cancelled_commands_count_until_the_node_has_applied_them(
     [(500, 1, 0, 20), (16, 20_000, 0, 2), (16, 1, 8_000, 4)],
 )
 async def test_a_keepalive_overtakes_a_flood(
-    api: Api, count: int, size: int, padding: int, ahead_max: int
+    make_api: MakeApi, count: int, size: int, padding: int, ahead_max: int
 ) -> None:
+    """Time passes so fast that the flood uses up that of each loop iteration."""
+    api = await make_api(clock=itertools.count(0, 0.002).__next__, queue_timeout_ms=60_000)
     other = await ChannelClient.open(api)
     [keeping] = server_side(api)
     flood = await ChannelClient.open(api)
@@ -317,7 +367,7 @@ async def test_responses_wait_for_a_client_that_does_not_read(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They use neither memory nor the limits of the node."""
-    monkeypatch.setattr(scheduler, "_SLOW_S", float("inf"))
+    monkeypatch.setattr(scheduler, "SLOW_S", float("inf"))
     await api.post("/v1/tubes/t/jobs", {"body": "x" * 60_000})
     channel = await ChannelClient.open(api)
     await channel.send(*([id, "GET /v1/jobs/1"] for id in range(1, 501)))

@@ -12,7 +12,6 @@ import pytest
 from coterie.api.contract import OPERATIONS
 from coterie.api.jobs import PutJob
 from coterie.gateway.operations import paging
-from coterie.gateway.operations.scheduler import Scheduler
 from tests.gateway.auth.test_access import guarded
 from tests.gateway.conftest import Api, MakeApi
 
@@ -104,7 +103,8 @@ async def test_a_large_result_waits_for_its_turn(
 ) -> None:
     api, root = await guarded(make_api)
     api.node.carry_out(PutJob("x", b"x" * size))
-    defer, deferred = Scheduler.defer, []
-    monkeypatch.setattr(Scheduler, "defer", lambda *args: (deferred.append(args), defer(*args)))
+    share = api.gateway._context.scheduler.long
+    defer, deferred = share.run_later, []
+    monkeypatch.setattr(share, "run_later", lambda *args: (deferred.append(args), defer(*args)))
     assert len((await root.call("POST /v1/tubes/x/reserve")).body["jobs"]) == 1
     assert len(deferred) == turns

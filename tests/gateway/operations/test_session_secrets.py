@@ -86,7 +86,7 @@ async def test_a_secret_appears_only_once(
     make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It is in no other response, and in no event, push, command, log, audit line or span."""
-    api, root = await guarded(make_api)
+    api, root = await guarded(make_api, audit_writes=True)
     api.session.headers.update(root.headers)
     audit, otel = AuditLines(monkeypatch), Mock()
     monkeypatch.setattr(api.gateway._context, "otel", otel)

@@ -26,7 +26,7 @@ async def test_responses_are_those_of_single_commands(any_api: Api, as_cbor: boo
         take("a", ann),
         {"call": "POST /v1/sessions", "ttl": "30s", "name": "bob"},
         # The operation id of version 0.2.
-        {"call": "post_locks_name_release", "name": "a", "session": ann, "token": 0},
+        {"call": "releaseLock", "name": "a", "session": ann, "token": 0},
         {"call": "POST /v1/locks/b/acquire", "body": {"session": ann, "mode": "shared"}},
         {"call": "closeSession", "id": str(ann), "session": ann},
     ]

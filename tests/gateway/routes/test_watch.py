@@ -10,7 +10,7 @@ import pytest
 from aiohttp import web
 
 from coterie.api import limits
-from coterie.gateway import exchange
+from coterie.gateway.exchange import reads
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.streams import Stream
 from tests.polling import until
@@ -137,7 +137,7 @@ async def test_a_node_without_a_leader_ends_its_streams(
     make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Other nodes may have events. Streams with stale reads continue."""
-    monkeypatch.setattr(exchange, "NO_LEADER_MS", 1_000)
+    monkeypatch.setattr(reads, "NO_LEADER_MS", 1_000)
     api: Api = await make_api(heartbeat_ms=10)
     async with Stream(api) as stream, Stream(api, "?consistency=stale") as stale:
         assert (await stream.next()).what == "open"

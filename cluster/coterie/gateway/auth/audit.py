@@ -1,4 +1,7 @@
-"""The audit log: a line for each request that may have changed something, and a sample of the others."""
+"""The audit log: administration, revocations and refused access, or all writes.
+
+Each such request that may have changed something has a line, and the others have a sample.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,9 @@ from typing import Final
 
 from coterie.api.batch import Batch, Batched
 from coterie.api.contract import COMMANDS
+from coterie.api.revocations import Revoke
 from coterie.api.schema.base import Command, Outcome, Refusal
+from coterie.api.sessions import RevokeSession, RevokeSessions
 from coterie.gateway.auth.access import Need
 from coterie.gateway.credentials.principals import Principal
 from coterie.telemetry import logs
@@ -18,7 +23,13 @@ SAMPLE_S: Final = 10.0
 SAMPLE_LINES: Final = 10
 """Lines in `SAMPLE_S` for the requests without an effect, for each principal and status."""
 
+DENIED_STATUSES: Final = frozenset({401, 403, 429})
+"""Those of a request without a valid token, without a right, or beyond the limits of its principal."""
+
 _SAMPLE_CALL_MAX: Final = 200
+_REVOCATIONS: Final = frozenset(
+    kind for kind in COMMANDS if issubclass(kind, Revoke | RevokeSession | RevokeSessions)
+)
 
 # fmt: off
 _SHOWN: Final = frozenset({
@@ -35,12 +46,26 @@ _FIELDS: Final = {
 
 
 class AuditLog:
-    """Writes the lines of the gateway, or of the fronts."""
+    """Writes the lines of the gateway, or of the fronts.
 
-    def __init__(self) -> None:
+    Args:
+        has_all_writes: it also has the ordinary use of objects.
+    """
+
+    def __init__(self, *, has_all_writes: bool) -> None:
+        self._has_all_writes = has_all_writes
         # Requests without an effect in the current period, by principal and status.
         self._counts: Counter[tuple[str, int]] = Counter()
         self._timer: asyncio.TimerHandle | None = None
+
+    def covers(self, command: Command | None, needs: Iterable[Need]) -> bool:
+        """Return whether a write that needs these rights belongs in this log."""
+        for need in needs:
+            if need.verb == "admin":
+                return True
+        if type(command) is Batch:
+            return any(self.covers(one, ()) for one in command.commands)
+        return self._has_all_writes or type(command) in _REVOCATIONS
 
     def changed(
         self,

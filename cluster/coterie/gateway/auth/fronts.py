@@ -33,9 +33,11 @@ _log: Final = structlog.get_logger("coterie.fronts")
 class FrontAccess:
     """Makes the guards of all fronts of a node."""
 
-    def __init__(self, node: NodeApi, principals: Principals) -> None:
+    def __init__(
+        self, node: NodeApi, principals: Principals, *, audit_writes: bool = False
+    ) -> None:
         self.node = node
-        self.audit = AuditLog()
+        self.audit = AuditLog(has_all_writes=audit_writes)
         self.waits = WaitChecker(node, principals)
         self._principals = principals
 
@@ -123,6 +125,8 @@ class FrontGuard:
 
     def record(self, command: Command, needs: Sequence[Need], reply: Reply | None) -> None:
         """Write the audit log. Without a reply, the client has disconnected."""
+        if not self._access.audit.covers(command, needs):
+            return
         (front, address), outcome, index = SENDER.get(), None, None
         if reply is None:
             status, has_effect = ABANDONED_STATUS, True

@@ -1,16 +1,18 @@
 """One channel and its operations.
 
-An operation is an `Exchange` with another format of the response, so it takes the same steps as an
-HTTP request.
+A channel reads ahead: it starts renewals and releases as they arrive, and queues all other operations, which start in
+their order. So a lease does not depend on the backlog of its client, and the node knows how old that backlog is.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
-from typing import Final, cast
+from typing import Any, Final
+
+from msgspec.structs import astuple, replace
 
 from coterie.api.channel import (
     BODIES_BYTES_MAX,
@@ -20,46 +22,56 @@ from coterie.api.channel import (
     OPERATIONS_MAX,
     UNIDENTIFIED_CBOR_BYTES_MAX,
     WATCHES_MAX,
+    Headers,
 )
-from coterie.api.schema.base import Command
 from coterie.api.sessions import SessionOpened, SessionRenewed, SessionsRenewed
 from coterie.gateway import replies
 from coterie.gateway.channel import messages
 from coterie.gateway.channel.messages import Item
 from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.context import Context, Credentials
-from coterie.gateway.exchange import LARGE_BYTES, Exchange
-from coterie.gateway.operations.parsing import bad_request
-from coterie.gateway.operations.route import Route, Stream
+from coterie.gateway.exchange import EXCHANGES
+from coterie.gateway.exchange.base import Exchange
+from coterie.gateway.lanes import overloaded
+from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, bad_request
+from coterie.gateway.operations.route import Lane, Route, Stream
 from coterie.gateway.replies import ABANDONED_STATUS, Problem, Response
 from coterie.machine.holds import Granted
 from coterie.net import websocket
-from coterie.net.http import UNREAD_BYTES_MAX, HttpConnection, RequestHead
-from coterie.node.pending import Reply, RequestAnswered
+from coterie.net.http import UNREAD_BYTES_MAX, HttpConnection
+from coterie.net.limits import UNCOUNTED_BYTES
+from coterie.node.pending import RequestAnswered
 from coterie.shares import EVERYBODY, is_stranger
 
-_TURN_STEPS: Final = 16
-"""Frames and operations that a channel processes before the next channel has its turn."""
+_TURN_BYTES: Final = 16 * 1024
+_OPERATION_BYTES: Final = 1024
+"""The work of one turn, and the work and memory of an operation without its fields."""
 
-_STEP_BYTES: Final = 1024
-"""Larger operations, such as batches, count as several steps."""
+_QUEUED_BYTES_MAX: Final = 1024 * 1024
+"""A channel with this much in its queue does not read ahead; with less, if the queues of its owner have their share."""
 
-_URGENT_WORK_MAX: Final = 128
-"""A channel with this much work of urgent commands in progress gets no turn, because the keepalives of
-all clients wait in the same queue. One command counts for at most half of it."""
+_URGENT_BYTES_MAX: Final = 64 * 1024
+_URGENT_BYTES: Final = 128
+"""Nor does one with this much of renewals and releases in progress, because those of all clients wait in the same queue.
+Each counts for its fields and a constant, but for at most half of the limit."""
 
 _CANCELLED_MAX: Final = 2_048
 """Limit of cancelled commands that are still on their way to the log. No other limit counts them."""
 
 _FLUSH_BYTES: Final = 64 * 1024
 
+_FULL: Final = overloaded(
+    f"a channel can have {OPERATIONS_MAX} operations with {BODIES_BYTES_MAX} bytes in progress; "
+    "wait for responses, or open another channel"
+)
+_read_fields: Final = BodyReader[Any](dict[str, Any] | None).read  # type: ignore[arg-type]  # a union
+
 
 class Channel:
-    """A connection after its upgrade; see `net.http.Upgraded`.
+    """A connection after its upgrade; see `net.http.Upgraded` and `exchange.base.Client`.
 
     Args:
         authorization: the header field of the handshake, for operations without their own.
-        schedule: has `take_turn` called until there is no more work.
 
     Attributes:
         sessions: those whose pushes it gets.
@@ -72,9 +84,8 @@ class Channel:
         connection: HttpConnection,
         pushes: SessionPushes,
         *,
-        authorization: bytes | None,
+        authorization: str | None,
         is_cbor: bool,
-        schedule: Callable[[Channel], None],
         on_closed: Callable[[Channel], None],
     ) -> None:
         self.connection = connection
@@ -83,20 +94,26 @@ class Channel:
         self.sessions: set[str] = set()
         self.credentials: dict[str, Credentials] = {}
         self._context = context
-        self._schedule = schedule
+        self._scheduler = context.scheduler
         self._on_closed = on_closed
-        self._fields = {} if authorization is None else {b"authorization": authorization}
+        self._headers = Headers(authorization)
+        self._content_type = replies.CBOR if is_cbor else replies.JSON
         # Steps for the next turn; there is none while the client does not read.
         self._postponed: deque[Callable[[], None]] = deque()
-        # Of keepalives, releases and other urgent commands in progress.
-        self._urgent_work = 0
+        self._urgent_bytes = 0
         self._watches: set[int] = set()
         self._watching = asyncio.Lock()
         self._frames = websocket.FrameReader(MESSAGE_BYTES_MAX)
         # The rest of the last message, and its whole size.
-        self._items: deque[Item[bytes]] = deque()
+        self._items: deque[Item[Any]] = deque()
         self._message_bytes = 0
-        self._operations: dict[int, ChannelExchange] = {}
+        # All operations without a response, and the messages of those that have not started.
+        self._operations: dict[int, Exchange] = {}
+        self._queued: OrderedDict[Exchange, tuple[bytes, str]] = OrderedDict()
+        self._queued_bytes = 0
+        self._queued_bytes_max = _QUEUED_BYTES_MAX
+        # Its part of the pool of all queues.
+        self._counted = EVERYBODY, 0
         self._bodies_bytes = 0
         # At most so many of the node's commands in progress were cancelled here.
         self._cancelled = 0
@@ -104,6 +121,15 @@ class Channel:
         self._unsent_bytes = 0
         self._is_closed = False
         self._closed = asyncio.Event()
+
+    @property
+    def owner(self) -> str:
+        """Whose turns it uses."""
+        return self.connection.owner
+
+    def force_close(self) -> None:
+        """Close the connection after an internal error."""
+        self.connection.force_close()
 
     async def run(self) -> None:
         """Take over the connection, and return when the channel is closed."""
@@ -114,16 +140,17 @@ class Channel:
     # ---- called by the connection
 
     def data_received(self, data: bytes) -> None:
-        """Buffer the data until this channel has its turn."""
+        """Process the data, or buffer it until this channel has its turn."""
         self._frames.feed(data)
         if self._frames.buffered > UNREAD_BYTES_MAX:
             self.connection.hold_reading(True)
         self._count_buffered()
-        self._schedule(self)
+        self._scheduler.urgent.run(self, self._read_ahead)
 
     def resume_writing(self) -> None:
         """Continue, because the client reads again."""
-        self._schedule(self)
+        self._scheduler.urgent.run_later(self, self._read_ahead)
+        self._scheduler.ordinary.run_later(self, self._start_queued)
 
     def _abandon(self) -> None:
         """Abandon all operations."""
@@ -131,63 +158,62 @@ class Channel:
         for operation in self._operations.values():
             operation.abandon()
         self._operations.clear()
+        self._queued.clear()
+        self._queued_bytes = 0
+        self._count_queued()
+        self._scheduler.cancel(self)
         for session in list(self.sessions):
             self.pushes.unsubscribe(session)
         self._on_closed(self)
 
     # ---- receiving
 
-    def take_turn(self) -> bool:
-        """Do a limited amount of work; return whether there is more."""
-        left = _TURN_STEPS
+    def _read_ahead(self) -> bool:
+        """Accept some operations; return whether there are more."""
+        left, items, now = _TURN_BYTES, self._items, self._context.clock()
+        if self.connection.writing_paused:
+            return False
         try:
             while left > 0:
-                left -= 1
-                if self._is_closed or self.connection.writing_paused:
-                    return False
-                if self._postponed:
-                    self._postponed.popleft()()
-                elif self._urgent_work >= _URGENT_WORK_MAX:
-                    return False
-                elif self._items:
-                    item = self._items.popleft()
-                    left -= (len(item.call) + len(item.body)) // _STEP_BYTES
-                    self._start(item)
+                if (
+                    self._urgent_bytes >= _URGENT_BYTES_MAX
+                    or self._queued_bytes >= self._queued_bytes_max
+                    or self._is_closed
+                ):
+                    break
+                if items:
+                    left -= self._accept(items.popleft(), now)
                 elif (frame := self._frames.next()) is not None:
-                    # In JSON, the bodies are only skipped here.
-                    left -= len(frame[1]) // (_STEP_BYTES if self.is_cbor else 64 * _STEP_BYTES)
+                    # In JSON, the fields are only skipped here.
+                    left -= _OPERATION_BYTES + len(frame[1]) // (1 if self.is_cbor else 64)
                     self._receive(*frame)
                 else:
                     self.connection.hold_reading(False)
-                    self._count_buffered()
-                    return False
+                    break
         except websocket.BadMessage as error:
             self._close(error.code, str(error))
-        return True
-
-    async def until_turn(self) -> None:
-        """Wait until a watch may continue. Hundreds of them may replay the history, so only one runs in
-        each loop iteration.
-        """
-        async with self._watching:
-            turn = asyncio.Event()
-            self.postpone(turn.set)
-            await turn.wait()
-
-    def postpone(self, step: Callable[[], None]) -> None:
-        """Run a step in a later turn, when the client reads."""
-        self._postponed.append(step)
-        self._schedule(self)
-
-    def add_urgent_work(self, work: int) -> None:
-        """Count the start of an urgent command, or with negative work, its end."""
-        if self._urgent_work >= _URGENT_WORK_MAX:
-            self._schedule(self)
-        self._urgent_work += work
+        if self._queued:
+            self._scheduler.ordinary.run_later(self, self._start_queued)
+        self._count_buffered()
+        self._count_queued()
+        return left <= 0
 
     def _count_buffered(self) -> None:
         message_bytes = self._message_bytes if self._items else 0
-        self.connection.count_buffered(self._frames.buffered + message_bytes)
+        self.connection.count_buffered(
+            0 if self._is_closed else self._frames.buffered + message_bytes
+        )
+
+    def _count_queued(self) -> None:
+        size = self._queued_bytes if self._queued_bytes > UNCOUNTED_BYTES else 0
+        owner, before = self._counted
+        if size != before:
+            pool, self._counted = self._context.admission.queued, (self.owner, size)
+            pool.add(owner, -before)
+            pool.add(self.owner, size)
+            self._queued_bytes_max = (
+                _QUEUED_BYTES_MAX if pool.has_room(self.owner) else 2 * UNCOUNTED_BYTES
+            )
 
     def _receive(self, opcode: int, payload: bytes) -> None:
         if opcode in websocket.MESSAGES:
@@ -199,108 +225,224 @@ class Channel:
                 raise websocket.BadMessage(websocket.TOO_BIG, reason)
             self._items.extend(messages.parse(payload, self.is_cbor))
             self._message_bytes = len(payload)
+            if len(self._items) > 1:
+                # Before a release asks for a round of the node, so that all share its log entry.
+                self._scheduler.ordinary.run_later(self, self._start_queued)
         elif opcode == websocket.PING:
             self.connection.send(websocket.frame(websocket.PONG, payload))
         elif opcode == websocket.CLOSE:
             websocket.check_close(payload)
             self._close(websocket.NORMAL, "")
 
-    def _start(self, item: Item[bytes]) -> None:
-        operations, id, size = self._operations, item.id, len(item.body)
-        if item.call == CANCEL:
-            if id in operations:
-                operations[id].cancel()
-                self._cancelled += 1
-                self.respond(id, Response(ABANDONED_STATUS), self._context.node.applied_index)
-            return
+    def _accept(self, item: Item[Any], now: float) -> int:
+        """Start, queue, refuse or cancel an operation. Return the work of this, in bytes."""
+        context, operations, id = self._context, self._operations, item.id
+        route, path, query, names = context.operations.get(item.call), "", "", None
+        if route is None and item.call == CANCEL:
+            self._cancel(id)
+            return _OPERATION_BYTES
         if id in operations:
             reason = f"id {id} is in use; give each operation its own id"
             raise websocket.BadMessage(websocket.INVALID_DATA, reason)
-        fields = self._fields if item.headers is None else self._fields | item.headers.fields()
+        fields = bytes(item.fields or b"")  # A copy, so that the message can be freed.
+        headers, size = self._headers, len(fields) + len(item.call) + len(item.key or "")
+        if item.headers is not None:
+            size += sum(len(value or "") for value in astuple(item.headers))
+            own = item.headers.authorization
+            headers = replace(
+                item.headers, authorization=headers.authorization if own is None else own
+            )
         try:
-            route, names, head = self._parse_call(item.call, fields)
-            self._check_limits(route, size)
+            if route is None:
+                route, path, query, names = self._parse_call(item.call)
+            if len(fields) > route.body_bytes_max:
+                raise Problem("too_large", f"the body is longer than {route.body_bytes_max} bytes")
+            if self._is_full(size) and route.lane is not Lane.KEEPALIVE:
+                context.admission.refused += 1
+                self._refuse(id, _FULL[self.is_cbor])
+                return _OPERATION_BYTES
+            if type(route) is Stream:
+                self._add_watch(id)
         except Problem as problem:
-            self._context.unrouted_metrics.done(problem.status, 0.0)
-            self.respond(id, problem.response(self.is_cbor), self._context.node.applied_index)
-            return
+            self._refuse(id, problem.response(self.is_cbor))
+            return _OPERATION_BYTES + size
         if not operations:
             self.connection.set_idle(False)
-        operation = operations[id] = ChannelExchange(
-            self._context, self, route, head, names, id, size
+        exchange = operations[id] = EXCHANGES[type(route)](
+            context,
+            self,
+            route,
+            headers,
+            self.connection.owner,
+            now,
+            item.key,
+            id,
+            size,
+            path,
+            names,
         )
         self._bodies_bytes += size
-        if type(route) is Stream:
-            self._watches.add(id)
-        if self.connection.owner:
-            size += len(item.call) + (0 if item.headers is None else sum(map(len, fields.values())))
-            if size > LARGE_BYTES and not operation.count_bytes(size):
-                return
-        operation.start(item.body, replies.CBOR if self.is_cbor else replies.JSON, item.key)
+        if route.is_urgent:
+            if route.lane is Lane.KEEPALIVE:
+                self._urgent_bytes += min(_URGENT_BYTES + size, _URGENT_BYTES_MAX // 2)
+            exchange.start((fields, query))
+        else:
+            self._queued[exchange] = fields, query
+            self._queued_bytes += _OPERATION_BYTES + size
+        return _OPERATION_BYTES + size
 
-    def _parse_call(
-        self, call: str, fields: dict[bytes, bytes]
-    ) -> tuple[Route, Mapping[str, str] | None, RequestHead]:
-        """Return the result of `Context.find_route` for an operation, and the head of the equal HTTP request.
-
-        Raises:
-            Problem: there is no such operation.
-        """
-        method, _, path = call.partition(" ")
-        query = ""
-        if path[:1] != "/" or not path.isprintable():
+    def _parse_call(self, call: str) -> tuple[Route, str, str, Mapping[str, str] | None]:
+        """Return route, path, query and perhaps the names of a call with method and path, or raise a Problem."""
+        method, _, target = call.partition(" ")
+        if target[:1] != "/" or not target.isprintable():
             raise bad_request(
-                "call", "expected method and path, as in POST /v1/locks/orders/acquire"
+                "call",
+                "expected an operationId of /openapi.json, such as acquireLock; or method and path, "
+                "as in POST /v1/locks/orders/acquire",
             )
-        if "?" in path or "#" in path:
-            path, _, query = path.partition("#")[0].partition("?")
+        path, _, query = target.partition("#")[0].partition("?")
         route, names = self._context.find_route(method, path)
-        is_file = route.method == "GET" and route.answer is None and type(route) is not Stream
-        if is_file or method == "HEAD":
+        if not route.is_on_channels or method == "HEAD":
             raise bad_request("call", "is not available on a channel; send an HTTP request")
-        return route, names, RequestHead(method, path, query, fields)
+        return route, path, query, names
 
-    def _check_limits(self, route: Route, size: int) -> None:
-        if size > route.body_bytes_max:
-            raise Problem("too_large", f"the body is longer than {route.body_bytes_max} bytes")
-        if len(self._watches) >= WATCHES_MAX and type(route) is Stream:
+    def _is_full(self, size: int) -> bool:
+        if self._cancelled:
+            self._cancelled = min(self._cancelled, self._context.node.in_progress)
+            if self._cancelled >= _CANCELLED_MAX:
+                return True
+        return (
+            len(self._operations) >= OPERATIONS_MAX or self._bodies_bytes + size > BODIES_BYTES_MAX
+        )
+
+    def _add_watch(self, id: int) -> None:
+        if len(self._watches) >= WATCHES_MAX:
             self._context.hub.pool.refused += 1
             detail = f"a channel can have {WATCHES_MAX} watches; give one watch several paths"
             raise Problem("overloaded", detail)
-        if self._cancelled:
-            self._cancelled = min(self._cancelled, self._context.node.in_progress)
-        if (
-            len(self._operations) >= OPERATIONS_MAX
-            or self._cancelled >= _CANCELLED_MAX
-            or self._bodies_bytes + size > BODIES_BYTES_MAX
-        ):
-            self._context.admission.refused += 1
-            raise Problem(
-                "overloaded",
-                f"a channel can have {OPERATIONS_MAX} operations with {BODIES_BYTES_MAX} bytes in "
-                "progress; wait for responses, or open another channel",
-            )
+        self._watches.add(id)
+
+    def _refuse(self, id: int, response: Response) -> None:
+        """Respond to an operation that has no exchange."""
+        context = self._context
+        context.unrouted_metrics.done(response.status, 0.0)
+        self._send_item(
+            messages.response_item(id, response, context.node.applied_index, self.is_cbor)
+        )
+
+    def _cancel(self, id: int) -> None:
+        exchange = self._operations.get(id)
+        if exchange is None:
+            return
+        self._end(exchange, Response(ABANDONED_STATUS), self._context.node.applied_index)
+        if exchange.route.lane is Lane.KEEPALIVE:
+            return  # It continues, so that it counts until the node has replied.
+        if self._queued.pop(exchange, None) is None:
+            self._cancelled += 1
+        else:
+            self._queued_bytes -= _OPERATION_BYTES + exchange.size
+        exchange.abandon(is_cancelled=True)
+
+    def _start_queued(self) -> bool:
+        """Run some postponed steps, and start some operations; return whether there are more."""
+        left, queued, postponed = _TURN_BYTES, self._queued, self._postponed
+        if self._is_closed or self.connection.writing_paused:
+            return False
+        if self._items or self._frames.buffered:
+            self._scheduler.urgent.run_later(self, self._read_ahead)
+        while postponed and left > 0:
+            left -= _OPERATION_BYTES
+            postponed.popleft()()
+        while queued and left > 0:
+            exchange, message = queued.popitem(last=False)
+            size = _OPERATION_BYTES + exchange.size
+            left -= size
+            self._queued_bytes -= size
+            exchange.start_in_time(message)
+        self._count_queued()
+        return bool(queued or postponed)
+
+    def decode(self, exchange: Exchange, message: tuple[bytes, str]) -> ParsedRequest:
+        """Return the request of an operation, given its encoded fields and its query."""
+        (data, query), route, authorization = (
+            message,
+            exchange.route,
+            exchange.headers.authorization,
+        )
+        fields = _read_fields(data, self._content_type) or {}
+        if not exchange.path:
+            return route.read_fields(fields, authorization, exchange.principal)
+        names, parameters = route.read_target(exchange.path, query, exchange.names)
+        body = route.body_reader.convert(fields)
+        return ParsedRequest(names, body, parameters, authorization, exchange.principal)
 
     # ---- sending
 
-    def respond(self, id: int, response: Response, index: int) -> None:
-        """Send the last item of an operation."""
-        operation = self._operations.pop(id, None)
-        if operation is not None:
-            self._bodies_bytes -= operation.size
-            self._watches.discard(id)
-            if not self._operations:
-                self.connection.set_idle(True)
-        self.send(messages.response_item(id, response, index, self.is_cbor))
+    def postpone(self, exchange: Exchange) -> bool:
+        """Let a response wait until the client reads."""
+        if self._operations.get(exchange.id) is not exchange:
+            return False  # It was cancelled, so nothing is sent.
+        assert exchange.reply is not None
+        if exchange.owner == EVERYBODY:
+            exchange.leave_lane()  # Without shares, a slow client would use up the limits of the node.
+        self._postponed.append(partial(exchange.on_reply, exchange.reply))
+        return True
+
+    def send(self, exchange: Exchange, response: Response, index: int) -> None:
+        """Send the response of an operation, unless it was cancelled."""
+        route = exchange.route
+        if route.lane is Lane.KEEPALIVE:
+            if self._urgent_bytes >= _URGENT_BYTES_MAX:
+                self._scheduler.urgent.run_later(self, self._read_ahead)
+            self._urgent_bytes -= min(_URGENT_BYTES + exchange.size, _URGENT_BYTES_MAX // 2)
+        if self._operations.get(exchange.id) is exchange:
+            self._end(exchange, response, index)
+            if route.tag == "sessions" or exchange.secrets is not None:
+                self._subscribe(exchange)
+
+    def _end(self, exchange: Exchange, response: Response, index: int) -> None:
+        id = exchange.id
+        del self._operations[id]
+        self._watches.discard(id)
+        self._bodies_bytes -= exchange.size
+        if not self._operations:
+            self.connection.set_idle(True)
+        self._send_item(messages.response_item(id, response, index, self.is_cbor))
+
+    def _subscribe(self, exchange: Exchange) -> None:
+        """Get the pushes of the sessions that an operation has opened or renewed."""
+        reply, principal = exchange.reply, exchange.principal.name
+        outcome = reply.outcome if type(reply) is RequestAnswered else None
+        if type(outcome) is SessionsRenewed:
+            sessions = [session for session, _, _ in outcome.renewed]
+        elif type(outcome) is SessionRenewed or isinstance(outcome, SessionOpened | Granted):
+            sessions = [outcome.session]
+        else:
+            return
+        if not exchange.is_abandoned and not self._is_closed:
+            self.credentials[principal] = exchange.credentials()
+            for session in sessions:
+                self.pushes.subscribe(session, self, principal)
+
+    async def send_events(self, exchange: Exchange, events: AsyncIterator[bytes]) -> None:
+        """Push the events of a watch. Hundreds of watches may replay the history, so they take turns."""
+        async for data in events:
+            async with self._watching:
+                turn = asyncio.Event()
+                self._postponed.append(turn.set)
+                self._scheduler.ordinary.run_later(self, self._start_queued)
+                await turn.wait()
+            for item in messages.watch_items(exchange.id, data, self.is_cbor):
+                self._send_item(item)
 
     def push(self, id: int, name: str, data: object, index: int | None) -> None:
         """Send a push of a watch, or with id 0, of the channel."""
-        self.send(messages.push_item(id, name, data, index, self.is_cbor))
+        self._send_item(messages.push_item(id, name, data, index, self.is_cbor))
 
-    def send(self, item: bytes) -> None:
+    def _send_item(self, item: bytes) -> None:
         """Send an encoded item with the next message."""
         if not self._unsent:
-            self._context.scheduler.after_responses(self._flush_or_close)
+            self._scheduler.after_responses(self._flush_or_close)
         self._unsent.append(item)
         self._unsent_bytes += len(item)
         if self._unsent_bytes > _FLUSH_BYTES:
@@ -322,86 +464,3 @@ class Channel:
         self._abandon()
         self.connection.send(websocket.close_frame(code, reason))
         self._closed.set()
-
-
-class ChannelExchange(Exchange):
-    """An operation in progress.
-
-    Attributes:
-        size: of the request body in bytes.
-    """
-
-    __slots__ = ("_id", "_opens_session", "_token", "_urgent_work", "channel", "size")
-
-    def __init__(
-        self,
-        context: Context,
-        channel: Channel,
-        route: Route,
-        head: RequestHead,
-        names: Mapping[str, str] | None,
-        id: int,
-        size: int,
-    ) -> None:
-        super().__init__(context, channel.connection, route, head, channel.is_cbor, names)
-        self.channel = channel
-        self.size = size
-        self._id = id
-        self._urgent_work = 0
-        self._opens_session = False
-
-    def _on_identified(self) -> None:
-        if is_stranger(self.connection.owner):
-            self._context.assign(self.connection, self.owner)
-
-    def _submit(self, command: Command, key: str | None, fingerprint: bytes | None) -> None:
-        super()._submit(command, key, fingerprint)
-        self._opens_session = command.opens_session
-        if command.is_urgent and not self.waits:
-            self._urgent_work = min(command.work, _URGENT_WORK_MAX // 2)
-            self.channel.add_urgent_work(self._urgent_work)
-
-    def cancel(self) -> None:
-        """Abandon it. An urgent command continues, so that it counts until the node has replied."""
-        if self._urgent_work:
-            self._handle = None
-        self.abandon(is_cancelled=True)
-
-    def respond(self, reply: Reply) -> None:
-        """Respond as soon as the client reads, and subscribe to the sessions that were renewed."""
-        if self._urgent_work:
-            self.channel.add_urgent_work(-self._urgent_work)
-            self._urgent_work = 0
-        if self.is_abandoned:
-            return
-        if self.connection.writing_paused:
-            if self.owner == EVERYBODY:
-                self._leave()  # Without shares, a slow client would use up the limits of the node.
-            step = partial(self.respond, reply)
-            self.channel.postpone(partial(self._context.scheduler.defer, self, step))
-            return
-        super().respond(reply)
-        outcome = reply.outcome if type(reply) is RequestAnswered else None
-        if type(outcome) is SessionRenewed or type(outcome) is SessionOpened:
-            self._subscribe([outcome.session])
-        elif type(outcome) is SessionsRenewed:
-            self._subscribe([session for session, _, _ in outcome.renewed])
-        elif self._opens_session and outcome is not None and outcome.granted():
-            self._subscribe([cast(Granted, outcome).session])
-
-    def _subscribe(self, sessions: list[str]) -> None:
-        channel, principal = self.channel, self._principal.name
-        channel.credentials[principal] = self.credentials()
-        for session in sessions:
-            channel.pushes.subscribe(session, channel, principal)
-
-    def _send(self, response: Response, index: int) -> None:
-        self.channel.respond(self._id, response, index)
-
-    async def _send_events(self, events: AsyncIterator[bytes]) -> None:
-        channel = self.channel
-        async for data in events:
-            await channel.until_turn()
-            for item in messages.watch_items(self._id, data, channel.is_cbor):
-                channel.send(item)
-        self._finish(Response(200))

@@ -1,10 +1,7 @@
-"""Open channels, and share the time of the node between them."""
+"""Open channels, and close them when the node shuts down."""
 
 from __future__ import annotations
 
-from functools import partial
-
-import structlog
 from aiohttp import HttpVersion11, web
 
 from coterie.api.channel import CBOR, JSON, NodeDraining
@@ -12,7 +9,6 @@ from coterie.gateway.channel.connection import Channel
 from coterie.gateway.channel.pushes import SessionPushes
 from coterie.gateway.context import Context
 from coterie.gateway.operations.parsing import bad_request
-from coterie.gateway.operations.scheduler import TimeShare
 from coterie.gateway.replies import CLUSTER_HEADER, Problem
 from coterie.net import websocket
 from coterie.net.http import SERVER, HttpConnection, RequestHead
@@ -25,7 +21,6 @@ class ChannelHandler:
         self.channels: set[Channel] = set()
         self._context = context
         self._pushes = SessionPushes(context)
-        self._time = TimeShare(context.loop, context.clock)
 
     async def serve(
         self, request: web.BaseRequest, head: RequestHead, connection: HttpConnection
@@ -41,10 +36,9 @@ class ChannelHandler:
             self._context,
             connection,
             self._pushes,
-            authorization=head.fields.get(b"authorization"),
+            authorization=head.field(b"authorization"),
             is_cbor=headers.get("Sec-WebSocket-Protocol") == CBOR,
-            schedule=self._schedule,
-            on_closed=self._on_closed,
+            on_closed=self.channels.discard,
         )
         await response.prepare(request)
         self.channels.add(channel)
@@ -74,22 +68,6 @@ class ChannelHandler:
             headers[CLUSTER_HEADER] = context.node.cluster_id
         return headers
 
-    def _schedule(self, channel: Channel) -> None:
-        """Give a channel turns until it has no more work."""
-        self._time.add(channel.connection.owner, channel, partial(self._take_turn, channel))
-
-    def _take_turn(self, channel: Channel) -> None:
-        try:
-            if channel.take_turn():
-                self._schedule(channel)
-        except Exception:  # noqa: BLE001 - logged; the other channels continue
-            _log.exception("a channel failed")
-            channel.connection.force_close()
-
-    def _on_closed(self, channel: Channel) -> None:
-        self.channels.discard(channel)
-        self._time.discard(channel.connection.owner, channel)
-
     def drain(self) -> None:
         """Send the clients to other nodes. Each channel is closed after its last response."""
         self._pushes.close()
@@ -99,6 +77,3 @@ class ChannelHandler:
             data = NodeDraining([node.http for node in others if node.connected and node.http])
             for channel in self.channels:
                 channel.push(0, "draining", data, None)
-
-
-_log = structlog.get_logger("coterie.gateway")

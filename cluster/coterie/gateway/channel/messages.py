@@ -1,6 +1,6 @@
 """Parse and encode the messages of a channel. A message is an array of items, in JSON or CBOR.
 
-Bodies stay encoded here: they have the same parsers and encoders as those of HTTP requests.
+The fields of an operation stay encoded until it has its turn, and its token is checked.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, Generic, TypeVar
 
 import msgspec
 
-from coterie.api.channel import ITEMS_MAX, TEXT_LENGTH_MAX
+from coterie.api.channel import ITEMS_MAX, Headers, Text
 from coterie.gateway import replies
 from coterie.gateway.operations.parsing import BODY_DEPTH_MAX, TOO_MANY_VALUES, VALUES_MAX
 from coterie.gateway.replies import Response
@@ -18,28 +18,15 @@ from coterie.net import websocket
 from coterie.wire import cbor
 
 B = TypeVar("B")
-Text = Annotated[str, msgspec.Meta(max_length=TEXT_LENGTH_MAX)]
-
-
-class Headers(msgspec.Struct, frozen=True):
-    """The header fields of an operation. Others are ignored."""
-
-    authorization: Text | None = None
-    traceparent: Text | None = None
-
-    def fields(self) -> dict[bytes, bytes]:
-        """Return those that are given, as in a `RequestHead`."""
-        given = msgspec.structs.asdict(self).items()
-        return {name.encode(): value.encode() for name, value in given if value is not None}
 
 
 class Item(msgspec.Struct, Generic[B], array_like=True):
-    """An operation, or its cancellation. After `parse`, the body is encoded, or empty."""
+    """An operation, or its cancellation. After `parse`, its fields are still encoded, or None."""
 
     # JavaScript has no larger integers.
     id: Annotated[int, msgspec.Meta(ge=1, lt=2**53)]
     call: Text
-    body: B = None  # type: ignore[assignment]  # msgspec does not support `Raw | None`
+    fields: B = None  # type: ignore[assignment]  # msgspec does not support `Raw | None`
     key: Text | None = None
     headers: Headers | None = None
 
@@ -48,7 +35,7 @@ class _CborMessage(msgspec.Struct):
     items: Annotated[list[Item[Any]], msgspec.Meta(max_length=ITEMS_MAX)]
 
 
-def parse(payload: bytes, is_cbor: bool) -> list[Item[bytes]]:
+def parse(payload: bytes, is_cbor: bool) -> list[Item[Any]]:
     """Return the items of a client's message.
 
     Raises:
@@ -62,14 +49,11 @@ def parse(payload: bytes, is_cbor: bool) -> list[Item[bytes]]:
             value = cbor.decode(payload, max_bytes=len(payload), max_depth=BODY_DEPTH_MAX + 2)
             items = cbor.convert({"items": value}, _CborMessage).items
             for item in items:
-                item.body = b"" if item.body is None else cbor.encode(item.body)
+                item.fields = None if item.fields is None else cbor.encode(item.fields)
         else:
             items = _decode_json(payload)
-            for item in items:
-                body = bytes(item.body or b"")
-                item.body = b"" if body == b"null" else body
     except (msgspec.DecodeError, ValueError, TypeError, RecursionError) as error:
-        reason = f"expected [[id, call, body, key, headers], ...]: {error}"
+        reason = f"expected [[id, call, fields, key, headers], ...]: {error}"
         raise websocket.BadMessage(websocket.INVALID_DATA, reason) from None
     return items
 

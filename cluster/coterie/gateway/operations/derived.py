@@ -26,7 +26,7 @@ from coterie.gateway.operations.parsing import (
     poll_ms,
     wait_ms,
 )
-from coterie.gateway.operations.route import Read, Route, View, Write
+from coterie.gateway.operations.route import Lane, Read, Route, View, Write
 from coterie.gateway.replies.derived import response_type, struct_of
 
 Make: TypeAlias = Callable[[ParsedRequest], Command]
@@ -85,6 +85,8 @@ def _write(tag: str, operation: Operation, make: Make | None) -> Write:
         also=tuple(also),
         command=make,
         renews=command.renews,
+        is_urgent=command.is_urgent,
+        lane=Lane.KEEPALIVE if command.is_urgent else Lane.ORDINARY,
     )
 
 
@@ -130,23 +132,26 @@ def command_maker(command: type[Command], path: str) -> Make:
     assert fields[: len(public)] == tuple(public), "internal fields come last"
     sources = [_source_of(field, hints[field.name], path) for field in public]
     may_open_session = command.may_open_session
-    if may_open_session:
-        sources[0] = sources[0]._replace(default="")
     # Every body has `__class__`. It takes the positions of other values, and makes the result a tuple.
     members = ["__class__" if one.is_in_path else one.member for one in sources]
     read_body, count = attrgetter(*members, "__class__", "__class__"), len(members)
-    checked = [(position, *one) for position, one in enumerate(sources) if one.check is not None]
+    checked = [(at, one) for at, one in enumerate(sources) if one.check is not None]
+    in_path = [(at, one.member, one.check) for at, one in checked if one.is_in_path]
+    in_body = [(at, one) for at, one in checked if not one.is_in_path]
     wait = members.index("wait") if "wait" in members else None
 
     def make(request: ParsedRequest) -> Command:
         body = request.body
-        if may_open_session and (body.session is None) == (body.ttl is None):
-            session_or_ttl(body)
         values = [*read_body(body)[:count]]
-        for position, member, is_in_path, check, default in checked:
-            value = request.path[member] if is_in_path else values[position]
-            is_default = value is None and default is not msgspec.NODEFAULT
-            values[position] = default if is_default else check(value, member)
+        if may_open_session and (body.session is None or body.ttl is not None):
+            values[0], _ = session_or_ttl(body)
+        for at, member, check in in_path:
+            values[at] = check(request.path[member], member)
+        for at, source in in_body:
+            if values[at] is None and source.default is not msgspec.NODEFAULT:
+                values[at] = source.default
+            else:
+                values[at] = source.check(values[at], source.member)
         if wait is not None:
             values[wait] = wait_ms(request)
         return command(*values)
@@ -190,7 +195,7 @@ def _source_of(field: msgspec.structs.FieldInfo, kind: Any, path: str) -> _Sourc
         least_ms, most_ms = kind.__metadata__[0].extra["http_ms"]
         check = partial(length_ms, least_ms=least_ms, most_ms=most_ms)
     elif get_args(SessionId)[1] in get_args(kind):
-        check = check_session
+        check = check_session if is_in_path else None  # `with_ids` checks a secret.
     elif get_args(Name)[1] in get_args(kind):  # A name may have a description of its own.
         check = check_name
     elif is_in_path:

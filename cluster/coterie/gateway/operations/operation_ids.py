@@ -70,8 +70,3 @@ def operation_id(method: str, path: str) -> str:
     else:
         verb, noun = "get", f"{before[-1]} {last}"
     return verb + re.sub(r"\W", "", noun.title())
-
-
-def former_id(method: str, path: str) -> str:
-    """Return the id of version 0.2, such as `post_locks_name_acquire`, which batches still accept."""
-    return "_".join((method.lower(), *re.findall(r"\w+", path.removeprefix("/v1"))))

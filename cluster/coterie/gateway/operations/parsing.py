@@ -9,7 +9,7 @@ import math
 import re
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, cast
+from typing import Any, Final, Generic, TypeVar, cast
 from urllib.parse import parse_qsl, unquote_to_bytes
 
 import msgspec
@@ -22,7 +22,7 @@ from coterie.api.limits import (
     WALL_MS_MAX,
 )
 from coterie.api.schema import durations
-from coterie.api.schema.operations import Body, Query
+from coterie.api.schema.operations import Query
 from coterie.gateway.credentials.principals import ANYBODY, Principal
 from coterie.gateway.replies import JSON, Problem
 from coterie.wire import cbor
@@ -38,6 +38,9 @@ VALUES_MAX: Final = 100_000
 """In a body. A megabyte can have a million empty arrays, whose creation would stop a node for a second."""
 
 TOO_MANY_VALUES: Final = f"has more than {VALUES_MAX:,} values; send it in several parts"
+
+
+B = TypeVar("B")
 
 
 class ParsedRequest(msgspec.Struct, frozen=True, gc=False):
@@ -58,16 +61,16 @@ class ParsedRequest(msgspec.Struct, frozen=True, gc=False):
     principal: Principal = ANYBODY
 
 
-class BodyReader:
+class BodyReader(Generic[B]):
     """Parses the bodies of a route."""
 
     __slots__ = ("_decoder", "_kind")
 
-    def __init__(self, kind: type[Body]):
+    def __init__(self, kind: type[B]):
         self._kind = kind
         self._decoder = msgspec.json.Decoder(kind)
 
-    def read(self, data: bytes, content_type: str | None) -> Body:
+    def read(self, data: bytes, content_type: str | None) -> B:
         """Parse a body.
 
         Args:
@@ -91,7 +94,7 @@ class BodyReader:
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise bad_request("body", f"is not JSON ({error})") from None
 
-    def _cbor(self, data: bytes) -> Body:
+    def _cbor(self, data: bytes) -> B:
         if cbor.has_more_values(data, VALUES_MAX):
             raise bad_request("body", TOO_MANY_VALUES)
         try:
@@ -100,7 +103,7 @@ class BodyReader:
             raise bad_request("body", str(error)) from None
         return self.convert(value)
 
-    def convert(self, value: object) -> Body:
+    def convert(self, value: object) -> B:
         """Convert a decoded body.
 
         Raises:
@@ -361,14 +364,28 @@ def check_key(key: str) -> None:
         raise bad_request("Idempotency-Key", expected)
 
 
+def parse_query(raw: str) -> list[tuple[str, str]]:
+    """Return the decoded names and values in a query string, or raise a Problem."""
+    try:
+        return parse_qsl(
+            raw, keep_blank_values=True, errors="strict", max_num_fields=QUERY_FIELDS_MAX
+        )
+    except ValueError:
+        raise bad_request(
+            "query", f"is not UTF-8, or has more than {QUERY_FIELDS_MAX} parameters"
+        ) from None
+
+
 class QueryReader:
     """Parses the query strings of a route."""
 
-    __slots__ = ("_defaults", "_known")
+    __slots__ = ("_known", "defaults")
 
     def __init__(self, queries: Iterable[Query]):
         self._known = {query.name: query for query in queries}
-        self._defaults = {query.name: query.default for query in self._known.values()}
+        self.defaults: dict[str, Any] = {
+            query.name: query.default for query in self._known.values()
+        }
 
     def read(self, raw: str) -> Mapping[str, Any]:
         """Return every parameter of the route, with defaults.
@@ -379,16 +396,12 @@ class QueryReader:
         Raises:
             Problem: a parameter is unknown, repeated or invalid.
         """
-        if not raw:
-            return self._defaults
-        try:
-            pairs = parse_qsl(
-                raw, keep_blank_values=True, errors="strict", max_num_fields=QUERY_FIELDS_MAX
-            )
-        except ValueError:
-            raise bad_request(
-                "query", f"is not UTF-8, or has more than {QUERY_FIELDS_MAX} parameters"
-            ) from None
+        return self.read_pairs(parse_query(raw)) if raw else self.defaults
+
+    def read_pairs(self, pairs: list[tuple[str, str]]) -> Mapping[str, Any]:
+        """Return every parameter of the route, given decoded names and values; see `read`."""
+        if len(pairs) > QUERY_FIELDS_MAX:
+            raise bad_request("query", f"has more than {QUERY_FIELDS_MAX} parameters")
         given: dict[str, Any] = {}
         for name, text in pairs:
             query = self._known.get(name)
@@ -403,7 +416,7 @@ class QueryReader:
             if name in given:
                 raise bad_request(name, "is given twice")
             given[name] = self.parse(name, text)
-        return self._defaults | given
+        return self.defaults | given
 
     def parse(self, name: str, text: str) -> Any:
         """Parse the value of a known parameter.
@@ -423,7 +436,7 @@ class PathReader:
     It decodes strictly, unlike the router. Otherwise, two different paths could have the same name.
     """
 
-    __slots__ = ("_positions",)
+    __slots__ = ("_positions", "names")
 
     def __init__(self, path: str):
         self._positions = [
@@ -431,6 +444,7 @@ class PathReader:
             for index, segment in enumerate(path.split("/"))
             if segment.startswith("{")
         ]
+        self.names = tuple(name for _, name in self._positions)
 
     def read(self, raw_path: str) -> Mapping[str, str]:
         """Return the decoded names.

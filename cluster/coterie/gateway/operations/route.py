@@ -6,21 +6,32 @@ always agree.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import cached_property
-from typing import TypeAlias
+from typing import Any, TypeAlias
+from urllib.parse import quote
 
 import msgspec
 
+from coterie.api.channel import TEXT_LENGTH_MAX
 from coterie.api.rooms import Pass
 from coterie.api.schema.base import Command, Verb
 from coterie.api.schema.operations import BODY_BYTES_MAX, Body, Nothing, Query
 from coterie.gateway.credentials.passes import Passes
+from coterie.gateway.credentials.principals import ANYBODY, Principal
 from coterie.gateway.events.matching import Filter
 from coterie.gateway.operations.operation_ids import operation_id
-from coterie.gateway.operations.parsing import BodyReader, ParsedRequest, PathReader, QueryReader
+from coterie.gateway.operations.parsing import (
+    QUERY_FIELDS_MAX,
+    BodyReader,
+    ParsedRequest,
+    PathReader,
+    QueryReader,
+    bad_request,
+)
+from coterie.gateway.operations.session_secrets import check_url
 from coterie.gateway.operations.usage import Usage
 from coterie.gateway.replies import CLUSTER_CODES, COMMON_CODES, Response
 from coterie.gateway.trends import TrendStore
@@ -42,7 +53,7 @@ class Lane(IntEnum):
         return ("requests in progress", "waiting requests", "keepalives and releases")[self]
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, eq=False)
 class Route:
     """An operation of the HTTP API. The subclasses define how requests are processed.
 
@@ -61,6 +72,7 @@ class Route:
         body_bytes_max: maximum length of the request body.
         ignores_query: accept unknown query parameters, which some monitoring tools send.
         is_open: it needs no access token.
+        is_urgent: a lease or a turn depends on it, so it overtakes others, and overload does not refuse it.
         verb: the right that a request without a command needs for the object in its path.
     """
 
@@ -78,6 +90,7 @@ class Route:
     body_bytes_max: int = BODY_BYTES_MAX
     ignores_query: bool = False
     is_open: bool = False
+    is_urgent: bool = False
     verb: Verb = "read"
 
     @cached_property
@@ -91,16 +104,83 @@ class Route:
         return QueryReader(self.query)
 
     @cached_property
-    def body_reader(self) -> BodyReader:
+    def body_reader(self) -> BodyReader[Body]:
         """The parser of its bodies."""
         return BodyReader(self.body)
 
-    @property
-    def is_audited(self) -> bool:
-        """Whether its requests are in the audit log: all that change something, except keepalives."""
-        return self.lane is not Lane.KEEPALIVE and (
-            isinstance(self, Write | Backup) or (isinstance(self, Local) and self.method != "GET")
+    def read_target(
+        self, path: str, query: str, names: Mapping[str, str] | None = None
+    ) -> tuple[Mapping[str, str], Mapping[str, Any]]:
+        """Return the names and the parameters in a URL.
+
+        Args:
+            path, query: still percent-encoded.
+            names: those in the path, if the router has decoded them.
+
+        Raises:
+            Problem: `bad_request`.
+        """
+        check_url(path, "path")
+        check_url(query, "query")
+        parameters = self.query_reader.read("" if self.ignores_query else query)
+        return names or self.path_reader.read(path), parameters
+
+    def read_fields(
+        self,
+        fields: dict[str, Any],
+        authorization: str | None = None,
+        principal: Principal = ANYBODY,
+    ) -> ParsedRequest:
+        """Return the request that has its names, parameters and body in one object, which is changed.
+
+        Raises:
+            Problem: `bad_request`.
+        """
+        names = {}
+        for name in self.path_reader.names:
+            text = names[name] = fields.pop(name, None)
+            if type(text) is not str or "." in text or len(text) > TEXT_LENGTH_MAX:
+                names[name] = _text(text, name)
+        query: Mapping[str, Any] = self.query_reader.defaults
+        if not self._parameters.isdisjoint(fields):
+            query = self.query_reader.read_pairs(self.take_parameters(fields))
+        return ParsedRequest(
+            names, self.body_reader.convert(fields), query, authorization, principal
         )
+
+    def take_parameters(self, fields: dict[str, Any]) -> list[tuple[str, str]]:
+        """Remove the query parameters from the fields of a request, and return them as a URL has them."""
+        pairs = []
+        for name in sorted(self._parameters.intersection(fields)):
+            value = fields.pop(name)
+            values = value if type(value) is list else [] if value is None else [value]
+            for one in values[: QUERY_FIELDS_MAX + 1]:
+                pairs.append(
+                    (name, str(one).lower() if type(one) in {bool, float} else _text(one, name))
+                )
+        return pairs
+
+    @cached_property
+    def _parameters(self) -> frozenset[str]:
+        return frozenset(self.query_reader.defaults).difference(self.body.__struct_encode_fields__)
+
+    def path_with(self, names: Mapping[str, str] | None) -> str:
+        """Return the path of a request with these names; without them, `path`."""
+        if names is None:
+            return self.path
+        return self.path.format_map({field: quote(name, "") for field, name in names.items()})
+
+    @cached_property
+    def is_on_channels(self) -> bool:
+        """Whether channels have this operation. They carry no files."""
+        return self.method != "GET" or self.answer is not None or type(self) is Stream
+
+    @cached_property
+    def is_audited(self) -> bool:
+        """Whether its requests can be in the audit log: all that change something, except keepalives."""
+        if isinstance(self, Write):
+            return not (self.renews and self.tag == "sessions")
+        return isinstance(self, Backup) or (isinstance(self, Local) and self.method != "GET")
 
     @property
     def operation(self) -> str:
@@ -113,7 +193,18 @@ class Route:
         return (*COMMON_CODES, *self.codes)
 
 
-@dataclass(frozen=True, kw_only=True)
+def _text(value: object, field: str) -> str:
+    """Return a name or a parameter as text, with the limits that it has in a URL."""
+    if type(value) is not str and type(value) is not int:
+        raise bad_request(field, "is missing, and required" if value is None else "is not text")
+    text = str(value)
+    if len(text) > TEXT_LENGTH_MAX:
+        raise bad_request(field, f"has {len(text)} characters; at most {TEXT_LENGTH_MAX}")
+    check_url(text, field)
+    return text
+
+
+@dataclass(frozen=True, kw_only=True, eq=False)
 class Write(Route):
     """A replicated command. Requests may have an Idempotency-Key.
 
@@ -144,8 +235,7 @@ class Write(Route):
         )
 
 
-@dataclass(frozen=True, slots=True)
-class ReadContext:
+class ReadContext(msgspec.Struct, frozen=True):
     """Local state, estimated cluster time, signing keys, and the use and trends of this node, for views.
 
     Attributes:
@@ -163,7 +253,7 @@ class ReadContext:
 View: TypeAlias = Callable[[ReadContext, ParsedRequest], msgspec.Struct]
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, eq=False)
 class Read(Route):
     """A read of the state, linearizable unless the client requests `consistency=stale`.
 
@@ -184,7 +274,7 @@ class Read(Route):
         return (*COMMON_CODES, *CLUSTER_CODES, *self.codes, *codes, *waiting)
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, eq=False)
 class Local(Route):
     """A request that needs no command and no view of the replicated state.
 
@@ -195,7 +285,7 @@ class Local(Route):
     act: Callable[[NodeApi, ParsedRequest], Awaitable[Response]]
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, eq=False)
 class Stream(Route):
     """A stream of events. Its start is linearizable unless the client requests `consistency=stale`.
 
@@ -212,12 +302,12 @@ class Stream(Route):
         return (*COMMON_CODES, *CLUSTER_CODES, "shutting_down", *self.codes)
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, eq=False)
 class Gate(Route):
     """The gate of a waiting room. A proxy sends its requests, with header fields of any visitor."""
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, eq=False)
 class Backup(Route):
     """The whole state as a file. It includes every write that was acknowledged before the request."""
 

@@ -13,7 +13,8 @@ from __future__ import annotations
 import hashlib
 import re
 import secrets
-from typing import Any, Final
+from functools import lru_cache
+from typing import Any, Final, NoReturn
 
 from msgspec.structs import replace
 
@@ -43,27 +44,33 @@ def with_ids(command: Command, request: ParsedRequest) -> Command:
     Raises:
         Problem: one of them is not a secret, or the path has another session.
     """
-    if (several := getattr(command, "sessions", None)) is not None:
-        ids = (_checked_id(secret, f"sessions[{at}]") for at, secret in enumerate(several))
-        return replace(command, sessions=tuple(ids))
     secret = getattr(command, "session", None)
-    if secret is None or command.opens_session or not command.needs_secret:
+    if secret is None:
+        if (several := getattr(command, "sessions", None)) is None:
+            return command
+        ids = (_id_of(one) or _refuse(f"sessions[{at}]") for at, one in enumerate(several))
+        return replace(command, sessions=tuple(ids))
+    if not command.needs_secret or (not secret and command.opens_session):
         return command
-    id = _checked_id(secret, "session")
+    id = _id_of(secret) or _refuse("session")
     if request.path.get("id", id) != id:
         raise bad_request("session", f"is the secret of session {id}; use this id in the path")
     return replace(command, session=id)
 
 
-def _checked_id(secret: str, field: str) -> str:
+@lru_cache(maxsize=1_024)
+def _id_of(secret: str) -> str | None:
+    """Return the id in a valid secret. A busy client sends the same one with each request."""
     match = _SECRET.fullmatch(secret)
-    if match is None or not _is_valid(match):
-        raise bad_request(
-            field,
-            "is not the secret of a session; send `session` from the response that opened it. "
-            "With its id, you can only read or revoke a session",
-        )
-    return match["id"]
+    return match["id"] if match is not None and _is_valid(match) else None
+
+
+def _refuse(field: str) -> NoReturn:
+    raise bad_request(
+        field,
+        "is not the secret of a session; send `session` from the response that opened it. "
+        "With its id, you can only read or revoke a session",
+    )
 
 
 def _is_valid(match: re.Match[str]) -> bool:

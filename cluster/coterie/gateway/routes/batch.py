@@ -8,9 +8,8 @@ with this name, as that of a job has. `call` can also be an operation id, such a
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterable, Mapping
-from typing import Any, Final, NamedTuple, cast, get_args, get_type_hints
+from collections.abc import Iterable
+from typing import Any, Final, cast, get_args, get_type_hints
 
 import msgspec
 
@@ -31,8 +30,7 @@ from coterie.api.tasks import PutTasks, Work
 from coterie.api.tickets import ClaimTicket
 from coterie.gateway.credentials.passes import Passes
 from coterie.gateway.operations.derived import route_fields
-from coterie.gateway.operations.operation_ids import former_id
-from coterie.gateway.operations.parsing import ParsedRequest, bad_request
+from coterie.gateway.operations.parsing import ParsedRequest, bad_request, parse_query
 from coterie.gateway.operations.route import Route, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.session_secrets import check_url, with_ids
@@ -73,45 +71,24 @@ def _response_bytes_max(command: Command) -> int:
     return 0
 
 
-class _Call(NamedTuple):
-    """A route, and the names of its fields in a batch."""
-
-    route: Write
-    operation: str
-    names: tuple[str, ...]
-    fields: frozenset[str]
-    queries: frozenset[str]
-
-
 class _Calls:
     """All operations that change something."""
 
     def __init__(self, routes: Iterable[Route]) -> None:
-        self._by_operation: dict[str, _Call] = {}
+        self._by_operation: dict[str, Write] = {}
         self._seals: dict[type[Command], Any] = {}
         atomic = Machine().checks
         self._atomic: dict[type[Command], str] = {}
         for route in routes:
             if not isinstance(route, Write):
                 continue
-            call = _Call(
-                route,
-                route.operation,
-                tuple(re.findall(r"{(\w+)}", route.path)),
-                frozenset(route.body.__struct_encode_fields__),
-                frozenset(query.name for query in route.query),
-            )
-            self._by_operation[call.operation] = call
+            self._by_operation[route.operation] = route
             for kind in _commands_of(route):
                 if route.seal is not None:
                     self._seals[kind] = route.seal
                 if kind in atomic:
                     self._atomic[kind] = f"{route.method} {route.path}"
-        calls = self._by_operation.values()
-        self._router = Router((call.route.method, call.route.path, call) for call in calls)
-        self._by_operation |= {
-            former_id(call.route.method, call.route.path): call for call in calls
-        }
+        self._router = Router((one.method, one.path, one) for one in self._by_operation.values())
 
     def command(self, batch: ParsedRequest) -> Batch:
         """Return the command of a batch."""
@@ -177,8 +154,8 @@ class _Calls:
             )
         try:
             check_url(spelled, "call")
-            call, request = self._parse(spelled, fields)
-            return with_ids(call.route.command(request), request)
+            route, request = self._parse(spelled, fields)
+            return with_ids(route.command(request), request)
         except Problem as problem:
             if problem.code != "bad_request":
                 raise
@@ -186,23 +163,18 @@ class _Calls:
             detail = problem.detail.removeprefix(f"{field}: ")
             raise bad_request(f"{where}.{field}", detail) from None
 
-    def _parse(self, spelled: str, fields: dict[str, Any]) -> tuple[_Call, ParsedRequest]:
-        method, space, target = spelled.partition(" ")
-        raw_path, _, raw_query = target.partition("?")
-        if space:
-            call = self._router.find(raw_path).get(method.upper())
-        else:
-            call = self._by_operation.get(spelled)
-        if call is None:
+    def _parse(self, spelled: str, fields: dict[str, Any]) -> tuple[Write, ParsedRequest]:
+        method, _, target = spelled.partition(" ")
+        path, _, query = target.partition("?")
+        route = self._by_operation.get(spelled) or self._router.find(path).get(method.upper())
+        if route is None:
             raise _no_call(spelled)
-        if space:
-            path = call.route.path_reader.read(raw_path)
-        else:
-            path = {name: _text(fields, name) for name in call.names}
-        query = dict(call.route.query_reader.read(raw_query))
-        for name in [name for name in fields if name in call.queries - call.fields]:
-            query[name] = call.route.query_reader.parse(name, _text(fields, name))
-        return call, ParsedRequest(path, call.route.body_reader.convert(_body(call, fields)), query)
+        fields = _ungrouped(route, fields)
+        if not target:
+            return route, route.read_fields(fields)
+        pairs = [*parse_query(query), *route.take_parameters(fields)]
+        names, parameters = route.path_reader.read(path), route.query_reader.read_pairs(pairs)
+        return route, ParsedRequest(names, route.body_reader.convert(fields), parameters)
 
 
 def is_allowed(route: Route) -> bool:
@@ -245,24 +217,16 @@ def _with_passes(answer: Response, passes: Passes) -> Response:
     return msgspec.structs.replace(answer, body=BatchDone(answers))
 
 
-def _body(call: _Call, fields: dict[str, Any]) -> Mapping[str, Any]:
-    """Return the fields of the body, which may be grouped under `body`."""
-    body = fields.get("body")
-    if "body" in call.fields or not isinstance(body, dict):
+def _ungrouped(route: Write, fields: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of a command. Those of its body may be grouped under `body`."""
+    members = route.body.__struct_encode_fields__
+    if "body" in members or not isinstance(fields.get("body"), dict):
         return fields
-    if len(fields) > 1:
-        other = next(name for name in fields if name != "body")
-        raise bad_request(other[:80], "is not under `body`; put all fields there, or none")
-    return body
-
-
-def _text(fields: dict[str, Any], name: str) -> str:
-    value = fields.pop(name, None)
-    if isinstance(value, str):
-        return value
-    if isinstance(value, int) and not isinstance(value, bool):
-        return str(value)
-    raise bad_request(name, "is missing, and required" if value is None else "is not text")
+    body: dict[str, Any] = fields.pop("body")
+    for name in fields:
+        if name in members or name in body:
+            raise bad_request(name[:80], "is not under `body`; put all fields there, or none")
+    return fields | body
 
 
 def _no_call(spelled: str) -> Problem:

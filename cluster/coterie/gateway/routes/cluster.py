@@ -15,7 +15,7 @@ import msgspec
 from coterie.api.cluster import OPERATIONS, PIECE_BYTES_MAX, ClusterView, LeaderView, LevelView
 from coterie.api.schema.operations import Operation
 from coterie.config.values import parse_address, parse_name
-from coterie.gateway.exchange import wait_for_reply
+from coterie.gateway.exchange.base import wait_for_reply
 from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request
 from coterie.gateway.operations.payloads import to_bytes

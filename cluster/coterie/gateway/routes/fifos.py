@@ -130,5 +130,6 @@ ROUTES = routes(
     more={
         "POST /v1/fifos": {"seal": with_name},
         "POST /v1/fifos/{fifo}/tickets": {"seal": with_ticket},
+        "POST /v1/fifos/{fifo}/tickets/{ticket}/wait": {"is_urgent": True},
     },
 )

@@ -25,7 +25,7 @@ from coterie.gateway.operations.parsing import (
     length_ms,
     meta_json,
 )
-from coterie.gateway.operations.route import Lane, ReadContext
+from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.replies.derived import problem_of
 from coterie.machine.kernel.sessions import Session
 
@@ -111,9 +111,5 @@ ROUTES = routes(
     makers={
         "POST /v1/sessions": open_session,
         "POST /v1/sessions/keepalive": keep_alive_many,
-    },
-    more={
-        "POST /v1/sessions/keepalive": {"lane": Lane.KEEPALIVE},
-        "POST /v1/sessions/{id}/keepalive": {"lane": Lane.KEEPALIVE},
     },
 )
