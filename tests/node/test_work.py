@@ -110,6 +110,28 @@ def test_keepalives_of_one_round_are_combined(make: Make, node: str) -> None:
     assert nodes.answer(asks[2]) == alone[sessions[3]]
 
 
+@pytest.mark.parametrize("node", ["a", "b"])
+@pytest.mark.parametrize(
+    ("ttl_ms", "age_s", "is_routine"),
+    [(10_000, 3, True), (10_000, 6, False), (100_000, 1, False), (4_000, 1, False)],
+)
+def test_only_routine_renewals_wait_for_each_other(
+    make: Make, node: str, ttl_ms: int, age_s: int, is_routine: bool
+) -> None:
+    nodes = make()
+    leader = nodes.elect("a")
+    sessions = [nodes.session(node, ttl_ms=ttl_ms, nonce=f"s{number}") for number in range(20)]
+    nodes.run(age_s)
+    before, asks = leader.counters.entries_sealed, []
+    for session in sessions:
+        asks.append(nodes.submit(node, KeepAlive(session)))
+        nodes.run(0.02)
+    nodes.run(0.11)
+    assert all(ask.outcome.expires_in_ms == ttl_ms for ask in asks)
+    entries = leader.counters.entries_sealed - before
+    assert entries <= 6 if is_routine else entries >= len(sessions)
+
+
 def test_keepalives_that_wait_for_a_round_are_limited_and_answered(make: Make) -> None:
     """A stalled disk stops the rounds, but not the clients."""
     nodes = make(pending_max=3)

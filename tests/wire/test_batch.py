@@ -25,7 +25,7 @@ REQUESTS = st.builds(
     command=COMMANDS,
     key=KEYS,
     fingerprint=st.none() | st.binary(max_size=16),
-)
+).map(lambda one: one if one.key else replace(one, fingerprint=None))
 GROUPS = st.builds(
     Group,
     origin=st.builds(
@@ -50,11 +50,13 @@ BAD: dict[str, Any] = {
     "time below zero": [1, -1, 0, []],
     "time of 64 bits": [1, 2**63, 0, []],
     "a text for a time": [1, "0", 0, []],
-    "a nameless origin": [1, 0, 0, [["", 1, 1, []]]],
-    "a body that is a text": [1, 0, 0, [["n1", 1, 1, [[1, "aGk=", None, None]]]]],
-    "a fingerprint that is a text": [1, 0, 0, [["n1", 1, 1, [[1, b"", None, "aGk="]]]]],
-    "an empty key": [1, 0, 0, [["n1", 1, 1, [[1, b"", "", None]]]]],
-    "a number below zero": [1, 0, 0, [["n1", 1, 1, [[-1, b"", None, None]]]]],
+    "a nameless origin": [1, 0, 0, [["", 1, 1, 0, [], []]]],
+    "a body that is a text": [1, 0, 0, [["n1", 1, 1, 0, [1], ["aGk="]]]],
+    "a fingerprint that is a text": [1, 0, 0, [["n1", 1, 1, 0, [1], [b""], [], ["k"], ["aGk="]]]],
+    "an empty key": [1, 0, 0, [["n1", 1, 1, 0, [1], [b""], [], [""]]]],
+    "a number below zero": [1, 0, 0, [["n1", 1, 1, 0, [-1], [b""]]]],
+    "a number without a command": [1, 0, 0, [["n1", 1, 1, 0, [1, 2], [b""]]]],
+    "too few principals": [1, 0, 0, [["n1", 1, 1, 0, [1, 2], [b"", b""], ["ann"]]]],
     "a group of two fields": [1, 0, 0, [["n1", 1]]],
 }
 
@@ -118,8 +120,7 @@ def test_requests_of_any_size_are_written(seq: int, size: int, count: int) -> No
     body = b"x" * size
     requests = [ForwardedRequest(seq, body)] * count
     data = batch.encode(1, 2, [EncodedGroup(Origin("n1", 3), 4, requests)] * count)
-    row = [seq, body, None, None]
-    expected = [1, 1, 2, [["n1", 3, 4, [row] * count, 0]] * count]
+    expected = [1, 1, 2, [["n1", 3, 4, 0, [seq] * count, [body] * count]] * count]
     assert cbor.decode(data, max_bytes=len(data)) == expected
 
 

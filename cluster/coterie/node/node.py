@@ -421,6 +421,7 @@ class Node:
             self._sweep(now)
         if replica.cluster_clock.leads and replica.machine.tasks.slots:
             self._scheduler.step()
+        self.requests.submit_renewals(now)
         if self.requests.has_new:
             self.requests.send_new(now)
         if self._reads.has_new and not replica.digests.is_diverged:
@@ -525,7 +526,11 @@ class Node:
             return 0.0
         # The status may be a little late, so that it is sent together with a heartbeat.
         delay = max(min(self._tick_at, self._status_at + self.settings.sweep_every) - now, 0.0)
-        return min(delay, self._proposer.due_in(now, has_new=self.requests.has_new))
+        return min(
+            delay,
+            self.requests.renewals_due_in(now),
+            self._proposer.due_in(now, has_new=self.requests.has_new),
+        )
 
     # ---- changes that concern several parts
 

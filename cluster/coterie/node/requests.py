@@ -49,6 +49,11 @@ _FORWARD_BYTES_MAX = 1 << 20
 _FORWARD_REQUESTS_MAX = 1_000
 _RENEWALS_MAX = 100
 
+_ROUTINE_EVERY_S = 0.1
+"""Routine renewals cause at most one log entry in this time. They also go with any other write of their node."""
+
+_ROUTINE_TTL_MS_MIN = 5_000
+
 _Options: TypeAlias = tuple[int, bool, str]
 """`timeout_ms`, `waits_for_leader` and `principal` of a request."""
 
@@ -62,11 +67,18 @@ class Renewals:
 
     Args:
         accept: accepts a command with its callback and options, or raises.
+
+    Attributes:
+        shared_until: until this time, routine renewals wait for further ones.
     """
 
     def __init__(self, accept: Callable[[Command, OnReply, int, bool, str], object]) -> None:
         self._accept = accept
         self._waiting: dict[_Options, list[_Renewal]] = {}
+        self.shared_until = -math.inf
+
+    def __bool__(self) -> bool:
+        return bool(self._waiting)
 
     def add(self, command: KeepAlive, on_reply: OnReply, options: _Options) -> None:
         """Keep a keepalive until `submit`, or until there are enough for a command."""
@@ -168,11 +180,29 @@ class Requests:
         principal: str,
     ) -> int:
         """Accept a command, and return its number; see `NodeApi.submit`."""
-        if type(command) is KeepAlive and self._new and _can_combine(command):
-            self._renewals.add(command, on_reply, (timeout_ms, waits_for_leader, principal))
-            return 0
+        if type(command) is KeepAlive and _can_combine(command):
+            if not self._new and not self._may_wait(command):
+                self._renewals.shared_until = self._clock() + _ROUTINE_EVERY_S
+            else:
+                self._renewals.add(command, on_reply, (timeout_ms, waits_for_leader, principal))
+                return 0
         return self._accept(
             command, on_reply, timeout_ms, waits_for_leader, principal, key, fingerprint
+        )
+
+    def _may_wait(self, command: KeepAlive) -> bool:
+        """Return whether a renewal is routine, and follows another so closely that it waits for further ones.
+
+        It is not routine if half of the TTL is over, nor if the session has just been renewed: its client is waiting.
+        """
+        machine = self._replica.machine
+        session = machine.sessions.get(command.session)
+        return (
+            session is not None
+            and session.ttl_ms >= _ROUTINE_TTL_MS_MIN
+            and not session.revoked
+            and 0.5 < (session.deadline_ms - machine.now_ms) / session.ttl_ms < 0.95
+            and self._clock() < self._renewals.shared_until
         )
 
     def _accept(
@@ -273,6 +303,7 @@ class Requests:
         the lock. Such a request ends with ShuttingDown when it has left its queue.
         """
         self._is_draining = True
+        self._renewals.submit()
         for seq, request in self.pending.items():
             if request.is_parked:
                 self._withdraw(seq, request)
@@ -295,6 +326,18 @@ class Requests:
 
     # ---- to the leader
 
+    def renewals_due_in(self, now: float) -> float:
+        """Return the seconds until routine renewals need a round, also those that arrive meanwhile."""
+        left = self._renewals.shared_until - now
+        return max(left, 0.0) if left > 0 or (self._renewals and not self._new) else math.inf
+
+    def submit_renewals(self, now: float) -> None:
+        """Submit the renewals that wait, if their time has come or other requests cause an entry."""
+        renewals = self._renewals
+        if renewals and (self._new or now >= renewals.shared_until):
+            renewals.shared_until = now + _ROUTINE_EVERY_S
+            renewals.submit()
+
     @property
     def has_new(self) -> bool:
         """Whether requests wait for `send_new`."""
@@ -302,7 +345,6 @@ class Requests:
 
     def send_new(self, now: float) -> None:
         """Send the requests that were accepted since the last round."""
-        self._renewals.submit()
         leader = self._engine.leader
         if leader is None:
             # They are sent with all unresolved requests when there is a leader.

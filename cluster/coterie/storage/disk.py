@@ -23,7 +23,8 @@ loop."""
 
 _SPARE_DESCRIPTORS: Final = 4
 
-_ZEROS: Final = bytes(RESERVE_STEP_BYTES)
+# After a larger write, Linux caches the file in units of that size, and each sync processes a whole unit.
+_ZEROS: Final = bytes(4096)
 _READ_BYTES: Final = 1 << 20
 
 

@@ -4,16 +4,18 @@ The leader copies the encoded requests without decoding them; every node decodes
 applies the entry. A request that cannot be decoded is refused on every node in the same way, so it
 cannot stop a node. An invalid envelope raises an error, because no correct leader creates one.
 
-    [version, now_ms, wall_ms, [[node, boot, ack, [request, ...], delivered], ...]]
-    request: [seq, body, key, fingerprint], and with a key the position that its node had applied
+    [version, now_ms, wall_ms, [group, ...], memory_pool, key_min_age_ms]
+    group: [node, boot, ack, delivered, numbers, commands, principals, keys, fingerprints, applied]
 
-A request with a principal has both that position and the name, and an entry may end
-with the memory that principals share.
+A group has an array for each field of its requests, because the time of CBOR grows with the number of values. The last
+four are empty or missing if no request has such a field. The last two items of an entry are missing if they have their defaults.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import repeat
+from operator import attrgetter
 from sys import intern
 from typing import Annotated
 
@@ -31,7 +33,9 @@ VERSION = 1
 BATCH_BYTES_MAX = 64 * 1024 * 1024
 """Larger than any entry of a leader; it only limits the use of memory."""
 
-_DEPTH_MAX = 5
+_DEPTH_MAX = 4
+
+_fields_of = attrgetter("seq", "body", "principal", "key", "fingerprint", "applied")
 
 _TimeMs = Annotated[int, msgspec.Meta(ge=-(2**62), le=2**62)]
 
@@ -45,21 +49,22 @@ class EncodedGroup(msgspec.Struct, frozen=True):
     delivered: int = 0
 
 
-class _Request(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    seq: Count
-    body: bytes
-    key: Key | None = None
-    fingerprint: Fingerprint | None = None
-    applied: Count = 0
-    principal: str = ""
-
-
 class _Group(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     node: NodeName
     boot: Count
     ack: Count
-    requests: tuple[_Request, ...]
-    delivered: Count = 0
+    delivered: Count
+    numbers: tuple[Count, ...]
+    commands: tuple[bytes, ...]
+    principals: tuple[str, ...] = ()
+    keys: tuple[Key | None, ...] = ()
+    fingerprints: tuple[Fingerprint | None, ...] = ()
+    applied: tuple[Count, ...] = ()
+
+    def __post_init__(self) -> None:
+        optional = map(len, (self.principals, self.keys, self.fingerprints, self.applied))
+        if len(self.commands) != len(self.numbers) or not {*optional} <= {0, len(self.numbers)}:
+            raise ValueError("the arrays of a group have different lengths")
 
 
 class _Envelope(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -84,10 +89,7 @@ def encode(
     Args:
         memory_pool, key_min_age_ms: see `LogEntry`.
     """
-    rows = [
-        [*group.origin, group.ack, list(map(_row, group.requests)), group.delivered]
-        for group in groups
-    ]
+    rows = [*map(_row, groups)]
     if key_min_age_ms != KEY_MIN_AGE_MS:
         return cbor.encode([VERSION, now_ms, wall_ms, rows, memory_pool, key_min_age_ms])
     if memory_pool:
@@ -95,19 +97,13 @@ def encode(
     return cbor.encode([VERSION, now_ms, wall_ms, rows])
 
 
-def _row(request: ForwardedRequest) -> list[object]:
-    if not request.principal:
-        if request.key is None and request.fingerprint is None:
-            return [request.seq, request.body, None, None]
-        return [request.seq, request.body, request.key, request.fingerprint, request.applied]
-    return [
-        request.seq,
-        request.body,
-        request.key,
-        request.fingerprint,
-        request.applied,
-        request.principal,
-    ]
+def _row(group: EncodedGroup) -> list[object]:
+    columns = zip(*map(_fields_of, group.requests), strict=True) if group.requests else [()] * 6
+    numbers, bodies, principals, keys, fingerprints, applied = columns
+    row: list[object] = [*group.origin, group.ack, group.delivered, numbers, bodies]
+    if any(keys):
+        return [*row, principals if any(principals) else (), keys, fingerprints, applied]
+    return [*row, principals] if any(principals) else row
 
 
 def decode(data: bytes | memoryview, codec: commands.Codec | None = None) -> LogEntry:
@@ -134,25 +130,14 @@ def decode(data: bytes | memoryview, codec: commands.Codec | None = None) -> Log
 
 
 def _read(group: _Group, codec: commands.Codec) -> Group:
-    requests = group.requests
-    found = codec.decode_each([request.body for request in requests])
-    return Group(
-        Origin(group.node, group.boot),
-        group.ack,
-        # A tuple from a list, because a generator takes twice the time. All objects of a principal share
-        # one copy of its name.
-        tuple(
-            [
-                LogRequest(
-                    request.seq,
-                    command,
-                    request.key,
-                    request.fingerprint,
-                    request.applied,
-                    intern(request.principal),
-                )
-                for request, command in zip(requests, found, strict=True)
-            ]
-        ),
-        group.delivered,
+    requests = map(
+        LogRequest,
+        group.numbers,
+        codec.decode_each(group.commands),
+        group.keys or repeat(None),
+        group.fingerprints or repeat(None),
+        group.applied or repeat(0),
+        # All objects of a principal share one copy of its name.
+        map(intern, group.principals or repeat("")),
     )
+    return Group(Origin(group.node, group.boot), group.ack, tuple(requests), group.delivered)

@@ -17,7 +17,7 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from itertools import accumulate
-from typing import Any, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeVar
 
 import cbor2
 import msgspec
@@ -68,6 +68,10 @@ def encode(value: object) -> bytes:
     if isinstance(type(value), _STRUCT_KIND):
         value = msgspec.to_builtins(value, builtin_types=(bytes,))
     return cbor2.dumps(value, default=_encode_struct)
+
+
+encode_plain: Final = cbor2.dumps
+"""Like `encode`, for values without Structs."""
 
 
 def decode(data: bytes | memoryview, *, max_bytes: int, max_depth: int = DEPTH_MAX) -> Any:

@@ -7,10 +7,10 @@ CBOR array that starts with the number of the command.
 from __future__ import annotations
 
 import re
-import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import cache, reduce
-from operator import or_
+from itertools import chain
+from operator import attrgetter, or_
 from typing import Any, cast
 
 import msgspec
@@ -60,7 +60,7 @@ class Codec:
 
     def __init__(self, level: int) -> None:
         self._level = level
-        # Newer commands, and those with newer fields. They are missing in `_heads`, so that the others
+        # Newer commands, and those with newer fields. They are missing in `_least`, so that the others
         # need no test.
         changed = {
             kind
@@ -73,11 +73,7 @@ class Codec:
         }
         if changed:
             changed |= {Batch, Undo}  # They contain other commands.
-        self._heads = {
-            kind: _head_of(kind, len(kind.__struct_fields__))
-            for kind in COMMANDS
-            if kind not in changed
-        }
+        self._least = {kind: _least_size(kind) for kind in COMMANDS if kind not in changed}
 
     def encode(self, command: Command) -> bytes:
         """Encode one command.
@@ -88,37 +84,16 @@ class Codec:
         Raises:
             NewerThanLevel: the level does not have this command, or a field with another value than
                 its default.
-            WireError: a text cannot be encoded as UTF-8, or a number exceeds 64 bits.
+            WireError: a text cannot be encoded as UTF-8.
         """
-        head = self._heads.get(type(command))
+        least = self._least.get(type(command))
         try:
-            if head is None:
+            if least is None:
                 return self._encode_changed(command)
-            values = _fields_of(command)
-            while values[-1] is None and head in _SHORTER:
-                # An optional field that is not used takes no space in the log.
-                head, values = _SHORTER[head], values[:-1]
-            # Encoded here for speed: calling the encoder for each command takes twice the time.
-            parts = [head]
-            for value in values:
-                kind = type(value)
-                if kind is str:
-                    text = value.encode()
-                    size = len(text)
-                    parts.append(_TEXT_HEADS[size] if size < 256 else _LONG_TEXT(0x7A, size))
-                    parts.append(text)
-                elif kind is bool:
-                    parts.append(b"\xf5" if value else b"\xf4")
-                elif kind is int and 0 <= value < 2**32:
-                    if value < 256:
-                        parts.append(_SMALL[value])
-                    elif value < 65536:
-                        parts.append(_U16(0x19, value))
-                    else:
-                        parts.append(_U32(0x1A, value))
-                else:
-                    parts.append(cbor.encode(value))
-            return b"".join(parts)
+            values = [*msgspec.to_builtins(command, builtin_types=_BYTES)]
+            while values[-1] is None and len(values) > least:
+                values.pop()  # An optional field that is not used takes no space in the log.
+            return cbor.encode_plain(values)
         except NewerThanLevel:
             raise
         except (TypeError, ValueError, OverflowError) as error:
@@ -204,15 +179,21 @@ def decode(data: bytes | memoryview) -> Command:
 
 
 def _check_texts(commands: Iterable[Command]) -> None:
-    for command in commands:
-        for field in command.texts:
-            name = getattr(command, field)
-            # Nearly all names are plain ASCII, and their type already limits the length.
-            if name is not None and not (name.isascii() and name.isprintable()):
-                _check_text(name)
-        if type(command) in _HAS_TEXTS_INSIDE:
-            for name in command.texts_inside():
-                _check_text(name)
+    texts = [_texts_of(type(command))(command) for command in commands]
+    names = [*filter(None, chain.from_iterable(texts))]
+    # Nearly all names are plain ASCII, and their type already limits the length.
+    joined = "".join(names)
+    if not (joined.isascii() and joined.isprintable()):
+        for name in names:
+            _check_text(name)
+
+
+@cache
+def _texts_of(kind: Any) -> Callable[[Command], Iterable[str | None]]:
+    """Return the function that returns the names in a command of this type."""
+    if kind.texts and kind.texts_inside is Command.texts_inside:
+        return attrgetter(kind.texts[0], *kind.texts)  # With one field, it would return no tuple.
+    return lambda command: [*command.texts_inside(), *(getattr(command, one) for one in kind.texts)]
 
 
 def is_name(text: str) -> bool:
@@ -237,28 +218,11 @@ def _number(kind: type[Command]) -> int:
     return cast(int, kind.__struct_config__.tag)
 
 
-def _head_of(kind: type[Command], size: int) -> bytes:
-    """Return the first bytes of a command with this number of fields."""
-    return bytes([0x80 + 1 + size]) + cbor.encode(_number(kind))
+def _least_size(kind: type[Command]) -> int:
+    """Return the length of a command's array without the last fields whose default is None."""
+    fields = enumerate(msgspec.structs.fields(kind), 2)
+    return max((size for size, field in fields if field.default is not None), default=2)
 
 
 _BATCH = _number(Batch)
-
-
-_HAS_TEXTS_INSIDE = frozenset(
-    kind for kind in COMMANDS if kind.texts_inside is not Command.texts_inside
-)
-_SHORTER = {
-    _head_of(kind, size): _head_of(kind, size - 1)
-    for kind in COMMANDS
-    for size, field in enumerate(msgspec.structs.fields(kind), 1)
-    if size > 1 and field.default is None
-}
-"""The first bytes of a command without its last field, if the default of this one is None."""
-
-_fields_of = msgspec.structs.astuple
-_SMALL = [cbor.encode(number) for number in range(256)]
-_TEXT_HEADS = [bytes([0x60 + n] if n < 24 else [0x78, n]) for n in range(256)]
-_LONG_TEXT = struct.Struct(">BI").pack
-_U16 = struct.Struct(">BH").pack
-_U32 = struct.Struct(">BI").pack
+_BYTES = (bytes,)

@@ -14,7 +14,7 @@ from tests.walks import scaled
 @pytest.mark.parametrize("seed", range(scaled(10)))
 def test_names_are_a_sorted_set(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     """They can be removed and added again in any order."""
-    monkeypatch.setattr(names, "_UNUSED_MAX", 5)
+    monkeypatch.setattr(names, "_NEW_MAX", 5)
     rng, listed, expected = random.Random(seed), Names(), set[str]()
     for _ in range(500):
         name = str(rng.randrange(60))

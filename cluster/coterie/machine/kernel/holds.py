@@ -5,9 +5,10 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final, NamedTuple
+
+import msgspec
 
 from coterie.api import limits
 from coterie.api.schema.base import Outcome, Refusal
@@ -20,8 +21,7 @@ _BOUND_BYTES: Final = 40
 _DECISIONS_KEPT: Final = 10_000
 
 
-@dataclass(slots=True, eq=False)
-class Hold:
+class Hold(msgspec.Struct, eq=False):
     """A hold that has not ended. It has either a `wait` or a `grant`.
 
     Attributes:
@@ -37,7 +37,7 @@ class Hold:
     fingerprint: bytes
     wait: Parked | None = None
     grant: Outcome | None = None
-    tokens: list[int] = field(default_factory=list)
+    tokens: list[int] = []
 
 
 class SessionHolds:
@@ -67,8 +67,11 @@ class SessionHolds:
 
     def use(self, number: int) -> None:
         """Mark a number as used. If there are too many gaps, the lowest one counts as used too."""
-        used, length = self.used, len(self.used)
-        at = bisect_right(used, number)
+        used = self.used
+        if used and used[-1] == number:
+            used[-1] = number + 1  # Most numbers arrive in order.
+            return
+        at, length = bisect_right(used, number), len(used)
         if at % 2:
             return
         used[at:at] = number, number + 1

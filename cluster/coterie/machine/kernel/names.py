@@ -2,67 +2,56 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Iterator
 from itertools import takewhile
 from typing import TypeAlias
 
 from sortedcontainers import SortedDict, SortedList
 
-_UNUSED_MAX = 1_000
+_NEW_MAX = 1_000
 
 
 class Names:
-    """Sorted names that are often removed and added again, such as those of locks.
+    """Names that are sorted only for a listing, because most locks are released before there is one."""
 
-    A removed name stays in the list for a while, because removing it takes longer than all the rest of a
-    release.
-    """
-
-    __slots__ = ("_count", "_sorted", "_unused")
+    __slots__ = ("_new", "_sorted")
 
     def __init__(self) -> None:
-        self._count = 0
         self._sorted = SortedList()
-        self._unused: dict[str, None] = {}
+        self._new: OrderedDict[str, bool] = OrderedDict()
 
     def __iter__(self) -> Iterator[str]:
         return self.irange()
 
     def __len__(self) -> int:
-        return self._count
+        return len(self._new) + len(self._sorted)
 
     def __contains__(self, name: str) -> bool:
-        return name not in self._unused and name in self._sorted
-
-    def compact(self) -> None:
-        """Take the removed names out of the list."""
-        for name in self._unused:
-            self._sorted.remove(name)
-        self._unused.clear()
+        return name in self._new or name in self._sorted
 
     def irange(
         self, minimum: str = "", inclusive: tuple[bool, bool] = (True, True)
     ) -> Iterator[str]:
         """Iterate in order from a name."""
-        unused = self._unused
-        found = self._sorted.irange(minimum, inclusive=inclusive)
-        return (name for name in found if name not in unused)
+        while self._new:
+            self._sort_oldest()
+        names: Iterator[str] = self._sorted.irange(minimum, inclusive=inclusive)
+        return names
 
     def add(self, name: str) -> None:
         """Add a name that is not present."""
-        self._count += 1
-        unused = self._unused
-        if name in unused:
-            del unused[name]
-            return
-        self._sorted.add(name)
+        self._new[name] = True
+        if len(self._new) > _NEW_MAX:
+            self._sort_oldest()  # So a listing never has much to sort.
 
     def remove(self, name: str) -> None:
         """Remove a name that is present."""
-        self._count -= 1
-        self._unused[name] = None
-        if len(self._unused) > _UNUSED_MAX:
-            self.compact()
+        if not self._new.pop(name, False):
+            self._sorted.remove(name)
+
+    def _sort_oldest(self) -> None:
+        self._sorted.add(self._new.popitem(last=False)[0])
 
 
 Sorted: TypeAlias = SortedList | SortedDict | Names
