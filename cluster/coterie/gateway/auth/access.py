@@ -14,6 +14,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from coterie.api.batch import Batch
+from coterie.api.contract import COMMANDS
 from coterie.api.fifos import LeaveFifo
 from coterie.api.jobs import BuryJob, JobNotFound, ReserveJob
 from coterie.api.locks import ReleaseLock, ReleaseLocks
@@ -32,7 +33,8 @@ from coterie.machine.machine import Machine
 from coterie.machine.primitives.tasks.merging import settings_after
 from coterie.machine.primitives.tasks.pools import Task, TaskTiming
 
-_RELEASES = (ReleaseLock, ReleaseLocks, ReleaseSemaphore, ReleaseTicket, RemoveTicket)
+_KINDS = {command: command.__module__.rpartition(".")[2] for command in COMMANDS}
+_RELEASES = {ReleaseLock, ReleaseLocks, ReleaseSemaphore, ReleaseTicket, RemoveTicket}
 
 
 class Need(NamedTuple):
@@ -83,8 +85,10 @@ def check_command(machine: Machine, command: Command, principal: Principal) -> l
     Raises:
         Problem: `forbidden`.
     """
-    commands = command.commands if isinstance(command, Batch) else (command,)
-    needs = [need for one in commands for need in _needs_of(machine, one, principal)]
+    if type(command) is Batch:
+        needs = [need for one in command.commands for need in _needs_of(machine, one, principal)]
+    else:
+        needs = _needs_of(machine, command, principal)
     require(principal, needs)
     return needs
 
@@ -105,13 +109,13 @@ def require(principal: Principal, needs: Iterable[Need]) -> None:
             raise forbidden(principal, need)
 
 
-def _needs_of(machine: Machine, command: Command, principal: Principal) -> Iterable[Need]:
+def _needs_of(machine: Machine, command: Command, principal: Principal) -> list[Need]:
     """Return the rights that a command needs: its verb for every object that it names.
 
     Raises:
         Problem: it is for the session of another principal.
     """
-    kind = type(command).__module__.rpartition(".")[2]
+    kind = _KINDS[type(command)]
     sessions = getattr(command, "sessions", None) or (getattr(command, "session", None),)
     for session in sessions:
         if session is not None and not principal.owns(session):
@@ -126,13 +130,15 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> Itera
     if (job := getattr(command, "job", None)) is not None:
         return _needs_of_job(machine, principal, verb, job)
     needs = [Need(verb, kind, name) for name in command.object_names() or [""]]
-    if isinstance(command, _RELEASES) and not getattr(command, "after_ms", 0):
+    if type(command) in _RELEASES and not getattr(command, "after_ms", 0):
         # A holder that has lost the right can still release. Otherwise it would hold the grant for ever.
         if command.is_idempotent:
             # Its client repeats this until it succeeds, also if the hold has already ended.
             return [need for need in needs if principal.may(*need)]
-        session = machine.sessions.get(command.session)
+        session = machine.sessions.get(sessions[0] or "")
         return [need for need in needs if principal.may(*need) or not _holds(session, need)]
+    if kind != "tasks":
+        return needs
     tubes = (tube for job in _scheduled_jobs(machine, command) for tube in tubes_of(job) if tube)
     return needs + [Need("use", "jobs", tube) for tube in dict.fromkeys(tubes)]
 
@@ -166,7 +172,7 @@ def _holds(session: Session | None, need: Need) -> bool:
 
 def _administers(machine: Machine, command: Command) -> bool:
     """Return whether a command for users removes tasks, configures an object, or overrides a holder, pause or limit."""
-    if isinstance(command, BuryJob | LeaveFifo):
+    if type(command) is BuryJob or type(command) is LeaveFifo:
         return command.force
     if type(command) is PutTasks:
         if command.replace or command.cap is not None or command.give_back is not None:

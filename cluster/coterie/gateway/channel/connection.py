@@ -12,8 +12,6 @@ from collections.abc import AsyncIterator, Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from msgspec.structs import astuple, replace
-
 from coterie.api.channel import (
     BODIES_BYTES_MAX,
     CANCEL,
@@ -51,9 +49,7 @@ _QUEUED_BYTES_MAX: Final = 1024 * 1024
 """A channel with this much in its queue does not read ahead; with less, if the queues of its owner have their share."""
 
 _URGENT_BYTES_MAX: Final = 64 * 1024
-_URGENT_BYTES: Final = 128
-"""Nor does one with this much of renewals and releases in progress, because those of all clients wait in the same queue.
-Each counts for its fields and a constant, but for at most half of the limit."""
+"""Nor does one with this much of renewals and releases in progress, because those of all clients wait in the same queue."""
 
 _CANCELLED_MAX: Final = 2_048
 """Limit of cancelled commands that are still on their way to the log. No other limit counts them."""
@@ -63,6 +59,9 @@ _FLUSH_BYTES: Final = 64 * 1024
 _FULL: Final = overloaded(
     f"a channel can have {OPERATIONS_MAX} operations with {BODIES_BYTES_MAX} bytes in progress; "
     "wait for responses, or open another channel"
+)
+_TOO_MANY_WATCHES: Final = overloaded(
+    f"a channel can have {WATCHES_MAX} watches; give one watch several paths"
 )
 _read_fields: Final = BodyReader[Any](dict[str, Any] | None).read  # type: ignore[arg-type]  # a union
 
@@ -237,38 +236,26 @@ class Channel:
     def _accept(self, item: Item[Any], now: float) -> int:
         """Start, queue, refuse or cancel an operation. Return the work of this, in bytes."""
         context, operations, id = self._context, self._operations, item.id
-        route, path, query, names = context.operations.get(item.call), "", "", None
-        if route is None and item.call == CANCEL:
+        if item.call == CANCEL:
             self._cancel(id)
             return _OPERATION_BYTES
         if id in operations:
             reason = f"id {id} is in use; give each operation its own id"
             raise websocket.BadMessage(websocket.INVALID_DATA, reason)
         fields = bytes(item.fields or b"")  # A copy, so that the message can be freed.
-        headers, size = self._headers, len(fields) + len(item.call) + len(item.key or "")
-        if item.headers is not None:
-            size += sum(len(value or "") for value in astuple(item.headers))
-            own = item.headers.authorization
-            headers = replace(
-                item.headers, authorization=headers.authorization if own is None else own
-            )
+        route, headers, size = context.operations.get(item.call), self._headers, len(fields)
+        path, query, names = "", "", None
         try:
             if route is None:
                 route, path, query, names = self._parse_call(item.call)
-            if len(fields) > route.body_bytes_max:
+            if size > route.body_bytes_max:
                 raise Problem("too_large", f"the body is longer than {route.body_bytes_max} bytes")
-            if self._is_full(size) and route.lane is not Lane.KEEPALIVE:
-                context.admission.refused += 1
-                self._refuse(id, _FULL[self.is_cbor])
-                return _OPERATION_BYTES
-            if type(route) is Stream:
-                self._add_watch(id)
         except Problem as problem:
             self._refuse(id, problem.response(self.is_cbor))
-            return _OPERATION_BYTES + size
-        if not operations:
-            self.connection.set_idle(False)
-        exchange = operations[id] = EXCHANGES[type(route)](
+            return _OPERATION_BYTES + size + len(item.call)
+        if path or item.key or item.headers:
+            headers, size = item.headers_with(headers), size + item.text_length
+        exchange = EXCHANGES[type(route)](
             context,
             self,
             route,
@@ -281,10 +268,16 @@ class Channel:
             path,
             names,
         )
+        if route.lane is Lane.KEEPALIVE:
+            self._urgent_bytes += _urgent_bytes(size)
+        elif refusals := self._refusals_of(exchange):
+            self._refuse(id, refusals[self.is_cbor])
+            return _OPERATION_BYTES
+        if not operations:
+            self.connection.set_idle(False)
+        operations[id] = exchange
         self._bodies_bytes += size
         if route.is_urgent:
-            if route.lane is Lane.KEEPALIVE:
-                self._urgent_bytes += min(_URGENT_BYTES + size, _URGENT_BYTES_MAX // 2)
             exchange.start((fields, query))
         else:
             self._queued[exchange] = fields, query
@@ -306,21 +299,24 @@ class Channel:
             raise bad_request("call", "is not available on a channel; send an HTTP request")
         return route, path, query, names
 
-    def _is_full(self, size: int) -> bool:
+    def _refusals_of(self, exchange: Exchange) -> tuple[Response, Response] | None:
+        """Return the refusal in both formats if an operation exceeds a limit of the channel."""
+        context, operations = self._context, self._operations
         if self._cancelled:
-            self._cancelled = min(self._cancelled, self._context.node.in_progress)
-            if self._cancelled >= _CANCELLED_MAX:
-                return True
-        return (
-            len(self._operations) >= OPERATIONS_MAX or self._bodies_bytes + size > BODIES_BYTES_MAX
-        )
-
-    def _add_watch(self, id: int) -> None:
-        if len(self._watches) >= WATCHES_MAX:
-            self._context.hub.pool.refused += 1
-            detail = f"a channel can have {WATCHES_MAX} watches; give one watch several paths"
-            raise Problem("overloaded", detail)
-        self._watches.add(id)
+            self._cancelled = min(self._cancelled, context.node.in_progress)
+        if (
+            len(operations) >= OPERATIONS_MAX
+            or self._cancelled >= _CANCELLED_MAX
+            or self._bodies_bytes + exchange.size > BODIES_BYTES_MAX
+        ):
+            context.admission.refused += 1
+            return _FULL
+        if type(exchange.route) is Stream:
+            if len(self._watches) >= WATCHES_MAX:
+                context.hub.pool.refused += 1
+                return _TOO_MANY_WATCHES
+            self._watches.add(exchange.id)
+        return None
 
     def _refuse(self, id: int, response: Response) -> None:
         """Respond to an operation that has no exchange."""
@@ -364,16 +360,12 @@ class Channel:
 
     def decode(self, exchange: Exchange, message: tuple[bytes, str]) -> ParsedRequest:
         """Return the request of an operation, given its encoded fields and its query."""
-        (data, query), route, authorization = (
-            message,
-            exchange.route,
-            exchange.headers.authorization,
-        )
-        fields = _read_fields(data, self._content_type) or {}
+        data, query = message
+        route, fields = exchange.route, _read_fields(data, self._content_type) or {}
         if not exchange.path:
-            return route.read_fields(fields, authorization, exchange.principal)
+            return route.read_fields(fields, exchange.headers.authorization, exchange.principal)
         names, parameters = route.read_target(exchange.path, query, exchange.names)
-        body = route.body_reader.convert(fields)
+        body, authorization = route.body_reader.convert(fields), exchange.headers.authorization
         return ParsedRequest(names, body, parameters, authorization, exchange.principal)
 
     # ---- sending
@@ -394,7 +386,7 @@ class Channel:
         if route.lane is Lane.KEEPALIVE:
             if self._urgent_bytes >= _URGENT_BYTES_MAX:
                 self._scheduler.urgent.run_later(self, self._read_ahead)
-            self._urgent_bytes -= min(_URGENT_BYTES + exchange.size, _URGENT_BYTES_MAX // 2)
+            self._urgent_bytes -= _urgent_bytes(exchange.size)
         if self._operations.get(exchange.id) is exchange:
             self._end(exchange, response, index)
             if route.tag == "sessions" or exchange.secrets is not None:
@@ -464,3 +456,8 @@ class Channel:
         self._abandon()
         self.connection.send(websocket.close_frame(code, reason))
         self._closed.set()
+
+
+def _urgent_bytes(size: int) -> int:
+    """Return how much a renewal or a release counts for. A large one leaves room for others."""
+    return min(128 + size, _URGENT_BYTES_MAX // 2)

@@ -9,6 +9,7 @@ from functools import lru_cache
 from typing import Annotated, Any, Final, Generic, TypeVar
 
 import msgspec
+from msgspec.structs import astuple, replace
 
 from coterie.api.channel import ITEMS_MAX, Headers, Text
 from coterie.gateway import replies
@@ -29,6 +30,24 @@ class Item(msgspec.Struct, Generic[B], array_like=True):
     fields: B = None  # type: ignore[assignment]  # msgspec does not support `Raw | None`
     key: Text | None = None
     headers: Headers | None = None
+
+    @property
+    def text_length(self) -> int:
+        """The length of everything but its fields."""
+        size = len(self.call) + len(self.key or "")
+        return (
+            size
+            if self.headers is None
+            else size + len("".join(filter(None, astuple(self.headers))))
+        )
+
+    def headers_with(self, handshake: Headers) -> Headers:
+        """Return its header fields, with the access token of the handshake unless it has its own."""
+        if self.headers is None:
+            return handshake
+        if self.headers.authorization is None:
+            return replace(self.headers, authorization=handshake.authorization)
+        return self.headers
 
 
 class _CborMessage(msgspec.Struct):

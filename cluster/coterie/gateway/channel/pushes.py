@@ -92,8 +92,9 @@ class SessionPushes:
         machine, left = self._node.machine, PUSHES_MAX
         for index, events in machine.history.after(self._seen):
             for seq, event in enumerate(events):
-                subscription = self._subscriptions.get(event.session or "")
-                if subscription is not None and event.what in _LOSSES:
+                if event.what in _LOSSES and (
+                    subscription := self._subscriptions.get(event.session or "")
+                ):
                     if event.what == "ending":
                         # Its grants go to other sessions from now on, so its client must stop now.
                         event = replace(event, what=dict(event.more)["why"], more=())
