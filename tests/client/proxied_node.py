@@ -119,7 +119,7 @@ class ProxiedNode:
     def holder(self, name: str) -> tuple[str, int] | None:
         """Return the session that holds a lock, and its token."""
         grants = self.served.node.machine.locks.revocable(name)
-        return next(((grant.session.id, grant.token) for grant in grants), None)
+        return next(((grant.session, token) for token, grant in grants.items()), None)
 
     @property
     def waiters(self) -> int:

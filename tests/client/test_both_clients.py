@@ -443,7 +443,7 @@ async def test_a_purge_takes_jobs_from_their_workers(
     client: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """All jobs are deleted, even if one request deletes only some."""
-    monkeypatch.setattr(limits, "JOBS_PURGED_PER_ENTRY_MAX", 2)
+    monkeypatch.setattr(limits, "STEPS_PER_REQUEST", 26)
     tube = client.tube("t")
     for delay in (0, 0, 0, "1h", "1h"):
         await tube.put("x", ttr="1s", delay=delay)

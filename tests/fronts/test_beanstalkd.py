@@ -205,7 +205,7 @@ class TestJobs:
         self, one: BeanstalkClient, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         """Even if it needs several commands."""
-        monkeypatch.setattr(limits, "JOBS_KICKED_PER_ENTRY_MAX", 2)
+        monkeypatch.setattr(limits, "STEPS_PER_REQUEST", 30)
         for delay in (0, 0, 0, 0, 9):
             await one.put(delay=delay)
         for _ in range(4):

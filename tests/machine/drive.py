@@ -6,6 +6,9 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Any
 
+import pytest
+
+from coterie.api import limits
 from coterie.api.schema.base import Command, Outcome
 from coterie.api.sessions import OpenSession, SessionOpened
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestId
@@ -102,6 +105,11 @@ class Drive:
     def resolved(self, *, node: str = "n1", seq: int) -> Outcome | None:
         """Return the stored outcome of a request."""
         return self.machine.answer(RequestId(node, 1, seq))
+
+
+def set_steps(monkeypatch: pytest.MonkeyPatch, steps: int) -> None:
+    """Give each part of an entry this many steps. With 1, it has one action."""
+    monkeypatch.setattr(limits, "STEPS_PER_ENTRY", 3 * steps)
 
 
 def listed(

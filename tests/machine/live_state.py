@@ -13,9 +13,9 @@ from coterie.machine.machine import Machine
 
 NOT_REPLICATED = {
     # Of the current entry.
-    "Core": {"level", "decisions", "answers", "events", "end_budget", "tallies"},
+    "Core": {"level", "decisions", "answers", "events", "tallies"},
     "Accounts": {"pool"},
-    "EntryBudget": {"_index", "count"},
+    "Budget": {"left", "_given"},
     # Of this node.
     "Machine": {"history", "_key_min_age_ms"},
     "LockTable": {"history"},
@@ -44,7 +44,8 @@ NORMALIZED: dict[str, Callable[[Any], object]] = {
         for principal, keys in memory._by_principal.items()
     },
     "Resource.sweep": lambda resource: resource.is_swept and resource.sweep,
-    "Group.free": lambda group: sorted(group.free, key=attrgetter("order")),
+    "set": lambda tickets: sorted(tickets, key=attrgetter("order")),
+    "frozenset": sorted,
 }
 """Removes the remains of earlier states from the objects of a class, or from an attribute."""
 

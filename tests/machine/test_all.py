@@ -35,6 +35,9 @@ MEMORY = frozenset(
         "answers",
         "keys",
         "receivers",
+        "pending",
+        "turn",
+        "backlog",
         "revocation waits",
         "end",
     )
@@ -112,13 +115,15 @@ class Invariants:
         self.of_counts(machine, records)
 
     def of_time(self, machine: Machine) -> None:
-        """Check that no due deadline was missed, except for those of the current time, and of sessions."""
+        """Check that no due deadline was missed, except for those of the current time, unless no steps were left."""
         deadline_ms, now_ms = machine.core.deadlines.next_ms(), machine.now_ms
-        assert deadline_ms is None or deadline_ms >= now_ms
+        assert deadline_ms is None or deadline_ms >= now_ms or machine.core.turn
         deadline_ms = machine.next_deadline_ms()
         if deadline_ms is not None and deadline_ms <= now_ms:
             machine = load_checked(machine.dump())
-            for _ in range(sum(2 + session.size for session in machine.sessions) + 1):
+            for _ in range(1_000):
+                if (machine.next_deadline_ms() or now_ms + 1) > now_ms and not machine.is_behind:
+                    break
                 machine.apply(machine.index + 1, LogEntry(now_ms, machine.core.wall_ms))
             deadline_ms = machine.next_deadline_ms()
             assert deadline_ms is None or deadline_ms > now_ms
@@ -149,7 +154,10 @@ class Invariants:
 
     def of_ending_sessions(self, machine: Machine) -> None:
         """Check that ending sessions are granted nothing, and never live again."""
-        before, self.ending = self.ending, {s.id: len(s.owned) for s in machine.sessions.ending}
+        before, self.ending = (
+            self.ending,
+            {s.id: len(s.owned) for s in machine.sessions.ending.values()},
+        )
         assert set(self.ending) == {s.id for s in machine.sessions if s.is_ending}
         for id, held in before.items():
             assert machine.sessions.get(id) is None
@@ -299,8 +307,6 @@ LOW_LIMITS = {
     "SESSIONS_MAX": 6,
     "LOCKS_MAX": 3,
     "OWNED_PER_SESSION_MAX": 5,
-    "EXPIRED_PER_ENTRY_MAX": 1,
-    "RELEASED_PER_STEP_MAX": 2,
     "WAITERS_PER_LOCK_MAX": 2,
     "MULTI_WAITS_PER_SESSION_MAX": 1,
     "SEMAPHORES_MAX": 2,
@@ -318,8 +324,6 @@ LOW_LIMITS = {
     "TUBES_MAX": 3,
     "WAITERS_PER_TUBE_MAX": 2,
     "RESERVED_BYTES_MAX": 3,
-    "JOBS_DUE_PER_ENTRY_MAX": 1,
-    "SLOTS_DUE_PER_ENTRY_MAX": 1,
     "POOLS_MAX": 2,
     "TASKS_MAX": 6,
     "TASKS_PER_POOL_MAX": 4,
@@ -331,12 +335,11 @@ LOW_LIMITS = {
     "EVENTS_KEPT_MAX": 20,
     "KEYS_MEMORY_MAX": 4_000,
     "IDEMPOTENCY_KEY_MS": 50,
-    "KEYS_FORGOTTEN_PER_ENTRY_MAX": 1,
     "RECORDS_PER_ROW_MAX": 3,
 }
 
 
-@pytest.mark.parametrize("low", [LOW_LIMITS, {"RELEASED_PER_STEP_MAX": 1}], ids=["all", "ends"])
+@pytest.mark.parametrize("low", [LOW_LIMITS, {"STEPS_PER_ENTRY": 150}], ids=["all", "budget"])
 @pytest.mark.parametrize("number", mostly_long(range(WALKS // 3)))
 def test_invariants_at_the_limits(
     number: int, low: dict[str, Any], seed: int, monkeypatch: pytest.MonkeyPatch

@@ -37,6 +37,7 @@ from coterie.api.schema.base import (
     QueueFull,
     Refusal,
     StaleToken,
+    TooMuchWork,
 )
 from coterie.api.sessions import (
     KeepAlive,
@@ -54,6 +55,7 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.api.tickets import ClaimTicket
+from coterie.machine.kernel.budget import BYTES_PER_STEP
 from coterie.machine.kernel.outcomes import size_of
 from coterie.wire import cbor, commands, snapshot
 from coterie.wire.cbor import WireError
@@ -187,7 +189,10 @@ def test_the_largest_answer_to_a_batch_fits_into_a_snapshot() -> None:
         assert number in drive.machine.jobs.store.jobs
     batch = Batch(tuple(ReserveJob(number) for number in range(1, 33)))
     drive.one(batch, key="key", fingerprint=b"print")
-    assert sum(map(len, snapshot.encode(drive.machine.dump()))) > 64 * 1024 * 1024
+    assert (
+        sum(map(len, snapshot.encode(drive.machine.dump())))
+        > 32 * 2**20 + limits.STEPS_PER_REQUEST * BYTES_PER_STEP
+    )
 
 
 def test_a_batch_survives_the_wire() -> None:
@@ -347,17 +352,17 @@ def test_the_touch_of_a_revoked_session_refuses_an_atomic_batch() -> None:
 
 @pytest.mark.parametrize("is_repeat", [False, True])
 def test_the_response_to_a_batch_is_limited(is_repeat: bool) -> None:
-    """Each of these refusals lists all revoked grants, so all of them would have 400 MB."""
+    """Each of these refusals lists all revoked grants, so all of them would have 200 MB."""
     drive = Drive()
     (session,) = drive.open(60_000)
-    batch = Batch((*[KeepAlive(session)] * 999, PutJob("mail", b"")))
+    batch = Batch((*[KeepAlive(session)] * 499, PutJob("mail", b"")))
     if is_repeat:
         drive.one(batch, key="k")
     for name in (f"{number:0200}" for number in range(1_000)):
         drive.ask(AcquireLock(session, name), RevokeLock(name, reason="r" * 200))
     batched = drive.one(batch, key="k")
     size = size_of(batched)
-    assert size < limits.BATCH_ANSWER_BYTES_MAX + 2**20
-    assert isinstance(batched.outcomes[998], QueueFull)
-    assert isinstance(batched.outcomes[999], QueueFull) != is_repeat
+    assert size < limits.STEPS_PER_REQUEST * BYTES_PER_STEP + 2**20
+    assert isinstance(batched.outcomes[498], TooMuchWork)
+    assert isinstance(batched.outcomes[499], TooMuchWork) != is_repeat
     assert drive.machine.counts().jobs == is_repeat

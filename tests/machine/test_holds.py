@@ -194,7 +194,7 @@ def test_renewals_must_name_a_revoked_hold_until_its_release(case: Case, force: 
 def test_a_revoked_session_loses_its_waits_and_acquires_nothing(
     case: Case, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "RELEASED_PER_STEP_MAX", 1)
+    monkeypatch.setattr(limits, "STEPS_PER_REQUEST", 8)
     case.acquire(case.b, 1)
     for hold in 1, 2:
         case.acquire(case.a, hold, LONG_MS)
@@ -283,12 +283,12 @@ def test_work_that_names_a_revoked_hold_renews_the_session() -> None:
 def test_all_waits_of_a_revoked_session_end_in_steps(
     case: Case, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(limits, "RELEASED_PER_STEP_MAX", 2)
+    monkeypatch.setattr(limits, "STEPS_PER_REQUEST", 8)
     case.acquire(case.b, 1)
     for hold in range(1, 6):
         case.acquire(case.a, hold, LONG_MS)
     case.do(RevokeSession(case.a))
-    for now_ms, left in enumerate((3, 1, 0)):
+    for now_ms, left in enumerate((4, 3, 2, 1, 0)):
         case.do(KeepAlive(case.b), now_ms=now_ms)
         assert case.drive.machine.counts().parked == left
 

@@ -2,46 +2,69 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from coterie import errors
-from coterie.api import limits
 from coterie.api.batch import Batch
-from coterie.api.jobs import KeepTubes, KickTube, PurgeTube, PutJob, ReserveJobs
+from coterie.api.jobs import DeleteJob, KeepTubes, PurgeTube, PutJob, ReserveJobs
 from coterie.api.schema.base import Command
-from coterie.api.sessions import CloseSession, KeepAlive, KeepAliveMany, RevokeSession
-from coterie.api.tasks import LeavePool, NewTask, PutTasks, Work
+from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession
+from coterie.api.tasks import NewTask, PutTasks, Work
 from coterie.machine.primitives.jobs.tubes import Job, JobQueue
-from tests.machine.drive import Drive
+from coterie.node.proposer import SlotProposer
+from coterie.node.schedules import following, parse_cron
+from tests.machine.drive import Drive, set_steps
 from tests.node.nodes import Make
 
 NAMES = tuple(f"t{number}" for number in range(100))
 HOUR_MS = 3_600_000
 
 
-@pytest.mark.parametrize(
-    "command",
-    [
-        ReserveJobs(NAMES),
-        KeepTubes("s", NAMES),
-        KickTube("t", 100),
+def test_the_size_of_a_command_follows_from_its_lists() -> None:
+    put = PutTasks("p", tuple(map(NewTask, NAMES)))
+    commands: tuple[Command, ...] = (
         PurgeTube("t"),
-        Work("s", "p", only=NAMES * 5),
-    ],
-    ids=lambda command: type(command).__name__,
-)
-def test_work_grows_with_the_objects(command: Command) -> None:
-    assert command.work >= 100
+        Work("s", "p"),
+        KeepTubes("s", NAMES, NAMES),
+        put,
+    )
+    assert [one.size for one in (*commands, Batch(commands))] == [1, 1, 20, 100, 122]
 
 
-def test_the_work_of_a_worker_includes_its_tasks() -> None:
-    drive = Drive()
-    (session,) = drive.open(HOUR_MS, now_ms=0)
-    drive.ask(PutTasks("p", tuple(map(NewTask, NAMES))))
-    work_of, work, leave = drive.machine.work_of, Work(session, "p"), LeavePool(session, "p")
-    assert [work_of(work), work_of(Work(session, "p", 3)), work_of(leave)] == [101, 4, 1]
-    drive.ask(work)
-    assert work_of(Batch((Work(session, "p", 0), leave))) == 202
+@pytest.mark.parametrize("node", ["a", "b"])
+def test_a_backlog_stays_in_the_batcher(
+    make: Make, node: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its requests keep their order, and those of another principal pass."""
+    nodes = make()
+    backlog = nodes.elect("a").machine.core.backlog
+    set_steps(monkeypatch, 1_000)
+    asks = [nodes.submit(node, PutJob("t", b""), principal="ann") for _ in range(4_000)]
+    other = nodes.submit(node, PutJob("t", b""), principal="bob")
+    nodes.until(lambda: asks[-1].is_over or len(backlog.get("ann", ())) > 2_400)
+    ids = [getattr(ask.outcome, "job", 0) for ask in asks]
+    assert ids == sorted(ids)
+    assert 0 < getattr(other.outcome, "job", 0) < 2_400
+
+
+def test_principals_take_turns_for_their_slots() -> None:
+    drive, requests = Drive(), Mock(pending=Mock(internal=0))
+    tasks = tuple(NewTask(name, schedule=parse_cron("0 0 1 1 *")) for name in NAMES)
+    for drive.principal in "ann", "bob":
+        drive.ask(PutTasks(drive.principal, tasks))
+    replica, wall_clock = Mock(machine=drive.machine), Mock(now_ms=int)
+    SlotProposer(replica, requests, wall_clock=wall_clock, clock=float).step()
+    assert [call.args[0].pool for call in requests.issue.mock_calls[:4]] == ["ann", "bob"] * 2
+
+
+def test_a_cron_that_never_matches_is_refused() -> None:
+    for never in "0 0 */31 * 0L", "0 0 LW * */7", "0 0 */21 3 1L":
+        with pytest.raises(ValueError, match="is never on day of week"):
+            parse_cron(never)
+    for rare in "0 0 */21 2 1L", "0 0 */28 2 1#5", "0 0 L * */7", "0 0 1 * 0L":
+        assert following(parse_cron(rare), 0, 0).slot_ms
 
 
 def test_a_reserve_examines_each_tube_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -59,13 +82,16 @@ def test_a_reserve_examines_each_tube_once(monkeypatch: pytest.MonkeyPatch) -> N
     assert len(examined) <= 200
 
 
-def test_abandoned_waits_end_in_steps_and_in_turns(make: Make) -> None:
+def test_abandoned_waits_end_in_steps_and_in_turns(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """They delay neither the requests of others, nor the keepalives of their own principal."""
     nodes = make()
     node = nodes.elect("a")
     session, wait = nodes.session("a"), ReserveJobs(NAMES, wait_ms=HOUR_MS)
     asks = [nodes.submit("a", wait, principal="ann") for _ in range(100)]
     nodes.until(lambda: node.parked == 100)
+    set_steps(monkeypatch, 1_000)
     for ask in asks:
         node.abandon(ask.handle)
     others = [
@@ -74,17 +100,19 @@ def test_abandoned_waits_end_in_steps_and_in_turns(make: Make) -> None:
     ]
     before = node.machine.index
     nodes.until(lambda: not node.machine.core.parked)
-    assert [ask.index for ask in others] == [before + 1] * 2
+    assert [ask.index for ask in others] == [before + 1, before + 2]
     assert node.machine.index >= before + 10
 
 
 def test_waits_for_many_objects_time_out_in_steps() -> None:
     """A wait for one object is not late because of them."""
     drive = Drive()
-    drive.ask(*[ReserveJobs(NAMES, wait_ms=100)] * 120, ReserveJobs(("t",), wait_ms=100), now_ms=0)
-    for step, number in enumerate([70, 20, 0]):
-        drive.ask(now_ms=100 + step * limits.QUEUES_LEFT_EVERY_MS)
-        assert drive.machine.core.parked == number
+    for names in [NAMES] * 200 + [("t",)]:
+        drive.ask(ReserveJobs(names, wait_ms=100))
+    drive.at(100)
+    drive.at(100)
+    assert "t" not in drive.machine.jobs.names
+    assert 0 < drive.machine.core.parked < 200
 
 
 @pytest.mark.parametrize("node", ["a", "b"])
@@ -149,7 +177,7 @@ def test_the_largest_entry_does_not_stop_the_leader(make: Make) -> None:
     """Each of the three queues contributes as many bytes as it may."""
     nodes = make()
     nodes.elect("a")
-    commands = [KeepAliveMany(("x" * 100,) * 980)] * 12 + [PutJob("t", bytes(65_000))] * 18
+    commands = [DeleteJob(1, result=bytes(16_000))] * 70 + [PutJob("t", bytes(65_000))] * 18
     asks = [nodes.submit("a", command) for command in (*commands, PutJob("t", bytes(1 << 20)))]
     nodes.until(lambda: all(ask.is_over for ask in asks))
     assert max(len(entry[0]) for entry in nodes["b"].engine.journal) > 2.9 * (1 << 20)

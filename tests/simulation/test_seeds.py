@@ -92,7 +92,7 @@ def test_all_profiles(profile: str) -> None:
 
 @pytest.mark.long
 def test_sessions_that_end_in_several_steps() -> None:
-    jobs = (Job(seed, "slow-ends", seconds=12.0, workload=workloads.MIXED) for seed in range(50))
+    jobs = (Job(seed, "tiny-budget", seconds=12.0, workload=workloads.MIXED) for seed in range(50))
     assert any(check([job]).counts["entries with ending sessions"] > 10 for job in jobs)
 
 

@@ -3,7 +3,8 @@
 - No entry raises an exception, and every outcome can be sent to a client.
 - An atomic batch is executed whole or not at all.
 - All invariants hold after each entry, and every snapshot can be saved and loaded.
-- A twin that restarts from its snapshots has the same outcomes, events and state.
+- A twin that restarts from its snapshots has the same outcomes, events, steps and state.
+- This also holds with a tiny budget, which every third seed has.
 - The last state can be restored as a new cluster.
 """
 
@@ -20,7 +21,7 @@ from coterie.api.schema.base import Command, Outcome, Queued, Refusal
 from coterie.api.tasks import SlotVoid
 from coterie.gateway import replies
 from coterie.machine import explain, invariants
-from coterie.machine.kernel.entry import RequestOutcome
+from coterie.machine.kernel.entry import LogRequest, RequestId, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.node.recovery import renew
 from coterie.wire import snapshot
@@ -31,7 +32,6 @@ from tests.swarm.logs import RandomLog
 ENTRIES = 160
 
 SMALL_LIMITS = {
-    **{name: 2 for name in vars(limits) if name.endswith(("_PER_ENTRY_MAX", "_PER_STEP_MAX"))},
     **{name: 3 for name in vars(limits) if name.startswith("WAITERS_PER_")},
     "ALLOWANCE_BYTES_MIN": 3_000,
     "CLAIM_GROUPS_PER_RESOURCE_MAX": 2,
@@ -44,6 +44,8 @@ SMALL_LIMITS = {
     "REPEATED_GRANTS_MAX": 2,
     "ROOM_GATE_PLACES_MAX": 8,
     "ROOM_STEPS_MAX": 3,
+    "REQUESTS_PER_POSITION_MAX": 2,
+    "STEPS_PER_REQUEST": 60,
 }
 """Values that a short log can reach. Every second seed uses some of them."""
 
@@ -56,6 +58,8 @@ def run(seed: int, focus: type[Command] | None = None) -> list[tuple[Command, Ou
         for name, value in SMALL_LIMITS.items()
         if seed % 2 and rng.random() < 0.4
     }
+    if seed % 3 == 2:
+        small["STEPS_PER_ENTRY"] = rng.choice([3, 40, 100, 200])
     try:
         with mock.patch.dict(vars(limits), small):
             return list(_play(rng, focus))
@@ -69,18 +73,22 @@ def _play(rng: random.Random, focus: type[Command] | None) -> Iterator[tuple[Com
     machine, twin = Machine(), Machine()
     log, restart_every = RandomLog(rng, machine, focus), rng.choice([8, 16, 32])
     outcomes: list[RequestOutcome] = []
+    sent: dict[RequestId, LogRequest] = {}
     keys: set[str | None] = set()
     for index in range(1, ENTRIES + 1):
         entry = log.next(outcomes)
+        ahead = machine.core.budget.total - twin.core.budget.total
         outcomes = machine.apply(index, entry)
         assert twin.apply(index, entry) == outcomes, "the twin has other outcomes"
         assert twin.core.events == machine.core.events, "the twin has other events"
+        assert machine.core.budget.total - twin.core.budget.total == ahead, "it counts other steps"
         broken = invariants.summary(machine)
         assert not broken, broken
-        sent = {request.seq: request for request in entry.groups[0].requests}
+        [group] = entry.groups
+        sent |= {RequestId(*group.origin, request.seq): request for request in group.requests}
         for one in outcomes:
             _respond(one.outcome)
-            request = sent.pop(one.request.seq, None)
+            request = sent.pop(one.request, None)
             # A repeat of a batch reports the grants that have ended since.
             if request and request.command and (request.key is None or request.key not in keys):
                 keys.add(request.key)

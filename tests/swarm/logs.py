@@ -61,6 +61,9 @@ class RandomLog:
             )
             for seq, (command, key, principal) in enumerate(requests, ack + 1)
         ]
+        core = self._machine.core
+        if (core.backlog or core.releases) and rng.random() < 0.9:
+            ack = 0  # Otherwise, the node has given these requests up.
         group = batch.EncodedGroup(Origin("n1", self._boot), ack, encoded, index)
         entry = batch.decode(
             batch.encode(self._now_ms, self._wall_ms, [group], memory_pool=self._memory_pool)

@@ -45,7 +45,11 @@ def tables_in(machine: Machine) -> Iterator[dict[Any, Any] | list[Any]]:
     seen: dict[int, object] = {}
     while todo:
         value = todo.pop()
-        if id(value) in seen or callable(value) or isinstance(value, str | bytes | int | None):
+        if (
+            id(value) in seen
+            or callable(value)
+            or isinstance(value, str | bytes | int | float | None)
+        ):
             continue
         seen[id(value)] = value
         parts = [*parts_of(value).values()]

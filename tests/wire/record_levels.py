@@ -60,7 +60,6 @@ NOT_REPLICATED = {
     "RECORDS_PER_ROW_MAX",
     "SHOWN_MAX",
     "WAIT_MS_MAX",
-    "WORK_UNKNOWN",
     "LEVEL",
     "LEAST",
     "_UNUSED_MAX",

@@ -1554,7 +1554,7 @@ func (o KickTube) Request() (Request, *TubeKicked) {
 }
 
 // PurgeTube is the operation POST /v1/tubes/{tube}/purge. Delete the jobs of a tube, including
-// reserved ones; at most 2,000 per request.
+// reserved ones; repeat it while some are `left`.
 type PurgeTube struct {
 	Tube string `json:"-"`
 	// optional; see [Request]
@@ -1569,7 +1569,7 @@ func (o PurgeTube) Request() (Request, *TubePurged) {
 }
 
 // RetryJobs is the operation POST /v1/tubes/{tube}/retry. Make the buried or the dead jobs of a tube
-// ready again; at most 2,000 per request.
+// ready again; repeat it while some are `left`.
 type RetryJobs struct {
 	Tube string `json:"-"`
 	// optional; see [Request]
@@ -4283,6 +4283,14 @@ type TooManyGrants struct {
 	Limit int64  `json:"limit"`
 }
 
+// TooMuchWork is a schema of the API. The request would keep the cluster busy for too long.
+//
+// `field` is the list that is too long, and `most` the number of its first items that fit.
+type TooMuchWork struct {
+	Field string `json:"field"`
+	Most  int64  `json:"most"`
+}
+
 // Touched is a schema of the API. The reservation ends after `expires_in_ms` unless it is touched
 // again.
 //
@@ -4743,6 +4751,9 @@ const ErrGrantEnded Code = "grant_ended"
 
 // ErrQueueFull is the code of a problem document. Its details are a [QueueFull].
 const ErrQueueFull Code = "queue_full"
+
+// ErrTooMuchWork is the code of a problem document. Its details are a [TooMuchWork].
+const ErrTooMuchWork Code = "too_much_work"
 
 // ErrWithdrawn is the code of a problem document.
 const ErrWithdrawn Code = "withdrawn"

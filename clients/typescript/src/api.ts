@@ -55,6 +55,11 @@ export type QueueFull = {
   what: string;
   limit: number;
 };
+/** The request would keep the cluster busy for too long. `field` is the list that is too long, and `most` the number of its first items that fit. */
+export type TooMuchWork = {
+  field: string;
+  most: number;
+};
 /** The request was withdrawn. */
 export type Withdrawn = {};
 /** The idempotency key belongs to another request. */
@@ -1501,7 +1506,7 @@ export type TubeKicked = {
   kicked: number;
   left: number;
 };
-/** Delete the jobs of a tube, including reserved ones; at most 2,000 per request. */
+/** Delete the jobs of a tube, including reserved ones; repeat it while some are `left`. */
 export type PurgeTube = {
   /** only jobs in this state */
   state?: "buried" | "delayed" | "ready" | "reserved" | null;
@@ -1512,7 +1517,7 @@ export type TubePurged = {
   purged: number;
   left: number;
 };
-/** Make the buried or the dead jobs of a tube ready again; at most 2,000 per request. */
+/** Make the buried or the dead jobs of a tube ready again; repeat it while some are `left`. */
 export type RetryJobs = {
   /** instead of buried jobs, bring back those that were moved to this tube */
   dead_letter?: string | null;
@@ -2691,14 +2696,14 @@ export type KickTubeCommand = {
   /** maximum number of jobs; default: 1 */
   bound?: number;
 };
-/** Delete the jobs of a tube, including reserved ones; at most 2,000 per request. */
+/** Delete the jobs of a tube, including reserved ones; repeat it while some are `left`. */
 export type PurgeTubeCommand = {
   call: "purgeTube";
   tube: string;
   /** only jobs in this state */
   state?: "buried" | "delayed" | "ready" | "reserved" | null;
 };
-/** Make the buried or the dead jobs of a tube ready again; at most 2,000 per request. */
+/** Make the buried or the dead jobs of a tube ready again; repeat it while some are `left`. */
 export type RetryJobsCommand = {
   call: "retryJobs";
   tube: string;
@@ -3002,6 +3007,9 @@ export type GrantEndedProblem = ProblemDocument & GrantEnded & {
 export type QueueFullProblem = ProblemDocument & QueueFull & {
   code?: "queue_full";
 };
+export type TooMuchWorkProblem = ProblemDocument & TooMuchWork & {
+  code?: "too_much_work";
+};
 export type WithdrawnProblem = ProblemDocument & Withdrawn & {
   code?: "withdrawn";
 };
@@ -3162,6 +3170,7 @@ export interface Problems {
   "not_holder": NotHolderProblem;
   "grant_ended": GrantEndedProblem;
   "queue_full": QueueFullProblem;
+  "too_much_work": TooMuchWorkProblem;
   "withdrawn": WithdrawnProblem;
   "idempotency_key_reused": IdempotencyKeyReusedProblem;
   "idempotency_keys_full": IdempotencyKeysFullProblem;
@@ -3967,7 +3976,7 @@ export interface Operations {
     } & KickTubeBody;
     response: TubeKicked;
   };
-  /** Delete the jobs of a tube, including reserved ones; at most 2,000 per request. */
+  /** Delete the jobs of a tube, including reserved ones; repeat it while some are `left`. */
   purgeTube: {
     call: "POST /v1/tubes/{tube}/purge";
     request: {
@@ -3976,7 +3985,7 @@ export interface Operations {
     } & PurgeTube;
     response: TubePurged;
   };
-  /** Make the buried or the dead jobs of a tube ready again; at most 2,000 per request. */
+  /** Make the buried or the dead jobs of a tube ready again; repeat it while some are `left`. */
   retryJobs: {
     call: "POST /v1/tubes/{tube}/retry";
     request: {

@@ -19,7 +19,6 @@ from msgspec import Meta
 
 from coterie.api import limits
 from coterie.api.schema.base import (
-    WORK_UNKNOWN,
     Command,
     NotFound,
     Outcome,
@@ -41,6 +40,9 @@ from coterie.api.schema.operations import (
 from coterie.api.schema.settings import KEEP, Settings
 
 ROLES_MAX = 10_000
+ROLES_PER_PRINCIPAL_MAX = 100
+"""Different roles in all its tokens. Each of its writes examines their memory limits."""
+
 TOKENS_MAX = 100_000
 
 
@@ -156,10 +158,6 @@ class DeleteToken(Command, frozen=True, tag=173):
 
     id: Name
     revoke_sessions: bool = False
-
-    @property
-    def work(self) -> int:
-        return WORK_UNKNOWN if self.revoke_sessions else 1
 
 
 class RoleSet(Outcome, frozen=True, tag=170):

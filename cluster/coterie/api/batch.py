@@ -70,17 +70,19 @@ class Batch(Command, frozen=True, tag=150):
         return all(command.renews for command in self.commands)
 
     @property
-    def work(self) -> int:
-        return sum(command.work for command in self.commands)
+    def size(self) -> int:  # type: ignore[override]  # that of its commands
+        return sum(command.size for command in self.commands)
 
     def __post_init__(self) -> None:
         """Check what the types do not.
 
         Raises:
-            ValueError: a command waits, or the response may be too large.
+            ValueError: a command waits, or the batch or its response may be too large.
         """
         if any(getattr(command, "wait_ms", 0) > 0 for command in self.commands):
             raise ValueError("a command of a batch must not wait")
+        if self.size > limits.BATCH_SIZE_MAX:
+            raise ValueError("the commands of a batch have too many items")
         size = sum(
             ANSWER_BYTES_MAX.get(type(one), 0) * (one.added if type(one) is ClaimTicket else 1)
             for one in self.commands
@@ -198,6 +200,6 @@ OPERATION = Operation(
     command=Batch,
     body=BatchBody,
     response=BatchDone,
-    codes=("batch_refused",),
+    codes=("batch_refused", "too_much_work"),
     body_bytes_max=BODY_BYTES_LIMIT,
 )

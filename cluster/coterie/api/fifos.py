@@ -17,7 +17,6 @@ from msgspec import Meta
 from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
     OBJECT_MEMORY_MAX,
-    WORK_UNKNOWN,
     Command,
     GrantId,
     NotFound,
@@ -88,10 +87,6 @@ class DeleteFifo(Command, frozen=True, tag=51):
     fifo: Name
     force: bool = False
 
-    @property
-    def work(self) -> int:
-        return WORK_UNKNOWN if self.force else 1
-
 
 class JoinFifo(Command, frozen=True, tag=52):
     """Take a ticket at the end of the queue.
@@ -141,6 +136,7 @@ class LeaveFifo(Command, frozen=True, tag=55):
     """
 
     is_urgent: ClassVar[bool] = True
+    frees_many: ClassVar[bool] = True
 
     fifo: Name
     ticket: Name

@@ -18,7 +18,6 @@ from coterie.api.failures import AttemptError, Failure, LastError
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
-    WORK_UNKNOWN,
     Command,
     GrantId,
     NotFound,
@@ -198,10 +197,6 @@ class ReserveJobs(Command, frozen=True, tag=81):
     hold_ms: HoldMs | None = None
     worker: WorkerName | None = None
 
-    @property
-    def work(self) -> int:
-        return self.limit + len(self.tubes) - 1
-
     def texts_inside(self) -> Iterable[str]:
         return self.tubes
 
@@ -298,10 +293,6 @@ class KickTube(Command, frozen=True, tag=88):
     tube: Name
     bound: Count
 
-    @property
-    def work(self) -> int:
-        return max(1, min(self.bound, WORK_UNKNOWN))
-
 
 class CancelJob(Command, frozen=True, tag=89):
     """Cancel a job unless it is reserved; the response shows which of the two was the case."""
@@ -347,25 +338,17 @@ class KeepTubes(Command, frozen=True, tag=93):
     keep: TubeList = ()
     drop: TubeList = ()
 
-    @property
-    def work(self) -> int:
-        return 1 + len(self.keep) + len(self.drop)
-
     def texts_inside(self) -> Iterable[str]:
         return (*self.keep, *self.drop)
 
 
 class PurgeTube(Command, frozen=True, tag=94):
-    """Delete the jobs of a tube, including reserved ones; at most 2,000 per request."""
+    """Delete the jobs of a tube, including reserved ones; repeat it while some are `left`."""
 
     verb: ClassVar[Verb] = "admin"
 
     tube: Name
     state: Annotated[JobState, Meta(description="only jobs in this state")] | None = None
-
-    @property
-    def work(self) -> int:
-        return WORK_UNKNOWN
 
 
 class SetTube(Command, frozen=True, tag=95):
@@ -384,7 +367,7 @@ class SetTube(Command, frozen=True, tag=95):
 
 
 class RetryJobs(Command, frozen=True, tag=96):
-    """Make the buried or the dead jobs of a tube ready again; at most 2,000 per request."""
+    """Make the buried or the dead jobs of a tube ready again; repeat it while some are `left`."""
 
     tube: Name
     dead_letter: (
@@ -399,10 +382,6 @@ class RetryJobs(Command, frozen=True, tag=96):
     only: (
         Annotated[JobId, Meta(description="only the job with this id, if it is among them")] | None
     ) = None
-
-    @property
-    def work(self) -> int:
-        return WORK_UNKNOWN if self.only is None else 1
 
     def object_names(self) -> Sequence[str]:
         return (self.tube,) if self.dead_letter is None else (self.tube, self.dead_letter)
@@ -545,7 +524,7 @@ class KickTubeBody(Body, frozen=True):
         int,
         Meta(
             ge=1,
-            le=limits.JOBS_KICKED_PER_ENTRY_MAX,
+            le=limits.JOBS_PER_KICK_MAX,
             description="maximum number of jobs; default: 1",
         ),
     ] = 1

@@ -6,30 +6,23 @@ is therefore a change of the log format.
 
 from __future__ import annotations
 
+STEPS_PER_ENTRY = 15_000
+"""The budget of a log entry; see `machine/kernel/budget.py`."""
+
+STEPS_PER_REQUEST = 12_000
+"""A command or a batch that needs more is refused."""
+
 SESSIONS_MAX = 1_000_000
 LOCKS_MAX = 1_000_000
 
 OWNED_PER_SESSION_MAX = 100_000
 """Objects that one session may hold and wait for."""
 
-EXPIRED_PER_ENTRY_MAX = 1_000
-"""Sessions that expire in one log entry, and the objects that they hold. The others follow in the next
-entries, so that no entry takes long. The same number can be closed."""
-
-QUEUES_LEFT_PER_ENTRY_MAX = 5_000
-QUEUES_LEFT_EVERY_MS = 20
-"""Queues that waits for several objects leave in one log entry because they time out. Further ones are
-extended, so that this number follows in each interval."""
-
-RELEASED_PER_STEP_MAX = 250
-"""A session that holds and waits for more objects ends in several steps, one in each log entry."""
-
 WAITERS_PER_LOCK_MAX = 10_000
 """Queues are lists: up to this length, an insertion is faster than in a tree."""
 
 FIFOS_MAX = 100_000
 TICKETS_PER_FIFO_MAX = 100_000
-"""Deleting a queue also deletes its tickets, in one step that must stay short."""
 
 FIFO_TICKETS_MAX = 1_000_000
 """Tickets of all FIFO queues together."""
@@ -60,15 +53,7 @@ JOBS_PER_RESERVE_MAX = 1_000
 RESERVED_BYTES_MAX = 1024 * 1024
 """Bodies in one response with several jobs."""
 
-JOBS_KICKED_PER_ENTRY_MAX = 10_000
-JOBS_PURGED_PER_ENTRY_MAX = 2_000
-"""By all commands of a log entry together, because a tube may have millions of jobs."""
-
-JOBS_DUE_PER_ENTRY_MAX = 2_000
-"""Delayed jobs that become ready in one log entry. The others follow a millisecond later, so that no
-entry takes long if a million jobs are due at the same time."""
-
-JOBS_RETRIED_PER_ENTRY_MAX = 2_000
+JOBS_PER_KICK_MAX = 10_000
 
 RATE_STEPS = 32
 """A tube with a rate counts its reservations in this many steps per period."""
@@ -80,8 +65,6 @@ FINISHED_BYTES_MAX = 256 * 1024 * 1024
 FINISHED_PART = 8
 """Memory of all finished jobs that are kept. They also use at most this part of the memory that principals
 share."""
-
-FINISHED_EXPIRED_PER_ENTRY_MAX = 2_000
 
 JOB_DATE_MARGIN_MS = 2_000
 """A job is ready this long after its date, even if its delay in cluster time has not passed. Smaller
@@ -118,10 +101,9 @@ TASKS_MAX = 1_000_000
 """Tasks of all pools together."""
 
 TASKS_PER_POOL_MAX = 100_000
-"""Replacing or deleting all tasks of a pool is one step, which must stay short."""
 
-TASKS_PER_COMMAND_MAX = 10_000
-TASKS_PER_WORKER_MAX = 1_000
+TASKS_PER_COMMAND_MAX = 1_000
+TASKS_PER_WORKER_MAX = 500
 """Tasks of one pool that a session can hold. A response contains all of them with their data."""
 
 TASKS_PER_ONLY_MAX = 1_000
@@ -130,11 +112,8 @@ TASKS_NAMED_PER_POOL_MAX = 200_000
 
 TASK_DATA_BYTES_MAX = 4 * 1024
 WORKERS_PER_POOL_MAX = 10_000
-RUNS_PER_TASK_MAX = 100
+RUNS_PER_TASK_MAX = 10
 """Simultaneous runs of a task with the overlap rule `allow`."""
-
-SLOTS_DUE_PER_ENTRY_MAX = 2_000
-"""Slots that are fired in one log entry. The others follow in the next entries."""
 
 CLOCK_STEP_MS = 60_000
 """If the wall clock is set back by more than this, it was wrong before, and slots are computed again. If
@@ -170,13 +149,20 @@ LOCKS_PER_COMMAND_MAX = 100
 MULTI_WAITS_PER_SESSION_MAX = 100
 """Requests for several locks that a session can have waiting. Each grant examines all of them."""
 
-COMMANDS_PER_BATCH_MAX = 1_000
+COMMANDS_PER_BATCH_MAX = 500
+BATCH_SIZE_MAX = 1_000
+"""`Command.size` of a batch. Every node decodes it, even if it is then refused."""
 BATCH_ANSWER_BYTES_MAX = 32 * 1024 * 1024
-"""Size of the response to a batch, estimated from the maximum of each command. If the real size
-exceeds it, the remaining commands are refused."""
+"""Size of the response to a batch, estimated from the maximum of each command."""
 
 PARKED_MAX = 1_000_000
 """Waiting requests in all queues of the cluster."""
+
+REQUESTS_PER_POSITION_MAX = 1_000
+"""Requests that wait at one position of a queue, such as for one FIFO ticket. One action answers them all."""
+
+PAYLOAD_COPIES_MAX = 5
+"""The same, if each gets a copy of the data of jobs, tasks or tickets."""
 
 HOLD_WAIT_MS_MAX = 365 * 86_400_000
 """Wait of a numbered hold, which needs no open request."""
@@ -204,11 +190,7 @@ KEY_MIN_AGE_MS = 10 * 60 * 1000
 SLOT_MS = 30 * 60 * 1000
 """Cluster time for which an unused slot keeps its outcome. Clients repeat a call for half of it."""
 
-KEYS_FORGOTTEN_PER_REQUEST_MAX = 100
-KEYS_FORGOTTEN_PER_ENTRY_MAX = 1_000
-"""Old keys to drop for a new one, and expired keys per log entry. This limits the duration of a step."""
-
-SESSIONS_PER_KEEPALIVE_MAX = 10_000
+SESSIONS_PER_KEEPALIVE_MAX = 1_000
 
 LENGTH_MS_MAX = 10 * 366 * 24 * 60 * 60 * 1000
 """Maximum TTL or wait in a command: ten years. The gateway allows less."""
@@ -230,8 +212,8 @@ REPEATED_GRANTS_MAX = 10_000
 REVOKED_GRANTS_MAX = 1_000
 """Grants that one request can revoke, and that a refused renewal lists."""
 
-SESSIONS_EXAMINED_PER_STEP_MAX = 2_000
-"""Sessions that one step of a revocation of all sessions of a principal examines."""
+AWAITED_GRANTS_MAX = 2_000
+"""Grants of all revocations that wait for one session. Each of its releases examines them."""
 
 ALLOWANCE_PART = 128
 ALLOWANCE_BYTES_MIN = 512 * 1024

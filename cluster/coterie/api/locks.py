@@ -153,10 +153,6 @@ class AcquireLocks(Command, frozen=True, tag=30):
         """The values that all acquires of a hold must have in common."""
         return self.locks
 
-    @property
-    def work(self) -> int:
-        return len(self.locks)
-
     def texts_inside(self) -> Iterable[str]:
         return (name for name, _ in self.locks)
 
@@ -191,16 +187,13 @@ class ReleaseLocks(Command, frozen=True, tag=31):
 
     kind: ClassVar[str] = "lock"
     is_urgent: ClassVar[bool] = True
+    frees_many: ClassVar[bool] = True
 
     session: SessionId
     locks: Annotated[
         tuple[tuple[Name, Token], ...], Meta(max_length=limits.LOCKS_PER_COMMAND_MAX)
     ] = ()
     hold: HoldNumber | None = None
-
-    @property
-    def work(self) -> int:
-        return len(self.locks) or limits.LOCKS_PER_COMMAND_MAX
 
     def texts_inside(self) -> Iterable[str]:
         return (name for name, _ in self.locks)

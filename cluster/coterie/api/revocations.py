@@ -12,7 +12,7 @@ from typing import Annotated, ClassVar, NamedTuple
 
 from msgspec import Meta
 
-from coterie.api.schema.base import WORK_UNKNOWN, Command, Outcome, Refusal, Verb
+from coterie.api.schema.base import Command, Outcome, Refusal, Verb
 from coterie.api.schema.fields import Ms, Name, Token, WaitMs
 
 Reason = Annotated[Name, Meta(description='why, such as "deploy 812"; the holder sees it')]
@@ -41,10 +41,6 @@ class Revoke(Command, frozen=True):
     reason: Reason | None = None
     force: Force = False
     wait_ms: WaitMs = 0
-
-    @property
-    def work(self) -> int:
-        return WORK_UNKNOWN
 
     @property
     def part(self) -> str | None:

@@ -15,7 +15,6 @@ from coterie.api.revocations import Force, Reason, Revoked, RevokedGrant, Revoke
 from coterie.api.schema.base import (
     OBJECT_MEMORY_MAX,
     SESSION_GONE,
-    WORK_UNKNOWN,
     Command,
     Outcome,
     QueueFull,
@@ -133,10 +132,6 @@ class KeepAlive(Command, frozen=True, tag=2):
     ttl_ms: LongerTtlMs | None = None
     revoked: RevokedHolds | None = None
 
-    @property
-    def work(self) -> int:
-        return 1 + len(self.revoked or ()) // 20
-
 
 class KeepAliveMany(Command, frozen=True, tag=3):
     """Renew several sessions in one step."""
@@ -145,10 +140,6 @@ class KeepAliveMany(Command, frozen=True, tag=3):
     is_urgent: ClassVar[bool] = True
 
     sessions: Annotated[tuple[SessionId, ...], Meta(max_length=limits.SESSIONS_PER_KEEPALIVE_MAX)]
-
-    @property
-    def work(self) -> int:
-        return 1 + len(self.sessions) // 10
 
 
 class KeepAliveManyBody(Body, frozen=True):
@@ -161,6 +152,7 @@ class CloseSession(Command, frozen=True, tag=4):
     """Close a session; everything it holds is released before the response."""
 
     is_urgent: ClassVar[bool] = True
+    frees_many: ClassVar[bool] = True
 
     session: SessionId
 
@@ -192,10 +184,6 @@ class RevokeSessions(Command, frozen=True, tag=186):
     principal: Annotated[Name, Meta(description="whose sessions are revoked")]
     reason: Reason | None = None
     force: Force = False
-
-    @property
-    def work(self) -> int:
-        return WORK_UNKNOWN
 
 
 class SessionOpened(Outcome, frozen=True, tag=1):

@@ -18,13 +18,13 @@ from coterie.api.jobs import DeadLetter, DeadLetterRule, GroupName, JobLengthMs,
 from coterie.api.revocations import Revoke, Revoked
 from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
-    WORK_UNKNOWN,
     Command,
     GrantId,
     NotFound,
     Outcome,
     QueueFull,
     Refusal,
+    TooMuchWork,
     Verb,
 )
 from coterie.api.schema.fields import (
@@ -59,7 +59,7 @@ from coterie.api.sessions import RevokedHolds
 TaskData = Annotated[bytes, Meta(max_length=limits.TASK_DATA_BYTES_MAX)]
 CronText = Annotated[str, Meta(max_length=limits.CRON_TEXT_MAX)]
 TaskTokens = Annotated[
-    tuple[tuple[Name, Count | None], ...], Meta(max_length=limits.TASKS_PER_COMMAND_MAX)
+    tuple[tuple[Name, Count | None], ...], Meta(max_length=limits.TASKS_PER_WORKER_MAX)
 ]
 """Ids of tasks with the tokens of their grants; with None, any session may hold the task."""
 
@@ -202,10 +202,6 @@ class PutTasks(Command, frozen=True, tag=120):
     give_back: bool | None = None
     jobs: TaskJobs | None = None
 
-    @property
-    def work(self) -> int:
-        return len(self.tasks) + (WORK_UNKNOWN if self.replace else 0)
-
     def texts_inside(self) -> Iterable[str]:
         for _, job in self.jobs or ():
             yield from filter(None, (*tubes_of(job), job.key, job.group))
@@ -229,10 +225,6 @@ class RemovePool(Command, frozen=True, tag=122):
     verb: ClassVar[Verb] = "admin"
 
     pool: Name
-
-    @property
-    def work(self) -> int:
-        return WORK_UNKNOWN
 
 
 class Work(Command, frozen=True, tag=123):
@@ -272,10 +264,6 @@ class Work(Command, frozen=True, tag=123):
     # For clients of go-session-lock, which cannot release: a task that is taken from them is free at once.
     stops_at_once: bool = False
 
-    @property
-    def work(self) -> int:
-        return 1 + len(self.only or ()) // 5 + len(self.revoked or ()) // 20
-
 
 class FinishTasks(Command, frozen=True, tag=124):
     """Report finished tasks; each is accepted if its `token` is still valid.
@@ -284,14 +272,11 @@ class FinishTasks(Command, frozen=True, tag=124):
     """
 
     is_urgent: ClassVar[bool] = True
+    frees_many: ClassVar[bool] = True
 
     session: SessionId | None
     pool: Name
     tasks: TaskTokens
-
-    @property
-    def work(self) -> int:
-        return len(self.tasks)
 
 
 class ReleaseTasks(Command, frozen=True, tag=125):
@@ -304,6 +289,7 @@ class ReleaseTasks(Command, frozen=True, tag=125):
     """
 
     is_urgent: ClassVar[bool] = True
+    frees_many: ClassVar[bool] = True
 
     session: SessionId
     pool: Name
@@ -312,15 +298,12 @@ class ReleaseTasks(Command, frozen=True, tag=125):
     error: Failure | None = None
     final: bool = False
 
-    @property
-    def work(self) -> int:
-        return len(self.tasks)
-
 
 class LeavePool(Command, frozen=True, tag=126):
     """Stop working in a pool, and release the session's tasks."""
 
     is_urgent: ClassVar[bool] = True
+    frees_many: ClassVar[bool] = True
 
     session: SessionId
     pool: Name
@@ -373,6 +356,7 @@ class SlotRequest(NamedTuple):
     revision: int
     schedule: Schedule
     after_ms: int
+    principal: str = ""
 
 
 # Request bodies that differ from their commands.
@@ -486,7 +470,7 @@ class FinishTasksBody(Body, frozen=True):
     """Tasks that the session holds, each with its token."""
 
     session: SessionId
-    tasks: Annotated[list[HeldTask], Meta(max_length=limits.TASKS_PER_COMMAND_MAX)]
+    tasks: Annotated[list[HeldTask], Meta(max_length=limits.TASKS_PER_WORKER_MAX)]
 
 
 class ReleaseTasksBody(FinishTasksBody, frozen=True):
@@ -869,6 +853,7 @@ OPERATIONS = (
         PutTasks,
         TasksPut,
         QueueFull,
+        TooMuchWork,
         body=PutTasksBody,
         body_bytes_max=BODY_BYTES_LIMIT,
     ),

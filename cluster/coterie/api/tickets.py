@@ -235,6 +235,7 @@ class ReleaseTicket(Command, frozen=True, tag=43):
 
     kind: ClassVar[str] = "ticket"
     is_urgent: ClassVar[bool] = True
+    frees_many: ClassVar[bool] = True
 
     session: SessionId
     name: Name
@@ -276,6 +277,7 @@ class UnlockResource(Command, frozen=True, tag=45):
     """Release the lock of a resource, if this session holds it."""
 
     is_urgent: ClassVar[bool] = True
+    frees_many: ClassVar[bool] = True
 
     session: SessionId
     name: Name

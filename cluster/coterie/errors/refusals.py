@@ -328,6 +328,18 @@ class QueueFull(KnownRefusal):
     limit: int
 
 
+class TooMuchWork(KnownRefusal):
+    """The request would keep the cluster busy for too long.
+
+    `field` is the list that is too long, and `most` the number of its first items that fit.
+    """
+
+    code = "too_much_work"
+    member_names = ("field", "most")
+    field: str
+    most: int
+
+
 class Withdrawn(KnownRefusal):
     """The request was withdrawn."""
 
@@ -834,6 +846,7 @@ REFUSALS: dict[str, type[KnownRefusal]] = {
         NotHolder,
         GrantEnded,
         QueueFull,
+        TooMuchWork,
         Withdrawn,
         IdempotencyKeyReused,
         IdempotencyKeysFull,

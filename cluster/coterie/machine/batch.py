@@ -4,22 +4,23 @@ A plain batch has the effect of separate requests in the same entry: after each 
 granted what it released. Before an atomic batch, every command is checked, as if the others already
 counted towards the limits. No two commands may be for the same object, so the checks remain true
 until all commands are executed. Waiters are granted released objects only after the last command.
+
+A batch has the steps of one request. When a plain batch has used them, its remaining commands are refused. The
+checks of an atomic batch count the steps that its commands will take, so it is refused as a whole.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
-from coterie.api import limits
 from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
-from coterie.api.schema.base import Command, Outcome, QueueFull
+from coterie.api.schema.base import Command, Outcome, TooMuchWork
+from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.outcomes import size_of
 from coterie.machine.kernel.primitive import Check, Handler
 from coterie.machine.kernel.waits import Parked
-
-RESPONSE_FULL = QueueFull("bytes in the response to a batch", limits.BATCH_ANSWER_BYTES_MAX)
 
 
 class Batches:
@@ -44,34 +45,25 @@ class Batches:
     def execute(self, command: Batch, request_id: RequestId) -> Outcome:
         """Execute a batch."""
         core = self._core
-        core.is_in_atomic_batch = command.atomic
-        try:
-            return self._execute(command, request_id)
-        finally:
-            core.is_in_atomic_batch, core.limited = False, core.principal
 
-    def _execute(self, command: Batch, request_id: RequestId) -> Outcome:
-        if command.atomic:
-            refusal = self._unfit(command) or self._refused(command)
-            if refusal is not None:
-                return refusal
-            self._core.limited = ""
-        outcomes: list[Outcome] = []
-        size = 0
-        for single in command.commands:
-            if size > RESPONSE_FULL.limit:
-                outcomes.append(RESPONSE_FULL)
-                continue
-            handler = self._handlers[type(single)]
-            outcome = self._core.no_room_for(single) or handler(single, request_id)
+        def execute_one(single: Command) -> Outcome:
+            outcome = core.no_room_for(single) or self._handlers[type(single)](single, request_id)
             assert not isinstance(outcome, Parked), "a command of a batch waits"
-            outcomes.append(outcome)
-            if not command.atomic:
-                self._core.settle()
-                # The size of a refusal depends on the state, so no estimate covers it. An atomic
-                # batch has only one refusal.
-                size += size_of(outcome)
-        return Batched(tuple(outcomes))
+            return outcome
+
+        if not command.atomic:
+            return one_by_one(core, command, lambda at: execute_one(command.commands[at]))
+        core.budget.spend(ACTION // 2 * command.size)
+        if refusal := self._unfit(command) or self._refused(command):
+            return refusal
+        core.is_in_atomic_batch, core.limited = True, ""
+        core.budget.spend(ACTION * len(command.commands))
+        outcomes = tuple(map(execute_one, command.commands))
+        core.is_in_atomic_batch, core.limited = False, core.principal
+        for postponed in core.after_batch:
+            postponed()
+        core.after_batch.clear()
+        return Batched(outcomes)
 
     def _unfit(self, command: Batch) -> BatchUnfit | None:
         touched: dict[tuple[str, ...], int] = {}
@@ -84,14 +76,53 @@ class Batches:
                 return BatchUnfit(at, other)
         return None
 
-    def _refused(self, command: Batch) -> BatchRefused | None:
-        core = self._core
-        core.headroom = len(command.commands)
+    def _refused(self, command: Batch) -> BatchRefused | TooMuchWork | None:
+        core, budget = self._core, self._core.budget
+        core.headroom, steps = len(command.commands), 0
         try:
             for at, single in enumerate(command.commands):
-                refusal = self._checks[type(single)].refusal(single)
-                if refusal is not None:
+                check, before = self._checks[type(single)], budget.left
+                if (refusal := check.refusal(single)) is not None:
                     return BatchRefused(at, refusal)
+                # The handler repeats the check.
+                steps += ACTION + check.steps(single) + 2 * (before - budget.left)
+                if at and not budget.allows(steps):
+                    return TooMuchWork("commands", at)
         finally:
             core.headroom = 1
         return None
+
+
+def one_by_one(
+    core: Core, batch: Batch, execute: Callable[[int], Outcome], *, is_repeat: bool = False
+) -> Batched:
+    """Execute the commands of a batch, until it has used its steps.
+
+    Args:
+        execute: returns the outcome of the command with an index.
+        is_repeat: only idempotent commands are executed again, so only they can still be refused.
+    """
+    budget = core.budget
+    outcomes: list[Outcome] = []
+    refusal: Outcome | None = None
+    with budget.for_batch():
+        for at, single in enumerate(batch.commands):
+            if not is_repeat or single.is_idempotent:
+                if refusal is None and core.pending:
+                    with budget.from_batch():
+                        core.catch_up(single)
+                if refusal is None and at and not budget.allows(ACTION * single.size):
+                    refusal = TooMuchWork("commands", at)
+                if refusal is not None:
+                    outcomes.append(refusal)
+                    continue
+            before = budget.left
+            outcomes.append(execute(at))
+            # So the steps also limit the size of the response. Handlers count only their payloads.
+            uncounted = size_of(outcomes[-1]) // BYTES_PER_STEP - (before - budget.left)
+            budget.spend(ACTION + max(0, uncounted))
+            # Hand-overs take their steps from the entry: the waiters of others cannot make a batch fail.
+            before = budget.left
+            core.settle()
+            budget.floor -= before - budget.left
+    return Batched(tuple(outcomes))

@@ -37,6 +37,7 @@ from coterie.api.revocations import Revoked
 from coterie.api.schema.base import Command, Outcome
 from coterie.api.semaphores import AcquireSemaphore, ReleaseSemaphore, UnitsGranted, UnitsReleased
 from coterie.api.tickets import ClaimTicket, ReleaseTicket, TicketClaimed, TicketReleased
+from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.holds import Hold
@@ -139,6 +140,7 @@ class Holds(Primitive):
     def _acquire(self, handler: Handler, command: Acquire, request: RequestId) -> Outcome | Parked:
         core, number = self._core, command.hold
         if (known := self.state(command, core.now_ms)) is not None:
+            core.budget.spend(3 * command.size + size_of(known) // BYTES_PER_STEP)
             return known
         outcome = handler(command, request)
         if number is None:
@@ -179,6 +181,7 @@ class Holds(Primitive):
         revoked = any(token in (session.revoked or ()) for token in hold.tokens)
         after_ms = command.after_ms if type(command) is ReleaseLock else 0
         releases = releases_by_token(hold.grant, after_ms)
+        self._core.budget.left -= ACTION * (len(releases) - 1)
         outcomes = [self._releases[type(one)](one, request) for one in releases]
         # Only `after` can be refused, at the limit of sessions.
         return outcomes[0] if hold.tokens else _released(command, outcomes, revoked=revoked)

@@ -13,6 +13,7 @@ from itertools import islice, pairwise
 from typing import Any, TypeAlias, cast
 
 from coterie.api import fifos, limits, tasks
+from coterie.machine.kernel.core import ENDING, RESTART
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.kernel.sessions import token_of
 from coterie.machine.kernel.waits import Parked
@@ -76,6 +77,8 @@ def _sessions(machine: Machine) -> Rules:
             ),
             "its id contains its token": token_of(session.id) == session.token,
             "it has a deadline": session.is_ending or session.deadline_ms >= 0,
+            "exactly its end is pending": session.is_ending
+            == _is_pending(machine, ENDING, session.id),
             "its sweep is not negative": session.sweep_ms >= 0,
             "its revoked grants have known kinds": all(
                 one.grant.kind in {"session", *core.primitives} for one in revoked.values()
@@ -112,9 +115,11 @@ def _waits(machine: Machine) -> Rules:
         "each wait is in a queue": len(orders) == core.parked,
         "waits have different arrivals": _differ(orders),
         "all arrivals were counted": all(0 < one <= core.arrivals for one in arrivals + orders),
-        "no request waits for a revoked grant that has ended": not any(
-            map(machine.revocations.is_over, machine.revocations.entries())
+        "no request waits for a revoked grant that has ended": all(
+            _is_pending(machine, wait.kind, *(holder.session for holder in wait.holders))
+            for wait in filter(machine.revocations.is_over, machine.revocations.entries())
         ),
+        "pending work has a known kind": all(kind in core.settlers for kind, _ in core.pending),
     }
     yield "cluster", rules
     for entry in entries:
@@ -125,7 +130,9 @@ def _waits(machine: Machine) -> Rules:
             and all(bool(wait.requests) != bool(wait.hold) for wait in waits),
             "its waits have deadlines": all(wait.deadline_ms >= 0 for wait in waits),
             "its requests have no other outcome": all(
-                core.requests.answer(one) is wait for wait in waits for one in wait.requests
+                core.requests.answer(one) is wait or _is_pending(machine, RESTART, one.node)
+                for wait in waits
+                for one in wait.requests
             ),
             "no request with the same Idempotency-Key had an effect": all(
                 key is None or key.outcome.changed_nothing for key in stored
@@ -156,7 +163,10 @@ def _locks(machine: Machine) -> Rules:
             or all(one.shared for one in lock.holders.values()),
             "its grants are in order of their tokens": _increase(lock.holders),
             "its waiters name their locks in order": all(_increase(one.names) for one in entries),
-            "no waiter could be granted it": not any(map(machine.locks.is_grantable, entries[:1])),
+            "no waiter could be granted it": all(
+                _is_pending(machine, one.kind, *one.names)
+                for one in filter(machine.locks.is_grantable, entries[:1])
+            ),
         }
         yield f'lock "{name}"', rules
 
@@ -169,7 +179,10 @@ def _semaphores(machine: Machine) -> Rules:
             "its limit is not negative": semaphore.limit >= 0,
             "its grants are in order of their tokens": _increase(semaphore.holders),
             "its grants and waiters have units": min(held + wanted, default=1) > 0,
-            "its first waiter can be neither granted nor refused": not any(
+            "its first waiter can be neither granted nor refused": _is_pending(
+                machine, "semaphore", name
+            )
+            or not any(
                 semaphore.fits(units) or 0 < semaphore.limit < units for units in wanted[:1]
             ),
         }
@@ -190,9 +203,8 @@ def _tickets(machine: Machine) -> Rules:
             ),
             "tickets without an issuer are claimed or will be swept": resource.is_swept
             or all(one.claim for one in resource.orphans.values()),
-            "no claim waits for a free ticket": all(
-                resource.free_for(one) is None for one in resource.queue
-            ),
+            "no claim waits for a free ticket": _is_pending(machine, "ticket", name)
+            or all(resource.free_for(one) is None for one in resource.queue),
         }
         yield f'resource "{name}"', rules
         for ticket in resource.tickets.values():
@@ -218,8 +230,10 @@ def _fifos(machine: Machine) -> Rules:
     }
     yield "cluster", rules
     for fifo in queues:
-        holds, expires = fifo.holds, fifo.unused_destroy_timeout_ms > 0
+        holds, expires = fifo.holds, fifo.unused_destroy_timeout_ms > 0 and not fifo.ending
+        is_pending = _is_pending(machine, "fifo", fifo.name)
         rules = {
+            "its deletion continues": is_pending or not fifo.ending,
             "no timeout is negative": min(fifo.settings) >= 0,
             "no hold time is negative": min(holds.count, holds.scaled, *holds.recent) >= 0,
             "it has its latest hold times": len(holds.recent)
@@ -239,7 +253,8 @@ def _fifos(machine: Machine) -> Rules:
                 "a turn ends within its timeout": ticket.state != fifos.ACCEPTED
                 or ticket.timer is None
                 or ticket.timer.deadline_ms <= machine.now_ms + ticket.done_timeout_ms,
-                "exactly the first ticket has the turn": has_turn == (position == 1),
+                "exactly the first ticket has the turn": has_turn == (position == 1)
+                or (is_pending and not has_turn),
                 "exactly a turn has a newer token": ticket.token > ticket.number
                 if has_turn
                 else ticket.token == 0,
@@ -295,7 +310,8 @@ def _tubes(machine: Machine) -> Rules:
             "its groups have jobs and turns": all(
                 one.size and _issued(machine, one.turn) for one in groups
             ),
-            "no worker waits while a job is ready": not (tube.waiters and tube.is_available),
+            "no worker waits while a job is ready": _is_pending(machine, "tube", name)
+            or not (tube.waiters and tube.is_available),
             "no worker waits twice": _increase(one.arrival for one in tube.waiters),
             "its waiters want jobs for some time": all(
                 one.limit > 0 and (one.hold_ms is None or one.hold_ms > 0) for one in tube.waiters
@@ -344,6 +360,7 @@ def _pools(machine: Machine) -> Rules:
     for pool in pools:
         waiting = [pool.workers[entry.session] for _, entry in pool.queue]
         rules = {
+            "its removal continues": not pool.removal or _is_pending(machine, "task", pool.name),
             "its cap is not negative": pool.cap >= 0,
             "its runs have assigned numbers, in order": _increase(
                 [0, *pool.runs, pool.last_number + 1]
@@ -353,9 +370,8 @@ def _pools(machine: Machine) -> Rules:
             "waiting workers hold nothing, and want a task": not any(
                 one.held or one.limit == 0 for one in waiting
             ),
-            "no worker waits while a task is free": not any(
-                pool.has_work_for(one.only) for one in waiting
-            ),
+            "no worker waits while a task is free": _is_pending(machine, "task", pool.name)
+            or not any(pool.has_work_for(one.only) for one in waiting),
         }
         yield f'pool "{pool.name}"', rules
         yield from _tasks(machine, pool)
@@ -393,6 +409,10 @@ def _tasks(machine: Machine, pool: TaskPool) -> Rules:
                 ),
             }
             yield f"a run of {subject}", rules
+
+
+def _is_pending(machine: Machine, kind: str, *names: str) -> bool:
+    return any((kind, name) in machine.core.pending for name in names)
 
 
 def _issued(machine: Machine, *tokens: int) -> bool:

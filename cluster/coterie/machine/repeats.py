@@ -17,7 +17,8 @@ from coterie.api.schema.base import Command, GrantEnded, Outcome
 from coterie.api.sessions import (
     RevokeSession,
 )
-from coterie.machine.batch import RESPONSE_FULL
+from coterie.machine.batch import one_by_one
+from coterie.machine.kernel.budget import BYTES_PER_STEP
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.outcomes import size_of
@@ -64,9 +65,11 @@ class Repeats:
             self._core.settle()
             return renewed
         if grants := first.granted():
+            self._core.budget.spend(3 * len(grants))
             current = self._refreshers[type(first)](first)
             if current is None:
                 return GrantEnded(*grants[0])
+            self._core.budget.spend(size_of(current) // BYTES_PER_STEP)
             for grant in current.granted():
                 self._core.granted_again(grant.token)
             return current
@@ -78,13 +81,10 @@ class Repeats:
     def _answer_batch(
         self, batch: Batch, request_id: RequestId, first: Batched, age_ms: int
     ) -> Batched:
-        outcomes: list[Outcome] = []
-        size = 0
-        for command, stored in zip(batch.commands, first.outcomes, strict=False):
-            # Only these are executed again, so only they can still be refused.
-            if command.is_idempotent and size > RESPONSE_FULL.limit:
-                outcomes.append(RESPONSE_FULL)
-            else:
-                outcomes.append(cast(Outcome, self.answer(command, request_id, stored, age_ms)))
-                size += size_of(outcomes[-1])
-        return Batched(tuple(outcomes))
+        def answer(at: int) -> Outcome:
+            command, stored = batch.commands[at], first.outcomes[at]
+            return cast(Outcome, self.answer(command, request_id, stored, age_ms))
+
+        if len(batch.commands) != len(first.outcomes):
+            return first  # Another batch with the same fingerprint.
+        return one_by_one(self._core, batch, answer, is_repeat=True)

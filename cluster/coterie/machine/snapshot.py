@@ -5,7 +5,8 @@ again. Rows contain integers, booleans, text, bytes, None and lists; `wire/snaps
 
     ["machine", version, level, index, now_ms, last_token, arrivals, running digest, wall_ms]
     [kind, records] for "sessions", then the tables of each primitive, then
-    "ending sessions", "waits", "asked", "origins", "answers", "keys", "receivers"
+    "ending sessions", "waits", "asked", "origins", "answers", "keys", "receivers",
+    "pending", "turn", "backlog"
     ["end", number of records]
 
 Fields that are newer than the level of the cluster are not written (see `api/schema/levels.py`).
@@ -28,13 +29,13 @@ from typing import Annotated, Any, TypeVar
 import msgspec
 
 from coterie.api import limits
-from coterie.api.contract import OUTCOMES
+from coterie.api.contract import COMMANDS, OUTCOMES
 from coterie.api.schema import converting, levels
-from coterie.api.schema.base import Outcome, Queued, Void
+from coterie.api.schema.base import Command, Outcome, Queued, Void
 from coterie.api.schema.levels import LevelNotSupported
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS
-from coterie.machine.kernel.entry import RequestId
+from coterie.machine.kernel.entry import LogRequest, Origin, RequestId
 from coterie.machine.kernel.keys import Key
 from coterie.machine.kernel.outcomes import OriginOutcomes, size_of
 from coterie.machine.kernel.primitive import Layout, Record, WeightedRows, weight_of
@@ -49,6 +50,7 @@ VERSION = 4
 _StoredOutcome: Any = reduce(
     or_, (outcome for outcome in OUTCOMES if outcome not in {Queued, Void})
 )
+_StoredCommand: Any = reduce(or_, COMMANDS)
 
 
 class Head(Record):
@@ -131,6 +133,26 @@ class _ReceiversRecord(Record):
     further: int | None
 
 
+class _PendingRecord(Record):
+    kind: str
+    name: str
+
+
+class _TurnRecord(Record):
+    turn: int
+
+
+class _BacklogRecord(Record):
+    node: str
+    boot: int
+    seq: int
+    command: _StoredCommand
+    key: str | None
+    fingerprint: bytes | None
+    applied: int
+    principal: str
+
+
 R = TypeVar("R", bound=Record)
 
 
@@ -150,6 +172,7 @@ _SESSION = Layout(
 )
 _WAIT = Layout(_WaitRecord, Parked, derived=("entry", "requests"))
 _ORIGIN = Layout(_OriginRecord, OriginOutcomes, derived=("by_seq", "undelivered"))
+_REQUEST = Layout(_BacklogRecord, LogRequest)
 _KEY = Layout(_KeyRecord, Key, derived=("size",))
 
 
@@ -202,6 +225,9 @@ def _tables(core: Core, level: int) -> Iterator[tuple[str, type[Record], Weighte
     yield "answers", _AnswerRecord, _answers(core, level)
     yield "keys", _KeyRecord, _keys(core, level)
     yield "receivers", _ReceiversRecord, _receivers(core)
+    yield "pending", _PendingRecord, ((1, [*key]) for key in core.pending)
+    yield "turn", _TurnRecord, iter([(1, [core.turn])] if core.turn else [])
+    yield "backlog", _BacklogRecord, _backlog(core, level)
 
 
 def _sessions(core: Core) -> WeightedRows:
@@ -212,7 +238,7 @@ def _sessions(core: Core) -> WeightedRows:
 
 
 def _ending(core: Core) -> WeightedRows:
-    for session in core.sessions.ending:
+    for session in core.sessions.ending.values():
         yield 1, [session.id, session.has_expired, session.remains_until_ms]
 
 
@@ -269,13 +295,20 @@ def _receivers(core: Core) -> WeightedRows:
         yield 1, [token, further]
 
 
+def _backlog(core: Core, level: int) -> WeightedRows:
+    for (node, boot), request in chain(*core.backlog.values(), *core.releases.values()):
+        command = _plain(request.command, level)
+        weight = weight_of(len(msgspec.msgpack.encode(command)))
+        yield weight, _REQUEST.dump(request, node=node, boot=boot, command=command)
+
+
 def _without_newer(records: WeightedRows, record_type: type[Record], level: int) -> WeightedRows:
     for weight, record in records:
         # Only the types show which values are records too, with newer fields of their own.
         yield weight, _plain(msgspec.convert(record, record_type, builtin_types=(bytes,)), level)
 
 
-def _plain(value: Outcome | Record, level: int) -> Any:
+def _plain(value: Command | Outcome | Record | None, level: int) -> Any:
     return msgspec.to_builtins(levels.plain(value, level), builtin_types=(bytes,))
 
 
@@ -362,6 +395,7 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> tuple[Head, list
         waits = _load_waits(core, reader, restoring)
         _load_requests(core, reader, waits)
         _load_receivers(core, reader)
+        _load_late_work(core, reader)
     except LookupError as error:
         raise ValueError(
             f"invalid snapshot: a record refers to {error}, which is missing"
@@ -398,7 +432,7 @@ def _load_waits(core: Core, reader: _Reader, restoring: Restoring) -> dict[int, 
             session.ensure_holds().by_number[parked.hold].wait = parked
         core.requests.hold_key(parked)
         core.accounts.add(parked)
-        core.deadlines.arm(WAIT_ENDS, parked.order, parked)
+        core.timers_of(parked).arm(WAIT_ENDS, parked.order, parked)
     core.parked = len(waits)
     return waits
 
@@ -409,6 +443,7 @@ def _load_requests(core: Core, reader: _Reader, waits: dict[int, Parked]) -> Non
         request_id = RequestId(request.node, request.boot, request.seq)
         waiting[request_id] = waits[request.order]
         waits[request.order].requests[request_id] = None
+    core.requests.waiting.update(waiting)
     origins = core.requests.origins
     for origin in reader.records("origins", _OriginRecord):
         origins[origin.node] = _ORIGIN.load(origin)
@@ -433,6 +468,16 @@ def _load_receivers(core: Core, reader: _Reader) -> None:
             core.receivers.unknown_until = record.token
         else:
             core.receivers.further[record.token] = record.further
+
+
+def _load_late_work(core: Core, reader: _Reader) -> None:
+    for pending in reader.records("pending", _PendingRecord):
+        core.pending[pending.kind, pending.name] = None
+    for next_entry in reader.records("turn", _TurnRecord):
+        core.turn = next_entry.turn
+    for record in reader.records("backlog", _BacklogRecord):
+        backlog = core.releases if record.command.is_urgent else core.backlog
+        backlog.add(Origin(record.node, record.boot), _REQUEST.load(record))
 
 
 def prepare_threads() -> None:

@@ -5,18 +5,21 @@ immediately, and certainly does not happen.
 
 There are three queues, so that no client can lose a lease because others send much: urgent commands,
 such as keepalives and releases, ordinary ones, and large ones, such as batches. An entry takes a limited
-amount of work from each. Within a queue, principals take turns, and each has its share of the space (see
+amount of work (`Command.size`) from each. Within a queue, principals take turns, and each has its share of the space (see
 `coterie.shares`). The requests of one principal keep their order.
 
 Nodes do nothing else while they apply a large request. If there are also ordinary requests, large ones
 therefore get only a third of the time.
+
+While a principal has a backlog in the state machine, only its urgent requests are taken. So that backlog stays
+within the entries that were in progress.
 """
 
 from __future__ import annotations
 
 import math
 from collections import OrderedDict, deque
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from typing import NamedTuple, TypeAlias
 
 from coterie.api.contract import COMMANDS
@@ -48,7 +51,7 @@ _Item: TypeAlias = tuple[Origin, ForwardedRequest, int]
 
 
 class Sealed(NamedTuple):
-    """An encoded entry, the number of its requests, and the sum of their `Command.work`."""
+    """An encoded entry, the number of its requests, and the sum of their `Command.size`."""
 
     payload: bytes
     requests: int
@@ -78,7 +81,11 @@ class _Queue:
         self.lines: OrderedDict[str, _Line] = OrderedDict()
         self.count = self.bytes = self.internal = 0
 
-    def take(self, work: int, room: int) -> list[_Item]:
+    def has_any(self, held: Container[str]) -> bool:
+        """Return whether it has requests of a principal that is not held back."""
+        return bool(self.count) and (not held or any(one not in held for one in self.lines))
+
+    def take(self, work: int, room: int, held: Container[str]) -> list[_Item]:
         """Remove requests up to an amount of work and bytes, or a single one that exceeds them.
 
         Each principal gets the same part, but at least one request if that fits.
@@ -88,6 +95,9 @@ class _Queue:
         work_part, room_part = work // len(lines), room // len(lines)
         for _ in range(len(lines)):
             principal, line = next(iter(lines.items()))
+            if principal in held:
+                lines.move_to_end(principal)
+                continue
             requests, before = line.requests, len(taken)
             if taken and (requests[0][1].work > work or requests[0][2] > room):
                 break  # It has the first turn of the next entry.
@@ -121,8 +131,11 @@ class Batcher:
     Args:
         requests_max, bytes_max: limits of each queue. Internal commands have the same space in
             addition: they free resources that clients wait for, so clients must not block them.
-        entry_work_max, entry_bytes_max: limits for what one entry takes from a queue. Nodes need about
-            10 µs for each unit of work, and do nothing else meanwhile.
+        entry_work_max, entry_bytes_max: limits for what one entry takes from a queue. They limit the
+            time to decode it, and to execute its urgent requests.
+
+    Attributes:
+        held: the principals that have a backlog in the state machine.
     """
 
     def __init__(
@@ -130,9 +143,10 @@ class Batcher:
         *,
         requests_max: int = 50_000,
         bytes_max: int = 64 << 20,
-        entry_work_max: int = 1_000,
+        entry_work_max: int = 300,
         entry_bytes_max: int = 1 << 20,
     ) -> None:
+        self.held: Container[str] = ()
         self._requests_max = requests_max
         self._bytes_max = bytes_max
         self._entry_work_max = entry_work_max
@@ -150,9 +164,9 @@ class Batcher:
     @property
     def due_ms(self) -> float:
         """Cluster time from which an entry would contain requests; infinite if that is unknown."""
-        if self._urgent.count or self._ordinary.count:
+        if self._urgent.count or self._ordinary.has_any(self.held):
             return 0
-        return self._pause_ends_ms if self._large.count else math.inf
+        return self._pause_ends_ms if self._large.has_any(self.held) else math.inf
 
     def applied(self, entry_ms: int, now_ms: int) -> None:
         """Note that the leader has applied the entry with this time."""
@@ -169,11 +183,7 @@ class Batcher:
             size = len(body) + len(request.key or "") + _OVERHEAD_BYTES
             if request.work > _WORK_LARGE or size > _BYTES_LARGE:
                 queue = self._large
-            elif request.internal:
-                # Thousands of waits can end at once. If they are in many queues, they must not delay the
-                # keepalives of their principal, but its next waits.
-                queue = self._urgent if request.work == 1 else self._ordinary
-            elif body[1:2] in _URGENT or body[1:3] in _URGENT:
+            elif request.internal or body[1:2] in _URGENT or body[1:3] in _URGENT:
                 queue = self._urgent
             else:
                 queue = self._ordinary
@@ -220,11 +230,14 @@ class Batcher:
         count, work, last = 0, 0, None
         if self._ordinary.count:
             self._ordinary_ms = now_ms
-        has_large = self._large.count and now_ms >= self._pause_ends_ms
+        has_large = self._large.has_any(self.held) and now_ms >= self._pause_ends_ms
         if has_large and now_ms < self._ordinary_ms + _SHARED_MS:
             self._large_ms, self._pause_ends_ms = now_ms, math.inf
         for queue in self._queues if has_large else (self._urgent, self._ordinary):
-            taken = queue.take(self._entry_work_max, self._entry_bytes_max) if queue.count else ()
+            held = () if queue is self._urgent else self.held
+            taken = (
+                queue.take(self._entry_work_max, self._entry_bytes_max, held) if queue.count else ()
+            )
             for origin, request, _ in taken:
                 if origin is not last:
                     group, last = groups.setdefault(origin, []), origin

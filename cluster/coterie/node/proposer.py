@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from collections.abc import Callable
+from contextlib import suppress
 
 from coterie import errors
 from coterie.machine.kernel.entry import Origin
@@ -18,9 +19,11 @@ from coterie.node.requests import Requests
 from coterie.node.settings import Counters, NodeSettings
 from coterie.replication.application import ProposalResult
 from coterie.replication.engine import Engine
+from coterie.shares import Turns
 from coterie.wire.frames import Forward, ForwardRefused
 
 _SLOTS_PER_ROUND = 50
+_SLOTS_QUEUED_PER_ROUND = 1_000
 _SLOTS_S_MAX = 0.02
 _SLOTS_AGAIN_S = 10.0
 _INTERNAL_MAX = 1_000
@@ -111,6 +114,7 @@ class Proposer:
     def lead(self, now: float) -> None:
         """Begin to propose: this node is the leader, and has applied all earlier entries."""
         self._sealed_at = now
+        self.batcher.held = self._replica.machine.core.backlog
         self._cluster_clock.lead(now, self._replica.machine.now_ms)
 
     def step_down(self) -> None:
@@ -229,8 +233,9 @@ class SlotProposer:
         self._requests = requests
         self._wall_clock = wall_clock
         self._clock = clock
-        # Slots that were requested up to this revision are computed, and stored or in progress.
+        # Slots that were requested up to this revision are queued, in progress, or stored.
         self._revision = 0
+        self._queued: Turns[int, None] = Turns()
         self._again_at = 0.0
 
     def restart(self) -> None:
@@ -240,22 +245,30 @@ class SlotProposer:
     def step(self) -> None:
         """Compute some of the requested slots.
 
-        A round computes only a few slots, and fewer if each takes long: for a cron that missed a
-        thousand slots, every one is examined. Each revision is processed once, because internal
+        A round computes only a few slots, and principals get equal time: the search for a rare date
+        takes a hundred times as long as others. Each revision is processed once, because internal
         commands are repeated until they are applied. Requests that are still open when no slot is
         in progress are processed again.
         """
+        tasks, pending = self._replica.machine.tasks, self._requests.pending
+        if not tasks.slots:
+            return
         now = self._clock()
         until = now + _SLOTS_S_MAX
-        if now >= self._again_at and not self._requests.pending.internal:
+        if now >= self._again_at and not pending.internal and not self._queued:
             self._again_at = now + _SLOTS_AGAIN_S
             self._revision = 0
-        for wanted in self._replica.machine.tasks.slot_requests(self._revision, _SLOTS_PER_ROUND):
-            if self._requests.pending.internal >= _INTERNAL_MAX or self._clock() >= until:
-                return
+        for wanted in tasks.slot_requests(self._revision, _SLOTS_QUEUED_PER_ROUND):
             self._revision = wanted.revision
-            try:
-                command = schedules.answer(wanted, self._wall_clock.now_ms())
-            except ValueError:
-                continue  # This node does not know the time zone; another leader may.
-            self._requests.issue(command)
+            self._queued.add(wanted.principal, wanted.revision, None)
+        most = min(_INTERNAL_MAX, pending.internal + _SLOTS_PER_ROUND)
+        while pending.internal < most and now < until and (turn := self._queued.pop()):
+            principal, revision, _ = turn
+            for wanted in tasks.slot_requests(revision - 1, 1):
+                if wanted.revision == revision:
+                    # This node may not know the time zone; another leader may.
+                    with suppress(ValueError):
+                        command = schedules.answer(wanted, self._wall_clock.now_ms())
+                        self._requests.issue(command, principal=principal)
+            started, now = now, self._clock()
+            self._queued.done(principal, now - started)

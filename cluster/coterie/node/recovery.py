@@ -233,14 +233,16 @@ def renew(
         machine.sessions.add(machine.missing_sessions.pop())
     commands: list[Command] = [CloseSession(session.id) for session in machine.sessions]
     commands += map(DeleteToken, deleted_tokens)
+    # No client has received the outcome of these requests.
+    machine.core.backlog.clear()
+    machine.core.releases.clear()
     origins = machine.requests.origins
     # The first group of a new start withdraws the waits of the previous one.
     groups = [Group(Origin(node, known.boot + 1), 1, ()) for node, known in origins.items()]
     requests = tuple(LogRequest(seq, command) for seq, command in enumerate(commands, 1))
     groups.append(Group(Origin("", 1), 1, requests))
     machine.apply(index, LogEntry(machine.now_ms, machine.core.wall_ms, tuple(groups)))
-    while machine.sessions.ending:
-        machine.core.continue_ends()
+    machine.finish_late_work()
     origins.clear()
 
 

@@ -164,7 +164,7 @@ class Requests:
         self._is_checking_loss = False
         # Parked requests of disconnected clients whose outcome is not certain yet.
         self._abandoned: dict[int, PendingRequest] = {}
-        # Outcomes of closes whose sessions are still ending.
+        # Outcomes of closes and deletions whose clean-up is still pending.
         self._closing: dict[int, Outcome] = {}
 
     # ---- from clients
@@ -251,7 +251,7 @@ class Requests:
         machine = self._replica.machine
         applied = 0 if key is None else machine.index
         encoded = ForwardedRequest(
-            seq, body, key, fingerprint, applied, False, machine.work_of(command), principal
+            seq, body, key, fingerprint, applied, False, command.size, principal
         )
         deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000
         pending.add(
@@ -265,7 +265,7 @@ class Requests:
         return seq
 
     def issue(
-        self, command: Command, on_reply: OnReply = ignore_reply, principal: str = "", work: int = 1
+        self, command: Command, on_reply: OnReply = ignore_reply, principal: str = ""
     ) -> None:
         """Accept an internal command, such as one that undoes a grant that no client received.
 
@@ -274,11 +274,10 @@ class Requests:
 
         Args:
             principal: of the client that has caused it, whose turns it takes.
-            work: see `Command.work`.
         """
         seq, now = self.pending.next_seq(), self._clock()
         body = self._replica.codec.encode(command)
-        encoded = ForwardedRequest(seq, body, internal=True, work=work, principal=principal)
+        encoded = ForwardedRequest(seq, body, internal=True, work=command.size, principal=principal)
         self.pending.add(PendingRequest(encoded, on_reply, now, math.inf, 0.0, is_abandoned=True))
         self._new.append(seq)
         self._wake()
@@ -473,9 +472,8 @@ class Requests:
         """Return whether requests of this node's previous process still wait in queues; their
         clients have disconnected.
         """
-        node, boot = self._replica.origin
-        outcomes = self._replica.machine.requests.origins.get(node)
-        return outcomes is not None and outcomes.boot < boot and outcomes.has_waits
+        (node, boot), requests = self._replica.origin, self._replica.machine.requests
+        return bool(requests.first_wait_before(node, boot)) and requests.origins[node].boot < boot
 
     # ---- outcomes
 
@@ -523,8 +521,8 @@ class Requests:
                 self._abandon_wait(seq, self.pending.remove(seq))
             elif self._is_draining:
                 self._withdraw(seq, request)
-        elif machine.sessions.ending and machine.is_closing(outcome):
-            # After the response, the client expects that all objects of the session are free.
+        elif machine.core.pending and machine.is_closing(outcome):
+            # After the response, the client expects that all these objects are free or gone.
             self._closing[seq] = outcome
         elif kind is not Void:
             # Void is the outcome of a late copy of a request that was already answered or
@@ -573,7 +571,7 @@ class Requests:
 
         wait = self._replica.machine.requests.answer(RequestId(*self._replica.origin, seq))
         if type(wait) is Parked:
-            self.issue(Abandon(seq), forget, wait.principal, wait.entry.queue_count)
+            self.issue(Abandon(seq), forget, wait.principal)
         else:
             self.issue(Abandon(seq), forget)
 

@@ -11,10 +11,11 @@ a task with `*` in these fields runs by elapsed time. Intervals have no time zon
 
 from __future__ import annotations
 
+import calendar
 import hashlib
 import re
 from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
 from functools import lru_cache
 from typing import Final, NamedTuple
 from zoneinfo import ZoneInfo
@@ -45,11 +46,18 @@ ALIASES: Final = {
 """Names of common cron expressions, as in crontab(5)."""
 
 
-MISSED_COUNTED_MAX: Final = 1_000
+MISSED_COUNTED_MAX: Final = 100
 """Missed slots of a cron expression are counted up to this number."""
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MS: Final = timedelta(milliseconds=1)
+
+_KINDS_OF_MONTHS: Final = {
+    calendar.monthrange(year, month): (year, month)
+    for year in range(2000, 2028)
+    for month in (2, 3, 4)
+}
+"""A year and a month for each first weekday and length."""
 
 
 class _CronField(NamedTuple):
@@ -94,6 +102,7 @@ class NextSlot(NamedTuple):
     missed: int
 
 
+@lru_cache(maxsize=1024)
 def parse_cron(text: str, timezone: str | None = None) -> Schedule:
     """Return the schedule of a cron expression, in a form that leaders of all versions can compute.
 
@@ -135,6 +144,8 @@ def _plain_cron(parts: list[str]) -> str:
     ]
     if not _has_day(plain[-3], plain[-2]):
         raise ValueError(f'day of month "{parts[-3]}" does not exist in month "{parts[-2]}"')
+    if not _has_weekday(*plain[-3:]):
+        raise ValueError(f'day of month "{parts[-3]}" is never on day of week "{parts[-1]}"')
     cron = " ".join(plain)
     if len(cron) > CRON_TEXT_MAX:
         raise ValueError(f"it has more than {CRON_TEXT_MAX} characters with its ranges expanded")
@@ -148,6 +159,26 @@ def _has_day(days: str, months: str) -> bool:
     except CronSimError:
         return False
     return True
+
+
+@lru_cache(maxsize=1024)
+def _has_weekday(days: str, months: str, weekdays: str) -> bool:
+    """Return whether any date matches. Otherwise, the leader would search 50 years for each slot."""
+    if "*" in {days, weekdays}:
+        return True
+    cron = CronSim(f"0 0 {days} {months} {weekdays}", _EPOCH)
+    lengths = {
+        calendar.monthrange(year, month)[1] for month in cron.months for year in (2000, 2001)
+    }
+    # `L` and `LW` are negative.
+    numbers = cron.days if min(cron.days) > 0 else cron.days.union(range(26, 32))
+    return not cron.day_and or any(
+        cron.match_day(date(year, month, day))
+        for (_, length), (year, month) in _KINDS_OF_MONTHS.items()
+        if length in lengths
+        for day in numbers
+        if 0 < day <= length
+    )
 
 
 @lru_cache(maxsize=1024)

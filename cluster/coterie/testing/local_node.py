@@ -227,9 +227,7 @@ class LocalNode:
     def carry_out(self, command: Command) -> Outcome:
         """Apply an internal command immediately, and return its outcome."""
         seq = self._number()
-        outcome = self._apply((LogRequest(seq, command),))[seq]
-        self._finish_ends()
-        return outcome
+        return (self._apply((LogRequest(seq, command),)) | self._catch_up())[seq]
 
     def on_applied(self, callback: Callable[[], None], /) -> Callable[[], None]:
         self._listeners[callback] = None
@@ -299,11 +297,13 @@ class LocalNode:
     def _seal(self) -> None:
         fresh, self._fresh = self._fresh, []
         self._apply(tuple(fresh))
-        self._finish_ends()
+        self._catch_up()
 
-    def _finish_ends(self) -> None:
-        while self.machine.sessions.ending:
-            self._apply(())
+    def _catch_up(self) -> dict[int, Outcome]:
+        unclaimed: dict[int, Outcome] = {}
+        while self.machine.is_behind:
+            unclaimed |= self._apply(())
+        return unclaimed
 
     def _apply(self, requests: tuple[LogRequest, ...]) -> dict[int, Outcome]:
         """Apply one entry, respond to waiting requests, and return the outcomes of the others."""

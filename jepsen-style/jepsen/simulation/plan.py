@@ -94,8 +94,8 @@ class Plan:
         drift: clocks run at 1 ± this.
         workload: name of the module in workloads/.
         versions: nodes start with an earlier version, and are upgraded to `jepsen.simulation.next_version` and back.
-        slow_ends: ending sessions release one object in each entry. The checkers of the workloads expect
-            ends in one step, so only the rules for all workloads are checked.
+        tiny_budget: an entry has steps for only a few actions. The checkers of the workloads expect that
+            nothing is late, so only the rules for all workloads are checked.
         principals: requests have a principal, which depends on their node.
         priorities: each start of a node has a random `leader_priority`.
     """
@@ -124,7 +124,7 @@ class Plan:
     workload: str = "locks"
     versions: bool = False
     spares: int = 0
-    slow_ends: bool = False
+    tiny_budget: bool = False
     faults_while_founding: bool = False
     principals: bool = False
     priorities: bool = False
@@ -167,7 +167,7 @@ class Profile:
     is_swarm: bool = True
     versions: float = 0.0
     spares: float = 0.4
-    slow_ends: bool = False
+    tiny_budget: bool = False
 
 
 _WITHOUT_RARE = {k: v for k, v in ALL_FAULTS.items() if k not in ("flip", "sick_disk", "pause_all")}
@@ -194,7 +194,7 @@ PROFILES: Mapping[str, Profile] = {
         link_quality=HARSH, stop_share=0.003, is_swarm=False, kill_only=False, faults=_WITHOUT_RARE
     ),
     "compacting": Profile(link_quality=HARSH, snapshot_entries=10),
-    "slow-ends": Profile(snapshot_entries=10, read_share=0.05, slow_ends=True),
+    "tiny-budget": Profile(snapshot_entries=10, read_share=0.05, tiny_budget=True),
     "handover": Profile(faults={"transfer": 10, "crash": 3, "partition": 2, "pause": 2}),
     "slow-answers": Profile(
         link_quality=SLOW_ANSWERS,
@@ -401,7 +401,7 @@ def make_plan(
         workload=workload,
         versions=versions,
         spares=spares,
-        slow_ends=fixed.slow_ends or (workload == HANDLES and rng.random() < 0.3),
+        tiny_budget=fixed.tiny_budget or (workload == HANDLES and rng.random() < 0.3),
         faults_while_founding=spares > 0 and rng.random() < 0.2,
         principals=seed % 3 == 1,
         # The laws expect that only faults change the leader.

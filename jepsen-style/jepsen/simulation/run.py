@@ -203,8 +203,8 @@ def simulate(plan: Plan, *, trace: Trace | None = None) -> Result:
         next_version()
         if plan.versions
         else patch.object(levels, "LEVEL", levels.LEVEL + plan.seed % 2),
-        patch.object(limits, "RELEASED_PER_STEP_MAX", 1)
-        if plan.slow_ends
+        patch.object(limits, "STEPS_PER_ENTRY", (3, 45, 90)[plan.seed // 3 % 3])
+        if plan.tiny_budget
         else contextlib.nullcontext(),
     ):
         return _simulate(plan, trace or Trace())
@@ -212,7 +212,7 @@ def simulate(plan: Plan, *, trace: Trace | None = None) -> Result:
 
 def _simulate(plan: Plan, trace: Trace) -> Result:
     found = workloads.find(plan.workload)
-    checkers = [workloads.Checker if plan.slow_ends else workload.checker for workload in found]
+    checkers = [workloads.Checker if plan.tiny_budget else workload.checker for workload in found]
     world = World(plan, build_node, trace, checkers)
     world.log("world", f"seed {plan.seed}: {plan.describe()}")
     was_enabled = gc.isenabled()

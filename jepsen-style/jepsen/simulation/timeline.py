@@ -301,7 +301,8 @@ class Timeline:
         """Check an entry. Deadlines come before the commands of the same entry."""
         self._note_requests(batch)
         now_ms = self.machine.now_ms
-        expired = self._expire(now_ms)
+        is_late = bool(self.machine.core.turn)
+        expired = set() if is_late else self._expire(now_ms)
         closed: set[str] = set()
         tokens: dict[int, object] = {}
         fresh, queued, left, working = self._sort(index, answers)
@@ -329,6 +330,8 @@ class Timeline:
                     )
                 closed.add(outcome.session)
         closed |= self._close_by_force(queued, fresh)
+        if is_late:
+            expired = self._expire(now_ms, is_late=True)
         entry = Entry(
             index=index,
             now_ms=now_ms,
@@ -446,9 +449,15 @@ class Timeline:
         parked = self.machine.requests.answer(request)
         return not isinstance(parked, StandingRequest) or parked.order > self._arrivals
 
-    def _expire(self, now_ms: int) -> set[str]:
-        """Expire sessions, and check that none ended early."""
+    def _expire(self, now_ms: int, *, is_late: bool = False) -> set[str]:
+        """Expire sessions, and check that none ended early.
+
+        Args:
+            is_late: the entry had no steps for all timers, so sessions that are due may still live.
+        """
         due = [session for session, lease in self._leases.items() if lease.deadline_ms <= now_ms]
+        if is_late:
+            due = [session for session in due if self.machine.sessions.get(session) is None]
         for session in due:
             lease = self._leases.pop(session)
             self.expired += 1
@@ -537,14 +546,16 @@ class Timeline:
                 )
 
     def _check_ending(self, index: int) -> None:
-        """Check that ending sessions are granted nothing, and that each entry continues an end."""
+        """Check that ending sessions are granted nothing, and that an entry with steps left finishes them."""
         before = self._ending
-        self._ending = {session.id: session.size for session in self.machine.sessions.ending}
+        self._ending = {
+            session.id: session.size for session in self.machine.sessions.ending.values()
+        }
         self.with_ending += bool(self._ending)
         if not before:
             return
-        if all(self._ending.get(session, -1) >= size for session, size in before.items()):
-            self._complain("sessions end in time", f"{before} released nothing at {index}")
+        if before.keys() & self._ending and not self.machine.core.turn:
+            self._complain("sessions end in time", f"{before} still end after {index}")
         for event in self.machine.core.events:
             if event.session in before and event.what in {"granted", "reserved"}:
                 self._complain("sessions", f"{event} at {index}, but the session is ending")

@@ -292,7 +292,7 @@ PLANTS: Final = (
         "a close is confirmed before its last step",
         "machine",
         _closed_early,
-        Simulated(frozenset({"no orphaned grants"}), "slow-ends", "mixed"),
+        Simulated(frozenset({"no orphaned grants"}), "tiny-budget", "mixed"),
     ),
     Plant(
         "plant-ending-used",
@@ -301,7 +301,7 @@ PLANTS: Final = (
         _ending_renewed,
         # Clients rarely use a session in the few entries in which it is ending.
         Simulated(
-            frozenset({"sessions", "sessions end in time"}), "slow-ends", "mixed", budget=100
+            frozenset({"sessions", "sessions end in time"}), "tiny-budget", "mixed", budget=100
         ),
     ),
     Plant(
@@ -309,7 +309,7 @@ PLANTS: Final = (
         "ending sessions are not marked in a snapshot",
         "machine",
         _ending_not_in_snapshots,
-        Simulated(_SNAPSHOT | {"equal events"}, "slow-ends", "mixed", budget=40),
+        Simulated(_SNAPSHOT | {"equal events"}, "tiny-budget", "mixed", budget=40),
     ),
     Plant(
         "plant-waits",

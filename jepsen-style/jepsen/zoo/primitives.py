@@ -147,7 +147,7 @@ def _claimed_twice() -> Off:
         found = find(self, entry)
         resource = self.resources.get(entry.name)
         if found is None and resource is not None and not resource.is_lock:
-            for ticket in resource.matching(entry):
+            for ticket in filter(entry.accepts, resource.tickets.values()):
                 if ticket.claim is not None:
                     self.resources.unclaim(resource, ticket)
                     return [ticket]
@@ -346,7 +346,9 @@ def _keys_of_jobs_ignored() -> Off:
 def _group_limit_exceeded() -> Off:
     """A group can have one more reserved job than its limit."""
     first = Groups.first
-    return replaced(Groups, first=lambda self, limit: first(self, limit and limit + 1))
+    return replaced(
+        Groups, first=lambda self, limit, budget: first(self, limit and limit + 1, budget)
+    )
 
 
 def _retries_overtaken() -> Off:

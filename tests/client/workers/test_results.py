@@ -96,13 +96,14 @@ async def test_a_wait_has_several_polls(
 
 
 async def test_retry_all_dead_jobs(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "JOBS_RETRIED_PER_ENTRY_MAX", 2)
     tube = client.tube("t")
     await tube.configure(group_limit=5)
     await tube.put_many(["x"] * 5, group="g", dead_letter={"tube": "failed", "after": 1})
     for job in await tube.reserve(limit=5):
         await job.release(error=ValueError())
-    assert (await tube.retry(), await tube.retry(dead_letter="failed")) == (0, 5)
+    with monkeypatch.context() as patch:
+        patch.setattr(limits, "STEPS_PER_REQUEST", 1)
+        assert (await tube.retry(), await tube.retry(dead_letter="failed")) == (0, 5)
     assert [job.group for job in await tube.reserve(limit=9)] == ["g"] * 5
 
 

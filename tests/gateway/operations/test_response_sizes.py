@@ -79,7 +79,7 @@ async def test_a_page_ends_at_its_size(
     [
         ("resources/x/claim", 42),
         ("tubes/x/reserve", 2),
-        ("pools/x/work", 1),
+        ("pools/x/work", 3),
         ("locks/x/revoke", 16),
     ],
 )

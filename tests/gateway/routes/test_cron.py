@@ -76,10 +76,11 @@ def test_the_leader_finds_the_last_slot_after_an_outage() -> None:
 async def test_the_cron_expressions_of_a_request_have_a_limited_length(api: Api) -> None:
     """Otherwise, parsing them would stop the node for seconds."""
     tasks = [
-        {"id": str(number), "schedule": "0 0 * * " + "1," * 45 + "1"} for number in range(3_000)
+        {"id": str(number), "schedule": f"{number % 60} {number // 60} * * " + "1," * 44 + "1"}
+        for number in range(100)
     ]
     got = await api.call("PUT", "/v1/pools/p/tasks", {"tasks": tasks})
     assert (got.status, got.body["field"]) == (400, "tasks")
-    put = {"call": "PUT /v1/pools/p/tasks", "tasks": tasks[:1_500]}
-    got = await api.post("/v1/batch", {"commands": [put, put]})
+    puts = [{"call": "PUT /v1/pools/p/tasks", "tasks": tasks[at::2]} for at in (0, 1)]
+    got = await api.post("/v1/batch", {"commands": puts})
     assert (got.status, got.body["field"]) == (400, "commands")

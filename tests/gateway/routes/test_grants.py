@@ -13,7 +13,6 @@ from typing import Any, TypeAlias
 import msgspec
 import pytest
 
-from coterie.api import limits
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.revocations import RevokeStatus
 from coterie.api.rooms import RoomJoined, RoomSet
@@ -292,7 +291,7 @@ async def test_a_cancelled_upgrade_does_not_release_the_lock(api: Api) -> None:
 async def test_the_end_of_a_large_session_is_pushed_before_its_first_release(api: Api) -> None:
     channel = await ChannelClient.open(api)
     session = await channel.session()
-    for number in range(limits.RELEASED_PER_STEP_MAX + 1):
+    for number in range(251):
         await api.acquire(f"x{number}", session)
     await channel.pushes()
     await api.close_session(session)

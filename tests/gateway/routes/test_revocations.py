@@ -168,7 +168,7 @@ async def test_a_revoked_session_is_never_renewed(api: Api, held: Holding) -> No
     assert (await waiting).body["ended"]
 
 
-@pytest.mark.parametrize("size", [0, limits.RELEASED_PER_STEP_MAX + 1])
+@pytest.mark.parametrize("size", [0, 251])
 async def test_force_closes_a_session(api: Api, size: int) -> None:
     held = await hold(api, "lock")
     for number in range(size):

@@ -187,7 +187,7 @@ async def test_a_closed_session_holds_nothing(
     any_api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also if it ends in several steps."""
-    monkeypatch.setattr(limits, "RELEASED_PER_STEP_MAX", 1)
+    monkeypatch.setattr(limits, "STEPS_PER_ENTRY", 3)
     session = await any_api.open()
     for number in range(30):
         await any_api.acquire(f"lock-{number}", session)

@@ -185,7 +185,7 @@ async def test_slow_watchers_are_disconnected(make_api: MakeApi) -> None:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
         client.setblocking(False)
         await loop.sock_sendall(client, b"GET /v1/watch HTTP/1.1\r\nHost: x\r\n\r\n")
-        names = [f"{'long' * 40}-{number}" for number in range(1000)]
+        names = [f"{'long' * 40}-{number}" for number in range(500)]
         hub = api.gateway._context.hub
 
         async def is_cut() -> bool:

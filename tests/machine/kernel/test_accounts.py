@@ -69,7 +69,7 @@ from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.locks import history
 from tests.machine import all_walk
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, set_steps
 from tests.machine.live_state import differences
 from tests.machine.snapshots import load_checked
 from tests.walks import scaled, walk_rng
@@ -314,7 +314,7 @@ def test_a_batch_is_accepted_only_if_its_data_fits(
     if limit < POOL // 2:
         set_ceiling(drive, "ann", limit)
     ann, numbers = Client(drive, "ann"), count()
-    for size in (512, 256, 128, 64, 32, 16, 8, 4, 2, 1):
+    for size in (*[32] * 31, 16, 8, 4, 2, 1):
         ann.send(Batch(tuple(LARGE[kind](ann, next(numbers)) for _ in range(size)), atomic))
         assert ann.used <= limit
     assert ann.used > 0.9 * limit
@@ -573,7 +573,7 @@ def test_all_sessions_of_a_principal_are_revoked_in_steps(
     force: bool, drive: Drive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Without force, they keep their grants. Later sessions, and those of others, are not affected."""
-    monkeypatch.setattr(limits, "SESSIONS_EXAMINED_PER_STEP_MAX", 3)
+    set_steps(monkeypatch, 20)
     ann, bob, root = (Client(drive, name) for name in ("ann", "bob", "root"))
     ann.send(AcquireLock(ann.session, "l"))
     last = [ann.open() for _ in range(5)][-1]
@@ -585,7 +585,7 @@ def test_all_sessions_of_a_principal_are_revoked_in_steps(
     assert isinstance(ann.send(KeepAlive(last)), SessionRenewed)
     later = ann.open()
     drive.machine = load_checked(drive.machine.dump())
-    for now_ms in (1, 2, 3):
+    for now_ms in range(1, 6):
         drive.at(now_ms)
     assert isinstance(ann.send(KeepAlive(last)), Refusal if force else Revoked)
     assert isinstance(bob.send(AcquireLock(bob.session, "l")), LockGranted) == force

@@ -23,7 +23,7 @@ from coterie.api.schema.base import (
 from coterie.api.sessions import OpenSession, SessionOpened
 from coterie.client.rpc.slots import new_slot
 from coterie.machine.kernel.entry import Group, LogRequest, Origin, RequestId
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, set_steps
 from tests.machine.snapshots import load_checked
 
 DAY_MS = limits.IDEMPOTENCY_KEY_MS
@@ -348,7 +348,7 @@ class TestKeys:
 
     def test_old_keys_leave_in_bounded_steps(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """An entry drops a limited number of keys."""
-        monkeypatch.setattr(limits, "KEYS_FORGOTTEN_PER_ENTRY_MAX", 3)
+        set_steps(monkeypatch, 15)
         drive = Drive()
         drive.at(0)
         for number in range(5):

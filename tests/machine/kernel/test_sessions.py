@@ -20,7 +20,7 @@ from coterie.api.sessions import (
     SessionWait,
 )
 from coterie.api.tickets import ClaimTicket, IssueTicket, ReleaseTicket, RemoveTicket
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, set_steps
 
 
 def test_open_gives_an_id_made_of_token_and_nonce() -> None:
@@ -139,9 +139,12 @@ def test_a_lock_is_never_granted_to_a_session_that_ends_in_the_same_entry() -> N
     ]
 
 
-def test_thousands_of_waiters_that_end_together_need_no_deep_stack() -> None:
+def test_thousands_of_waiters_that_end_together_need_no_deep_stack(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """A long chain of expired waiters does not exceed the recursion limit."""
     drive = Drive()
+    set_steps(monkeypatch, 10**9)
     count = 3000
     sessions = drive.open(*range(100, 100 + count), now_ms=0)
     drive.ask(*(AcquireLock(session, "door", wait_ms=10**6) for session in sessions))

@@ -134,8 +134,6 @@ class JobTables(PrimitiveModel):
     timeouts: int = 0
     is_expiring: bool = False
     wall_ms: int = 0  # For the next entry.
-    kicks_left: int = 0
-    purges_left: int = 0
 
     def job(self, job_id: int) -> ModelJob | None:
         """Return the job with this id."""
@@ -289,32 +287,20 @@ class JobModel(JobTables):
     def apply(
         self, index: int, now_ms: int, commands: list[tuple[int, Command]]
     ) -> list[tuple[int, Outcome]]:
-        before_ms = self.time_ms
         self.index, self.outcomes = index, []
-        self.kicks_left = limits.JOBS_KICKED_PER_ENTRY_MAX
-        self.purges_left = limits.JOBS_PURGED_PER_ENTRY_MAX
         self.time_ms = max(self.time_ms, now_ms)
         self.finished = [job for job in self.finished if job.at > self.time_ms]
-        # The others wait for the next millisecond.
-        held_up = [job.id for job in self.heads() if job.at <= before_ms]
-        fell = 0
         while True:
             due = self.due()
-            if fell < limits.JOBS_DUE_PER_ENTRY_MAX:
-                for job in self.heads():
-                    at = before_ms + 1 if job.id in held_up else job.at
-                    if at <= self.time_ms:
-                        due.append((at, 7, job.id))
+            due += [(job.at, 7, job.id) for job in self.heads() if job.at <= self.time_ms]
             if not due:
                 break
             _, kind, number = min(due)
-            fell += kind == 7
             self.meet(kind, number)
             self.remove_unused()
         for job in self.dated():
             late_ms = self.wall_ms - (job.date_ms or 0)
-            if late_ms >= limits.JOB_DATE_MARGIN_MS and fell < limits.JOBS_DUE_PER_ENTRY_MAX:
-                fell += 1
+            if late_ms >= limits.JOB_DATE_MARGIN_MS:
                 if job.due_ms is not None:
                     job.due_ms = self.time_ms - late_ms
                 self.enqueue(job, 0)
@@ -596,8 +582,7 @@ class JobModel(JobTables):
         if isinstance(command, KickTube):
             name = command.tube
             line = self.ordered(name, "buried") or self.ordered(name, "delayed")
-            kicked = line[: min(command.bound, self.kicks_left)]
-            self.kicks_left -= len(kicked)
+            kicked = line[: command.bound]
             for job in kicked:
                 job.kicks, job.recent_failures = job.kicks + 1, 0
                 self.enqueue(job, 0)
@@ -607,8 +592,7 @@ class JobModel(JobTables):
             states = ("ready", "delayed", "reserved", "buried")
             found = [job for state in states for job in self.ordered(command.tube, state)]
             found = [job for job in found if command.state in {None, job.state}]
-            purged = found[: self.purges_left]
-            self.purges_left -= len(purged)
+            purged = found
             for job in purged:
                 self.remove(job, freed)
             return TubePurged(command.tube, len(purged), len(found) - len(purged))
@@ -835,10 +819,9 @@ class JobModel(JobTables):
             dead = [j for j in self.jobs if (j.came_from, j.tube) == (name, command.dead_letter)]
             found = [job for job in dead if job.state != "reserved"]
         found = [job for job in found if command.only in {None, job.id}]
-        retried = found[: self.kicks_left]
+        retried = found
         if retried and name not in self.tubes and len(self.tubes) >= limits.TUBES_MAX:
             return QueueFull("tubes", limits.TUBES_MAX)
-        self.kicks_left -= len(retried)
         for job in retried:
             freed += self.unblocked(job)
             if command.dead_letter is not None:

@@ -64,7 +64,7 @@ from coterie.machine.machine import Machine
 from coterie.machine.undo import undo
 from coterie.wire import commands
 from coterie.wire.cbor import WireError
-from tests.machine.drive import Drive, listed
+from tests.machine.drive import Drive, listed, set_steps
 from tests.machine.snapshots import encoded_state, load_checked, load_exactly, plain
 
 MAIL = ("mail",)
@@ -159,15 +159,15 @@ class TestOrder:
         assert ids(taken(drive, limit=9)) == [2, 1, 3]
 
     def test_many_due_jobs_are_spread_over_entries(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """The others follow a millisecond later."""
-        monkeypatch.setattr(limits, "JOBS_DUE_PER_ENTRY_MAX", 2)
+        """The others follow in the next entries."""
         drive = Drive()
         drive.ask(*(put(delay_ms=10) for _ in range(5)), now_ms=0)
+        set_steps(monkeypatch, 20)
         counts = []
-        for now_ms in (10, 10, 11, 12):
+        for now_ms in (10, 10, 11):
             drive.at(now_ms)
             counts.append(drive.machine.jobs.views.totals().ready)
-        assert counts == [2, 2, 4, 5]
+        assert counts == [2, 4, 5]
         assert drive.machine.next_deadline_ms() is None
 
 
@@ -356,26 +356,21 @@ class TestBuried:
 
     def test_kick_is_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """And returns the number of jobs."""
-        monkeypatch.setattr(limits, "JOBS_KICKED_PER_ENTRY_MAX", 2)
+        monkeypatch.setattr(limits, "STEPS_PER_REQUEST", 20)
         drive = Drive()
         drive.ask(*[put(delay_ms=10)] * 3)
-        two, none = drive.ask(*[KickTube("mail", 2**32)] * 2)
-        assert (two, none) == (TubeKicked("mail", 2, 1), TubeKicked("mail", 0, 1))
+        assert drive.one(KickTube("mail", 2**32)) == TubeKicked("mail", 2, 1)
         assert drive.one(KickTube("mail", 2**32)) == TubeKicked("mail", 1, 0)
 
 
 class TestPurge:
     def test_purge_deletes_jobs_in_steps(self, monkeypatch: pytest.MonkeyPatch) -> None:
-        """The limit is per entry. Other tubes do not change."""
-        monkeypatch.setattr(limits, "JOBS_PURGED_PER_ENTRY_MAX", 3)
+        """Other tubes do not change."""
+        monkeypatch.setattr(limits, "STEPS_PER_REQUEST", 40)
         drive = Drive()
         job, token = held(drive, key="k")
         drive.ask(*[put(delay_ms=10)] * 3, put(), put("pics"))
-        assert drive.ask(PurgeTube("mail"), PurgeTube("mail"), PurgeTube("pics")) == [
-            TubePurged("mail", 3, 2),
-            TubePurged("mail", 0, 2),
-            TubePurged("pics", 0, 1),
-        ]
+        assert drive.one(PurgeTube("mail")) == TubePurged("mail", 3, 2)
         assert event_types(drive) == ["purged"] * 3
         assert drive.one(TouchJob(job, token)) == Touched(job, "mail", 60_000)
         assert drive.one(PurgeTube("mail")) == TubePurged("mail", 2, 0)
@@ -649,7 +644,7 @@ class TestDate:
     def test_many_jobs_with_the_same_date_are_spread_over_entries(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(limits, "JOBS_DUE_PER_ENTRY_MAX", 2)
+        set_steps(monkeypatch, 20)
         clocks = Clocks()
         for _ in range(5):
             clocks.drive.one(put(delay_ms=60_000, counts_downtime=True))
@@ -908,12 +903,12 @@ def test_a_snapshot_while_many_jobs_are_due(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Jobs that wait for the next entry become ready at the same time."""
-    monkeypatch.setattr(limits, "JOBS_DUE_PER_ENTRY_MAX", 1)
     drive = Drive()
     drive.ask(*[put(delay_ms=10)] * 3, put("pics", delay_ms=10), now_ms=0)
+    set_steps(monkeypatch, 1)
     drive.at(10)
     loaded = load_checked(plain(drive.machine.dump()))
-    assert loaded.next_deadline_ms() == drive.machine.next_deadline_ms() == 11
+    assert loaded.next_deadline_ms() == drive.machine.next_deadline_ms() == 10
 
 
 @pytest.mark.parametrize(

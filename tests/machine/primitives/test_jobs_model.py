@@ -226,11 +226,8 @@ def applied(
 
 @pytest.fixture(autouse=True)
 def short_ttrs(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Reservations that run out within a walk, and a kick that is bounded."""
+    """Reservations that run out within a walk."""
     monkeypatch.setattr(limits, "JOB_TTR_MS_MIN", 10)
-    monkeypatch.setattr(limits, "JOBS_KICKED_PER_ENTRY_MAX", 5)
-    monkeypatch.setattr(limits, "JOBS_RETRIED_PER_ENTRY_MAX", 5)
-    monkeypatch.setattr(limits, "JOBS_PURGED_PER_ENTRY_MAX", 3)
     monkeypatch.setattr(limits, "JOB_DATE_MARGIN_MS", 5)
 
 
@@ -245,7 +242,6 @@ def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
         ("OWNED_PER_SESSION_MAX", 3),
         ("PARKED_MAX", 3),
         ("RESERVED_BYTES_MAX", 12),
-        ("JOBS_DUE_PER_ENTRY_MAX", 1),
         ("RECORDS_PER_ROW_MAX", 3),
     ):
         monkeypatch.setattr(limits, name, limit)

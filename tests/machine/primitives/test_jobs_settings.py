@@ -7,7 +7,6 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from coterie.api import limits
 from coterie.api.access import SetRole, SetToken
 from coterie.api.batch import Batch, Batched, BatchUnfit
 from coterie.api.jobs import (
@@ -29,7 +28,7 @@ from coterie.api.jobs import (
 )
 from coterie.api.tasks import JobTemplate, PutTasks, RunTask, TaskRan
 from coterie.machine.machine import Machine
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, set_steps
 from tests.machine.primitives.test_jobs import FAILURE, MAIL, held, ids, put, reserved, seen, taken
 from tests.machine.primitives.test_tasks import WallDrive, every
 from tests.machine.snapshots import reloaded
@@ -77,7 +76,9 @@ class TestGroups:
 
     def test_a_reserve_looks_at_no_other_jobs_or_groups(self, drive: Drive) -> None:
         """Those of a large group, and blocked groups, are removed here: using one would raise an error."""
-        drive.ask(SetTube("mail", 1), *(put(group=f"g{number % 50}") for number in range(500)))
+        drive.ask(SetTube("mail", 1))
+        for number in range(500):
+            drive.ask(put(group=f"g{number % 50}"))
         assert len(taken(drive, limit=500)) == 50
         drive.one(put(group="new"))
         store = drive.machine.jobs.store
@@ -146,8 +147,8 @@ class TestFinishedJobs:
     def test_an_entry_removes_a_limited_number(
         self, drive: Drive, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        monkeypatch.setattr(limits, "FINISHED_EXPIRED_PER_ENTRY_MAX", 2)
         drive.ask(*(put(keep_ms=100) for _ in range(3)), *map(CancelJob, (1, 2, 3)))
+        set_steps(monkeypatch, 30)
         assert [kept(drive) for now_ms in (99, 100, 101) if not drive.at(now_ms)] == [
             [1, 2, 3],
             [3],

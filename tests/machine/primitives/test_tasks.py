@@ -52,7 +52,7 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.wire import cbor, snapshot
-from tests.machine.drive import Drive
+from tests.machine.drive import Drive, set_steps
 from tests.machine.snapshots import load_checked, load_exactly
 
 
@@ -588,13 +588,13 @@ class TestSlots:
 
     def test_many_due_slots_are_spread_over_entries(self, monkeypatch: pytest.MonkeyPatch) -> None:
         """Also on nodes that are behind."""
-        monkeypatch.setattr(limits, "SLOTS_DUE_PER_ENTRY_MAX", 2)
         drive = WallDrive()
         drive.wall_ms = 1_000
         schedule = Schedule(1_000, 0, "", "", SKIP, 100, 0)
         drive.one(PutTasks("p", tuple(NewTask(id, schedule=schedule) for id in "abcde")))
         asked = drive.machine.tasks.slot_requests()
         drive.ask(*(SetSlot(one.pool, one.task, one.revision, 2_000) for one in asked))
+        set_steps(monkeypatch, 20)
         fired = []
         for _ in range(3):
             assert drive.machine.next_wall_ms() == 2_000

@@ -1011,7 +1011,7 @@ class Walk:
 
     def answer_to(self, wanted: object) -> SetSlot:
         rng = self.rng
-        pool, task, revision, _, after_ms = wanted  # type: ignore[misc]
+        pool, task, revision, _, after_ms, _ = wanted  # type: ignore[misc]
         slot_ms = None if rng.random() < 0.03 else max(0, after_ms + rng.choice((0, 1, 30, 100)))
         revision -= rng.random() < 0.05
         jitter_ms, missed = rng.choice((0, 0, 7)), rng.choice((0, 0, 2))

@@ -47,8 +47,23 @@ class _Texts:
         return command.texts
 
 
-WORK_UNKNOWN = 1_000
-"""`Command.work` if it depends on the state, and may be large. A log entry has one such command."""
+class _Size:
+    """Derives `Command.size` from the types of the fields, when it is first used."""
+
+    def __get__(self, instance: Command | None, command: type[Command]) -> int:
+        if instance is None:
+            return 1
+        hints, per_unit = get_type_hints(command), {}
+        for name in command.__struct_fields__:
+            for kind in hints[name], *get_args(hints[name]):
+                if get_args(kind)[1:] == (...,):
+                    per_unit[name] = 10 if get_args(kind)[0] in {str, int} else 1
+
+        def size(self: Command) -> int:
+            return sum([len(getattr(self, name) or ()) // n for name, n in per_unit.items()]) or 1
+
+        command.size = property(size) if per_unit else 1  # type: ignore[assignment]  # a descriptor
+        return instance.size
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -56,11 +71,14 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
 
     Attributes:
         texts: fields of type `Name`: bounded in bytes and without control characters.
+        size: the number of items in its lists, at least 1; ten texts or numbers count as one. It limits the
+            work of decoding an entry. The work of executing it is counted: see `machine/kernel/budget.py`.
         internal: fields that the HTTP API does not set: those for clients of older systems. They have
             defaults.
         since, newer: the feature level that added the command, and those that added fields later; see
             `api/schema/levels.py`.
         is_urgent: it keeps or ends a lease, so it comes before others in the log.
+        frees_many: it is urgent, but its work depends on the state. Only other such commands can delay it.
         renews: it extends a lease. A repeat is executed again, whatever its Idempotency-Key is.
         may_open_session: if its field `ttl_ms` is set, it opens a temporary session, and `session` is only
             the nonce; see `machine/temporary.py`.
@@ -75,19 +93,16 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     since: ClassVar[int] = 1
     newer: ClassVar[Mapping[str, int]] = {}
     texts: ClassVar[tuple[str, ...]] = _Texts()  # type: ignore[assignment]  # a descriptor
+    size: ClassVar[int] = _Size()  # type: ignore[assignment]  # a descriptor
     internal: ClassVar[tuple[str, ...]] = ()
     is_urgent: ClassVar[bool] = False
+    frees_many: ClassVar[bool] = False
     renews: ClassVar[bool] = False
     may_open_session: ClassVar[bool] = False
     needs_secret: ClassVar[bool] = True
     memory_max: ClassVar[float] = math.inf
     adds: ClassVar[str] = ""
     verb: ClassVar[Verb] = "use"
-
-    @property
-    def work(self) -> int:
-        """Approximate time to apply the command, in units of a simple one."""
-        return 1
 
     @property
     def added(self) -> int:
@@ -117,6 +132,7 @@ class Abandon(Command, frozen=True, tag=7):
     """The client of an earlier request of the same origin is gone: take it out of its queue."""
 
     is_urgent: ClassVar[bool] = True
+    frees_many: ClassVar[bool] = True
 
     seq: Count
 
@@ -388,6 +404,25 @@ class QueueFull(Refusal, frozen=True, tag=13):
 
     def detail(self) -> str:
         return f"the limit of {self.limit} {self.what} is reached; try again later"
+
+
+class TooMuchWork(Refusal, frozen=True, tag=200):
+    """The request would keep the cluster busy for too long.
+
+    `field` is the list that is too long, and `most` the number of its first items that fit.
+    """
+
+    code: ClassVar[str] = "too_much_work"
+    http_statuses: ClassVar[tuple[int, ...]] = (413,)
+
+    field: str
+    most: int
+
+    def detail(self) -> str:
+        return (
+            f"{self.field}: too much work for one request; only the first {self.most} fit, so send "
+            "the others in further requests"
+        )
 
 
 class MemoryShareUsed(Refusal, frozen=True, tag=184):

@@ -65,7 +65,7 @@ class Settings:
         changes: dict[str, Any] = {}
         for part, fields in self._fields.items() if current is not None else ():
             given, old = (getattr(new, part), getattr(current, part)) if part else (new, current)
-            # A request can have 10,000 tasks, and most of them are usually unchanged.
+            # A request can have 1,000 tasks, and most of them are usually unchanged.
             if given is not None and old is not None and given != old:
                 values = {name: getattr(old, name) for bit, name in fields if kept & bit}
                 changes |= {part: _replace(given, values)} if part else values

@@ -51,6 +51,7 @@ _LIMIT_REACHED: Final = "53400"
 _NONCE: Final = "session-lock"
 _NUMBER_MAX: Final = 2**63 - 1
 
+_COMMAND_TASKS = 100  # So many always fit into the steps of a request.
 _COMMAND_BYTES: Final = 512 * 1024
 """Maximum size of the tasks in one command: half of the limit for a command."""
 
@@ -204,7 +205,7 @@ def _chunks(items: Iterable[T], size_of: Callable[[T], int]) -> Iterator[tuple[T
     size = 0
     for item in items:
         item_size = size_of(item) + _OVERHEAD_BYTES
-        is_full = len(chunk) == limits.TASKS_PER_COMMAND_MAX or size + item_size > _COMMAND_BYTES
+        is_full = len(chunk) == _COMMAND_TASKS or size + item_size > _COMMAND_BYTES
         if chunk and is_full:
             yield tuple(chunk)
             chunk, size = [], 0

@@ -23,9 +23,10 @@ from coterie.api.batch import (
     BatchResult,
 )
 from coterie.api.jobs import ReserveJob, ReserveJobs
+from coterie.api.limits import BATCH_SIZE_MAX
 from coterie.api.revocations import Revoke
 from coterie.api.rooms import RoomJoined
-from coterie.api.schema.base import Command
+from coterie.api.schema.base import Command, TooMuchWork
 from coterie.api.tasks import PutTasks, Work
 from coterie.api.tickets import ClaimTicket
 from coterie.gateway.credentials.passes import Passes
@@ -35,7 +36,7 @@ from coterie.gateway.operations.route import Route, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.operations.session_secrets import check_url, with_ids
 from coterie.gateway.replies import Problem, Response
-from coterie.gateway.replies.derived import struct_of
+from coterie.gateway.replies.derived import problem_of, struct_of
 from coterie.gateway.routes.rooms import with_pass
 from coterie.gateway.routes.tasks import DATA_JSON_BYTES_MAX, check_cron_length
 from coterie.machine.machine import Machine
@@ -94,7 +95,8 @@ class _Calls:
         """Return the command of a batch."""
         body: BatchBody = batch.body
         commands = []
-        size = cron_length = 0
+        size = items = 0
+        crons: set[str] = set()
         for at, fields in enumerate(body.commands):
             command = self._command(at, dict(fields))
             if type(command) not in SINGLE_COMMANDS:
@@ -122,8 +124,11 @@ class _Calls:
                     "is not allowed in a batch, which never waits; leave it out",
                 )
             if isinstance(command, PutTasks):
-                cron_length += sum(len(new.schedule.cron) for new in command.tasks if new.schedule)
-                check_cron_length(cron_length, "commands")
+                crons.update(new.schedule.cron for new in command.tasks if new.schedule)
+                check_cron_length(crons, "commands")
+            items += command.size
+            if items > BATCH_SIZE_MAX:
+                raise problem_of(TooMuchWork("commands", at))
             answer_bytes = _response_bytes_max(command)
             size += answer_bytes
             if size > RESPONSE_BYTES_MAX:

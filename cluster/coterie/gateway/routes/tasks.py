@@ -59,8 +59,8 @@ CATCHUP_MS_MIN: Final = 1_000
 JITTER_MS_MAX: Final = 24 * 3_600_000
 YEAR_MS: Final = 366 * 24 * 3_600_000
 
-CRON_LENGTH_MAX: Final = 256 * 1024
-"""Of all cron expressions in one request, because a node parses them in one step."""
+CRON_LENGTH_MAX: Final = 8 * 1024
+"""Of all different cron expressions in one request, because a node parses them in one step."""
 
 DATA_JSON_BYTES_MAX: Final = 2 * TASK_DATA_BYTES_MAX + 2
 """Of the data of a task as a JSON string, because a worker gets all its tasks in one response. Only
@@ -75,9 +75,7 @@ def put(request: ParsedRequest) -> PutTasks:
     ids: set[str] = set()
     tasks, jobs = [], []
     given = (task.schedule for task in body.tasks or () if task.schedule)
-    check_cron_length(
-        sum(len(one if isinstance(one, str) else one.cron or "") for one in given), "tasks"
-    )
+    check_cron_length({one if isinstance(one, str) else one.cron or "" for one in given}, "tasks")
     for index, task in enumerate(body.tasks or ()):
         field = f"tasks[{index}]"
         if task.id in ids:
@@ -97,9 +95,9 @@ def put(request: ParsedRequest) -> PutTasks:
     )
 
 
-def check_cron_length(length: int, field: str) -> None:
+def check_cron_length(crons: set[str], field: str) -> None:
     """Refuse a request whose cron expressions together have more than `CRON_LENGTH_MAX` characters."""
-    if length > CRON_LENGTH_MAX:
+    if sum(map(len, crons)) > CRON_LENGTH_MAX:
         raise bad_request(
             field,
             f"have more than {CRON_LENGTH_MAX:,} characters of cron; divide them into several requests",

@@ -5,13 +5,13 @@ The core does not refer to any primitive by name. It calls them through `primiti
 
 from __future__ import annotations
 
-import math
-from collections import deque
-from collections.abc import Mapping, Sequence
+from collections import OrderedDict, deque
+from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 from typing import TypeVar
 
 from coterie.api import limits
+from coterie.api.batch import Batch
 from coterie.api.primitives import COLLECTIONS, HELD_KINDS
 from coterie.api.revocations import Revoked, RevokedGrant
 from coterie.api.schema import levels
@@ -26,6 +26,8 @@ from coterie.api.schema.base import (
     SessionNotFound,
 )
 from coterie.machine.kernel.accounts import OBJECT_BYTES, Accounts
+from coterie.machine.kernel.backlog import Backlog
+from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP, ITEMS_PER_STEP, Budget
 from coterie.machine.kernel.deadlines import (
     DISARMED,
     REVOKED_GRANT_ENDS,
@@ -37,9 +39,9 @@ from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.kernel.events import PARTS, Event
 from coterie.machine.kernel.holds import Decision, Decisions
 from coterie.machine.kernel.names import Sorted
-from coterie.machine.kernel.outcomes import Receivers, RequestMemory
+from coterie.machine.kernel.outcomes import Receivers, RequestMemory, size_of
 from coterie.machine.kernel.primitive import Grant, Primitive
-from coterie.machine.kernel.sessions import Revocation, Session, Sessions
+from coterie.machine.kernel.sessions import Owned, Revocation, Session, Sessions
 from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.kernel.tokens import Tokens
 from coterie.machine.kernel.waits import Parked, QueueEntry
@@ -53,6 +55,12 @@ REVOCATION = "revocation"
 TEMPORARY = "temporary"
 """Settling this kind, by the id of a temporary session, closes it if it is no longer used."""
 
+ENDING = "ending"
+"""Settling this kind, by the id of an ending session, releases its objects."""
+
+RESTART = "restart"
+"""Settling this kind, by the name of a node, withdraws the waits of its earlier starts."""
+
 
 class Core:
     """The state that primitives share.
@@ -62,6 +70,9 @@ class Core:
         now_ms: cluster time of the current entry; it never decreases.
         wall_ms: wall clock of the leader in the current entry; it may decrease.
         expiries: timers of sessions and of their revoked grants. They are due before others of the same time.
+        delays, bulk_deadlines: timers of which one client can make very many due at once: those of delayed
+            and finished jobs; those of reservations, and of waits in several queues. While timers are late,
+            the heaps take turns, so these do not delay the other `deadlines`.
         wall_deadlines: timers in ms since 1970, compared with `wall_ms`. They are due after all others.
         arrivals: number of waits that ever began.
         parked: number of current waits.
@@ -73,9 +84,14 @@ class Core:
         events: of the current entry so far.
         headroom: number of objects for which limits must have room; more than 1 only while the
             commands of an atomic batch are checked.
-        end_budget: number of sessions and their objects that can still end in the current entry.
+        pending: kind and name of the objects with hand-overs or clean-up for which no steps were left, in the
+            order of their turns.
+        settlers: the functions that do this work, by kind; see `Primitive.settle`.
+        backlog, releases: the ordinary and the urgent requests for which no steps were left.
+        turn: the source of due work with which the next entry begins; see `Machine._do_due_work`.
         names: sorted names of all objects, by collection, such as "rooms".
         is_in_atomic_batch: the current command belongs to an atomic batch.
+        after_batch: functions to call at the end of that batch.
     """
 
     def __init__(self) -> None:
@@ -86,12 +102,21 @@ class Core:
         self.parked = 0
         self.principal = self.limited = ""
         self.headroom = 1
-        self.end_budget = math.inf
+        self.budget = Budget()
+        self.pending: OrderedDict[tuple[str, str], None] = OrderedDict()
+        self.settlers: dict[str, Callable[[str], None]] = {
+            ENDING: self._continue_end,
+            RESTART: self._withdraw_former,
+        }
+        self.backlog, self.releases = Backlog(), Backlog()
+        self.turn = 0
         self.tokens = Tokens()
         self.deadlines = Deadlines()
         self.expiries = Deadlines()
+        self.delays = Deadlines()
+        self.bulk_deadlines = Deadlines()
         self.wall_deadlines = Deadlines()
-        self.requests = RequestMemory()
+        self.requests = RequestMemory(self.budget)
         self.receivers = Receivers()
         self.accounts = Accounts(self.requests)
         self.decisions = Decisions()
@@ -102,6 +127,8 @@ class Core:
         self.primitives: dict[str, Primitive] = {}
         self.names: dict[str, Sorted] = {}
         self.is_in_atomic_batch = False
+        self.after_batch: list[Callable[[], object]] = []
+        self._kinds: dict[type[Command], str] = {}
         # Kind and name of the objects whose waiters may be granted something; see `settle`.
         self._dirty: deque[tuple[str, str]] = deque()
 
@@ -109,6 +136,8 @@ class Core:
         """Set the primitives. Call this once, first."""
         self.primitives = {primitive.kind: primitive for primitive in primitives}
         for kind, primitive in self.primitives.items():
+            self.settlers[kind] = primitive.settle
+            self._kinds.update(dict.fromkeys(primitive.handlers, kind))
             self.accounts.growths.update(primitive.growths)
             self.accounts.savings.update(primitive.savings)
             if kind in COLLECTIONS:
@@ -173,6 +202,9 @@ class Core:
     def no_room_for(self, command: Command) -> Refusal | None:
         """Return the refusal if the current principal has no memory for the objects that a command `adds`."""
         if self.limited and command.adds and not self.is_repeat(command):
+            if type(command) is Batch and not command.atomic:
+                return None  # Each of its commands is checked.
+            self.budget.left -= 3
             return self.accounts.refusal(self.limited, command, self.accounts.pool)
         return None
 
@@ -233,6 +265,13 @@ class Core:
         """Return the refusal of a renewal, for a session with a revocation."""
         return Revoked(session.id, session.revoked_grants(limits.REVOKED_GRANTS_MAX))
 
+    def refusal_to_extend(self, session: Session, named: Sequence[int] | None) -> Revoked | None:
+        """Return the refusal of a renewal that does not name the holds of all revoked grants."""
+        self.budget.spend(len(session.revoked or ()) // 12 + len(named or ()) // ITEMS_PER_STEP)
+        unnamed = session.revoked_grants(limits.REVOKED_GRANTS_MAX, named or ())
+        self.budget.spend(len(unnamed))
+        return Revoked(session.id, unnamed) if unnamed else None
+
     def acquiring_session(self, session_id: str) -> Session | Refusal:
         """Return the session of an acquire, or the refusal if it has ended or is revoked."""
         session = self.sessions.get(session_id)
@@ -261,6 +300,7 @@ class Core:
         Until the session has released it, each renewal must name it.
         """
         session, owned_key, token, part = grant
+        self.budget.spend(ACTION // 2)
         kind, name, _ = owned_key
         revocation = (session.revoked or {}).get(token)
         if revocation is None:
@@ -295,14 +335,13 @@ class Core:
         session, owned_key = self.holder(revocation.session), revocation.owned_key
         grant = revocation.grant = revocation.grant._replace(force=True)
         self.expiries.disarm(revocation)
-        self.end_budget -= 1
         if session.owned.get(owned_key) == grant.token:
-            self.primitives[grant.kind].free(session, owned_key, grant.token)
+            self._free(session, owned_key, grant.token)
             session.remove_grant(owned_key)
         self.mark_dirty(REVOCATION, session.id)
 
     def end(self, session: Session, why: str) -> None:
-        """End a live session, or begin to if this is too much work for the current entry.
+        """End a live session, or begin to if this is too much work for one action.
 
         An ending session cannot be used or renewed, and is granted nothing. To other sessions, it is an
         ordinary holder that releases its objects. It has ended only when it holds nothing.
@@ -311,55 +350,72 @@ class Core:
             why: "expired" or "closed".
         """
         session.has_expired = why == "expired"
-        size = session.size
-        if size and (self.end_budget <= 0 or size > limits.RELEASED_PER_STEP_MAX):
-            self.end_budget -= 1
+        self.budget.spend(ACTION)
+        if self._can_finish(session):
+            self.expiries.disarm(session)
+            self._finish(session)
+        else:
             self.end_later(session)
+            self.pending[ENDING, session.id] = None
             more = (("why", why),)
             self.events.append(
                 Event("ending", "session", session.id, session.id, session.token, more)
             )
-        else:
-            self.end_budget -= 1 + size
-            self.expiries.disarm(session)
-            self._finish(session)
+
+    def _can_finish(self, session: Session) -> bool:
+        """Return whether a session is small enough to end in one action."""
+        size, revoked = session.size, len(session.revoked or ())
+        steps = limits.STEPS_PER_ENTRY // 6 - revoked
+        if size * ACTION > steps:
+            return False
+        self.budget.spend(size)
+        for key in session.owned:
+            steps -= self.primitives[key[0]].steps_to_free(session, key)
+        for entry in (session.entries or {}).values():
+            if steps >= 0:
+                steps -= ACTION * (entry.queue_count + self._requests_in(entry))
+        return steps >= 0
 
     def end_later(self, session: Session) -> None:
         """Mark a live session as ending."""
         self.expiries.disarm(session)
         session.is_ending = True
-        self.sessions.ending.append(session)
+        self.sessions.ending[session.id] = session
 
-    def continue_ends(self) -> None:
-        """Release a limited number of objects of the ending sessions, which take turns."""
-        ending = self.sessions.ending
-        budget = step = limits.RELEASED_PER_STEP_MAX
-        while ending and budget > 0:
-            session = ending.popleft()
-            budget -= 1 + session.size
-            if session.size > step:
-                self._release(session, step)
-                ending.append(session)
-            else:
-                self._finish(session)
-            self.settle()
-
-    def _release(self, session: Session, number: int) -> None:
-        """Remove some queue entries of an ending session, and then its newest grants.
+    def _continue_end(self, id: str) -> None:
+        """Remove the queue entries of an ending session, then its newest grants, then its revocations.
 
         In this order, the rest is a valid state: a worker leaves its pool after its wait and its tasks.
         """
-        entries = list(islice((session.entries or {}).values(), number))
-        for entry in entries:
+        # Each costs a step or more, so the loops are interrupted before the end of a partial list.
+        session, most = self.holder(id), self.budget.left + 2
+        for entry in list(islice((session.entries or {}).values(), most)):
+            if self.interrupts(ENDING, id):
+                return
             session.remove_wait(entry)
             self._dismiss(session, entry)
         owned = session.owned
-        for owned_key, token in list(islice(reversed(owned.items()), number - len(entries))):
+        for owned_key in list(islice(reversed(owned), most)):
+            if self.interrupts(ENDING, id):
+                return
             # A primitive may remove grants from the session: a key ends with its ticket.
             if owned_key in owned:
-                self.primitives[owned_key[0]].free(session, owned_key, token)
+                self._free(session, owned_key, owned[owned_key])
             if owned_key in owned:
                 session.remove_grant(owned_key)
+        for token, revocation in list(islice((session.revoked or {}).items(), most)):
+            if token != session.token:
+                if self.interrupts(ENDING, id):
+                    return
+                self.budget.spend(ACTION // 2)
+                self.expiries.disarm(revocation)
+                session.remove_revocation(token)
+                self.pending[REVOCATION, id] = None
+        self._finish(self.sessions.ending.pop(id))
+
+    def _free(self, session: Session, owned_key: Owned, token: int) -> None:
+        self.budget.spend(ACTION // 2)
+        self.primitives[owned_key[0]].free(session, owned_key, token)
 
     def _finish(self, session: Session) -> None:
         """Remove a session: release its grants in their order, then remove it from queues."""
@@ -369,11 +425,12 @@ class Core:
         why = "expired" if session.has_expired else "closed"
         self.events.append(Event(why, "session", session.id, session.id, session.token))
         for owned_key, token in owned.items():
-            self.primitives[owned_key[0]].free(session, owned_key, token)
+            self._free(session, owned_key, token)
         if entries is not None:
             for entry in entries.values():
                 self._dismiss(session, entry)
         if session.revoked:
+            self.budget.spend(2 * len(session.revoked))
             for revocation in session.revoked.values():
                 self.expiries.disarm(revocation)
             self.mark_dirty(REVOCATION, session.id)
@@ -395,6 +452,23 @@ class Core:
         refusal = self.too_many("waits", "parked requests", limits.PARKED_MAX, self.parked, 1)
         return refusal or self.no_room("waits", 1, self.limited)
 
+    def refusal_to_share(self, entry: QueueEntry | None) -> QueueFull | None:
+        """Return the refusal if no further request can wait in a queue entry."""
+        if entry is None:
+            return None
+        most = limits.PAYLOAD_COPIES_MAX if entry.has_payload else limits.REQUESTS_PER_POSITION_MAX
+        if self._requests_in(entry) >= most:
+            return QueueFull("requests at one position of a queue", most)
+        return None
+
+    def _requests_in(self, entry: QueueEntry) -> int:
+        self.budget.spend(len(entry.parked) // ITEMS_PER_STEP)
+        return entry.request_count
+
+    def timers_of(self, parked: Parked) -> Deadlines:
+        """Return the heap for the deadline of a wait."""
+        return self.deadlines if parked.entry.queue_count == 1 else self.bulk_deadlines
+
     def next_arrival(self) -> int:
         """Return the arrival of a new queue entry."""
         return self.arrivals + 1
@@ -411,7 +485,8 @@ class Core:
         if not entry.parked and entry.session is not None:
             self._owner(entry).add_wait(entry)
         entry.parked[parked.order] = parked
-        self.deadlines.arm(WAIT_ENDS, parked.order, parked)
+        self.budget.spend(ACTION + entry.queue_count)
+        self.timers_of(parked).arm(WAIT_ENDS, parked.order, parked)
         return parked
 
     def queued(self, parked: Parked) -> Queued:
@@ -431,12 +506,14 @@ class Core:
                 # Its deadline has allowed for the whole wait. The TTL counts from the grant.
                 session.is_opening, deadline_ms = False, self.now_ms + session.ttl_ms
                 self.expiries.advance(SESSION_ENDS, session.token, session, deadline_ms)
+                session.extend(deadline_ms)  # The timer of the wait may be late.
         self.tallies.waited[entry.kind].add(self.now_ms - entry.since_ms)
         further = -1
         for parked in entry.parked.values():
             self._resolve(parked, outcome)
             further += len(parked.requests)
         if further > 0:
+            self.budget.spend(further * size_of(outcome) // BYTES_PER_STEP)
             for grant in outcome.granted():
                 self.granted_again(grant.token, further)
 
@@ -455,7 +532,7 @@ class Core:
 
     def withdraw(self, request_id: RequestId, parked: Parked) -> None:
         """Remove a request whose client is gone, and its wait if no other request shares it."""
-        del parked.requests[request_id]
+        del parked.requests[request_id], self.requests.waiting[request_id]
         if not parked.requests:
             if parked.entry.has_effect:
                 # Its Idempotency-Key keeps an outcome.
@@ -464,6 +541,14 @@ class Core:
             self._unpark(parked)
             self.requests.release_key(parked)
             self._leave(parked)
+
+    def _withdraw_former(self, node: str) -> None:
+        requests = self.requests
+        while former := requests.first_wait_before(node, requests.origins[node].boot):
+            if self.interrupts(RESTART, node):
+                return
+            self.budget.spend(ACTION // 2)
+            self.withdraw(former, requests.waiting[former])
 
     def _leave(self, parked: Parked) -> None:
         entry = parked.entry
@@ -482,6 +567,7 @@ class Core:
         if parked.hold:
             self._decide(parked.entry.session or "", parked.hold, outcome)
         for request_id in parked.requests:
+            del self.requests.waiting[request_id]
             self.requests.store(request_id, outcome, self.tokens.index)
             self.answers.append(RequestOutcome(request_id, outcome))
         if parked.key is not None:
@@ -499,19 +585,56 @@ class Core:
     def _unpark(self, parked: Parked) -> None:
         self.parked -= 1
         self.accounts.remove(parked)
-        self.deadlines.disarm(parked)
+        self.budget.spend(ACTION // 2 + 3 * len(parked.requests))
+        self.timers_of(parked).disarm(parked)
 
-    # Granting released objects.
+    # Hand-overs and clean-up.
 
     def mark_dirty(self, kind: str, name: str) -> None:
-        """Note that waiters for an object may be granted something before the next step."""
+        """Note that waiters for an object may be granted something after the current action."""
         self._dirty.append((kind, name))
 
     def settle(self) -> None:
-        """Grant released objects to waiters, until nothing more can be granted."""
+        """Grant released objects to waiters while steps are left. The other objects become pending."""
         while self._dirty:
-            kind, name = self._dirty.popleft()
-            self.primitives[kind].settle(name)
+            key = self._dirty.popleft()
+            if key not in self.pending and not self.interrupts(*key):
+                self.settlers[key[0]](key[1])
+                self.budget.left -= 2
+
+    def interrupts(self, kind: str, name: str) -> bool:
+        """Return whether no steps are left for the next action on an object. It is then settled again later."""
+        if self.budget.left > 0:
+            return False
+        self.pending[kind, name] = None
+        return True
+
+    def resume(self, key: tuple[str, str]) -> None:
+        """Continue the pending work of an object."""
+        del self.pending[key]
+        self._dirty.append(key)
+        self.settle()
+
+    def pending_for(self, command: Command) -> list[tuple[str, str]]:
+        """Return the objects with pending work that a command must not overtake.
+
+        Renewals, releases and new jobs take nothing from a waiter.
+        """
+        if type(command) is Batch:
+            return [key for one in command.commands for key in self.pending_for(one)]
+        if command.is_urgent or command.adds == "jobs":
+            return []
+        kind = getattr(command, "kind", None) or self._kinds.get(type(command), "")
+        return [(kind, name) for name in command.object_names() if (kind, name) in self.pending]
+
+    def catch_up(self, command: Command) -> bool:
+        """Do the pending work that must precede a command. Return whether it is done, and steps are left."""
+        while self.pending and self.budget.left > 0 and (keys := self.pending_for(command)):
+            for key in keys:
+                if self.budget.left > 0 and key in self.pending:
+                    self.resume(key)
+            self.budget.spend(command.size)
+        return self.budget.left > 0
 
 
 def _beyond(

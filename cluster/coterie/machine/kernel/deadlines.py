@@ -1,4 +1,4 @@
-"""Deadlines: one heap for all timers of the state machine.
+"""Deadlines: heaps for the timers of the state machine.
 
 The heap contains (deadline, kind, order, target). The target has its current deadline, which may be
 later than in the heap, or DISARMED. Such outdated entries are corrected or dropped when they reach the
@@ -17,22 +17,22 @@ DISARMED = -1
 # Kinds of timers. At the same time, smaller kinds are due first. A session ends before a wait, so a
 # waiter gets an object that is released at its own deadline.
 SESSION_ENDS = 1
-WAIT_ENDS = 2
-FIFO_ACCEPT = 3
-FIFO_DONE = 4
-FIFO_UNUSED = 5
-ROOM_SLIDES = 6
-JOB_DUE = 7
-JOB_TTR = 8
-TUBE_RESUMES = 9
-TASK_SLOT = 10
-RESOURCE_SWEPT = 11
-TASK_RETRY = 12
-SESSIONS_REVOKED = 13
-TUBE_RATE = 14
-FINISHED_JOBS_EXPIRE = 15
+REVOKED_GRANT_ENDS = 2
+WAIT_ENDS = 3
+FIFO_ACCEPT = 4
+FIFO_DONE = 5
+FIFO_UNUSED = 6
+ROOM_SLIDES = 7
+JOB_DUE = 8
+JOB_TTR = 9
+TUBE_RESUMES = 10
+TASK_SLOT = 11
+RESOURCE_SWEPT = 12
+TASK_RETRY = 13
+SESSIONS_REVOKED = 14
+TUBE_RATE = 15
+FINISHED_JOBS_EXPIRE = 16
 ROOM_OPENS = 17
-REVOKED_GRANT_ENDS = 18
 
 _COMPACT_FROM = 64
 _CORRECTED_MAX = 200
@@ -98,17 +98,17 @@ class Deadlines:
                 break
         return heap[0][0] if heap else None
 
-    def due_ms(self, now_ms: int) -> int | None:
-        """Return the earliest deadline if it is due."""
+    def first_due(self, now_ms: int) -> tuple[int, int, int] | None:
+        """Return (deadline, kind, order) of the first timer if it is due."""
         heap = self._heap
         while heap and heap[0][0] <= now_ms:
             if not self._correct():
-                return heap[0][0]
+                return heap[0][:3]
         return None
 
     def pop_due(self, now_ms: int) -> tuple[int, Timed] | None:
         """Disarm and return (kind, target) of the first deadline that is due, if any."""
-        if not self._heap or self.due_ms(now_ms) is None:
+        if not self._heap or self.first_due(now_ms) is None:
             return None
         _, kind, _, target = heapq.heappop(self._heap)
         target.deadline_ms = DISARMED

@@ -23,6 +23,7 @@ import msgspec
 
 from coterie.api import limits
 from coterie.api.schema.base import Outcome
+from coterie.machine.kernel.budget import ACTION, Budget
 from coterie.shares import share
 
 SLOT: Final = "~"
@@ -135,7 +136,7 @@ class KeyTable:
         self.memory += memory
         self._amounts.change(principal, memory)
 
-    def make_room(self, name: str, size: int, until_ms: int) -> bool:
+    def make_room(self, name: str, size: int, until_ms: int, budget: Budget) -> bool:
         """Drop old keys until the principal of a key is within its share. Return whether there is room.
 
         They are those of the principal that stores the most, so that one client cannot push out the few keys
@@ -149,7 +150,8 @@ class KeyTable:
         if name in self.by_name:
             # It only replaces an outcome, so running clients continue while new ones are refused.
             size += size // 4
-        for _ in range(limits.KEYS_FORGOTTEN_PER_REQUEST_MAX):
+        # Two keys for each new one shrink the table, also while no steps are left.
+        for _ in range(2 + max(0, budget.left) // (2 * ACTION)):
             own, free = self._amounts.of.get(principal, 0), size - self.memory
             # A few keys always fit, also after the large outcome of another principal.
             most = max(share(own, free), size // limits.ALLOWANCE_PART) if principal else own + free
@@ -162,17 +164,18 @@ class KeyTable:
             old = next((key for key in oldest if key.settled_ms <= until_ms), None)
             if old is None:
                 return False
+            budget.spend(ACTION // 2)
             self._remove(old)
         # After a large outcome, each request shrinks the table by a step.
         return self.memory < 2 * size
 
-    def expire(self, until_ms: int) -> None:
-        """Drop the keys up to a time, at most a fixed number per log entry."""
-        for _ in range(limits.KEYS_FORGOTTEN_PER_ENTRY_MAX):
-            oldest = self.oldest
-            if oldest is None or oldest.settled_ms > until_ms:
-                return
-            self._remove(oldest)
+    def expire(self, until_ms: int) -> bool:
+        """Drop the oldest key if it is not newer than this time. Return whether it was."""
+        oldest = self.oldest
+        if oldest is None or oldest.settled_ms > until_ms:
+            return False
+        self._remove(oldest)
+        return True
 
     def _remove(self, key: Key) -> None:
         principal, memory = _principal_of(key.name), key.memory

@@ -20,13 +20,14 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from operator import itemgetter
 
 import msgspec
+from sortedcontainers import SortedDict
 
 from coterie.api import limits
 from coterie.api.schema import levels
 from coterie.api.schema.base import KeyReused, KeysFull, Outcome
+from coterie.machine.kernel.budget import Budget
 from coterie.machine.kernel.entry import Group, Origin, RequestId
 from coterie.machine.kernel.keys import SLOT, Key, KeyTable, split
 from coterie.machine.kernel.waits import Parked
@@ -48,11 +49,6 @@ class OriginOutcomes:
     ack: int = 0
     by_seq: dict[int, Outcome | Parked] = field(default_factory=dict)
     undelivered: OrderedDict[int, int] = field(default_factory=OrderedDict)
-
-    @property
-    def has_waits(self) -> bool:
-        """Whether any of its requests waits."""
-        return any(isinstance(answer, Parked) for answer in self.by_seq.values())
 
 
 class Receivers:
@@ -92,11 +88,14 @@ class RequestMemory:
         origins: by node.
         keys: the Idempotency-Keys of users.
         slots: those of client libraries.
+        waiting: the waits by request, sorted.
     """
 
-    __slots__ = ("_waiting_keys", "keys", "origins", "slots")
+    __slots__ = ("_budget", "_waiting_keys", "keys", "origins", "slots", "waiting")
 
-    def __init__(self) -> None:
+    def __init__(self, budget: Budget) -> None:
+        self._budget = budget
+        self.waiting: SortedDict[RequestId, Parked] = SortedDict()
         self.origins: dict[str, OriginOutcomes] = {}
         self.keys = KeyTable()
         self.slots = KeyTable()
@@ -117,26 +116,19 @@ class RequestMemory:
         settled = self.table_of(key).by_name.get(name)
         return settled if settled is not None and settled.number >= number else None
 
-    def admit(self, group: Group) -> tuple[OriginOutcomes | None, list[tuple[RequestId, Parked]]]:
-        """Return the outcomes of a group's origin, after dropping those that it has received.
-
-        Returns:
-            the outcomes, or None if the group is of an earlier start of the node; and the waits of the
-            earlier start if this is the first group of a new one. The caller withdraws them.
-        """
+    def admit(self, group: Group) -> bool:
+        """Drop the outcomes that the origin of a group has received. Return whether its node has restarted."""
         (node, boot), ack = group.origin, group.ack
         answers = self.origins.get(node)
         if answers is None or answers.boot < boot:
             self.origins[node] = OriginOutcomes(boot, ack)
-            if answers is None:
-                return self.origins[node], []
-            return self.origins[node], _waits(node, answers)
-        if answers.boot > boot:
-            return None, []
-        if answers.ack < ack:
-            _acknowledge(answers, ack)
-        _forget_delivered(answers, group.delivered)
-        return answers, []
+            return answers is not None
+        if answers.boot == boot:
+            if answers.ack < ack:
+                _acknowledge(answers, ack, self._budget)
+            if answers.undelivered:
+                _forget_delivered(answers, group.delivered, self._budget)
+        return False
 
     def answer(self, request: RequestId) -> Outcome | Parked | None:
         """Return the outcome of a request, or its wait; None if it is not stored."""
@@ -158,10 +150,13 @@ class RequestMemory:
 
     def waits_of(self, origin: Origin) -> list[int]:
         """Return the numbers of an origin's requests that wait, in increasing order."""
-        answers = self.origins.get(origin.node)
-        if answers is None or answers.boot != origin.boot:
-            return []
-        return [request.seq for request, _ in _waits(origin.node, answers)]
+        node, boot = origin
+        waiting = self.waiting.irange(RequestId(node, boot, 0), RequestId(node, boot + 1, -1))
+        return [request.seq for request in waiting]
+
+    def first_wait_before(self, node: str, boot: int) -> RequestId | None:
+        """Return the first request of an earlier start of a node that still waits."""
+        return next(self.waiting.irange(RequestId(node, 0, 0), RequestId(node, boot, -1)), None)
 
     def find_key(
         self, key: str, applied: int = 0
@@ -220,7 +215,7 @@ class RequestMemory:
             size += size // 2
         if table is self.slots:
             age_ms = limits.SLOT_MS
-        if table.make_room(split(key)[0], size, now_ms - age_ms):
+        if table.make_room(split(key)[0], size, now_ms - age_ms, self._budget):
             return None
         return KeysFull(age_ms, table is self.slots)
 
@@ -228,16 +223,18 @@ class RequestMemory:
         self, key: str, fingerprint: bytes | None, outcome: Outcome, now_ms: int, index: int
     ) -> None:
         """Store the outcome of the first request with a key."""
+        self._budget.left -= 4
         self._waiting_keys.pop(key, None)
         (name, number), stored = split(key), outcome.without_payloads()
         self.table_of(key).add(
             Key(name, fingerprint, now_ms, index, stored, number, size_of(stored))
         )
 
-    def forget_keys(self, now_ms: int) -> None:
-        """Drop expired keys and slots."""
-        self.keys.expire(now_ms - limits.IDEMPOTENCY_KEY_MS)
-        self.slots.expire(now_ms - limits.SLOT_MS)
+    def forget_key(self, now_ms: int) -> bool:
+        """Drop an expired key or slot. Return False if there is none."""
+        return self.keys.expire(now_ms - limits.IDEMPOTENCY_KEY_MS) or self.slots.expire(
+            now_ms - limits.SLOT_MS
+        )
 
 
 def size_of(outcome: Outcome) -> int:
@@ -245,12 +242,16 @@ def size_of(outcome: Outcome) -> int:
     return len(_encode(levels.stable(outcome)))
 
 
-def _acknowledge(answers: OriginOutcomes, ack: int) -> None:
+def _acknowledge(answers: OriginOutcomes, ack: int, budget: Budget) -> None:
     """Drop outcomes below `ack`, except those of waits.
 
-    The cost is limited by the number of stored outcomes, however far `ack` jumps.
+    The cost is limited by the number of stored outcomes, however far `ack` jumps. If they are very many,
+    `ack` advances only in part, and the next groups continue.
     """
     by_seq = answers.by_seq
+    if len(by_seq) > limits.STEPS_PER_REQUEST // 4:
+        ack = min(ack, answers.ack + limits.STEPS_PER_REQUEST // 4)
+    budget.left -= min(ack - answers.ack, len(by_seq)) // 4
     below: Iterable[int] = range(answers.ack, ack)
     if ack - answers.ack > len(by_seq):
         below = [seq for seq in by_seq if seq < ack]
@@ -260,21 +261,14 @@ def _acknowledge(answers: OriginOutcomes, ack: int) -> None:
             del by_seq[seq]
 
 
-def _forget_delivered(answers: OriginOutcomes, delivered: int) -> None:
-    """Drop the outcomes of waits that the origin has received."""
-    undelivered = answers.undelivered
+def _forget_delivered(answers: OriginOutcomes, delivered: int, budget: Budget) -> None:
+    """Drop the outcomes of waits that the origin has received, for whole entries."""
+    undelivered, last = answers.undelivered, None
     while undelivered:
         seq, index = next(iter(undelivered.items()))
-        if index > delivered:
+        if index > delivered or (budget.left <= 0 and last not in {None, index}):
             return
+        budget.left, last = budget.left - 1, index
         del undelivered[seq]
         if seq < answers.ack:
             del answers.by_seq[seq]
-
-
-def _waits(node: str, answers: OriginOutcomes) -> list[tuple[RequestId, Parked]]:
-    """Return the waiting requests of an origin, in order of their numbers."""
-    by_seq = answers.by_seq.items()
-    waiting = [(seq, answer) for seq, answer in by_seq if isinstance(answer, Parked)]
-    waiting.sort(key=itemgetter(0))
-    return [(RequestId(node, answers.boot, seq), parked) for seq, parked in waiting]

@@ -11,6 +11,7 @@ import msgspec
 
 from coterie.api.schema.base import Command, Outcome, Refusal
 from coterie.machine.kernel.accounts import Growth
+from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.names import Sorted
 from coterie.machine.kernel.restoring import Restoring
@@ -127,10 +128,12 @@ class Check(NamedTuple):
         refusal: returns the refusal that the command would get now, without changing anything. After
             None, the handler must not refuse it, whatever happens to other objects. Limits must have
             room for `Core.headroom` objects.
+        steps: returns the most steps that the handler takes after this check.
     """
 
     target: Callable[[Any], tuple[str, ...]]
     refusal: Callable[[Any], Refusal | None]
+    steps: Callable[[Any], int] = lambda _: 0
 
 
 def target_in(kind: str, member: str) -> Callable[[Command], tuple[str, ...]]:
@@ -211,8 +214,16 @@ class Primitive:
         """
         raise NotImplementedError
 
-    def revocable(self, name: str) -> Iterator[Grant]:
-        """Iterate over the current grants of an object, for a revocation."""
+    def steps_to_free(self, session: Session, owned_key: Owned) -> int:
+        """Return the most steps that `free` takes, to decide whether several grants can end in one action."""
+        return ACTION
+
+    def revocable(self, name: str, part: str | None = None) -> dict[int, Any]:
+        """Return a table whose keys are the tokens of the grants of an object or its part, oldest first."""
+        raise NotImplementedError
+
+    def grant_of(self, name: str, token: int) -> Grant:
+        """Return one of these grants."""
         raise NotImplementedError
 
     def leave(self, entry: Any) -> None:
@@ -223,7 +234,11 @@ class Primitive:
         raise NotImplementedError
 
     def settle(self, name: str) -> None:
-        """Grant an object to waiters, as requested by `Core.mark_dirty`."""
+        """Grant an object to waiters, as requested by `Core.mark_dirty`, or continue its clean-up.
+
+        A loop calls `Core.interrupts` before each action, and counts no step before the first call. All that it
+        needs to continue must be in snapshots.
+        """
 
     def position(self, entry: Any) -> int:
         """Return the position of an entry in its queue, from 1; 0 if the queue has no order."""
@@ -263,5 +278,6 @@ class WallTimePrimitive(Primitive):
         """Return whether `process_wall_time` has work because the clock was set back to this time."""
         return False
 
-    def process_wall_time(self) -> None:
-        """Do what the wall time of an entry requires, before `Core.wall_deadlines` are processed."""
+    def process_wall_time(self) -> bool:
+        """Do one action that the wall time of an entry requires. Return False if there is none."""
+        raise NotImplementedError

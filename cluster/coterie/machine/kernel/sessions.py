@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from bisect import bisect_right
-from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -221,7 +220,7 @@ class Sessions:
     """All live and ending sessions. Ended ones are not stored: their ids show that they existed.
 
     Attributes:
-        ending: the ending sessions, in the order of their next steps.
+        ending: the ending sessions by id.
     """
 
     __slots__ = ("_accounts", "_by_id", "_in_order", "_position", "_tokens", "ending")
@@ -240,7 +239,7 @@ class Sessions:
         self._position = position
         self._by_id: dict[str, Session] = {}
         self._in_order = SortedKeyList(key=attrgetter("token"))
-        self.ending: deque[Session] = deque()
+        self.ending: dict[str, Session] = {}
 
     def __len__(self) -> int:
         return len(self._by_id)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import ClassVar, final
 
 from coterie.machine.kernel.entry import RequestId
@@ -22,6 +23,7 @@ class QueueEntry:
 
     Attributes:
         kind: of the primitive.
+        has_payload: its grant contains data of any size.
         name: of the object.
         session: None for waiters without a session.
         arrival: `order` of its first wait, which orders the entries of the whole cluster.
@@ -30,6 +32,7 @@ class QueueEntry:
     """
 
     kind: ClassVar[str]
+    has_payload: ClassVar[bool] = False
 
     name: str
     session: str | None
@@ -45,7 +48,12 @@ class QueueEntry:
     @property
     def queue_count(self) -> int:
         """Number of queues that it is in, which is the work to remove it."""
-        return len(self.names)
+        return 1
+
+    @property
+    def request_count(self) -> int:
+        """Number of requests that wait in it."""
+        return sum(map(len, map(attrgetter("requests"), self.parked.values())))
 
     @property
     def data_bytes(self) -> int:

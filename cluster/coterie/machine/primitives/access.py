@@ -11,6 +11,7 @@ from coterie.api import limits
 from coterie.api.access import (
     BUILT_IN_ROLES,
     ROLES_MAX,
+    ROLES_PER_PRINCIPAL_MAX,
     TOKENS_MAX,
     AccessTokenNotFound,
     DeleteRole,
@@ -167,6 +168,10 @@ class Access(Primitive):
         tokens, id = self.tokens.names, command.id
         if id not in tokens and len(tokens) >= TOKENS_MAX:
             return QueueFull("tokens", TOKENS_MAX)
+        roles = {*self._core.accounts.ceilings.roles_of(command.principal), *command.roles}
+        self._core.budget.spend(len(roles))
+        if len(roles) > ROLES_PER_PRINCIPAL_MAX:
+            return QueueFull("roles of a principal", ROLES_PER_PRINCIPAL_MAX)
         ends_ms = min(self._core.wall_ms + command.ttl_ms, limits.WALL_MS_MAX)
         expires_ms = ends_ms if command.ttl_ms else None
         self.tokens.set(

@@ -287,11 +287,13 @@ class Semaphores(Primitive):
         more = (("units", units),)
         self._core.events.append(Event("lost", KIND, name, session.id, token, more))
 
-    def revocable(self, name: str) -> Iterator[Grant]:
-        """Iterate over the grants of a semaphore."""
-        semaphore = self._by_name.get(name)
-        for token, grant in () if semaphore is None else semaphore.holders.items():
-            yield Grant(self._core.holder(grant.session), _owned(name, token), token)
+    def revocable(self, name: str, part: str | None = None) -> dict[int, UnitsGrant]:
+        """Return the grants of a semaphore."""
+        return self._by_name[name].holders if name in self._by_name else {}
+
+    def grant_of(self, name: str, token: int) -> Grant:
+        session = self._core.holder(self._by_name[name].holders[token].session)
+        return Grant(session, _owned(name, token), token)
 
     def leave(self, entry: SemaphoreQueueEntry) -> None:
         """Remove an entry from its queue."""
@@ -311,6 +313,9 @@ class Semaphores(Primitive):
             is_too_small = _is_too_small(semaphore, entry.units)
             if not is_too_small and not semaphore.fits(entry.units):
                 return
+            if core.interrupts(KIND, name):
+                return
+            core.budget.spend(5)
             session = core.grantable_session(entry)
             if session is None:
                 continue  # Its end removed its entries.

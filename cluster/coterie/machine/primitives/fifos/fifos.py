@@ -56,6 +56,7 @@ from coterie.api.fifos import (
 )
 from coterie.api.schema.base import Outcome, QueueFull, Refusal, StaleToken
 from coterie.machine.kernel.accounts import new_bytes
+from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, FIFO_ACCEPT, FIFO_DONE, FIFO_UNUSED
 from coterie.machine.kernel.entry import RequestId
@@ -108,7 +109,7 @@ class Fifos(Primitive):
             JoinFifo: Check(target, self._refuse_join),
             ExtendTurn: Check(target, self._refuse_finish),
             FinishTurn: Check(target, self._refuse_finish),
-            LeaveFifo: Check(target, self._refuse_leave),
+            LeaveFifo: Check(target, self._refuse_leave, self._steps_to_leave),
         }
         self.growths = {CreateFifo: self._growth}
         self.tables = FifoRows(core, self._by_name, self._tickets).tables()
@@ -201,7 +202,7 @@ class Fifos(Primitive):
             wait_ms = min(wait_ms, ticket.wait_timeout_ms)
         if wait_ms <= 0:
             return self._not_your_turn(ticket)
-        if (no_room := core.refusal_to_wait()) is not None:
+        if (no_room := core.refusal_to_wait() or core.refusal_to_share(ticket.entry)) is not None:
             return no_room
         return core.park(ticket.entry or ticket.fifo.add_wait(ticket, core.next_arrival()), wait_ms)
 
@@ -262,18 +263,21 @@ class Fifos(Primitive):
     def settle(self, name: str) -> None:
         """Give the oldest ticket its turn, and accept it if a client waits."""
         fifo = self._by_name.get(name)
+        if fifo is not None and fifo.ending:
+            self._empty(fifo)
+            return
         if fifo is None or not fifo.queue:
             return
         ticket: FifoTicket = fifo.queue[0]
         if ticket.state != WAITING:
             return
+        self._core.budget.spend(ACTION // 2)
         entry = fifo.remove_wait(ticket)
         if entry is None:
             self._notify(ticket)
         else:
             self._use(fifo)
-            receivers = sum(len(parked.requests) for parked in entry.parked.values())
-            self._core.grant(entry, self._accept(ticket, receivers))
+            self._core.grant(entry, self._accept(ticket, entry.request_count))
 
     def position(self, entry: FifoQueueEntry) -> int:
         """Return the position of the ticket, from 1."""
@@ -310,6 +314,10 @@ class Fifos(Primitive):
                 yield Blocker(None, None, ticket.taken_ms, position)
 
     # Reading.
+
+    def is_ending(self, name: str) -> bool:
+        """Return whether a queue is deleted, and still has tickets to remove."""
+        return name in self._by_name and bool(self._by_name[name].ending)
 
     def fifo_of(self, ticket: str) -> str | None:
         """Return the name of the queue that has this ticket."""
@@ -410,6 +418,10 @@ class Fifos(Primitive):
         ticket = self._find(command.fifo, command.ticket, force=command.force)
         return None if isinstance(ticket, FifoTicket) else ticket
 
+    def _steps_to_leave(self, command: LeaveFifo) -> int:
+        entry = self._tickets[ticket_id(command.ticket)].entry
+        return ACTION * (1 if entry is None else 1 + entry.request_count)
+
     def _find(self, name: str, ticket: str, *, force: bool = False) -> FifoTicket | Refusal:
         """Return the ticket with this secret; with `force`, also the one with this id."""
         found = self._tickets.get(ticket_id(ticket))
@@ -428,7 +440,7 @@ class Fifos(Primitive):
     def _use(self, fifo: Fifo) -> None:
         """Restart the timer of an unused queue. Call this after the use, which may have stopped it."""
         is_armed = fifo.deadline_ms != DISARMED
-        if not fifo.unused_destroy_timeout_ms or (fifo.is_kept and not is_armed):
+        if not fifo.unused_destroy_timeout_ms or fifo.ending or (fifo.is_kept and not is_armed):
             return
         fifo.deadline_ms = self._core.now_ms + fifo.unused_destroy_timeout_ms
         if not is_armed:
@@ -464,6 +476,7 @@ class Fifos(Primitive):
         self._stop(ticket)
         if ticket.state == ACCEPTED:
             fifo.holds.add(core.now_ms - ticket.since_ms)
+        core.budget.spend(ACTION // 2)
         fifo.queue.remove(ticket)
         core.accounts.remove(self._tickets.pop(ticket.id))
         self._use(fifo)
@@ -471,17 +484,25 @@ class Fifos(Primitive):
         core.mark_dirty(KIND, fifo.name)
 
     def _delete(self, fifo: Fifo, why: str) -> None:
-        core = self._core
-        core.deadlines.disarm(fifo)
-        core.accounts.remove(self._by_name.pop(fifo.name))
-        gone = FifoNotFound(fifo.name)
-        for ticket in fifo.tickets():
+        self._core.deadlines.disarm(fifo)
+        fifo.ending = why
+        self._empty(fifo)
+
+    def _empty(self, fifo: Fifo) -> None:
+        """Remove the tickets of a deleted queue while steps are left, and then the queue."""
+        core, gone = self._core, FifoNotFound(fifo.name)
+        while fifo.queue:
+            if core.interrupts(KIND, fifo.name):
+                return
+            core.budget.spend(ACTION // 2)
+            ticket = fifo.queue.pop(0)
             self._stop(ticket)
             core.accounts.remove(self._tickets.pop(ticket.id))
             entry = fifo.remove_wait(ticket)
             if entry is not None:
                 core.grant(entry, gone)
-        core.events.append(Event(why, KIND, fifo.name))
+        core.accounts.remove(self._by_name.pop(fifo.name))
+        core.events.append(Event(fifo.ending, KIND, fifo.name))
 
     def _timed_out(self, timer: TicketTimer) -> None:
         ticket = timer.ticket

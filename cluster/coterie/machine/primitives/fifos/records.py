@@ -34,6 +34,7 @@ class FifoRecord(Record):
     recent: list[int]
     drops_tickets: bool
     principal: str = ""
+    ending: str = ""
 
 
 class TicketRecord(Record):

@@ -103,6 +103,7 @@ class Fifo:
         entries: number of tickets with waiting requests.
         queue: tickets by number; None before the first.
         holds: from acceptance to end.
+        ending: "deleted" or "unused" while its tickets are removed; else empty.
     """
 
     counts_as: ClassVar[str] = "fifos"
@@ -120,6 +121,7 @@ class Fifo:
     entries: int = 0
     queue: SortedKeyList | None = None
     holds: HoldStatistics = field(default_factory=HoldStatistics)
+    ending: str = ""
 
     def __len__(self) -> int:
         return 0 if self.queue is None else len(self.queue)

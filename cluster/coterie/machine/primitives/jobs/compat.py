@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from itertools import count
+from zlib import crc32
 
 from msgspec.structs import astuple
 from sortedcontainers import SortedDict
@@ -64,10 +64,19 @@ def id_in_use(jobs: Mapping[int, Job], command: PutJob) -> DuplicateKey | None:
     return DuplicateKey(command.tube, key, job.id, STATES[job.state])
 
 
-def first_free_id(tube: Tube, id: int) -> int:
-    """Return the first id from this one that is not a key of the tube."""
-    keys = tube.keys
-    return id if keys is None else next(free for free in count(id) if str(free) not in keys)
+def first_free_id(tube: Tube, id: int, core: Core) -> int:
+    """Return this id or a later one that is not a key of the tube.
+
+    A tube can have millions of such keys in a row. So after a few, the search jumps in a way that a client
+    cannot foresee.
+    """
+    keys, near = tube.keys or {}, id + 16
+    while str(id) in keys:
+        core.budget.spend(1)
+        id += 1
+        if id > near:
+            id += crc32(b"%d %d %d" % (id, core.now_ms, core.wall_ms)) % len(keys)
+    return id
 
 
 class _KeptRecord(Record):
@@ -98,6 +107,7 @@ class KeptTubes:
         session = core.sessions.get(command.session)
         if session is None:
             return core.session_refusal(command.session)
+        core.budget.spend(3 * (len(command.keep) + len(command.drop)))
         kept = dict.fromkeys(command.keep)
         new = [name for name in kept if _kept(name) not in session.owned]
         if session.size + len(new) > limits.OWNED_PER_SESSION_MAX:

@@ -17,12 +17,16 @@ from sortedcontainers import SortedList
 from coterie.api import limits
 from coterie.api.jobs import FinishedState
 from coterie.machine.kernel.accounts import OBJECT_BYTES
+from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import FINISHED_JOBS_EXPIRE
 from coterie.machine.kernel.primitive import Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.primitives.jobs.tubes import ID_BITS, ID_MASK, Job, JobCounters
+
+_TRIM = "finished jobs"
+"""The kind of the clean-up that removes the oldest jobs."""
 
 
 class FinishedJob(Record, gc=False):
@@ -94,6 +98,7 @@ class FinishedJobs:
         # Time of expiry and id in one integer.
         self._expiries: SortedList[int] = SortedList()
         self._timer: ExpiryTimer | None = None
+        core.settlers[_TRIM] = self._trim
         self.table = Table("finished jobs", FinishedJob, self._dump, self._load)
 
     def keep(
@@ -124,40 +129,39 @@ class FinishedJobs:
             is_text,
             core.now_ms + job.keep_ms,
         )
+        self._add(finished)
+        self._trim(job.principal)
+
+    def _trim(self, principal: str) -> None:
+        """Remove jobs while those of this principal, or all together, need too much memory."""
+        core = self._core
         most = limits.FINISHED_BYTES_MAX
         if core.accounts.pool:
             most = min(most, core.accounts.pool // limits.FINISHED_PART)
-        # If the pool has shrunk, each further job removes only a few.
-        most = max(most, self.bytes - finished.memory)
-        self._add(finished)
-        if ceiling := core.accounts.ceilings.of(job.principal):
-            # A principal cannot delete finished jobs, so they must leave room for new ones.
-            own_most = max(ceiling[0] // 2, self._bytes_of[job.principal] - 2 * finished.memory)
-            while self._bytes_of.get(job.principal, 0) > own_most:
-                self._remove(next(iter(self._ids[job.principal])))
-        while self.bytes > most:
-            _, principal = self._by_size[-1]
-            self._remove(next(iter(self._ids[principal])))
+        # A principal cannot delete finished jobs, so they must leave room for new ones.
+        ceiling = core.accounts.ceilings.of(principal)
+        while True:
+            has_too_many = ceiling and self._bytes_of.get(principal, 0) > ceiling[0] // 2
+            if not (has_too_many or self.bytes > most) or core.interrupts(_TRIM, principal):
+                break
+            self._remove(next(iter(self._ids[principal if has_too_many else self._by_size[-1][1]])))
         self._arm()
 
     def expire(self, timer: ExpiryTimer) -> None:
-        """Remove a limited number of jobs whose time is over. The others follow a millisecond later."""
-        for _ in range(limits.FINISHED_EXPIRED_PER_ENTRY_MAX):
-            if not self._expiries or self._expiries[0] >> ID_BITS > self._core.now_ms:
-                break
-            self._remove(self._expiries[0] & ID_MASK)
+        """Remove the first job whose time is over."""
+        self._remove(self._expiries[0] & ID_MASK)
         self._arm()
 
     def _arm(self) -> None:
         core, timer = self._core, self._timer
-        at_ms = max(self._expiries[0] >> ID_BITS, core.now_ms + 1) if self._expiries else None
+        at_ms = self._expiries[0] >> ID_BITS if self._expiries else None
         if timer is not None:
             if timer.deadline_ms == at_ms:
                 return
-            core.deadlines.disarm(timer)
+            core.delays.disarm(timer)
         self._timer = timer = None if at_ms is None else ExpiryTimer(at_ms)
         if timer is not None:
-            core.deadlines.arm(FINISHED_JOBS_EXPIRE, 0, timer)
+            core.delays.arm(FINISHED_JOBS_EXPIRE, 0, timer)
 
     def _add(self, job: FinishedJob) -> None:
         self.by_id[job.id] = job
@@ -174,6 +178,7 @@ class FinishedJobs:
     def _weigh(self, job: FinishedJob, sign: int) -> None:
         principal, change = job.principal, sign * job.memory
         self._core.accounts.add(job, sign)
+        self._core.budget.spend(ACTION)
         self.bytes += change
         before = self._bytes_of.pop(principal, 0)
         self._by_size.discard((before, principal))

@@ -21,7 +21,8 @@ Source: beanstalkd's protocol.txt; goyaad for cancelling and keys.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from itertools import islice
 
 from msgspec.structs import replace
 
@@ -68,6 +69,7 @@ from coterie.api.jobs import (
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import InvalidSetting, Outcome, QueueFull, Refusal, StaleToken
 from coterie.machine.kernel.accounts import OBJECT_BYTES, new_bytes, own_bytes
+from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
@@ -129,12 +131,12 @@ class Jobs(WallTimePrimitive):
         self.refreshers = {Reserved: self._refresh, OneReserved: self._refresh_one}
         self.timers = self.store.timers
         self.checks = {
-            PutJob: Check(self._put_target, self._refuse_put),
-            DeleteJob: Check(_job_target, self._refuse_delete),
-            ReleaseJob: Check(_job_target, self._check_token),
-            BuryJob: Check(_job_target, self._refuse_bury),
+            PutJob: Check(self._put_target, self._refuse_put, self._steps_to_put),
+            DeleteJob: Check(_job_target, self._refuse_delete, self._steps),
+            ReleaseJob: Check(_job_target, self._check_token, self._steps),
+            BuryJob: Check(_job_target, self._refuse_bury, self._steps),
             TouchJob: Check(_job_target, self._check_touch),
-            CancelJob: Check(_job_target, self._missing_or_reserved),
+            CancelJob: Check(_job_target, self._missing_or_reserved, self._steps),
         }
         self.growths = {PutJob: self._growth}
         self.savings = {PutJob: self._replaced, DeleteJob: self._deleted, CancelJob: self._deleted}
@@ -197,6 +199,7 @@ class Jobs(WallTimePrimitive):
         if isinstance(session, Refusal):
             return session
         store, names = self.store, tuple(dict.fromkeys(command.tubes))
+        core.budget.spend(len(command.tubes) // 4)
         known = [tube for name in names if (tube := store.tubes.get(name)) is not None]
         taken = store.take(
             known, command.limit, session, core.principal, command.hold_ms, command.worker
@@ -336,40 +339,34 @@ class Jobs(WallTimePrimitive):
             return TubeKicked(name, 0)
         buried = tube.queues[BURIED]
         queue = buried or tube.delayed
-        room = self.store.kicked.room(self._core.tokens.index, limits.JOBS_KICKED_PER_ENTRY_MAX)
-        jobs = queue.after(None, min(command.bound, room))
-        for job in jobs:
-            self.store.kick(job)
-        self.store.kicked.count += len(jobs)
-        return TubeKicked(name, len(jobs), len(queue))
+        kicked = self._change_some(islice(queue.firsts(), command.bound), self.store.kick)
+        return TubeKicked(name, kicked, len(queue))
 
     def retry(self, command: RetryJobs, _: RequestId) -> JobsRetried | Refusal:
         """Make the buried jobs of a tube ready, or bring its jobs back from a dead letter tube."""
         core, store, name = self._core, self.store, command.tube
-        most = limits.JOBS_RETRIED_PER_ENTRY_MAX
-        room = max(0, store.kicked.room(core.tokens.index, most))
         only = command.only
+        jobs: Iterable[Job]
         if command.dead_letter is None:
-            if only is None:
-                tube = store.tubes.get(name)
-                total = 0 if tube is None else len(tube.queues[BURIED])
-                jobs = [] if tube is None else tube.queues[BURIED].after(None, room)
+            if only is None and (tube := store.tubes.get(name)) is not None:
+                total, jobs = len(tube.queues[BURIED]), tube.queues[BURIED].firsts()
             else:
-                one = store.jobs.get(only)
+                one = store.jobs.get(only or 0)
                 jobs = [one] if one and (one.tube.name, one.state) == (name, BURIED) else []
-                total, jobs = len(jobs), jobs[:room]
-            for job in jobs:
-                store.kick(job)
+                total = len(jobs)
+            retried = self._change_some(jobs, store.kick)
         else:
-            first = store.dead.bisect((name, command.dead_letter, only - 1 if only else 0))
-            total = store.dead.bisect((name, command.dead_letter, only or store.last_id)) - first
-            jobs = [store.jobs[id] for *_, id in store.dead[first : first + min(total, room)]]
-            if jobs and (refusal := self._refuse_tube(name)) is not None:
+            start = name, command.dead_letter, only - 1 if only else 0
+            end = name, command.dead_letter, only or store.last_id
+            total = store.dead.bisect(end) - store.dead.bisect(start)
+            if total and (refusal := self._refuse_tube(name)) is not None:
                 return refusal
-            for job in jobs:
-                store.revive(job, store.tube(name, core.principal))
-        store.kicked.count += len(jobs)
-        return JobsRetried(name, len(jobs), total - len(jobs))
+            ids = (next(store.dead.irange(start, end, (False, True)))[2] for _ in range(total))
+            retried = self._change_some(
+                (store.jobs[id] for id in ids),
+                lambda job: store.revive(job, store.tube(name, core.principal)),
+            )
+        return JobsRetried(name, retried, total - retried)
 
     def purge(self, command: PurgeTube, _: RequestId) -> TubePurged:
         """Delete the first jobs of a tube, including reserved ones, whose tokens become stale."""
@@ -378,13 +375,14 @@ class Jobs(WallTimePrimitive):
         if tube is None:
             return TubePurged(name, 0, 0)
         queues = tube.queues if state is None else (tube.queues[STATES.index(state)],)
-        room = self.store.purged.room(self._core.tokens.index, limits.JOBS_PURGED_PER_ENTRY_MAX)
-        jobs = [job for queue in queues for job in queue.after(None, room)][:room]
-        for job in jobs:
-            self.store.remove(job, "purged")
+        jobs = (job for queue in queues for job in queue.firsts())
+        purged = self._change_some(jobs, lambda job: self.store.remove(job, "purged"))
         self.store.remove_if_unused(tube)
-        self.store.purged.count += len(jobs)
-        return TubePurged(name, len(jobs), sum(map(len, queues)))
+        return TubePurged(name, purged, sum(map(len, queues)))
+
+    def _change_some(self, jobs: Iterable[Job], change: Callable[[Job], object]) -> int:
+        """Change as many jobs as one request may, and return their number."""
+        return len([change(job) for job in self._core.budget.some(jobs)])
 
     def cancel(self, command: CancelJob, _: RequestId) -> Cancelled:
         """Delete a job unless it is reserved."""
@@ -442,10 +440,11 @@ class Jobs(WallTimePrimitive):
     def next_wall_ms(self) -> int | None:
         return self.store.next_date_ms()
 
-    def process_wall_time(self) -> None:
-        """Make the jobs with a past date ready."""
-        while self.store.process_date():
-            self._core.settle()
+    def process_wall_time(self) -> bool:
+        return self.store.process_date()
+
+    def steps_to_free(self, session: Session, owned_key: Owned) -> int:
+        return 4 * ACTION if owned_key[2] else ACTION
 
     def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Make the job of an ended session ready. If the session expired, the attempt has failed."""
@@ -469,7 +468,9 @@ class Jobs(WallTimePrimitive):
     def settle(self, name: str) -> None:
         """Give ready jobs to waiting workers."""
         core, tube = self._core, self.store.tubes.get(name)
-        while tube is not None and tube.waiters and tube.is_available:
+        while tube is not None and tube.waiters:
+            if core.interrupts(KIND, name) or not tube.next_job(core.budget):
+                return
             entry = tube.waiters[0]
             session = None
             if entry.session is not None:
@@ -518,7 +519,7 @@ class Jobs(WallTimePrimitive):
         if job is None:
             return Cancelled(job_id, False, "gone", None)
         if job.hold is not None:
-            left_ms = job.hold.deadline_ms - self._core.now_ms
+            left_ms = max(0, job.hold.deadline_ms - self._core.now_ms)
             return Cancelled(job.id, False, "reserved", left_ms)
         self.store.cancel(job)
         self.store.remove_if_unused(job.tube)
@@ -561,6 +562,14 @@ class Jobs(WallTimePrimitive):
         tube = self.store.tubes.get(command.tube)
         id = None if tube is None or command.key is None else tube.job_of(command.key)
         return None if id is None else self.store.jobs[id]
+
+    def _steps_to_put(self, command: PutJob) -> int:
+        return ACTION * (1 + (command.group is not None) + 3 * bool(command.replace))
+
+    def _steps(self, command: DeleteJob | ReleaseJob | BuryJob | CancelJob) -> int:
+        job = self.store.jobs[command.job]
+        extras = job.group, job.keep_ms, getattr(command, "error", None)
+        return ACTION * (1 + 2 * sum(map(bool, extras)))
 
     def _put_target(self, command: PutJob) -> tuple[str, ...]:
         """Return the object that a put changes: the job that it replaces, or its key, or nothing."""

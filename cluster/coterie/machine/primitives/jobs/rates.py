@@ -39,6 +39,11 @@ def throttle(core: Core, tube: Tube) -> None:
         left -= number
         if left <= 0:
             if at_ms + per_ms > core.now_ms:
-                tube.throttle = RateTimer(tube, at_ms + per_ms)
-                core.deadlines.arm(TUBE_RATE, tube.number, tube.throttle)
+                arm(core, tube, at_ms + per_ms)
             return
+
+
+def arm(core: Core, tube: Tube, until_ms: int) -> None:
+    """Stop the reservations of a tube until this time."""
+    tube.throttle = RateTimer(tube, until_ms)
+    core.deadlines.arm(TUBE_RATE, tube.number, tube.throttle)

@@ -59,6 +59,7 @@ class _TubeRecord(Record):
     keep_ms: int = 0
     turn: int = 0
     starts: tuple[tuple[int, int], ...] = ()
+    throttled_ms: int | None = None
 
 
 class _GroupRecord(Record):
@@ -165,14 +166,19 @@ class _Rows:
         for tube in self._store.tubes.values():
             pause = tube.pause
             for_ms, ends_ms = (None, None) if pause is None else (pause.for_ms, pause.deadline_ms)
-            yield 1, _TUBE.dump(tube, paused_for_ms=for_ms, resumes_ms=ends_ms)
+            until_ms = tube.throttle and tube.throttle.deadline_ms
+            yield (
+                1,
+                _TUBE.dump(tube, throttled_ms=until_ms, paused_for_ms=for_ms, resumes_ms=ends_ms),
+            )
 
     def load_tubes(self, records: Iterable[_TubeRecord], _: Restoring) -> None:
         store = self._store
         for record in records:
             tube = store.tubes[record.name] = _TUBE.load(record, jobs=store.jobs)
             store.core.accounts.add(tube)
-            rates.throttle(store.core, tube)
+            if record.throttled_ms is not None:
+                rates.arm(store.core, tube, record.throttled_ms)
             if record.paused_for_ms is not None and record.resumes_ms is not None:
                 store.pause(tube, record.paused_for_ms, record.resumes_ms)
 

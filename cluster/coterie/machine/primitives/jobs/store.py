@@ -5,7 +5,7 @@ A transition updates counters, events, timers and waiters. `jobs.py` checks whet
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
 from typing import Any
 
@@ -14,6 +14,7 @@ from sortedcontainers import SortedDict, SortedList
 from coterie.api import limits
 from coterie.api.failures import TIME_TO_RUN_EXCEEDED, Failure, LastError
 from coterie.api.jobs import DeadLetter, PutJob, ReleaseJob, Reservation, SetTube
+from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import (
     FINISHED_JOBS_EXPIRE,
@@ -45,26 +46,6 @@ from coterie.machine.primitives.jobs.tubes import (
 )
 
 
-class EntryBudget:
-    """Limits the work of one log entry.
-
-    Attributes:
-        count: work done in the entry that `room` was last called for.
-    """
-
-    __slots__ = ("_index", "count")
-
-    def __init__(self) -> None:
-        self._index = 0
-        self.count = 0
-
-    def room(self, index: int, most: int) -> int:
-        """Return how much more can be done in the entry at this log position."""
-        if self._index != index:
-            self._index, self.count = index, 0
-        return most - self.count
-
-
 class JobStore:
     """All live jobs and the tubes they are in.
 
@@ -83,7 +64,6 @@ class JobStore:
         urgent: ready jobs with a priority below Tube.URGENT_BELOW.
         dates: delayed jobs with a date: (wall time << 64) + id, sorted.
         dead: dead letters that are not reserved: (former tube, tube, id), sorted.
-        due, kicked, purged: budgets of an entry for jobs that become ready, are kicked or purged.
         timers: handlers of deadlines by kind.
     """
 
@@ -104,9 +84,6 @@ class JobStore:
         self.urgent = 0
         self.dates: SortedList[int] = SortedList()
         self.dead: SortedList[tuple[str, str, int]] = SortedList()
-        self.due = EntryBudget()
-        self.kicked = EntryBudget()
-        self.purged = EntryBudget()
         self.timers: Mapping[int, Callable[[Any], None]] = {
             JOB_DUE: self._on_due,
             JOB_TTR: self._on_ttr,
@@ -121,6 +98,7 @@ class JobStore:
         """Return the tube with this name; create it for a principal if necessary."""
         tube: Tube | None = self.tubes.get(name)
         if tube is None:
+            self.core.budget.spend(ACTION // 2)
             self.tubes_made += 1
             self.tubes[name] = tube = Tube(name, self.tubes_made, self.jobs, principal)
             self.core.accounts.add(tube)
@@ -129,6 +107,7 @@ class JobStore:
     def remove_if_unused(self, tube: Tube) -> None:
         """Remove a tube that is no longer needed."""
         if not tube.is_needed:
+            self.core.budget.spend(3)
             self.core.accounts.remove(self.tubes.pop(tube.name))
 
     def pause(self, tube: Tube, for_ms: int, ends_ms: int) -> None:
@@ -167,6 +146,7 @@ class JobStore:
 
     def leave(self, entry: TubeQueueEntry) -> None:
         """Remove a queue entry from the queues of its tubes."""
+        self.core.budget.spend(len(entry.tubes))
         self.waiters -= 1
         for tube in entry.tubes:
             del tube.waiters[tube.rank(entry)]
@@ -182,7 +162,7 @@ class JobStore:
         )
 
     def _wake(self, tube: Tube) -> None:
-        if tube.waiters and tube.is_available:
+        if tube.waiters:
             self.core.mark_dirty(KIND, tube.name)
 
     # Adding and removing jobs.
@@ -191,7 +171,7 @@ class JobStore:
         """Return the id of a new job. A job without a key never gets an id that is a key of its tube."""
         self.last_id += 1
         if key is None and tube.keys is not None:
-            id = compat.first_free_id(tube, self.last_id)
+            id = compat.first_free_id(tube, self.last_id, self.core)
             self.skipped += id - self.last_id
             self.last_id = id
         return self.last_id
@@ -244,6 +224,7 @@ class JobStore:
             self.dequeue(job)
         else:
             self.end_hold(job)
+        self.core.budget.left -= 3
         del self.jobs[job.id]
         self._detach(job)
         self.emit(why, job, hold)
@@ -303,6 +284,7 @@ class JobStore:
 
     def _count(self, job: Job, by: int) -> None:
         state = job.state
+        self.core.budget.left -= 3 if job.group is None else 13
         self.counts[state] += by
         if state == READY and job.priority < Tube.URGENT_BELOW:
             self.urgent += by
@@ -373,6 +355,7 @@ class JobStore:
 
     def _move(self, job: Job, tube: Tube, what: str) -> None:
         """Make a detached job ready in another tube."""
+        self.core.budget.spend(ACTION)
         source, job.tube = job.tube, tube
         self._attach(job)
         self._restart_failures(job)
@@ -385,7 +368,7 @@ class JobStore:
 
     def take(
         self,
-        tubes: Iterable[Tube],
+        tubes: Sequence[Tube],
         limit: int,
         session: Session | None,
         principal: str,
@@ -394,7 +377,9 @@ class JobStore:
     ) -> tuple[Reservation, ...]:
         """Reserve the first jobs of these tubes, ordered as if they were one."""
         # The first job of each tube. Entries are unique, so jobs are never compared.
-        firsts = [first for tube in tubes if (first := tube.next_job())]
+        budget = self.core.budget
+        budget.spend(len(tubes))
+        firsts = [first for tube in tubes if (first := tube.next_job(budget))]
         if not firsts:
             return ()
         heapify(firsts)
@@ -404,14 +389,16 @@ class JobStore:
             limit = min(limit, max(room, 1))
         taken: list[Reservation] = []
         size = 0
-        while firsts and len(taken) < limit:
+        for _ in budget.some(range(limit)):
             _, best = heappop(firsts)
             size += len(best.body)
             if taken and size > limits.RESERVED_BYTES_MAX:
                 break
             taken.append(self.reserve(best, session, principal, hold_ms, worker))
-            if len(taken) < limit and (first := best.tube.next_job()):
+            if len(taken) < limit and (first := best.tube.next_job(budget)):
                 heappush(firsts, first)
+            if not firsts:
+                break
         return tuple(taken)
 
     def reserve(
@@ -424,6 +411,7 @@ class JobStore:
     ) -> Reservation:
         """Reserve a job for `hold_ms`, by default for its TTR."""
         core, tube = self.core, job.tube
+        core.budget.spend(4 + len(tube.starts) // 2 + len(job.body) // BYTES_PER_STEP)
         lasts_ms = job.ttr_ms if hold_ms is None else hold_ms
         self.dequeue(job)
         token = core.tokens.next()
@@ -471,13 +459,13 @@ class JobStore:
     def arm_hold(self, hold: Hold) -> None:
         """Set the timer of a reservation, and count it."""
         self.core.accounts.add(hold)
-        self.core.deadlines.arm(JOB_TTR, hold.token, hold)
+        self.core.bulk_deadlines.arm(JOB_TTR, hold.token, hold)
 
     def end_hold(self, job: Job) -> Hold:
         """End the reservation of a job, which is then in no queue."""
         core, hold = self.core, job.hold
         assert hold is not None, "the job is not reserved"
-        core.deadlines.disarm(hold)
+        core.bulk_deadlines.disarm(hold)
         core.accounts.remove(hold)
         self.dequeue(job)
         job.hold = None
@@ -498,6 +486,7 @@ class JobStore:
         Args:
             session: session of the worker, which may have just ended.
         """
+        self.core.budget.spend(ACTION)
         if (short := self.core.accounts.storable(job.principal, failure)) is not failure:
             failure, traceback = short, None
         worker = failure.worker
@@ -564,12 +553,9 @@ class JobStore:
         core, next_ms = self.core, self.next_date_ms()
         if next_ms is None or next_ms > core.wall_ms:
             return False
-        if self.due.room(core.tokens.index, limits.JOBS_DUE_PER_ENTRY_MAX) <= 0:
-            return False
         job = self.jobs[self.dates[0] & ID_MASK]
         assert job.at_ms is not None
         compat.set_due(job, core.now_ms - (core.wall_ms - job.at_ms))
-        self.due.count += 1
         self.dequeue(job)
         self.make_ready(job)
         self.emit("due", job)
@@ -577,39 +563,24 @@ class JobStore:
 
     # Timers.
 
-    def arm(self, tube: Tube, *, is_now: bool = False) -> None:
-        """Set the timer of a tube to its first delayed job.
-
-        Args:
-            is_now: the timer can fire in this entry. Otherwise, a job that is already due waits for the
-                next millisecond, because the budget of an entry was used up.
-        """
+    def arm(self, tube: Tube) -> None:
+        """Set the timer of a tube to its first delayed job."""
         due, first = tube.due, tube.delayed.first()
         if due is not None:
             if first is not None and due.entry == first.entry:
                 return
-            self.core.deadlines.disarm(due)
+            self.core.delays.disarm(due)
             tube.due = None
         if first is not None:
-            at_ms = first.rank if is_now else max(first.rank, self.core.now_ms + 1)
-            tube.due = DelayTimer(tube, first.entry, at_ms)
-            self.core.deadlines.arm(JOB_DUE, first.id, tube.due)
+            tube.due = DelayTimer(tube, first.entry, first.rank)
+            self.core.delays.arm(JOB_DUE, first.id, tube.due)
 
     def _on_due(self, due: DelayTimer) -> None:
-        """Make the first delayed job of a tube ready, unless the budget of this entry is used up."""
-        tube = due.tube
-        tube.due = None
-        has_room = self.due.room(self.core.tokens.index, limits.JOBS_DUE_PER_ENTRY_MAX) > 0
-        if has_room:
-            self.due.count += 1
-            job = tube.delayed.first()
-            assert job is not None, "the tube has no delayed job"
-            self._count(job, -1)
-            tube.delayed.remove(job)
-            self._forget_date(job)
-            self.make_ready(job)
-            self.emit("due", job)
-        self.arm(tube, is_now=has_room)
+        """Make the first delayed job of a tube ready."""
+        due.tube.due, job = None, self.jobs[due.entry & ID_MASK]
+        self.dequeue(job)
+        self.make_ready(job)
+        self.emit("due", job)
 
     def _on_ttr(self, hold: Hold) -> None:
         """End a reservation whose TTR is exceeded."""

@@ -20,6 +20,7 @@ from sortedcontainers import SortedList
 
 from coterie.api.failures import LastError
 from coterie.api.jobs import STATES, DeadLetter, PutJob, Rate
+from coterie.machine.kernel.budget import Budget
 from coterie.machine.kernel.sizes import error_bytes, text_bytes
 from coterie.machine.kernel.waits import QueueEntry
 
@@ -236,6 +237,10 @@ class JobQueue:
         entries = self._entries
         return self._jobs[entries[0] & ID_MASK] if entries else None
 
+    def firsts(self) -> Iterator[Job]:
+        """Yield the first job until the queue is empty. The caller removes each."""
+        return iter(self.first, None)
+
     def ready_since_ms(self, examined: int) -> int | None:
         """Return the earliest time at which a job became ready, among the first few that matter."""
         times: list[int] = []
@@ -293,8 +298,10 @@ class Groups:
         # those for this limit and all larger ones.
         self._offers: dict[int, SortedList[int]] = {}
 
-    def first(self, limit: int | None) -> tuple[int, Job] | None:
+    def first(self, limit: int | None, budget: Budget | None) -> tuple[int, Job] | None:
         """Return the first job that a limit allows, after the turn of its group."""
+        if budget is not None:
+            budget.spend(1 + len(self._offers) // 2)
         if limit == 1:
             offer = self._offers[1][0] if 1 in self._offers else None
         else:
@@ -383,6 +390,7 @@ class TubeQueueEntry(QueueEntry):
     """A waiting worker, in the queue of each of its tubes with the same arrival number."""
 
     kind: ClassVar[str] = KIND
+    has_payload: ClassVar[bool] = True
 
     tubes: tuple[Tube, ...]
     limit: int
@@ -467,12 +475,15 @@ class Tube:
         """Whether a job can be reserved now."""
         return self.next_job() is not None
 
-    def next_job(self) -> tuple[int, Job] | None:
+    def next_job(self, budget: Budget | None = None) -> tuple[int, Job] | None:
         """Return the job that can be reserved now, after a number that orders it among other tubes."""
         job = self.ready.first()
         if job is None or self.pause is not None or self.throttle is not None:
             return None
-        if self.groups is not None and (offer := self.groups.first(self.group_limit)) is not None:
+        if (
+            self.groups is not None
+            and (offer := self.groups.first(self.group_limit, budget)) is not None
+        ):
             turn, offered = offer
             if job.group is not None or (offered.priority, turn) < (job.priority, self.turn):
                 return offered.entry - GROUPED, offered

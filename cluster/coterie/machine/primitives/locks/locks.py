@@ -39,6 +39,7 @@ from coterie.api.locks import (
 )
 from coterie.api.schema.base import Outcome, QueueFull, Refusal
 from coterie.api.sessions import KEEPER_NONCE, OpenSession
+from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.events import Event
@@ -117,8 +118,8 @@ class Locks(Primitive):
         self.refreshers = {LockGranted: self._refresh, LocksGranted: self._refresh}
         target = target_in(KIND, "name")
         self.checks = {
-            AcquireLock: Check(target, self._refuse_acquire),
-            ReleaseLock: Check(target, self._refuse_release),
+            AcquireLock: Check(target, self._refuse_acquire, lambda _: ACTION // 2),
+            ReleaseLock: Check(target, self._refuse_release, lambda _: ACTION),
         }
         self.tables = (
             Table("lock grants", _GrantRecord, self._dump_grants, self._load_grants),
@@ -145,6 +146,7 @@ class Locks(Primitive):
     def acquire_several(self, command: AcquireLocks, _: RequestId) -> Outcome | Parked:
         """Grant all locks, let the acquire wait, or refuse it."""
         core, table, wanted = self._core, self._table, _merged(command.locks)
+        core.budget.spend(2 * len(command.locks))
         session = core.acquiring_session(command.session)
         if not isinstance(session, Session):
             return session
@@ -178,6 +180,7 @@ class Locks(Primitive):
         session = self._core.sessions.get(command.session)
         if session is None:
             return self._core.session_refusal(command.session)
+        self._core.budget.spend(ACTION // 2 * len(command.locks))
         tokens = sorted(set(command.locks))
         for name, token in tokens:
             if (refusal := self._table.refuse_release(name, token, session)) is not None:
@@ -197,20 +200,30 @@ class Locks(Primitive):
         )
         self._core.events.append(Event("lost", KIND, name, session.id, token))
 
-    def revocable(self, name: str) -> Iterator[Grant]:
-        """Iterate over the grants of a lock."""
-        lock = self._by_name.get(name)
-        for token, grant in () if lock is None else lock.holders.items():
-            yield Grant(self._core.holder(grant.session), owned(name, token), token)
+    def revocable(self, name: str, part: str | None = None) -> dict[int, LockGrant]:
+        """Return the grants of a lock."""
+        return self._by_name[name].holders if name in self._by_name else {}
+
+    def grant_of(self, name: str, token: int) -> Grant:
+        session = self._core.holder(self._by_name[name].holders[token].session)
+        return Grant(session, owned(name, token), token)
 
     def leave(self, entry: LockQueueEntry) -> None:
-        """Remove an entry from its queues."""
+        """Remove an entry from its queues, and the locks that only it has kept."""
         self._table.remove(entry)
+        for lock, _ in entry.locks:
+            if not lock.holders and not lock.queue:
+                self._table.forget(lock.name)
 
     def settle(self, name: str) -> None:
         """Grant the lock to the first waiter, and to compatible ones directly after it."""
         core, table, lock = self._core, self._table, self._by_name.get(name)
-        while lock is not None and lock.queue and self.is_grantable(entry := lock.queue[0][2]):
+        while lock is not None and lock.queue:
+            if not self.is_grantable(entry := lock.queue[0][2]):
+                core.budget.spend(len(entry.locks) // 2)
+                return
+            if core.interrupts(KIND, name):
+                return
             session = core.grantable_session(entry)
             if session is None:
                 continue  # The entry is gone.
@@ -219,8 +232,6 @@ class Locks(Primitive):
                 core.grant(entry, self._grant_several(session, entry.locks))
             else:
                 core.grant(entry, table.grant(lock, session, entry.is_shared(lock), entry.note))
-        if lock is not None and not lock.holders and not lock.queue and name in self._by_name:
-            table.forget(name)
 
     def position(self, entry: LockQueueEntry) -> int:
         """Return the position in the queue, from 1; for several queues, the last one."""
@@ -400,11 +411,13 @@ class Locks(Primitive):
             GrantedLock(lock.name, self._table.grant(lock, session, shared).token, shared)
             for lock, shared in locks
         ]
+        self._core.budget.spend(4 * len(granted))
         return LocksGranted(tuple(granted), session.id)
 
     def _keep(self, name: str, grant: LockGrant, releaser: Session, for_ms: int) -> None:
         """Grant a lock that was just released to a new session, which no client can renew or close."""
         core = self._core
+        core.budget.spend(ACTION)
         opening = OpenSession(KEEPER_NONCE, for_ms, releaser.name)
         keeper = core.sessions.open(opening, core.now_ms, releaser.principal)
         core.events.append(core.start(keeper))

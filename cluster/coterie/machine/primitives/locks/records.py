@@ -58,6 +58,10 @@ class LockQueueEntry(QueueEntry):
         """Names of the requested locks."""
         return tuple([lock.name for lock, _ in self.locks])
 
+    @property
+    def queue_count(self) -> int:
+        return len(self.locks)
+
     def is_shared(self, lock: Lock) -> bool:
         """Return whether it wants one of its locks in shared mode."""
         return next(shared for own, shared in self.locks if own is lock)
@@ -200,7 +204,8 @@ class LockTable:
         for lock, _ in entry.locks:
             del lock.queue[rank_of(lock, entry.priority, entry.arrival)]
             self._count(lock, -1)
-            self._core.mark_dirty(KIND, lock.name)
+            if lock.queue:
+                self._core.mark_dirty(KIND, lock.name)
         if entry.is_several:
             self._count_several(entry, -1)
 
@@ -212,6 +217,7 @@ class LockTable:
 
     def _count(self, lock: Lock, added: int) -> None:
         """Update `waiters` and `contended` after a change of a queue."""
+        self._core.budget.spend(5)
         self.waiters += added
         length = len(lock.queue)
         if length != added:

@@ -41,6 +41,11 @@ class Gate:
     overdue_to: int = 0
     round_ms: int = 0
 
+    @property
+    def steps(self) -> int:
+        """The work of a change, which grows with the number of bits; see `kernel/budget.py`."""
+        return 10 + max(self.confirmed.bit_length(), self.admitted.bit_length()) // 500
+
     def is_admitted(self, rank: int) -> bool:
         """Return whether a place after `base` is admitted."""
         return bool(self.admitted >> (rank - self.base - 1) & 1)

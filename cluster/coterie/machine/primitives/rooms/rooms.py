@@ -40,6 +40,7 @@ from coterie.api.rooms import (
 )
 from coterie.api.schema.base import InvalidSetting, Outcome, Refusal
 from coterie.machine.kernel.accounts import OBJECT_BYTES
+from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED, ROOM_OPENS, ROOM_SLIDES
 from coterie.machine.kernel.entry import RequestId
@@ -116,9 +117,9 @@ class Rooms(Primitive):
         self.timers = {ROOM_SLIDES: self._slide, ROOM_OPENS: self._on_opening}
         target = target_in(KIND, "room")
         self.checks = {
-            SetRoom: Check(target, self._refuse_set),
+            SetRoom: Check(target, self._refuse_set, self._steps),
             DeleteRoom: Check(target, self._refuse),
-            JoinRoom: Check(target, self._refuse),
+            JoinRoom: Check(target, self._refuse, self._steps),
         }
         self.growths = {SetRoom: self._growth}
         self.tables = (Table("rooms", _RoomRecord, self._dump, self._load),)
@@ -292,7 +293,13 @@ class Rooms(Primitive):
                     total += OBJECT_BYTES["rooms"] + after.data_bytes
         return total
 
+    def _steps(self, command: SetRoom | JoinRoom) -> int:
+        if (room := self._by_name.get(command.room)) is None:
+            return 0
+        return ACTION + len(room.steps) // 3 + (0 if room.gate is None else room.gate.steps)
+
     def _refuse_set(self, command: SetRoom) -> Refusal | None:
+        self._core.budget.spend(ACTION)
         room = self._by_name.get(command.room)
         command = command.settings.merge(command, command.kept, room)
         is_change = command.paused is not None or command.opens_at_ms is not None
@@ -350,6 +357,7 @@ class Rooms(Primitive):
     def _open(self, room: Room) -> None:
         """Draw the order of the early visitors, and begin the first step."""
         assert room.lottery is not None
+        self._core.budget.spend(ACTION)
         self._cancel_opening(room)
         room.lottery = Lottery(room.expired_to, room.joined - room.expired_to, room.lottery.seed)
         room.since_ms = self._core.now_ms
@@ -384,6 +392,7 @@ class Rooms(Primitive):
         assert gate is not None
         if room.is_closed:
             return
+        self._core.budget.spend(gate.steps)
         if now_ms >= gate.round_ms:
             self._invite(room, gate)
         if now_ms >= room.since_ms + room.pace_ms:
@@ -440,7 +449,7 @@ class Rooms(Primitive):
 
     def _step(self, room: Room, end: int) -> None:
         now_ms = self._core.now_ms
-        step = WindowStep(end, now_ms)
+        step, before = WindowStep(end, now_ms), len(room.steps)
         if len(room.steps) < limits.ROOM_STEPS_MAX:
             room.steps.append(step)
         else:
@@ -451,6 +460,7 @@ class Rooms(Primitive):
             and room.steps[0].at_ms + room.active_ms_min <= now_ms
         ):
             room.expired_to = room.steps.popleft().end
+        self._core.budget.spend(ACTION + (before - len(room.steps)) // 3)
         room.since_ms = now_ms
         self._emit("moved", room, ("window_end", room.window_end), ("expired_to", room.expired_to))
 

@@ -62,6 +62,20 @@ def is_same(new: NewTask, job: JobTemplate | None, task: Task) -> bool:
     )
 
 
+def steps_to_put(command: PutTasks, pool: TaskPool | None) -> Iterator[int]:
+    """Yield the most steps that each task of a put takes; see `kernel/budget.py`."""
+    jobs = dict(command.jobs or ())
+    for new in command.tasks:
+        task = None if pool is None else pool.tasks.get(new.id)
+        if task is None:
+            yield 20 if new.schedule else 10
+        elif is_same(new, jobs.get(new.id), task) and not new.paused:
+            yield 8 + 4 * len(task.runs)
+        else:
+            # A slot that waits for its jitter may run now.
+            yield 20 + 4 * len(task.runs) + (0 if task.timing is None else 20)
+
+
 def growth(command: PutTasks, pool: TaskPool | None, principal: str) -> int:
     """Return the bytes that the tasks of a put would add to the account of its principal."""
     return sum(size for size in _changes(command, pool, principal) if size > 0)

@@ -7,10 +7,10 @@ pool.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import ClassVar, Final
+from typing import Any, ClassVar, Final, NamedTuple
 
 from sortedcontainers import SortedList
 
@@ -30,6 +30,7 @@ from coterie.api.tasks import (
     SlotRequest,
     tubes_of,
 )
+from coterie.machine.kernel.budget import Budget
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.kernel.sessions import Owned
 from coterie.machine.kernel.sizes import error_bytes, text_bytes
@@ -38,7 +39,7 @@ from coterie.machine.kernel.waits import QueueEntry
 KIND = "task"
 
 _STATES: Final = (FREE, HELD, DELAYED, FAILED, BLOCKED)
-_ACTIVE: Final = (FREE, HELD)
+ACTIVE: Final = (FREE, HELD)
 """States of runs that count for the shares."""
 
 _PARTS: Final = 10**12
@@ -167,6 +168,7 @@ class Task:
         last_run: the last attempt that ended while it had a schedule.
         principal: that has put it last.
         job: its slots put this job instead of starting runs.
+        active: number of its free and held runs.
     """
 
     counts_as: ClassVar[str] = "tasks"
@@ -183,6 +185,7 @@ class Task:
     runs: list[Run] = field(default_factory=list)
     timing: TaskTiming | None = None
     job: JobTemplate | None = None
+    active: int = 0
 
     @property
     def data_bytes(self) -> int:
@@ -195,7 +198,12 @@ class Task:
         timing = self.timing
         assert timing is not None
         return SlotRequest(
-            self.pool.name, self.id, timing.revision, timing.schedule, timing.after_ms
+            self.pool.name,
+            self.id,
+            timing.revision,
+            timing.schedule,
+            timing.after_ms,
+            self.principal,
         )
 
     def assignment(self, run: Run) -> AssignedTask:
@@ -214,6 +222,7 @@ class WorkerQueueEntry(QueueEntry):
     """
 
     kind: ClassVar[str] = KIND
+    has_payload: ClassVar[bool] = True
 
     session: str
     only: dict[str, None] | None = None
@@ -262,6 +271,18 @@ class PoolWorker:
         return self.only is None or run.task.id in self.only
 
 
+class Removal(NamedTuple):
+    """The tasks of a pool are being removed, in the order of their ids.
+
+    Attributes:
+        kept: the ids that stay, sorted; None if the pool is deleted.
+        tasks: number of tasks at the start.
+    """
+
+    kept: tuple[str, ...] | None
+    tasks: int
+
+
 @dataclass(slots=True, eq=False)
 class TaskPool:
     """One pool.
@@ -273,19 +294,23 @@ class TaskPool:
         ids: ids of the tasks, sorted.
         runs: by number, in order.
         free: numbers of free runs, sorted. The oldest is assigned first.
+        held: held runs by token, in order of grant.
         counts: number of runs by state.
         workers: by session, in order of joining.
         named: number of workers by task that they name in `only`; `mentions` is the sum.
+        named_runs: number of free and held runs, by the number of workers that name their task.
         selective: number of workers with an `only`.
         queue: (arrival, entry) of waiting workers, sorted. None of them can do a free run.
         entries: queue entries by session.
         awaited: (arrival, entry) by task that the worker can do; None: all.
         fresh: numbers of runs that became free since waiting workers were served, sorted.
+        removal: None unless a replacement or the deletion is in progress.
     """
 
     counts_as: ClassVar[str] = "pools"
 
     name: str
+    budget: Budget
     principal: str = ""
     cap: int = 0
     give_back: bool = False
@@ -297,6 +322,9 @@ class TaskPool:
     counts: dict[RunState, int] = field(default_factory=lambda: dict.fromkeys(_STATES, 0))
     workers: dict[str, PoolWorker] = field(default_factory=dict)
     named: dict[str, int] = field(default_factory=dict)
+    named_runs: dict[int, int] = field(default_factory=dict)
+    held: dict[int, Run] = field(default_factory=dict)
+    removal: Removal | None = None
     mentions: int = 0
     selective: int = 0
     queue: list[tuple[int, WorkerQueueEntry]] = field(default_factory=list)
@@ -316,37 +344,49 @@ class TaskPool:
 
     def set_only(self, worker: PoolWorker, only: Iterable[str] | None) -> None:
         """Set which tasks a worker can do; None: all."""
-        if worker.only is only:
+        new = None if only is None else dict.fromkeys(only)
+        if worker.only == new:
             return
         if worker.only is not None:
             self.selective -= 1
             self.mentions -= len(worker.only)
             for id in worker.only:
-                self.named[id] -= 1
-                if not self.named[id]:
-                    del self.named[id]
-        worker.only = None if only is None else dict.fromkeys(only)
+                self._name(id, -1)
+        worker.only = new
         if worker.only is not None:
             self.selective += 1
             self.mentions += len(worker.only)
             for id in worker.only:
-                self.named[id] = self.named.get(id, 0) + 1
+                self._name(id, 1)
+
+    def _name(self, id: str, by: int) -> None:
+        self.budget.left -= 1
+        before = self.named.get(id, 0)
+        _add_to(self.named, id, by)
+        if (task := self.tasks.get(id)) is not None:
+            if before:
+                _add_to(self.named_runs, before, -task.active)
+            if before + by:
+                _add_to(self.named_runs, before + by, task.active)
+
+    def count_active(self, task: Task, by: int) -> None:
+        """Change the number of free and held runs of a task."""
+        task.active += by
+        if task.id in self.named:
+            _add_to(self.named_runs, self.named[task.id], by)
 
     def workers_for(self, id: str) -> int:
         """Return the number of workers that can do a task."""
         return len(self.workers) - self.selective + self.named.get(id, 0)
 
-    def has_work_for(self, only: Iterable[str] | None) -> bool:
+    def has_work_for(self, only: Collection[str] | None) -> bool:
         """Return whether a run is free that a worker can do."""
-        return bool(self.free) if only is None else any(True for _ in self._free_of(only))
+        return bool(self.free) if only is None else bool(self._free_of(only))
 
-    def _free_of(self, only: Iterable[str]) -> Iterator[int]:
-        for id in only:
-            task = self.tasks.get(id)
-            if task is not None:
-                for run in task.runs:
-                    if run.state == FREE:
-                        yield run.number
+    def _free_of(self, only: Collection[str]) -> list[int]:
+        runs = [run for task in filter(None, map(self.tasks.get, only)) for run in task.runs]
+        self.budget.spend((len(only) + len(runs)) // 6)
+        return [run.number for run in runs if run.state == FREE]
 
     # Shares.
 
@@ -369,15 +409,15 @@ class TaskPool:
         """
         if not self.selective:
             return self.share
-        parts = counted = 0
-        for id in self.named if worker.only is None else worker.only:
-            task = self.tasks.get(id)
-            if task is not None:
-                active = sum(run.state in _ACTIVE for run in task.runs)
-                counted += active
-                parts += active * _PARTS // self.workers_for(id)
+        general = len(self.workers) - self.selective
         if worker.only is None:
-            parts += (self._active - counted) * _PARTS // (len(self.workers) - self.selective)
+            unnamed = self._active - sum(self.named_runs.values())
+            runs = [(0, unnamed), *self.named_runs.items()]
+        else:
+            tasks = filter(None, map(self.tasks.get, worker.only))
+            runs = [(self.named[task.id], task.active) for task in tasks]
+        self.budget.spend(len(worker.only or runs) // 3)
+        parts = sum([active * _PARTS // (general + named) for named, active in runs])
         return self._capped(-(-parts // _PARTS))
 
     def next_for(self, worker: PoolWorker, room: int) -> list[Run]:
@@ -400,7 +440,7 @@ class TaskPool:
         share = max(0, min(most, self.share_of(worker)) - held)
         found = [self.runs[number] for number in islice(candidates, share)]
         if self.selective:
-            for number in islice(candidates, _EXAMINED_MAX):
+            for number in self.budget.some(islice(candidates, _EXAMINED_MAX), 8):
                 if held + len(found) >= most:
                     break
                 run = self.runs[number]
@@ -410,7 +450,10 @@ class TaskPool:
 
     def _is_for_others(self, run: Run, worker: PoolWorker, held: int) -> bool:
         """Return whether another worker that can do a run holds less than `held`."""
-        return self.workers_for(run.task.id) > 1 and any(
+        if self.workers_for(run.task.id) <= 1:
+            return False
+        self.budget.spend(len(self.workers) // 3)
+        return any(
             len(other.held) < held and other.can_do(run) and other is not worker
             for other in self.workers.values()
         )
@@ -425,7 +468,8 @@ class TaskPool:
         if held <= share:
             return found
         newcomers = self._newcomers(next(iter(worker.held.values())).token)
-        for run in islice(reversed(worker.held.values()), held - share):
+        for run in self.budget.some(islice(reversed(worker.held.values()), held - share), 8):
+            self.budget.spend(len(newcomers) // 3)
             room = held if 0 < self.cap < held - len(found) else 0
             for other, others_room in newcomers:
                 if room > len(found):
@@ -440,7 +484,7 @@ class TaskPool:
         """Return the workers that joined after a grant and have room for more runs than are free."""
         found: list[tuple[PoolWorker, int]] = []
         common = None
-        for worker in reversed(self.workers.values()):
+        for worker in self.budget.some(reversed(self.workers.values()), 8):
             if worker.token < token or len(found) == _EXAMINED_MAX:
                 break
             if worker.only is None:
@@ -449,7 +493,7 @@ class TaskPool:
                 free = len(self.free)
             else:
                 most = self.share_of(worker)
-                free = sum(1 for _ in self._free_of(worker.only))
+                free = len(self._free_of(worker.only))
             if worker.limit is not None:
                 most = min(most, worker.limit)
             if (room := most - len(worker.held) - free) > 0:
@@ -469,6 +513,7 @@ class TaskPool:
 
     def exit(self, entry: WorkerQueueEntry) -> None:
         """Remove a waiting worker from the queue."""
+        self.budget.spend(entry.queue_count // 2)
         del self.queue[self.rank(entry)]
         del self.entries[entry.session]
         for id in _ALL if entry.only is None else entry.only:
@@ -485,3 +530,9 @@ class TaskPool:
         """Return the first waiting worker that can do a run, or None."""
         first = [waiting[0] for id in (None, run.task.id) if (waiting := self.awaited.get(id))]
         return min(first)[1] if first else None
+
+
+def _add_to(counts: dict[Any, int], key: object, by: int) -> None:
+    """Change a count in a table without zeros."""
+    if count := counts.pop(key, 0) + by:
+        counts[key] = count

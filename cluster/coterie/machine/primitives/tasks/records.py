@@ -19,8 +19,10 @@ from coterie.machine.kernel.deadlines import TASK_RETRY
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.tasks.pools import (
+    ACTIVE,
     KIND,
     PoolWorker,
+    Removal,
     Run,
     Task,
     TaskPool,
@@ -37,6 +39,7 @@ class _PoolRecord(Record):
     give_back: bool
     last_number: int
     principal: str = ""
+    removal: Removal | None = None
 
 
 class _WorkerRecord(Record):
@@ -93,6 +96,7 @@ class _RunRecord(Record):
     due_ms: int | None
     attempts: int
     failures: int
+    is_fresh: bool = False
 
 
 class _EntryRecord(Record):
@@ -121,6 +125,9 @@ _POOL = Layout(
         "counts",
         "workers",
         "named",
+        "named_runs",
+        "held",
+        "budget",
         "mentions",
         "selective",
         "queue",
@@ -130,7 +137,7 @@ _POOL = Layout(
     ),
 )
 _WORKER = Layout(_WorkerRecord, PoolWorker, derived=("principal", "held"))
-_TASK = Layout(_TaskRecord, Task, derived=("runs", "timing"))
+_TASK = Layout(_TaskRecord, Task, derived=("runs", "timing", "active"))
 _TIMING = Layout(_TimingRecord, TaskTiming, derived=("slot",))
 _RUN = Layout(_RunRecord, Run, derived=("task", "deadline_ms"))
 _STOP = Layout(_StopRecord, PendingStop)
@@ -159,11 +166,11 @@ class _Rows:
 
     def dump_pools(self) -> WeightedRows:
         for pool in self._pools.values():
-            yield 1, _POOL.dump(pool)
+            yield 1 + (len(pool.removal.kept or ()) if pool.removal else 0), _POOL.dump(pool)
 
     def load_pools(self, records: Iterable[_PoolRecord], restoring: Restoring) -> None:
         for record in records:
-            pool = self._pools[record.name] = _POOL.load(record)
+            pool = self._pools[record.name] = _POOL.load(record, budget=self._core.budget)
             self._core.accounts.add(pool)
 
     def dump_workers(self) -> WeightedRows:
@@ -236,7 +243,13 @@ class _Rows:
                 check_reference(run.task.id in pool.ids, "the task of a run")
                 if run.session is not None:
                     check_reference(run.session in pool.workers, "the worker of a run")
-                yield 1, _RUN.dump(run, pool=pool.name, id=run.task.id, due_ms=run.due_ms)
+                is_fresh = run.number in pool.fresh
+                yield (
+                    1,
+                    _RUN.dump(
+                        run, is_fresh=is_fresh, pool=pool.name, id=run.task.id, due_ms=run.due_ms
+                    ),
+                )
 
     def load_runs(self, records: Iterable[_RunRecord], restoring: Restoring) -> None:
         held: list[Run] = []
@@ -248,6 +261,9 @@ class _Rows:
             pool.runs[run.number] = run
             self._core.accounts.add(run)
             pool.counts[run.state] += 1
+            pool.count_active(task, run.state in ACTIVE)
+            if record.is_fresh:
+                pool.fresh.add(run.number)
             self._store.runs.failed += run.state == FAILED
             if record.due_ms is not None:
                 run.deadline_ms = record.due_ms
@@ -258,7 +274,7 @@ class _Rows:
         for run in sorted(held, key=attrgetter("token")):
             assert run.session is not None
             worker = run.task.pool.workers[run.session]
-            worker.held[run.number] = run
+            worker.held[run.number] = run.task.pool.held[run.token] = run
         for pool in self._pools.values():
             pool.free.update(run.number for run in pool.runs.values() if run.state == FREE)
             for task in pool.tasks.values():

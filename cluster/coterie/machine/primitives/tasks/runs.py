@@ -10,7 +10,7 @@ from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_RETRY
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
-from coterie.machine.primitives.tasks.pools import KIND, PoolWorker, Run, Task
+from coterie.machine.primitives.tasks.pools import ACTIVE, KIND, PoolWorker, Run, Task
 from coterie.machine.primitives.tasks.stopping import PendingStop, PendingStops
 
 
@@ -111,7 +111,7 @@ class Runs:
         run.since_ms = core.now_ms
         run.attempts += 1
         run.task.is_renewed = False
-        worker.held[run.number] = run
+        worker.held[run.number] = run.task.pool.held[run.token] = run
         session.add_grant(run.owned_key, run.token)
         self._emit("granted", run, session.id, run.token)
 
@@ -168,8 +168,12 @@ class Runs:
         pool = run.task.pool
         if run.state == FREE:
             pool.free.remove(run.number)
+            pool.fresh.discard(run.number)
         if state == FREE:
             pool.free.add(run.number)
+        pool.budget.left -= 3
+        if change := (state in ACTIVE) - (run.state in ACTIVE):
+            pool.count_active(run.task, change)
         pool.counts[run.state] -= 1
         pool.counts[state] += 1
         self.failed += (state == FAILED) - (run.state == FAILED)
@@ -187,6 +191,7 @@ class Runs:
     def _fail(self, run: Run, failure: Failure, session: Session, final: bool) -> bool:
         """Count a failed attempt. Return True if the run is given up."""
         task, core = run.task, self._core
+        core.budget.spend(8)
         core.tallies.count(KIND, task.pool.name, "failed")
         failure = core.accounts.storable(task.principal, failure)
         worker = failure.worker or session.name or session.id
@@ -222,12 +227,14 @@ class Runs:
         worker = run.task.pool.workers.get(session.id)
         if worker is not None:
             del worker.held[run.number]
+        del run.task.pool.held[run.token]
         run.session, run.token, run.since_ms = None, 0, 0
         if run.task.is_renewed:
             run.attempts = run.failures = 0
         self._set(run, BLOCKED)
 
     def _emit(self, what: str, run: Run, session: str, token: int, *more: tuple[str, Any]) -> None:
+        self._core.budget.left -= 2
         details: tuple[tuple[str, Any], ...] = (("task", run.task.id),)
         if run.slot_ms is not None:
             details = (*details, ("slot_ms", run.slot_ms))

@@ -12,13 +12,14 @@ only the runs of that time.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from itertools import islice
 from typing import Any, TypeAlias
 
 from sortedcontainers import SortedDict
 
 from coterie.api.jobs import PutJob
-from coterie.api.limits import CLOCK_STEP_MS, RUNS_PER_TASK_MAX, SLOTS_DUE_PER_ENTRY_MAX
+from coterie.api.limits import CLOCK_STEP_MS, RUNS_PER_TASK_MAX
 from coterie.api.schema.base import Refusal
 from coterie.api.tasks import (
     ALLOW,
@@ -55,8 +56,6 @@ class Slots:
         self._requested = SortedDict()
         # (seen_ms, revision) of every schedule that is not paused.
         self._seen = SortedDict()
-        # Slots whose jobs are put after the current atomic batch. Empty between requests.
-        self._postponed: list[tuple[Task, int]] = []
 
     def __len__(self) -> int:
         """Return the number of tasks that need their next slot."""
@@ -93,23 +92,6 @@ class Slots:
         self._stop(task.timing)
         task.timing = None
         self._runs.unblock(task)
-
-    def remove(self, tasks: list[Task]) -> None:
-        """Remove the schedules of tasks without runs."""
-        # Building the tables again is faster, unless most schedules remain.
-        if len(tasks) * 4 <= len(self._seen):
-            for task in tasks:
-                self.unschedule(task)
-            return
-        for task in tasks:
-            assert task.timing is not None
-            slot, task.timing = task.timing.slot, None
-            if slot is not None:
-                self._core.wall_deadlines.disarm(slot)
-        self._requested, self._seen = (
-            SortedDict({key: task for key, task in dict.items(table) if task.timing is not None})
-            for table in (self._requested, self._seen)
-        )
 
     def pause(self, task: Task, paused: bool) -> None:
         """Pause or resume a schedule. Free runs are blocked during the pause."""
@@ -173,16 +155,17 @@ class Slots:
         """Return whether slots were computed with a clock that was far ahead of this time."""
         return bool(self._seen) and self._seen.peekitem()[0][0] > wall_ms + CLOCK_STEP_MS
 
-    def follow_clock(self) -> None:
-        """Request the slots again that were computed before the clock was set back."""
-        wall_ms, left = self._core.wall_ms, SLOTS_DUE_PER_ENTRY_MAX
-        while left and self.is_ahead_of(wall_ms):
-            left -= 1
-            task = self._seen.peekitem()[1]
-            timing = task.timing
-            self._stop(timing)
-            timing.after_ms = min(timing.after_ms, wall_ms)
-            self._request_slot(task, timing)
+    def follow_clock(self) -> bool:
+        """Request a slot again that was computed before the clock was set back; False if there is none."""
+        wall_ms = self._core.wall_ms
+        if not self.is_ahead_of(wall_ms):
+            return False
+        task = self._seen.peekitem()[1]
+        timing = task.timing
+        self._stop(timing)
+        timing.after_ms = min(timing.after_ms, wall_ms)
+        self._request_slot(task, timing)
+        return True
 
     def fire(self, task: Task, slot_ms: int) -> RunResult:
         """Start a run for a slot, subject to the overlap rule. It replaces failed runs."""
@@ -205,18 +188,12 @@ class Slots:
         self._emit("skipped", task, (("slot_ms", slot_ms),))
         return "skipped"
 
-    def fire_postponed(self) -> None:
-        """Fire the slots that had to wait for the end of an atomic batch."""
-        for task, slot_ms in self._postponed:
-            if task.timing is not None:
-                self.fire(task, slot_ms)
-        self._postponed.clear()
-
     def _put_job(self, task: Task, timing: TaskTiming, job: JobTemplate, slot_ms: int) -> RunResult:
         """Put the job of a slot. It replaces the runs from before the task had a job, unless they are held."""
         timing.buffered_ms = None
         for run in [run for run in task.runs if run.session is None]:
             self._runs.end(run, "replaced")
+        self._core.budget.spend(15)
         body, is_text = (task.id.encode(), True) if task.data is None else (task.data, task.is_text)
         refusal = self._put_for(task.principal, PutJob(body=body, is_text=is_text, **job._asdict()))
         if refusal is not None:
@@ -244,6 +221,7 @@ class Slots:
         """Register a schedule, and its request for a slot if it needs one."""
         timing = task.timing
         assert timing is not None
+        self._core.budget.spend(4)
         if not timing.paused:
             self._seen[timing.seen_ms, timing.revision] = task
         if timing.needs_slot:
@@ -271,8 +249,7 @@ class Slots:
             timing.ran_ms = slot.slot_ms
             if task.job is not None and self._core.is_in_atomic_batch:
                 # The job could take the key, or the room, that was checked for a later command.
-                self._postponed.append((task, slot.slot_ms))
-                self._core.mark_dirty(KIND, task.pool.name)
+                self._core.after_batch.append(partial(self.fire, task, slot.slot_ms))
             else:
                 self.fire(task, slot.slot_ms)
         return slot.slot_ms
@@ -294,6 +271,7 @@ class Slots:
 
     def _stop(self, timing: TaskTiming) -> Slot | None:
         """Cancel the next slot. Return it if it was due and only waited for its jitter."""
+        self._core.budget.spend(3)
         self._requested.pop(timing.revision, None)
         self._seen.pop((timing.seen_ms, timing.revision), None)
         slot, timing.slot = timing.slot, None

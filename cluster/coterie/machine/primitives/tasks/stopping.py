@@ -63,6 +63,10 @@ class PendingStops:
         """Return the tasks of a pool that a session must stop."""
         return list(self._by_worker.get((pool, session), {}).values())
 
+    def count(self, pool: str, session: str) -> int:
+        """Return their number."""
+        return len(self._by_worker.get((pool, session), ()))
+
     def pop(self, pool: str, session: str | None, token: int | None) -> PendingStop | None:
         """Remove and return the record with this token, or return None."""
         if session is None or token is None:

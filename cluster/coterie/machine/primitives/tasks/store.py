@@ -3,10 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import filterfalse, islice
 
-from sortedcontainers import SortedDict, SortedList
+from sortedcontainers import SortedDict
 
-from coterie.api.tasks import DELAYED, FAILED, FREE, HELD, JobTemplate, NewTask, TaskToken
+from coterie.api.tasks import (
+    DELAYED,
+    FAILED,
+    HELD,
+    JobTemplate,
+    NewTask,
+    PoolNotFound,
+    TaskToken,
+)
+from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
@@ -35,15 +45,31 @@ class TaskStore:
         self.runs = Runs(core)
         self.slots = Slots(core, self.runs, put_for)
 
-    def remove_pool(self, pool: TaskPool) -> int:
-        """Remove a pool without waiters, and return the number of its tasks."""
-        removed = self.keep_only(pool, {})
-        for worker in pool.workers.values():
-            self._core.holder(worker.session).remove_grant((KIND, pool.name, ""))
-            self._core.accounts.remove(worker)
-        self.workers -= len(pool.workers)
-        self._core.accounts.remove(self.pools.pop(pool.name))
-        return removed
+    def continue_removal(self, pool: TaskPool) -> None:
+        """Remove tasks while steps are left; of a deleted pool also its waiters, its workers, and itself."""
+        core, name = self._core, pool.name
+        assert pool.removal is not None
+        kept, total = pool.removal
+        while kept is None and pool.queue:
+            if core.interrupts(KIND, name):
+                return
+            pool.exit(entry := pool.queue[0][1])
+            core.grant(entry, PoolNotFound(name))
+        # Each costs a step or more, so the loops are interrupted before the end of a partial list.
+        most = max(0, core.budget.left) + 1
+        for id in [*islice(filterfalse(frozenset(kept or ()).__contains__, pool.ids), most)]:
+            if core.interrupts(KIND, name):
+                return
+            self.remove(pool.tasks[id])
+        if kept is None:
+            for worker in [*islice(pool.workers.values(), most)]:
+                if core.interrupts(KIND, name):
+                    return
+                core.holder(worker.session).remove_grant((KIND, name, ""))
+                self._forget(pool, worker)
+            core.accounts.remove(self.pools.pop(name))
+            core.events.append(Event("removed", KIND, name, more=(("tasks", total),)))
+        pool.removal = None
 
     # Tasks.
 
@@ -131,35 +157,9 @@ class TaskStore:
             else:
                 self.remove(task)
 
-    def keep_only(self, pool: TaskPool, ids: Mapping[str, NewTask]) -> int:
-        """Remove all other tasks of a pool, and return their number.
-
-        The tables are built again from the remaining tasks, which is much faster than removing many.
-        """
-        before, accounts = pool.tasks, self._core.accounts
-        kept, busy, scheduled = {}, [], []
-        for id, task in before.items():
-            if id in ids:
-                kept[id] = task
-                continue
-            accounts.remove(task)
-            if task.timing is not None:
-                scheduled.append(task)
-            if len(task.runs) == 1 and task.runs[0].state == FREE:
-                accounts.remove(pool.runs.pop(task.runs.pop().number))
-            elif task.runs:
-                busy.append(id)
-        for id in sorted(busy):
-            self.runs.revoke(before[id])
-        self.slots.remove(scheduled)
-        pool.tasks, pool.ids = kept, SortedList(kept)
-        pool.free = SortedList(run.number for run in pool.runs.values() if run.state == FREE)
-        pool.counts[FREE] = len(pool.free)
-        self.tasks -= len(before) - len(kept)
-        return len(before) - len(kept)
-
     def remove(self, task: Task) -> None:
         """Remove a task. Its holders must stop it."""
+        self._core.budget.spend(ACTION // 2)
         self._core.accounts.remove(task)
         self.runs.revoke(task)
         if task.timing is not None:
@@ -185,11 +185,15 @@ class TaskStore:
 
     def leave(self, pool: TaskPool, worker: PoolWorker) -> None:
         """Remove a worker that holds nothing from a pool."""
+        self._forget(pool, worker)
+        self._core.events.append(Event("left", KIND, pool.name, worker.session, worker.token))
+
+    def _forget(self, pool: TaskPool, worker: PoolWorker) -> None:
+        self._core.budget.spend(ACTION // 2)
         self._core.accounts.remove(worker)
         pool.set_only(worker, None)
         del pool.workers[worker.session]
         self.workers -= 1
-        self._core.events.append(Event("left", KIND, pool.name, worker.session, worker.token))
 
     def stop(self, stops: Sequence[PendingStop], at_once: bool) -> tuple[TaskToken, ...]:
         """Return the removed tasks that a session must stop."""
@@ -203,6 +207,7 @@ class TaskStore:
         stop = self.runs.stopping.pop(pool_name, session_id, token)
         if stop is None:
             return False
+        self._core.budget.spend(3)
         session = self._core.sessions.owner(stop.session)
         if session is not None:
             session.remove_grant(stop.owned_key)

@@ -15,11 +15,11 @@ Source: go-session-lock (its `get_work`); Gray & Cheriton (leases).
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from itertools import accumulate
 
 from coterie.api import limits
 from coterie.api.failures import SESSION_EXPIRED, Failure
 from coterie.api.indirect import RetireWorker
-from coterie.api.revocations import Revoked
 from coterie.api.schema.base import (
     SESSION_OBJECTS,
     NotHolder,
@@ -27,6 +27,7 @@ from coterie.api.schema.base import (
     QueueFull,
     Refusal,
     StaleToken,
+    TooMuchWork,
 )
 from coterie.api.tasks import (
     BLOCKED,
@@ -64,6 +65,7 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.machine.kernel.accounts import new_bytes, own_bytes
+from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_RETRY, TASK_SLOT
 from coterie.machine.kernel.entry import RequestId
@@ -72,10 +74,11 @@ from coterie.machine.kernel.names import with_prefix
 from coterie.machine.kernel.primitive import Blocker, Check, Grant, WallTimePrimitive, target_in
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
-from coterie.machine.primitives.tasks.merging import growth, merged, saving
+from coterie.machine.primitives.tasks.merging import growth, merged, saving, steps_to_put
 from coterie.machine.primitives.tasks.pools import (
     KIND,
     PoolWorker,
+    Removal,
     Run,
     Task,
     TaskPool,
@@ -121,9 +124,13 @@ class Tasks(WallTimePrimitive):
         }
         target = target_in(KIND, "pool")
         self.checks = {
-            PutTasks: Check(target, self._refuse_put),
-            FinishTasks: Check(target, self._refuse_each),
-            ReleaseTasks: Check(target, self._refuse_each),
+            PutTasks: Check(
+                target,
+                self._refuse_put,
+                lambda put: 4 * len(put.tasks),
+            ),
+            FinishTasks: Check(target, self._refuse_each, self._steps_of_each),
+            ReleaseTasks: Check(target, self._refuse_each, self._steps_of_each),
         }
         self.growths = {PutTasks: self._growth}
         self.savings = {PutTasks: self._replaced, FinishTasks: self._finished}
@@ -133,7 +140,9 @@ class Tasks(WallTimePrimitive):
 
     def put(self, command: PutTasks, _: RequestId) -> TasksPut | Refusal:
         """Add and update tasks; with `replace`, remove the others. All or nothing."""
-        complete = merged(command, self.pools.get(command.pool), self._core.principal)
+        complete = self._too_much(command) or merged(
+            command, self.pools.get(command.pool), self._core.principal
+        )
         if isinstance(complete, Refusal):
             return complete
         command = complete
@@ -142,21 +151,25 @@ class Tasks(WallTimePrimitive):
         named = {new.id: new for new in command.tasks}
         pool = self.pools.get(command.pool)
         if pool is None:
-            pool = self.pools[command.pool] = TaskPool(command.pool, self._core.principal)
+            pool = self.pools[command.pool] = TaskPool(
+                command.pool, self._core.budget, self._core.principal
+            )
             self._core.accounts.add(pool)
         if command.cap is not None:
             pool.cap = command.cap
         if command.give_back is not None:
             pool.give_back = command.give_back
-        removed = self.store.keep_only(pool, named) if command.replace else 0
         fresh = [new for new in named.values() if new.id not in pool.tasks]
+        total = len(named) if command.replace else len(pool.tasks) + len(fresh)
+        if removed := len(pool.tasks) + len(fresh) - total:
+            pool.removal = Removal(tuple(sorted(named)), len(pool.tasks))
+            self.store.continue_removal(pool)
         updated, jobs = 0, dict(command.jobs or ())
         for new in named.values():
             known = pool.tasks.get(new.id)
             if known is not None:
                 updated += self.store.update(known, new, jobs.get(new.id))
         self.store.add(pool, fresh, jobs)
-        total = len(pool.tasks)
         if fresh or updated or removed:
             counts = (("added", len(fresh)), ("updated", updated), ("removed", removed))
             self._core.events.append(Event("put", KIND, pool.name, more=counts))
@@ -175,16 +188,12 @@ class Tasks(WallTimePrimitive):
 
     def remove_pool(self, command: RemovePool, _: RequestId) -> PoolRemoved | Refusal:
         """Delete a pool. Its waiters get `PoolNotFound`."""
-        core, name = self._core, command.pool
-        pool = self.pools.get(name)
+        pool = self.pools.get(command.pool)
         if pool is None:
-            return PoolNotFound(name)
-        for entry in [entry for _, entry in pool.queue]:
-            pool.exit(entry)
-            core.grant(entry, PoolNotFound(name))
-        removed = self.store.remove_pool(pool)
-        core.events.append(Event("removed", KIND, name, more=(("tasks", removed),)))
-        return PoolRemoved(name, removed)
+            return PoolNotFound(command.pool)
+        pool.removal = removal = Removal(None, len(pool.tasks))
+        self.store.continue_removal(pool)
+        return PoolRemoved(pool.name, removal.tasks)
 
     # Commands of workers.
 
@@ -198,10 +207,11 @@ class Tasks(WallTimePrimitive):
         session = core.sessions.get(command.session)
         if session is None:
             return core.session_refusal(command.session)
-        if unnamed := session.revoked_grants(limits.REVOKED_GRANTS_MAX, command.revoked or ()):
-            return Revoked(session.id, unnamed)
+        if session.revoked and (revoked := core.refusal_to_extend(session, command.revoked)):
+            return revoked
         pool = self.pools.get(command.pool)
         stops = self.runs.stopping.of(command.pool, session.id)
+        core.budget.spend((len(stops) + len(command.only or ())) // 2)
         if pool is None:
             # This also implies that the session holds no task of the pool.
             given_back = self.store.stop(stops, command.stops_at_once)
@@ -215,7 +225,10 @@ class Tasks(WallTimePrimitive):
         only = command.only if entry is None else entry.only
         wants = command.wait_ms > 0 and command.limit != 0
         parks = wants and not holds and not pool.has_work_for(only)
-        if parks and (no_room := core.refusal_to_wait()) is not None:
+        if (
+            parks
+            and (no_room := core.refusal_to_wait() or core.refusal_to_share(entry)) is not None
+        ):
             return no_room
         more = (worker is None) + (parks and entry is None)
         if more and session.size + more > limits.OWNED_PER_SESSION_MAX:
@@ -372,8 +385,13 @@ class Tasks(WallTimePrimitive):
     def is_ahead_of(self, wall_ms: int) -> bool:
         return self.slots.is_ahead_of(wall_ms)
 
-    def process_wall_time(self) -> None:
-        self.slots.follow_clock()
+    def process_wall_time(self) -> bool:
+        return self.slots.follow_clock()
+
+    def steps_to_free(self, session: Session, owned_key: Owned) -> int:
+        if owned_key[2]:
+            return 14
+        return ACTION + len(self.pools[owned_key[1]].workers[session.id].only or ())
 
     def free(self, session: Session, owned_key: Owned, token: int) -> None:
         """Release an object of an ended session: its membership, a run, or a task that it had to stop."""
@@ -390,13 +408,17 @@ class Tasks(WallTimePrimitive):
         else:
             self.store.leave(pool, pool.workers[session.id])
 
-    def revocable(self, name: str) -> Iterator[Grant]:
-        """Iterate over the runs that are held, in order of grant."""
+    def revocable(self, name: str, part: str | None = None) -> dict[int, Run]:
+        """Return the held runs of a pool, or of one task."""
         pool = self.pools.get(name)
-        workers = () if pool is None else pool.workers.values()
-        held = {run.token: (worker, run) for worker in workers for run in worker.held.values()}
-        for token, (worker, run) in sorted(held.items()):
-            yield Grant(self._core.holder(worker.session), run.owned_key, token, run.task.id)
+        if pool is None or part is None:
+            return {} if pool is None else pool.held
+        runs = pool.tasks[part].runs if part in pool.tasks else []
+        return dict(sorted((run.token, run) for run in runs if run.session is not None))
+
+    def grant_of(self, name: str, token: int) -> Grant:
+        run = self.pools[name].held[token]
+        return Grant(self._core.holder(run.session or ""), run.owned_key, token, run.task.id)
 
     def leave(self, entry: WorkerQueueEntry) -> None:
         """Remove a waiting worker from the queue."""
@@ -404,13 +426,12 @@ class Tasks(WallTimePrimitive):
 
     def settle(self, name: str) -> None:
         """Assign free runs to waiting workers, in order of arrival."""
-        self.slots.fire_postponed()
         core, pool = self._core, self.pools.get(name)
-        while pool is not None and pool.fresh:
-            run = pool.runs.get(pool.fresh[0])
-            entry = None
-            if run is not None and run.number in pool.free:
-                entry = pool.first_for(run)
+        if pool is not None and pool.removal is not None:
+            self.store.continue_removal(pool)
+        while pool is not None and pool.fresh and not core.interrupts(KIND, name):
+            core.budget.spend(3)
+            entry = pool.first_for(pool.runs[pool.fresh[0]])
             if entry is None:
                 del pool.fresh[0]
                 continue
@@ -470,21 +491,6 @@ class Tasks(WallTimePrimitive):
         pool = self.pools.get(name)
         return None if pool is None else view_of_pool(pool, now_ms)
 
-    def work_of(self, command: Work | LeavePool) -> int:
-        """Return the work for the tasks that a command would now assign, list or release."""
-        pool = self.pools.get(command.pool)
-        if pool is None:
-            return 0
-        worker = pool.workers.get(command.session)
-        held = 0 if worker is None else len(worker.held)
-        if isinstance(command, LeavePool):
-            return held
-        most = limits.TASKS_PER_WORKER_MAX if command.limit is None else command.limit
-        if command.only is not None:
-            return max(held, min(most, len(command.only)))
-        # Its share depends on all tasks that other workers name.
-        return max(held, min(most, pool.share)) + len(pool.named) // 5
-
     def summary(self, name: str) -> PoolSummary:
         """Return the state of a pool that exists, in numbers."""
         return summary_of(self.pools[name])
@@ -511,10 +517,11 @@ class Tasks(WallTimePrimitive):
 
     def _each(self, command: FinishTasks | ReleaseTasks) -> TaskPool | Refusal | None:
         """Return the pool, or None if it was deleted and the session must still stop tasks of it."""
+        self._core.budget.spend(2 * len(command.tasks))
         if command.session is not None and self._core.sessions.get(command.session) is None:
             return self._core.session_refusal(command.session)
         pool = self.pools.get(command.pool)
-        if pool is None and not self.runs.stopping.of(command.pool, command.session or ""):
+        if pool is None and not self.runs.stopping.count(command.pool, command.session or ""):
             return PoolNotFound(command.pool)
         return pool
 
@@ -537,8 +544,21 @@ class Tasks(WallTimePrimitive):
                     total += own_bytes(principal, task, *task.runs)
         return total
 
+    def _steps_of_each(self, command: FinishTasks | ReleaseTasks) -> int:
+        return 2 * ACTION * len(command.tasks)
+
+    def _too_much(self, command: PutTasks) -> TooMuchWork | None:
+        budget = self._core.budget
+        steps = [*steps_to_put(command, self.pools.get(command.pool))]
+        most = max(1, sum(map(budget.allows, accumulate(steps))))
+        # The changes of runs and slots count themselves.
+        budget.spend(len(steps) + sum(steps[:most]) // 2)
+        return TooMuchWork("tasks", most) if most < len(command.tasks) else None
+
     def _refuse_put(self, command: PutTasks) -> Refusal | None:
-        complete = merged(command, self.pools.get(command.pool), self._core.principal)
+        complete = self._too_much(command) or merged(
+            command, self.pools.get(command.pool), self._core.principal
+        )
         return complete if isinstance(complete, Refusal) else self._exceeded_limit(command)
 
     def _exceeded_limit(self, command: PutTasks) -> Refusal | None:
@@ -572,6 +592,7 @@ class Tasks(WallTimePrimitive):
             stopped.update(
                 stop.token for stop in self.runs.stopping.of(command.pool, session or "")
             )
+        self._core.budget.spend(len(stopped) // 10)
         seen: set[tuple[str, int | None]] = set()
         for id, token in command.tasks:
             found = _find(pool, id, session, token)
@@ -600,7 +621,10 @@ class Tasks(WallTimePrimitive):
         wanted_back = {token for _, token in given_back}
         for run in worker.held.values():
             self._core.granted_again(run.token)
-        for run in pool.next_for(worker, room):
+        # The tasks that it must stop are in each response too.
+        known = len(worker.held) + self.runs.stopping.count(pool.name, session.id)
+        budget = self._core.budget
+        for run in pool.next_for(worker, min(room, limits.TASKS_PER_WORKER_MAX - known)):
             self.runs.grant(run, worker, session)
         tasks = tuple(
             [
@@ -609,6 +633,7 @@ class Tasks(WallTimePrimitive):
                 if run.token not in wanted_back
             ]
         )
+        budget.spend(len(tasks) + sum([len(one.data or b"") for one in tasks]) // BYTES_PER_STEP)
         return Worked(pool.name, session.id, pool.share_of(worker), tasks, given_back)
 
     def _take_surplus(

@@ -72,10 +72,17 @@ class _EntryRecord(Record):
     note: str | None = None
 
 
+class _FreedRecord(Record):
+    name: str
+    ticket: str
+
+
 _RESOURCE = Layout(
     _ResourceRecord,
     Resource,
     derived=(
+        "budget",
+        "by_label",
         "orphans",
         "tickets",
         "in_service",
@@ -101,6 +108,7 @@ def tables(resources: Resources, deadlines: Deadlines) -> tuple[Table, ...]:
         Table("tickets", _TicketRecord, rows.dump_tickets, rows.load_tickets),
         Table("ticket claims", _ClaimRecord, rows.dump_claims, rows.load_claims),
         Table("ticket places", _EntryRecord, rows.dump_entries, rows.load_entries),
+        Table("freed tickets", _FreedRecord, rows.dump_freed, rows.load_freed),
     )
 
 
@@ -117,7 +125,7 @@ class _Rows:
 
     def load_resources(self, records: Iterable[_ResourceRecord], restoring: Restoring) -> None:
         for record in records:
-            resource = _RESOURCE.load(record)
+            resource = _RESOURCE.load(record, budget=self.resources.budget)
             self.resources.store(resource)
             if record.deadline_ms != DISARMED:
                 self.deadlines.arm(RESOURCE_SWEPT, resource.sweep, resource)
@@ -161,3 +169,14 @@ class _Rows:
             resource, entry = self.resources.ensure(record.name), _ENTRY.load(record)
             self.resources.enter(resource, entry)
             restoring.add_wait(entry)
+
+    def dump_freed(self) -> WeightedRows:
+        for name, resource in self.resources:
+            for ticket in resource.freed:
+                check_reference(ticket.name in resource.tickets, "the ticket of a hand-over")
+                yield 1, [name, ticket.name]
+
+    def load_freed(self, records: Iterable[_FreedRecord], restoring: Restoring) -> None:
+        for record in records:
+            resource = self.resources[record.name]
+            resource.freed.append(resource.tickets[record.ticket])

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, filterfalse
 from operator import attrgetter
 from typing import ClassVar, NamedTuple, TypeAlias
 
 from sortedcontainers import SortedDict
 
 from coterie.api.tickets import Labels
-from coterie.machine.kernel.accounts import Accounts
+from coterie.machine.kernel.budget import ITEMS_PER_STEP, Budget
+from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import DISARMED
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.kernel.waits import QueueEntry
@@ -112,6 +113,7 @@ class ClaimQueueEntry(QueueEntry):
     """
 
     kind: ClassVar[str] = KIND
+    has_payload: ClassVar[bool] = True
 
     session: str
     ticket: str | None
@@ -154,10 +156,10 @@ class Group:
 
     Attributes:
         matching: number of tickets in service with these labels.
-        free: those of them without a claim. They are few, or else the claim would have been served.
+        free: those of them without a claim. They are few, unless a hand-over is pending.
     """
 
-    labels: Labels
+    labels: frozenset[tuple[str, str]]
     needed: int
     matching: int
     free: set[Ticket]
@@ -180,12 +182,12 @@ class Resource:
         sweep: unique order of that timer; 0 before the first.
         tickets: by name, in order of first issue.
         orphans: tickets without an issuer, by name.
+        by_label: the tickets in service that have a label. These sets are never iterated in order.
         in_service: number of tickets that can be claimed while they have no claim.
         free: tickets in service without a claim, in order of their turns.
         claimed: tickets by token of the claim, oldest first.
         by_session: the tickets that each session has claimed, oldest first.
-        freed: free tickets that waiting claims may get since this step, in order of their turns. Empty
-            between steps.
+        freed: free tickets that waiting claims may get, in order of their turns. Empty after the hand-over.
         queue: all waiting claims.
         by_ticket: those for one ticket without labels, by requested ticket.
         groups: all others.
@@ -194,12 +196,14 @@ class Resource:
     counts_as: ClassVar[str] = "resources"
 
     name: str
+    budget: Budget
     principal: str = ""
     is_lock: bool = False
     deadline_ms: int = DISARMED
     sweep: int = 0
     orphans: dict[str, Ticket] = field(default_factory=dict)
     tickets: dict[str, Ticket] = field(default_factory=dict)
+    by_label: dict[tuple[str, str], set[Ticket]] = field(default_factory=dict)
     in_service: int = 0
     free: list[Ticket] = field(default_factory=list)
     claimed: OrderedDict[int, Ticket] = field(default_factory=OrderedDict)
@@ -218,6 +222,10 @@ class Resource:
         """Whether a sweep is scheduled; the resource exists until then."""
         return self.deadline_ms != DISARMED
 
+    def steps_for(self, labels: Labels) -> int:
+        """Return the steps to add a ticket with these labels to the indexes, or to remove it."""
+        return 2 + len(labels) // 3 + len(self.groups)
+
     def is_in_service(self, ticket: Ticket) -> bool:
         """Return whether a ticket can be claimed while it has no claim."""
         return not (self.is_lock or ticket.is_orphan or ticket.is_drained or ticket.is_leaving)
@@ -226,7 +234,10 @@ class Resource:
         """Add a ticket to the indexes, after a change."""
         if not self.is_in_service(ticket):
             return
+        self.budget.spend(self.steps_for(ticket.labels))
         self.in_service += 1
+        for label in ticket.labels:
+            self.by_label.setdefault(label, set()).add(ticket)
         for group in self._groups_of(ticket):
             group.matching += 1
             if ticket.claim is None:
@@ -234,57 +245,79 @@ class Resource:
         if ticket.claim is None:
             insort(self.free, ticket, key=_turn)
             if self.queue:
-                self._examine((ticket,))
+                insort(self.freed, ticket, key=_turn)
 
     def exclude(self, ticket: Ticket) -> None:
         """Remove a ticket from the indexes, before a change."""
         if not self.is_in_service(ticket):
             return
+        self.budget.spend(self.steps_for(ticket.labels))
         self.in_service -= 1
+        for label in dict.fromkeys(ticket.labels):
+            self.by_label[label].remove(ticket)
+            if not self.by_label[label]:
+                del self.by_label[label]
+        released: set[Ticket] = set()
         for group in self._groups_of(ticket):
             if group.matching == group.needed:
-                self._examine(group.free)  # The resource may have too few from now on.
+                released |= group.free  # The resource may have too few from now on.
             group.matching -= 1
             group.free.discard(ticket)
+        self._examine(released)
         _remove(self.free, ticket)
         _remove(self.freed, ticket)
 
     def _groups_of(self, ticket: Ticket) -> Iterable[Group]:
-        return [group for group in self.groups.values() if ticket.has(group.labels)]
+        labels = frozenset(ticket.labels)
+        return [group for group in self.groups.values() if group.labels <= labels]
 
-    def _examine(self, tickets: Iterable[Ticket]) -> None:
-        for ticket in tickets:
-            _remove(self.freed, ticket)
-            insort(self.freed, ticket, key=_turn)
+    def _examine(self, tickets: AbstractSet[Ticket]) -> None:
+        if tickets:
+            new = sorted(tickets - set(self.freed), key=_turn)
+            self.budget.spend(len(new) + 2 * len(self.freed) // ITEMS_PER_STEP)
+            for ticket in new:
+                insort(self.freed, ticket, key=_turn)
 
-    def matching(self, entry: ClaimQueueEntry) -> Iterator[Ticket]:
-        """Iterate over the tickets in service that a claim accepts, free or not."""
-        return (one for one in self._named(entry, self.tickets.values()) if self.is_in_service(one))
+    def with_labels(self, labels: Labels) -> set[Ticket]:
+        """Return the tickets in service that have all of one or more labels, free or not."""
+        first, *others = sorted([self.by_label.get(label, set()) for label in labels], key=len)
+        others = [one for one in others if len(one) < self.in_service]
+        self.budget.spend(len(labels) // 3 + len(first) * len(others) // (2 * ITEMS_PER_STEP))
+        return first.intersection(*others) if others else first
 
-    def _named(self, entry: ClaimQueueEntry, otherwise: Iterable[Ticket]) -> Iterable[Ticket]:
-        if entry.ticket is None:
-            return filter(entry.accepts, otherwise) if entry.labels else otherwise
-        return filter(None, (self.tickets.get(entry.ticket),))
+    def among(self, wanted: set[Ticket], tickets: Collection[Ticket]) -> Iterator[Ticket]:
+        """Iterate over those of the tickets that are wanted, in their order."""
+        if not wanted:
+            return iter(())
+        self.budget.spend(len(tickets) // ITEMS_PER_STEP)
+        return filter(wanted.__contains__, tickets)
 
     def free_for(self, entry: ClaimQueueEntry) -> list[Ticket] | None:
         """Return the tickets that a claim gets now, which may not be in the queue; None if it must wait."""
-        group = self.groups.get(entry.group) if entry.group else None
-        free = self.free if group is None else sorted(group.free, key=_turn)
+        free: Iterable[Ticket] = self.free
+        if entry.ticket is not None:
+            named = self.tickets.get(entry.ticket)
+            free = [named] if named and named.claim is None and self.is_in_service(named) else []
+        elif entry.group in self.groups:
+            free = self.among(self.groups[entry.group].free, self.free)
+        elif entry.labels and self.free:
+            free = self.among(self.with_labels(entry.labels), self.free)
         ahead = [one.kept for one in self.groups.values() if one.queue[0].place < entry.place]
-        kept: set[Ticket] = set().union(*ahead)
-        available = (
-            ticket
-            for ticket in self._named(entry, free)
-            if ticket not in kept and ticket.claim is None and self.is_in_service(ticket)
-            if all(head.place >= entry.place for head in self._simple_heads(ticket))
-        )
-        found = list(islice(available, entry.needed))
-        return found if len(found) == entry.needed else None
+        self.budget.spend(len(self.groups) + sum(map(len, ahead)) // ITEMS_PER_STEP)
+        found = []
+        for ticket in filterfalse(set().union(*ahead).__contains__, free):
+            self.budget.spend(1)
+            if all(head.place >= entry.place for head in self._simple_heads(ticket)):
+                found.append(ticket)
+                if len(found) == entry.needed:
+                    return found
+        return None
 
     def own(self, session: str) -> Ticket | None:
         """Return the ticket that a session has held longest, except orphaned ones."""
         held = self.by_session.get(session, ())
-        return next((ticket for ticket in held if not ticket.is_orphan), None)
+        self.budget.spend(len(held) // ITEMS_PER_STEP)
+        return next(filterfalse(attrgetter("is_orphan"), held), None)
 
     def ahead(self, entry: ClaimQueueEntry) -> int:
         """Return how many claims are before this one; if it names a ticket, only those that accept it."""
@@ -297,6 +330,7 @@ class Resource:
 
     def first_for(self, ticket: Ticket) -> ClaimQueueEntry | None:
         """Return the first claim that gets or keeps a free ticket."""
+        self.budget.spend(2 + len(self.groups) // 3)
         heads = [group.queue[0] for group in self.groups.values() if ticket in group.kept]
         return min((*heads, *self._simple_heads(ticket)), key=_place, default=None)
 
@@ -309,9 +343,12 @@ class Resource:
             queue = self.by_ticket.setdefault(entry.ticket, [])
         else:
             if key not in self.groups:
-                matching = list(self.matching(entry))
-                free = {ticket for ticket in matching if ticket.claim is None}
-                self.groups[key] = Group(*key, len(matching), free)
+                matching, free = self.in_service, set(self.free)
+                self.budget.spend(2 * len(free) // ITEMS_PER_STEP)
+                if entry.labels:
+                    wanted = self.with_labels(entry.labels)
+                    matching, free = len(wanted), free & wanted
+                self.groups[key] = Group(frozenset(entry.labels), entry.needed, matching, free)
             queue = self.groups[key].queue
         insort(queue, entry, key=_place)
         insort(self.queue, entry, key=_place)
@@ -340,9 +377,10 @@ class Resources:
         data_bytes: total size of the data of all tickets.
     """
 
-    def __init__(self, accounts: Accounts, mark_dirty: Callable[[str, str], None]) -> None:
-        self._accounts = accounts
-        self._mark_dirty = mark_dirty
+    def __init__(self, core: Core) -> None:
+        self._accounts = core.accounts
+        self.budget = core.budget
+        self._mark_dirty = core.mark_dirty
         self.names: dict[str, Resource] = SortedDict()
         self.tickets = 0
         self.claims = 0
@@ -364,7 +402,7 @@ class Resources:
         """Return a resource; create it if necessary. The caller adds a ticket or a claim."""
         resource = self.names.get(name)
         if resource is None:
-            resource = Resource(name, principal)
+            resource = Resource(name, self.budget, principal)
             self.store(resource)
         return resource
 
@@ -500,8 +538,8 @@ def sizes(offers: tuple[Offer, ...]) -> int:
 
 
 def label_bytes(labels: Labels) -> int:
-    """Return the memory of labels."""
-    return sum(200 + text_bytes(*pair) for pair in labels)
+    """Return the memory of labels, with their index."""
+    return 450 * len(labels) + text_bytes(*chain(*labels))
 
 
 def _rank(queue: Queue, entry: ClaimQueueEntry) -> int:

@@ -26,7 +26,7 @@ class TicketStore:
 
     def __init__(self, core: Core) -> None:
         self._core = core
-        self.resources = Resources(core.accounts, core.mark_dirty)
+        self.resources = Resources(core)
 
     def ticket_of(self, name: str, ticket: str) -> Ticket | ResourceNotFound | TicketNotFound:
         """Return a ticket, or the refusal for the part that is missing."""
@@ -138,6 +138,7 @@ class TicketStore:
         by: str | None = None,
     ) -> None:
         """Add an event of a ticket. `by` is the session that has caused it."""
+        self._core.budget.spend(4 + len(ticket.labels) // 2 + len(ticket.previous_issues))
         more: tuple[tuple[str, Any], ...] = (("ticket", ticket.name),)
         if by is not None:
             more = (*more, ("by", by))

@@ -11,6 +11,8 @@ Source: ticketd (turbosquid).
 
 from __future__ import annotations
 
+from itertools import filterfalse
+
 from coterie.api import limits
 from coterie.api.schema.base import Command, Outcome, Refusal
 from coterie.api.tickets import (
@@ -24,6 +26,7 @@ from coterie.api.tickets import (
     UnlockResource,
     WrongKind,
 )
+from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import RESOURCE_SWEPT
 from coterie.machine.kernel.entry import RequestId
@@ -139,11 +142,24 @@ class Ticketd:
     def _swept(self, resource: Resource) -> None:
         """Delete orphaned tickets, and the resource if it is empty."""
         # In order of issue: a snapshot does not contain the order in which they were orphaned.
-        orphans = sorted(resource.orphans.values(), key=by_order)
-        for ticket in orphans:
+        budget = self._core.budget
+        orphans = sorted(filterfalse(self._stays, resource.orphans.values()), key=by_order)
+        budget.spend(len(resource.orphans) // 2)
+        rest = iter(orphans)
+        for ticket in budget.some(rest, 8):
+            budget.spend(ACTION + len(ticket.labels))
             self._store.drop(resource, ticket, by=ticket.issuer)
+        if any(rest):
+            self._sweep_at(resource, self._core.now_ms + 1)
         if not orphans:
             self._store.resources.forget_if_empty(resource)
+
+    def _stays(self, orphan: Ticket) -> bool:
+        """Return whether an orphan only waits for the end of its revoked claim."""
+        if (claim := orphan.claim) is None or orphan.previous_issues:
+            return False
+        session = self._core.sessions.get(claim.session)
+        return bool(session and not session.sweep_ms and claim.token in (session.revoked or ()))
 
 
 def can_get_ticket_back(issuer: Session) -> bool:

@@ -26,7 +26,7 @@ from itertools import takewhile
 from typing import TypeAlias
 
 from coterie.api import limits
-from coterie.api.schema.base import NotHolder, Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.schema.base import Command, NotHolder, Outcome, QueueFull, Refusal, StaleToken
 from coterie.api.tickets import (
     TICKET_SETTINGS,
     ClaimedTicket,
@@ -50,6 +50,7 @@ from coterie.api.tickets import (
     WrongKind,
 )
 from coterie.machine.kernel.accounts import OBJECT_BYTES, new_bytes
+from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Blocker, Check, Grant, Primitive
@@ -107,14 +108,14 @@ class Tickets(Primitive):
         self.refreshers = {TicketIssued: self._refresh, TicketClaimed: self._refresh}
         self.checks = {
             **self._ticketd.checks,
-            IssueTicket: Check(target, self._refuse_issue),
-            RemoveTicket: Check(target, self._refuse_change),
-            IssuePermanentTicket: Check(target, self._refuse_issue),
-            DeleteTicket: Check(target, self._refuse_change),
-            DrainTicket: Check(target, self._refuse_change),
-            ResumeTicket: Check(target, self._refuse_change),
-            ClaimTicket: Check(target, self._refuse_claim),
-            ReleaseTicket: Check(target, self._refuse_release),
+            IssueTicket: Check(target, self._refuse_issue, self._steps),
+            RemoveTicket: Check(target, self._refuse_change, self._steps),
+            IssuePermanentTicket: Check(target, self._refuse_issue, self._steps),
+            DeleteTicket: Check(target, self._refuse_change, self._steps),
+            DrainTicket: Check(target, self._refuse_change, self._steps),
+            ResumeTicket: Check(target, self._refuse_change, self._steps),
+            ClaimTicket: Check(target, self._refuse_claim, self._steps),
+            ReleaseTicket: Check(target, self._refuse_release, self._steps),
         }
         self.growths = {IssueTicket: self._growth, IssuePermanentTicket: self._growth}
         self.savings = {IssueTicket: self._taken_over}
@@ -128,6 +129,7 @@ class Tickets(Primitive):
             return refusal
         command = self._merged(command)
         core, name, data, labels = self._core, command.name, command.data, command.labels or ()
+        core.budget.spend(ACTION + len(labels) + size(data) // BYTES_PER_STEP)
         # Data that is not UTF-8 is returned as bytes, even if the client called it text.
         is_text = command.is_text and is_utf8(data)
         session, issuer, principal = None, PERMANENT, core.principal
@@ -195,6 +197,7 @@ class Tickets(Primitive):
         """Grant tickets, let the request wait for them, or refuse."""
         core, name, entry = self._core, command.name, self._entry_of(command)
         if (own := self._ticketd.own_ticket(command)) is not None:
+            core.budget.spend(size(own.data) // BYTES_PER_STEP)
             again = _claimed(name, [own], is_list=False)
             core.granted_again(again.token)
             return again
@@ -256,16 +259,39 @@ class Tickets(Primitive):
         self._store.unclaim(resource, held)
         self._store.emit("lost", resource, held, session.id, token)
 
-    def revocable(self, name: str) -> Iterator[Grant]:
-        """Iterate over the claims of a resource; if it is a lock of ticketd, over its grant."""
+    def steps_to_free(self, session: Session, owned_key: Owned) -> int:
+        return self._steps_to_change(owned_key[1])
+
+    def _steps(self, command: Command) -> int:
+        return (
+            ACTION
+            + 3 * command.size
+            + command.added * self._steps_to_change(command.object_names()[-1])
+        )
+
+    def _steps_to_change(self, name: str) -> int:
+        """Return the most steps that the change of one ticket of a resource takes."""
+        if (resource := self.resources.get(name)) is None:
+            return ACTION
+        return ACTION * (4 if resource.by_label else 1) + 4 * len(resource.groups)
+
+    def revocable(self, name: str, part: str | None = None) -> dict[int, Ticket]:
+        """Return the claimed tickets of a resource; if it is a lock of ticketd, its only ticket."""
         resource = self.resources.get(name)
         if resource is None:
-            return
-        yield from (self._store.grant_of(resource, ticket) for ticket in resource.claimed.values())
-        if resource.is_lock and (lock := resource.tickets.get(name)) and not lock.is_orphan:
-            yield Grant(
-                self._core.holder(lock.issuer), owned(resource, ISSUED, lock), lock.token, name
-            )
+            return {}
+        ticket = resource.tickets.get(name if part is None else part)
+        if resource.is_lock:
+            return {ticket.token: ticket} if ticket and not ticket.is_orphan else {}
+        if part is None:
+            return resource.claimed
+        return {ticket.claim.token: ticket} if ticket and ticket.claim else {}
+
+    def grant_of(self, name: str, token: int) -> Grant:
+        resource, ticket = self.resources[name], self.revocable(name)[token]
+        if not resource.is_lock:
+            return self._store.grant_of(resource, ticket)
+        return Grant(self._core.holder(ticket.issuer), owned(resource, ISSUED, ticket), token, name)
 
     def leave(self, entry: ClaimQueueEntry) -> None:
         """Remove a claim from the queue."""
@@ -281,7 +307,7 @@ class Tickets(Primitive):
         freed = resource.freed
         # Claims that lack tickets. Only a grant can change that.
         blocked: set[ClaimQueueEntry | None] = set()
-        while freed:
+        while freed and not core.interrupts(KIND, name):
             entry = resource.first_for(freed[0])
             tickets: list[Ticket] | None = None
             if entry is not None and entry not in blocked:
@@ -306,11 +332,16 @@ class Tickets(Primitive):
         name, wanted, resource = entry.name, entry.ticket, self.resources.get(entry.name)
         if resource is None:
             return NoTicketFree(name, wanted, 0, 0, None, 0, None, 0, 1)
-        claim = next(_claims_against(resource, entry), None)
         matching = None
+        if entry.labels and wanted is None:
+            tickets = resource.with_labels(entry.labels)
+            matching, claims = len(tickets), resource.among(tickets, resource.claimed.values())
+            claim = next((one.claim for one in claims), None)
+        else:
+            claim = next(_claims_against(resource, entry), None)
+        self._core.budget.spend(len(resource.groups))
         if entry.group is not None:
-            group = resource.groups.get(entry.group)
-            matching = group.matching if group else len([*resource.matching(entry)])
+            matching = resource.in_service if matching is None else matching
         elif wanted is not None:
             named = resource.tickets.get(wanted)
             matching = 0 if named and (named.is_drained or named.is_leaving) else None
@@ -329,13 +360,6 @@ class Tickets(Primitive):
             holder_note=None if claim is None else claim.note,
             matching=matching,
         )
-
-    def work_of(self, command: ClaimTicket) -> int:
-        """Return an estimate of the work of a claim that may examine all tickets and groups."""
-        resource = self.resources.get(command.name)
-        if resource is None or not (command.labels or command.count or resource.groups):
-            return 0
-        return command.added + len(resource.tickets) // 20 + len(resource.groups)
 
     def entries(self) -> Iterator[QueueEntry]:
         """Return all waiting claims by resource, in order of arrival."""
@@ -599,6 +623,7 @@ class Tickets(Primitive):
     ) -> TicketClaimed:
         core = self._core
         for ticket in tickets:
+            core.budget.spend(size(ticket.data) // BYTES_PER_STEP)
             claim = Claim(
                 session.id, core.tokens.next(), core.now_ms, entry.note, session.principal
             )
