@@ -160,6 +160,12 @@ class Contender(ABC):
         self._processes[number] = None
         process.wait()
 
+    def signal(self, number: int) -> None:
+        """Send a signal to all nodes."""
+        for process in self._processes:
+            if process is not None:
+                process.send_signal(number)
+
     def stop(self) -> None:
         """Stop all nodes."""
         for process in self._processes:
