@@ -67,6 +67,9 @@ hypothesis.settings.register_profile(
 )
 hypothesis.settings.load_profile("coterie")
 
+# Clients try their endpoints in the given order, so that a test knows which node they use.
+os.environ["COTERIE_NO_SHUFFLE"] = "1"
+
 # If rich is installed, structlog takes up to a second to draw a traceback.
 structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
 

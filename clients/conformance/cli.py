@@ -70,9 +70,14 @@ async def run_all(
                 )
 
     with tempfile.TemporaryDirectory(prefix="conformance-") as folder:
-        async with Clusters(Path(folder)) as clusters, asyncio.TaskGroup() as group:
+        async with Clusters(Path(folder)) as clusters:
+            async with asyncio.TaskGroup() as group:
+                for case, command in runs:
+                    if not case.alone:
+                        group.create_task(run_one(case, command))
             for case, command in runs:
-                group.create_task(run_one(case, command))
+                if case.alone:
+                    await run_one(case, command)
     return failed
 
 

@@ -58,6 +58,7 @@ class Fault:
         count: how often it was triggered.
         response: body of the first response that it was applied to.
         slots: the names in the keys of the requests that it was applied to.
+        endpoints: the numbers of those at which it was triggered.
         delayed: the requests that `delay_request` has kept.
     """
 
@@ -73,6 +74,7 @@ class Fault:
     count: int = field(default=0, init=False)
     response: Any = field(default=None, init=False)
     slots: set[str] = field(default_factory=set, init=False)
+    endpoints: set[int] = field(default_factory=set, init=False)
     delayed: list[Request] = field(default_factory=list, init=False)
     triggered: asyncio.Event = field(default_factory=asyncio.Event, init=False)
     resumed: asyncio.Event = field(default_factory=asyncio.Event, init=False)

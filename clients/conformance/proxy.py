@@ -173,6 +173,7 @@ class Proxy:
     def _trigger(self, fault: Fault, endpoint: Endpoint) -> None:
         self.log(endpoint, f"! {fault.action} {fault.code or ''}")
         fault.count += 1
+        fault.endpoints.add(endpoint.number)
         fault.triggered.set()
 
     async def _forward(self, endpoint: Endpoint, request: Request, forward: Forward) -> Response:

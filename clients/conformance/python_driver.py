@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import inspect
 import json
 import os
 import sys
@@ -12,9 +13,11 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
+from itertools import cycle, islice, pairwise
 from typing import Any
 
 import coterie
+from coterie import PutIncomplete
 from coterie.errors import CoterieError, LockLost
 
 Command = dict[str, Any]
@@ -40,6 +43,16 @@ def error_of(error: BaseException) -> dict[str, Any]:
         case _:
             code = "closed"
     return {"code": code, "definite": getattr(error, "definite", False), "detail": repr(error)}
+
+
+def bodies_of(command: Command) -> list[str]:
+    """Return the bodies of `burst` or `put_many`."""
+    return list(islice(cycle("x" * size for size in command["sizes"]), command["count"]))
+
+
+def order_of(puts: list[Any]) -> dict[str, Any]:
+    """Return the reply to these commands."""
+    return {"in_order": all(first.job < second.job for first, second in pairwise(puts))}
 
 
 def seconds(command: Command, name: str, default: int | None = None) -> float | None:
@@ -210,6 +223,22 @@ class Driver:
             key=command.get("key"),
         )
         return {"job": put.job}
+
+    async def do_burst(self, _: int, command: Command) -> dict[str, Any]:
+        put = self.client.tube(command["tube"]).put
+        puts = await asyncio.gather(*(self.call(put, body) for body in bodies_of(command)))
+        return order_of(puts) if inspect.iscoroutinefunction(put) else {}
+
+    async def do_put_many(self, _: int, command: Command) -> dict[str, Any]:
+        put_many = self.client.tube(command["tube"]).put_many
+        try:
+            return order_of(await self.call(put_many, bodies_of(command), keys=command.get("keys")))
+        except PutIncomplete as error:
+            return {
+                "failed": [
+                    at for at, each in enumerate(error.results) if isinstance(each, Exception)
+                ]
+            }
 
     async def do_schedule(self, _: int, command: Command) -> None:
         task = {"id": command["task"], "data": command.get("data")}

@@ -274,7 +274,12 @@ def _pattern(expected: Any) -> Result:
 
 async def _triggered(fault: Fault) -> Result:
     await fault.triggered.wait()
-    return OK | {"count": fault.count, "slots": len(fault.slots), "response": fault.response}
+    return OK | {
+        "count": fault.count,
+        "slots": len(fault.slots),
+        "endpoints": len(fault.endpoints),
+        "response": fault.response,
+    }
 
 
 async def _cancel(task: asyncio.Future[Result]) -> None:

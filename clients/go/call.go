@@ -1,6 +1,7 @@
 package coterie
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -48,12 +49,38 @@ func Call[R any](ctx context.Context, c *Client, op api.Operation[R]) (*R, error
 // passed. A write takes effect only once, because all attempts have the same idempotency key. The
 // exception is a request that opens a session, such as an acquire with TTL: each attempt opens another.
 // Sessions and grants that result from a request are not renewed or released by the client.
+//
+// At most 128 operations are in progress, fewer if they are large. The others wait in order of arrival,
+// for as long as the cluster serves the earlier ones. Waits, renewals, releases, and requests without
+// [api.Request.Operation] are sent at once.
 func (c *Client) Do(ctx context.Context, request api.Request) (*Response, error) {
-	ctx, cancel := context.WithTimeoutCause(ctx, request.Wait+c.config.Timeout, ErrUnavailable)
+	return c.do(ctx, request, c.config.Timeout)
+}
+
+func (c *Client) do(ctx context.Context, request api.Request, timeout time.Duration) (_ *Response, err error) {
+	m, err := c.encode(request)
+	if err != nil {
+		return nil, err
+	}
+	if m.operation != "" && m.wait == 0 && !m.isUrgent {
+		p := c.window.add(m)
+		defer func() {
+			problem, ok := errors.AsType[*Error](err)
+			c.window.leave(p, !ok || problem.isFinal())
+		}()
+		queued, cancel := either(ctx, c.closing)
+		defer cancel()
+		if timeout = c.window.wait(queued, p, timeout); timeout == 0 {
+			unsent := noResponse(errors.New("the request was not sent, because it waited for earlier ones"), false)
+			return nil, unsent.endedBy(cmp.Or(context.Cause(queued), ErrUnavailable), queued.Err())
+		}
+	}
+	ctx, cancel := context.WithTimeoutCause(ctx, m.wait+timeout, ErrUnavailable)
 	defer cancel()
 	for {
 		keyed, done := c.slots.withKey(request)
-		response, err := c.send(ctx, keyed, attemptTimeout)
+		m.key = keyed.IdempotencyKey
+		response, err := c.sendMessage(ctx, m, attemptTimeout)
 		done()
 		// A failed node has removed the request from its queue.
 		if !hasCode(err, api.ErrWithdrawn) || request.IdempotencyKey != "" {
@@ -69,18 +96,23 @@ func (c *Client) send(ctx context.Context, request api.Request, timeout time.Dur
 	if err != nil {
 		return nil, err
 	}
+	return c.sendMessage(ctx, m, timeout)
+}
+
+func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Duration) (*Response, error) {
 	ctx, cancel := either(ctx, c.ctx)
 	defer cancel()
 	// Changes of the cluster itself have no idempotency keys, and may take long.
-	isRead := request.Method == http.MethodGet
-	isRepeatable := isRead || !strings.HasPrefix(request.Path, "/v1/cluster/")
+	isRead := m.method == http.MethodGet
+	isRepeatable := isRead || !strings.HasPrefix(m.path, "/v1/cluster/")
 	timeout = min(timeout, c.config.Timeout/3)
 	if !isRepeatable {
 		timeout = c.config.Timeout
 	}
 	nodes := int64(len(c.config.Endpoints))
 	last := *noResponse(errors.New("the request was not sent"), false)
-	isUnknown := false // an attempt may have taken effect
+	isUnknown := false  // an attempt may have taken effect
+	served := int64(-1) // by the cluster, at the last refusal for lack of capacity
 	began := time.Now()
 	for attempts := int64(1); ctx.Err() == nil; attempts++ {
 		if isUnknown && mayBeForgotten(m.key, began) {
@@ -88,7 +120,8 @@ func (c *Client) send(ctx context.Context, request api.Request, timeout time.Dur
 			return nil, &last
 		}
 		sent := time.Now()
-		response, problem := c.transport.attempt(ctx, m, timeout)
+		l := c.transport.current()
+		response, problem := c.transport.attempt(ctx, l, m, timeout)
 		if problem == nil {
 			response.sent = sent
 			return response, nil
@@ -101,30 +134,39 @@ func (c *Client) send(ctx context.Context, request api.Request, timeout time.Dur
 		}
 		isUnknown = !isRead && !problem.isOutcome() && (isUnknown || !problem.Definite)
 		last.Definite = !isUnknown
-		isLimited := isAny(problem, api.ErrRateLimited, api.ErrShareExceeded)
+		stays := problem.isLimit()
+		if problem.Code == api.ErrOverloaded && !m.isUrgent {
+			// A node that serves other calls is only busy, and new connections would add to the load.
+			before := served
+			served = c.transport.served.Load()
+			stays = served > before
+		}
+		if !stays && isNodeFailure(problem) && ctx.Err() == nil {
+			c.transport.drop(l, fmt.Errorf("%s: %s", l.url, problem.Detail))
+		}
 		tryNext := isNodeFailure(problem) && (problem.Code != api.ErrWrongCluster || attempts < nodes)
-		if ctx.Err() == nil && !isLimited && (!tryNext || isUnknown && !isRepeatable) {
+		if ctx.Err() == nil && !stays && (!tryNext || isUnknown && !isRepeatable) {
 			return nil, &last
 		}
 		if time.Since(sent) >= m.wait+timeout {
 			timeout = min(2*timeout, c.config.Timeout)
 		}
 		// A node without a leader may be cut off from the others, so ask all before a pause.
-		if isLimited || attempts%nodes == 0 {
+		if stays || attempts%nodes == 0 {
 			pause := backoff(firstPause, longestPause, (attempts-1)/nodes)
 			sleep(ctx, max(pause, min(problem.retryAfter, longestPause)))
 		}
 	}
-	last.causes = []error{context.Cause(ctx)}
+	cause := context.Cause(ctx)
+	if cause == ErrUnavailable && last.isLimit() {
+		return nil, &last
+	}
 	// An attempt that the end of the call has cut short would only repeat the cause.
 	last.Detail = strings.Replace(last.Detail, ErrUnavailable.Error(), "no response in time", 1)
-	if last.Code == "" && isAny(last.causes[0], ErrUnavailable, context.DeadlineExceeded) && last.Definite {
+	if last.Code == "" && isAny(cause, ErrUnavailable, context.DeadlineExceeded) && last.Definite {
 		last.Detail += "; " + c.unreachableHint()
 	}
-	if !isAny(last.causes[0], ErrUnavailable, ErrClosed) {
-		last.causes = append(last.causes, ctx.Err())
-	}
-	return nil, &last
+	return nil, last.endedBy(cause, ctx.Err())
 }
 
 // unreachableHint returns what to do if no node responds.
@@ -180,11 +222,15 @@ type message struct {
 	body              json.RawMessage
 	wait              time.Duration
 	authorization     string
+	operation         string
+	params            map[string]string
+	isUrgent          bool
 }
 
 func (c *Client) encode(request api.Request) (m message, err error) {
 	m = message{method: request.Method, path: request.Path, key: request.IdempotencyKey,
-		wait: request.Wait, authorization: request.Authorization}
+		wait: request.Wait, authorization: request.Authorization,
+		operation: request.Operation, params: request.Params, isUrgent: request.Urgent}
 	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' }
 	if m.method == "" || !strings.HasPrefix(m.path, "/") || strings.ContainsFunc(m.method+m.path, isInvalid) {
 		return m, fmt.Errorf("coterie: invalid request %q %q; expected a method and a percent-encoded path", m.method, m.path)

@@ -69,8 +69,8 @@ func (ch *channel) hasRoomFor(m message) bool {
 	return len(ch.pending) < operationsMax && len(m.path)+len(m.body)+len(m.authorization) <= operationBytesMax
 }
 
-// exchange sends an operation and waits for its response. If ctx is done first, it cancels it.
-func (ch *channel) exchange(ctx context.Context, m message) (*reply, *Error) {
+// exchange sends an operation and waits for its response. If ctx is done or the time is over first, it cancels it.
+func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duration) (*reply, *Error) {
 	var key, headers any
 	if m.key != "" {
 		key = m.key
@@ -85,10 +85,20 @@ func (ch *channel) exchange(ctx context.Context, m message) (*reply, *Error) {
 	ch.pending[id] = result
 	ch.mu.Unlock()
 	ch.enqueue(id, m.method+" "+m.path, m.body, key, headers)
-	select {
-	case r := <-result:
-		return r, nil
-	case <-ctx.Done():
+	var reason error
+	for timer := time.NewTimer(m.wait + timeout); reason == nil; timer.Reset(timeout) {
+		served := ch.transport.served.Load()
+		select {
+		case r := <-result:
+			return r, nil
+		case <-ctx.Done():
+			reason = context.Cause(ctx)
+		case <-timer.C:
+			// A node that serves other calls is only busy. Sending all of them again would add to the load.
+			if m.isUrgent || ch.transport.served.Load() == served {
+				reason = errTimeout
+			}
+		}
 	}
 	if len(result) > 0 {
 		return <-result, nil
@@ -103,7 +113,7 @@ func (ch *channel) exchange(ctx context.Context, m message) (*reply, *Error) {
 			ch.transport.drop(ch.link, fmt.Errorf("%s: %w", ch.link.url, errTimeout))
 		}
 	})
-	return nil, noResponse(context.Cause(ctx), true)
+	return nil, noResponse(reason, true)
 }
 
 func (ch *channel) enqueue(elements ...any) {

@@ -15,7 +15,7 @@ import (
 // closeTimeout is how long a release or a close delays its caller if the cluster does not respond.
 const closeTimeout = 3 * time.Second
 
-// A Client uses one cluster. It is connected to one node at a time, and continues with the next one
+// A Client uses one cluster. It is connected to one random node at a time, and continues with another one
 // after a failure. One client is enough for a process.
 //
 // Its methods Lock, RLock, Acquire and Claim use a session of its own, which it opens at the first
@@ -25,6 +25,7 @@ type Client struct {
 	config    Config
 	transport *transport
 	slots     slots
+	window    window
 
 	// closing is done when Close begins, and ctx when Close needs the cluster no longer.
 	closing, ctx      context.Context
@@ -46,6 +47,7 @@ func New(config Config) (*Client, error) {
 		return nil, fmt.Errorf("coterie: %w", err)
 	}
 	c := &Client{config: config, opening: make(chan struct{}, 1), sessions: map[string]*Session{}}
+	c.window.puts = map[string][]*place{}
 	c.acquirer = acquirer{c.acquire}
 	c.ctx, c.close = context.WithCancelCause(context.Background())
 	c.closing, c.beginClose = context.WithCancelCause(c.ctx)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -18,7 +19,8 @@ import (
 // Config configures a [Client]. The zero value uses the environment variables named here.
 type Config struct {
 	// Endpoints are nodes of one cluster, as "host:port" or as URLs. The default is
-	// COTERIE_ENDPOINTS, separated by commas, or else the three nodes of "coterie dev".
+	// COTERIE_ENDPOINTS, separated by commas, or else the three nodes of "coterie dev". They are
+	// tried in a random order, unless COTERIE_NO_SHUFFLE is set.
 	Endpoints []string
 	// Token returns the access token. It is called for each request, so the token can be replaced.
 	// The default is COTERIE_ACCESS_TOKEN, or else the file named by COTERIE_ACCESS_TOKEN_FILE.
@@ -86,6 +88,15 @@ func parseEndpoints(text string, isSecure bool) ([]string, error) {
 		return nil, errors.New("no endpoints; expected host:port such as 127.0.0.1:7101")
 	}
 	return urls, nil
+}
+
+// shuffled returns the order in which a client tries its endpoints.
+func shuffled(urls []string) []string {
+	urls = slices.Clone(urls)
+	if os.Getenv("COTERIE_NO_SHUFFLE") == "" {
+		rand.Shuffle(len(urls), func(i, j int) { urls[i], urls[j] = urls[j], urls[i] })
+	}
+	return urls
 }
 
 func tokenFromEnvironment() (string, error) {

@@ -71,6 +71,18 @@ func (e *Error) isOutcome() bool {
 		(slices.Contains(statuses, e.Status) || e.Code == api.ErrQueueFull)
 }
 
+// isLimit reports whether the principal has exceeded its own limits. The cluster is available.
+func (e *Error) isLimit() bool { return e.Code == api.ErrRateLimited || e.Code == api.ErrShareExceeded }
+
+// endedBy notes why the client gave up: the cause and the error of a context.
+func (e *Error) endedBy(cause, err error) *Error {
+	e.causes = []error{cause}
+	if !isAny(cause, ErrUnavailable, ErrClosed) {
+		e.causes = append(e.causes, err)
+	}
+	return e
+}
+
 // isFinal reports whether there is no point in repeating the request, however late.
 func (e *Error) isFinal() bool {
 	return e.isOutcome() || isAny(e.Code, api.ErrBadRequest, api.ErrTooLarge, api.ErrIdempotencyKeyReused)

@@ -193,7 +193,7 @@ class Generator:
         if "requestBody" in operation:
             reference = operation["requestBody"]["content"]["application/json"]["schema"]["$ref"]
             body = self._schemas[reference.rpartition("/")[2]]
-        fields, query, members = [], "", ""
+        fields, params, members = [], "", f', Operation: "{operation["operationId"]}"'
         for parameter in operation.get("parameters", ()):
             if parameter["name"] in body.get("properties", ()):
                 continue
@@ -201,25 +201,24 @@ class Generator:
             kind = self._type(schema, is_input=True)
             if parameter["in"] == "query":
                 kind = "*" * (schema.get("minimum") == 0) + kind
-                query += f', param{{"{parameter["name"]}", o.{field}}}'
-            elif parameter["in"] == "header":
+            if parameter["in"] == "header":
                 members += f", {field}: o.{field}"
+            else:
+                params += f', param{{"{parameter["name"]}", o.{field}}}'
             fields.append(
                 Field(field, kind, "-", NOTES.get(parameter["in"], parameter["description"]))
             )
         fields += self._fields(body, is_input=True)
         members += ", Body: o" if body else ""
         members += ", Wait: o.Wait" if any(each.name == "Wait" for each in fields) else ""
-        target = re.sub(r"{(\w+)}", lambda found: f'"+escape(o.{exported(found[1])})+"', path)
-        target = f'"{target}"'.removesuffix('+""')
-        target = f"withQuery({target}{query})" if query else target.replace("+", " + ")
+        members += ", Urgent: true" if operation.get("x-coterie-urgent") else ""
         details = body.get("description", "").partition("\n\n")[2]
         doc = f"{name} is the operation {method} {path}. {operation['summary']}\n\n{details}"
         yield struct(name, doc.strip(), fields)
         yield (
             f"// Request implements [Operation].\nfunc (o {name}) Request() (Request, *{response}) {{\n"
-            f'\treturn Request{{Method: "{method}", Path: {target}'
-            f"{members}}}, new({response})\n}}"
+            f'\treturn Request{{Method: "{method}", Path: "{path}"'
+            f"{members}}}{params and f'.with({params[2:]})'}, new({response})\n}}"
         )
 
     def _codes(self) -> Iterator[str]:

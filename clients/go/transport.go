@@ -46,6 +46,7 @@ type transport struct {
 	background *group
 	listener   listener
 	http       *http.Client
+	served     atomic.Int64 // counts the responses that were not failures of a node
 
 	mu       sync.Mutex
 	cluster  string // the id; once it is known, nodes of other clusters refuse our requests
@@ -71,6 +72,7 @@ type reply struct {
 }
 
 func newTransport(ctx context.Context, config Config, background *group, listener listener) *transport {
+	config.Endpoints = shuffled(config.Endpoints)
 	return &transport{ctx: ctx, config: config, background: background, listener: listener, http: &http.Client{
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
@@ -89,8 +91,7 @@ func newTransport(ctx context.Context, config Config, background *group, listene
 }
 
 // attempt sends a message once. The node has timeout, and the wait of the message, to respond.
-func (t *transport) attempt(ctx context.Context, m message, timeout time.Duration) (*Response, *Error) {
-	l := t.current()
+func (t *transport) attempt(ctx context.Context, l *link, m message, timeout time.Duration) (*Response, *Error) {
 	r, problem := t.exchange(ctx, l, m, timeout)
 	if problem == nil && r.Status/100 != 2 {
 		problem = problemOf(r.Status, r.Body)
@@ -103,8 +104,6 @@ func (t *transport) attempt(ctx context.Context, m message, timeout time.Duratio
 		return &r.Response, nil
 	case !isNodeFailure(problem):
 		t.responded()
-	case ctx.Err() == nil:
-		t.drop(l, fmt.Errorf("%s: %s", l.url, problem.Detail))
 	}
 	return nil, problem
 }
@@ -130,11 +129,11 @@ func (t *transport) exchange(ctx context.Context, l *link, m message, timeout ti
 	if ctx.Err() != nil {
 		return nil, noResponse(context.Cause(ctx), false)
 	}
+	if ch := l.channel.Load(); ch != nil && ch.hasRoomFor(m) && !mayCloseChannel(m.body) {
+		return ch.exchange(ctx, m, timeout)
+	}
 	ctx, cancel = context.WithTimeoutCause(ctx, m.wait+timeout, errTimeout)
 	defer cancel()
-	if ch := l.channel.Load(); ch != nil && ch.hasRoomFor(m) && !mayCloseChannel(m.body) {
-		return ch.exchange(ctx, m)
-	}
 	response, problem := t.open(ctx, l.url, m)
 	if problem != nil {
 		return nil, problem
@@ -305,6 +304,7 @@ func (t *transport) drop(l *link, reason error) {
 }
 
 func (t *transport) responded() {
+	t.served.Add(1)
 	t.mu.Lock()
 	wasOutage := t.failures > len(t.config.Endpoints)
 	t.failures = 0

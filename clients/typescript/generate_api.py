@@ -100,6 +100,8 @@ def _operation(method: str, path: str, operation: Schema) -> tuple[str, str] | N
         route["body"] = True
     if operation.get("x-coterie-renews"):
         route["renews"] = True
+    if operation.get("x-coterie-urgent"):
+        route["urgent"] = True
     name, comment = operation["operationId"], _comment({"description": operation["summary"]})
     types = _block([f'call: "{call}";', f"request: {request};", f"response: {response};"])
     return f"{comment}{name}: {types};", f"{name}: {json.dumps(route)},"

@@ -25,7 +25,7 @@ LONG_TIMEOUT = ("--timeout", "1m")
 def clean_environ(**more: str) -> dict[str, str]:
     """Return the environment without settings of Coterie, and with these variables."""
     kept = {key: value for key, value in os.environ.items() if not key.startswith("COTERIE_")}
-    return kept | {"PYTHONPATH": f"{ROOT / 'cluster'}:{ROOT}", **more}
+    return kept | {"PYTHONPATH": f"{ROOT / 'cluster'}:{ROOT}", "COTERIE_NO_SHUFFLE": "1", **more}
 
 
 @contextlib.asynccontextmanager

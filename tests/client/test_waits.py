@@ -62,7 +62,7 @@ def _wait(hold: int | None, wait_ms: int, fault: Any, fault_ms: int) -> tuple[Ex
     poll = next(steps)
     while True:
         deadline_ms = now_ms + 10_000 + poll.wait_ms + poll.later_ms
-        call = Call(poll, endpoints, Policy(), ConstantBackoff(), deadline_ms)
+        call = Call(poll, endpoints, Policy(), deadline_ms, ConstantBackoff())
         step = call.begin(now_ms)
         while isinstance(step, Send):
             body = json.loads(step.body or b"")
@@ -97,7 +97,7 @@ def _wait(hold: int | None, wait_ms: int, fault: Any, fault_ms: int) -> tuple[Ex
 def test_a_grant_whose_response_was_lost_at_the_deadline_arrives() -> None:
     """The attempt without a wait finds that the key has an outcome."""
     request = operations.acquire_lock("orders", session="s", wait_ms=1_000)
-    call = Call(request, Endpoints(["a", "b"]), Policy(), ConstantBackoff(), 11_000)
+    call = Call(request, Endpoints(["a", "b"]), Policy(), 11_000, ConstantBackoff())
     first = call.begin(0)
     assert isinstance(first, Send)
     probe = call.failed(first, "lost", "cut", 1_000)
@@ -229,14 +229,14 @@ def test_polls_that_fail_together_are_repeated_one_after_another(urls: list[str]
     endpoints = Endpoints(urls)
 
     def pause_ms(request: Request, now_ms: int = 0) -> int | None:
-        call = Call(request, endpoints, Policy(), ConstantBackoff(), 60_000)
+        call = Call(request, endpoints, Policy(), 60_000, ConstantBackoff())
         sent = call.begin(now_ms)
         assert isinstance(sent, Send)
         step = call.failed(sent, "lost", "the response was overdue", now_ms)
         return step.pause_ms if isinstance(step, Pause) else 0
 
     poll = operations.acquire_lock("a", session="s", hold=1, wait_ms=20_000)
-    usual_ms = 0 if endpoints.others else ConstantBackoff().next_ms()
+    usual_ms = 0 if len(endpoints) > 1 else ConstantBackoff().next_ms()
     assert [pause_ms(poll) for _ in range(100)] == [max(usual_ms, 2 * at) for at in range(100)]
     assert pause_ms(operations.renew_session("s", session="s")) == usual_ms
     assert pause_ms(poll.with_wait(50)) == 50

@@ -34,7 +34,7 @@ async def test_unknown_query_parameters_are_accepted(api: Api, path: str) -> Non
 
 async def test_readiness(api: Api) -> None:
     """200 if the node can serve requests; otherwise 503 with the reason."""
-    assert (await api.get("/readyz")).body == {"ready": True, "requests": 0}
+    assert (await api.get("/readyz")).body == {"ready": True}
     api.node.leader = None
     got = await api.get("/readyz")
     assert (got.status, got.code) == (503, "not_ready")

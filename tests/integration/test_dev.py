@@ -343,4 +343,4 @@ async def test_lock_ends_its_command_before_the_ttl(
 def test_commands_run_the_tested_package() -> None:
     """Without the settings of the user."""
     assert COMMAND[1:] == ("-m", "coterie")
-    assert not [key for key in clean_environ() if key.startswith("COTERIE_")]
+    assert [key for key in clean_environ() if key.startswith("COTERIE_")] == ["COTERIE_NO_SHUFFLE"]

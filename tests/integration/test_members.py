@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import json
 import shutil
 from pathlib import Path
 
-import pytest
-
 from coterie import AsyncClient
-from coterie.client.rpc import balancer, operations
 from tests.integration.cluster import NAMES, Cluster, started
 from tests.integration.history import Load
 
@@ -115,37 +110,14 @@ async def test_an_old_copy_of_a_data_folder_is_refused(tmp_path: Path) -> None:
         assert await cluster.holders(name, "orders") == [(session, token)]
 
 
-async def test_clients_spread_to_a_learner_and_keep_their_locks(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """They all begin at the leader. The learner is still a learner after it has lost its disk."""
-    # So that a slow machine is busy too, and no node seems to be far away.
-    monkeypatch.setattr(balancer, "BUSY_REQUESTS", 20)
-    monkeypatch.setattr(balancer, "FARTHER_MS_MAX", 1_000)
-    async with started(tmp_path / "cluster") as cluster, contextlib.AsyncExitStack() as stack:
+async def test_a_learner_serves_clients(tmp_path: Path) -> None:
+    """It is still a learner after it has lost its disk."""
+    async with started(tmp_path / "cluster") as cluster:
         learner = await cluster.start_new("n4")
         await cluster.succeeds("members", "add", "n4", str(learner.listen), "--learner")
         await cluster.until_ready(*NAMES, "n4")
-        leader = await cluster.leader()
-        urls = [cluster.members[leader].url, learner.url]
-        moved: asyncio.Queue[int] = asyncio.Queue()
-
-        async def work(number: int, client: AsyncClient) -> None:
-            async with client.session(ttl="1m") as session, session.lock(f"l{number}") as lock:
-                while (await client.call(operations.get_liveness())).endpoint != learner.url:
-                    for _ in range(20):
-                        await client.keepalive(session.secret)
-                await client.keepalive(session.secret)
-                assert await cluster.holders("n4", f"l{number}") == [(session.id, lock.token)]
-            moved.put_nowait(number)
-
-        clients = [await stack.enter_async_context(AsyncClient(urls)) for _ in range(8)]
-        async with asyncio.timeout(120), asyncio.TaskGroup() as group:
-            tasks = [group.create_task(work(*each)) for each in enumerate(clients)]
-            for _ in range(4):
-                await moved.get()
-            for task in tasks:
-                task.cancel()
+        async with AsyncClient(learner.url) as client, client.lock("orders", ttl="1m") as lock:
+            assert await cluster.holders("n4", "orders") == [(lock.session_id, lock.token)]
 
         await cluster.start_empty("n4")
         await cluster.until_reported("n4", "has lost its data")

@@ -17,7 +17,9 @@ import (
 	"fmt"
 	"net/url"
 	"reflect"
+	"strings"
 	"time"
+	"unicode/utf8"
 )
 
 // An Operation is a request whose response has the type R.
@@ -39,6 +41,13 @@ type Request struct {
 	IdempotencyKey string
 	// Authorization replaces the header with the client's access token.
 	Authorization string
+
+	// Operation is the id in the OpenAPI document, and Params has the values in Path. Both are optional.
+	// A channel sends them instead of Method and Path, which is faster.
+	Operation string
+	Params    map[string]string
+	// Urgent means that it keeps or ends a lease, and does not wait behind other calls.
+	Urgent bool
 }
 
 // A BatchCommand is a command of [RunBatch].
@@ -161,21 +170,31 @@ type param struct {
 	value any
 }
 
-// withQuery appends the parameters that are set.
-func withQuery(path string, params ...param) string {
+// with fills in the names in braces of the path, and appends the other parameters that are set.
+func (r Request) with(params ...param) Request {
+	r.Params = map[string]string{}
 	query := url.Values{}
 	for _, p := range params {
-		if value := reflect.ValueOf(p.value); !value.IsZero() {
-			query.Set(p.name, format(reflect.Indirect(value).Interface()))
+		before, after, isInPath := strings.Cut(r.Path, "{"+p.name+"}")
+		value := reflect.ValueOf(p.value)
+		if !isInPath && value.IsZero() {
+			continue
+		}
+		text := format(reflect.Indirect(value).Interface())
+		if r.Params[p.name] = text; isInPath {
+			r.Path = before + url.PathEscape(text) + after
+		} else {
+			query.Set(p.name, text)
+		}
+		if !utf8.ValidString(text) {
+			r.Operation = "" // JSON would change the text. A node refuses the path.
 		}
 	}
-	if len(query) == 0 {
-		return path
+	if len(query) > 0 {
+		r.Path += "?" + query.Encode()
 	}
-	return path + "?" + query.Encode()
+	return r
 }
-
-func escape(name any) string { return url.PathEscape(format(name)) }
 
 func format(value any) string {
 	switch value := value.(type) {

@@ -32,7 +32,7 @@ func (o OpenSession) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o OpenSession) Request() (Request, *SessionOpened) {
-	return Request{Method: "POST", Path: "/v1/sessions", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionOpened)
+	return Request{Method: "POST", Path: "/v1/sessions", Operation: "openSession", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionOpened)
 }
 
 // ListSessions is the operation GET /v1/sessions. List the live sessions, in order of opening.
@@ -56,7 +56,7 @@ type ListSessions struct {
 
 // Request implements [Operation].
 func (o ListSessions) Request() (Request, *SessionPage) {
-	return Request{Method: "GET", Path: withQuery("/v1/sessions", param{"ids", o.IDs}, param{"principal", o.Principal}, param{"search", o.Search}, param{"entries", o.Entries}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(SessionPage)
+	return Request{Method: "GET", Path: "/v1/sessions", Operation: "listSessions"}.with(param{"ids", o.IDs}, param{"principal", o.Principal}, param{"search", o.Search}, param{"entries", o.Entries}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(SessionPage)
 }
 
 // RenewSessions is the operation POST /v1/sessions/keepalive. Renew several sessions in one step.
@@ -68,7 +68,7 @@ type RenewSessions struct {
 
 // Request implements [Operation].
 func (o RenewSessions) Request() (Request, *SessionsRenewed) {
-	return Request{Method: "POST", Path: "/v1/sessions/keepalive", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionsRenewed)
+	return Request{Method: "POST", Path: "/v1/sessions/keepalive", Operation: "renewSessions", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}, new(SessionsRenewed)
 }
 
 // RenewSession is the operation POST /v1/sessions/{id}/keepalive. Renew a session for its whole TTL.
@@ -96,7 +96,7 @@ func (o RenewSession) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o RenewSession) Request() (Request, *SessionRenewed) {
-	return Request{Method: "POST", Path: "/v1/sessions/" + escape(o.ID) + "/keepalive", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionRenewed)
+	return Request{Method: "POST", Path: "/v1/sessions/{id}/keepalive", Operation: "renewSession", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"id", o.ID}), new(SessionRenewed)
 }
 
 // RevokeSession is the operation POST /v1/sessions/{session}/revoke. End a session of another client,
@@ -128,7 +128,7 @@ func (o RevokeSession) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o RevokeSession) Request() (Request, *RevokeStatus) {
-	return Request{Method: "POST", Path: "/v1/sessions/" + escape(o.Session) + "/revoke", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(RevokeStatus)
+	return Request{Method: "POST", Path: "/v1/sessions/{session}/revoke", Operation: "revokeSession", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"session", o.Session}), new(RevokeStatus)
 }
 
 // RevokeSessions is the operation POST /v1/sessions/revoke. Revoke all sessions that a principal has
@@ -150,7 +150,7 @@ type RevokeSessions struct {
 
 // Request implements [Operation].
 func (o RevokeSessions) Request() (Request, *SessionsRevoked) {
-	return Request{Method: "POST", Path: "/v1/sessions/revoke", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionsRevoked)
+	return Request{Method: "POST", Path: "/v1/sessions/revoke", Operation: "revokeSessions", IdempotencyKey: o.IdempotencyKey, Body: o}, new(SessionsRevoked)
 }
 
 // CloseSession is the operation POST /v1/sessions/{id}/close. Close a session; everything it holds is
@@ -165,7 +165,7 @@ type CloseSession struct {
 
 // Request implements [Operation].
 func (o CloseSession) Request() (Request, *struct{}) {
-	return Request{Method: "POST", Path: "/v1/sessions/" + escape(o.ID) + "/close", IdempotencyKey: o.IdempotencyKey, Body: o}, new(struct{})
+	return Request{Method: "POST", Path: "/v1/sessions/{id}/close", Operation: "closeSession", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"id", o.ID}), new(struct{})
 }
 
 // GetSession is the operation GET /v1/sessions/{session}. Show a session: its name, its TTL,
@@ -182,7 +182,7 @@ type GetSession struct {
 
 // Request implements [Operation].
 func (o GetSession) Request() (Request, *SessionView) {
-	return Request{Method: "GET", Path: withQuery("/v1/sessions/"+escape(o.Session), param{"entries", o.Entries}, param{"after", o.After}, param{"consistency", o.Consistency})}, new(SessionView)
+	return Request{Method: "GET", Path: "/v1/sessions/{session}", Operation: "getSession"}.with(param{"session", o.Session}, param{"entries", o.Entries}, param{"after", o.After}, param{"consistency", o.Consistency}), new(SessionView)
 }
 
 // AcquireLocks is the operation POST /v1/locks/acquire. Acquire several locks in one step, all or
@@ -216,7 +216,7 @@ func (o AcquireLocks) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o AcquireLocks) Request() (Request, *LocksGranted) {
-	return Request{Method: "POST", Path: "/v1/locks/acquire", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(LocksGranted)
+	return Request{Method: "POST", Path: "/v1/locks/acquire", Operation: "acquireLocks", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(LocksGranted)
 }
 
 // ReleaseLocks is the operation POST /v1/locks/release. Release several locks: end a `hold` in any
@@ -234,7 +234,7 @@ type ReleaseLocks struct {
 
 // Request implements [Operation].
 func (o ReleaseLocks) Request() (Request, *LocksReleased) {
-	return Request{Method: "POST", Path: "/v1/locks/release", IdempotencyKey: o.IdempotencyKey, Body: o}, new(LocksReleased)
+	return Request{Method: "POST", Path: "/v1/locks/release", Operation: "releaseLocks", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}, new(LocksReleased)
 }
 
 // AcquireLock is the operation POST /v1/locks/{name}/acquire. Acquire a lock, waiting at most `wait`.
@@ -274,7 +274,7 @@ func (o AcquireLock) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o AcquireLock) Request() (Request, *LockGranted) {
-	return Request{Method: "POST", Path: "/v1/locks/" + escape(o.Name) + "/acquire", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(LockGranted)
+	return Request{Method: "POST", Path: "/v1/locks/{name}/acquire", Operation: "acquireLock", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"name", o.Name}), new(LockGranted)
 }
 
 // ReleaseLock is the operation POST /v1/locks/{name}/release. Release a lock: end a `hold` in any
@@ -305,7 +305,7 @@ func (o ReleaseLock) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o ReleaseLock) Request() (Request, *LockReleased) {
-	return Request{Method: "POST", Path: "/v1/locks/" + escape(o.Name) + "/release", IdempotencyKey: o.IdempotencyKey, Body: o}, new(LockReleased)
+	return Request{Method: "POST", Path: "/v1/locks/{name}/release", Operation: "releaseLock", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"name", o.Name}), new(LockReleased)
 }
 
 // RevokeLock is the operation POST /v1/locks/{name}/revoke. Take a lock away from its holders, without
@@ -339,7 +339,7 @@ func (o RevokeLock) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o RevokeLock) Request() (Request, *RevokeStatus) {
-	return Request{Method: "POST", Path: "/v1/locks/" + escape(o.Name) + "/revoke", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(RevokeStatus)
+	return Request{Method: "POST", Path: "/v1/locks/{name}/revoke", Operation: "revokeLock", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"name", o.Name}), new(RevokeStatus)
 }
 
 // CheckLock is the operation POST /v1/locks/{name}/check. Check whether a token of a lock is still
@@ -354,7 +354,7 @@ type CheckLock struct {
 
 // Request implements [Operation].
 func (o CheckLock) Request() (Request, *TokenChecked) {
-	return Request{Method: "POST", Path: withQuery("/v1/locks/"+escape(o.Name)+"/check", param{"consistency", o.Consistency}), Body: o}, new(TokenChecked)
+	return Request{Method: "POST", Path: "/v1/locks/{name}/check", Operation: "checkLock", Body: o}.with(param{"name", o.Name}, param{"consistency", o.Consistency}), new(TokenChecked)
 }
 
 // GetLock is the operation GET /v1/locks/{name}. Show the holders of a lock and its waiters, in order.
@@ -370,7 +370,7 @@ type GetLock struct {
 
 // Request implements [Operation].
 func (o GetLock) Request() (Request, *LockView) {
-	return Request{Method: "GET", Path: withQuery("/v1/locks/"+escape(o.Name), param{"entries", o.Entries}, param{"explain", o.Explain}, param{"consistency", o.Consistency})}, new(LockView)
+	return Request{Method: "GET", Path: "/v1/locks/{name}", Operation: "getLock"}.with(param{"name", o.Name}, param{"entries", o.Entries}, param{"explain", o.Explain}, param{"consistency", o.Consistency}), new(LockView)
 }
 
 // ListLocks is the operation GET /v1/locks. List the locks that have holders or waiters.
@@ -396,7 +396,7 @@ type ListLocks struct {
 
 // Request implements [Operation].
 func (o ListLocks) Request() (Request, *LockPage) {
-	return Request{Method: "GET", Path: withQuery("/v1/locks", param{"prefix", o.Prefix}, param{"search", o.Search}, param{"order", o.Order}, param{"entries", o.Entries}, param{"explain", o.Explain}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(LockPage)
+	return Request{Method: "GET", Path: "/v1/locks", Operation: "listLocks"}.with(param{"prefix", o.Prefix}, param{"search", o.Search}, param{"order", o.Order}, param{"entries", o.Entries}, param{"explain", o.Explain}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(LockPage)
 }
 
 // GetLockHistory is the operation GET /v1/locks/{name}/history. List the current and earlier holders
@@ -417,7 +417,7 @@ type GetLockHistory struct {
 
 // Request implements [Operation].
 func (o GetLockHistory) Request() (Request, *LockHistory) {
-	return Request{Method: "GET", Path: withQuery("/v1/locks/"+escape(o.Name)+"/history", param{"since", o.Since}, param{"until", o.Until}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(LockHistory)
+	return Request{Method: "GET", Path: "/v1/locks/{name}/history", Operation: "getLockHistory"}.with(param{"name", o.Name}, param{"since", o.Since}, param{"until", o.Until}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(LockHistory)
 }
 
 // ListLockHistory is the operation GET /v1/lock-history. List the current and earlier holders of all
@@ -439,7 +439,7 @@ type ListLockHistory struct {
 
 // Request implements [Operation].
 func (o ListLockHistory) Request() (Request, *LockHistory) {
-	return Request{Method: "GET", Path: withQuery("/v1/lock-history", param{"prefix", o.Prefix}, param{"since", o.Since}, param{"until", o.Until}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(LockHistory)
+	return Request{Method: "GET", Path: "/v1/lock-history", Operation: "listLockHistory"}.with(param{"prefix", o.Prefix}, param{"since", o.Since}, param{"until", o.Until}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(LockHistory)
 }
 
 // SetSemaphore is the operation PUT /v1/semaphores/{name}. Create a semaphore (201), or change its
@@ -458,7 +458,7 @@ type SetSemaphore struct {
 
 // Request implements [Operation].
 func (o SetSemaphore) Request() (Request, *SemaphoreSet) {
-	return Request{Method: "PUT", Path: "/v1/semaphores/" + escape(o.Name), IdempotencyKey: o.IdempotencyKey, Body: o}, new(SemaphoreSet)
+	return Request{Method: "PUT", Path: "/v1/semaphores/{name}", Operation: "setSemaphore", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"name", o.Name}), new(SemaphoreSet)
 }
 
 // DeleteSemaphore is the operation DELETE /v1/semaphores/{name}. Delete a semaphore without holders
@@ -471,7 +471,7 @@ type DeleteSemaphore struct {
 
 // Request implements [Operation].
 func (o DeleteSemaphore) Request() (Request, *SemaphoreDeleted) {
-	return Request{Method: "DELETE", Path: "/v1/semaphores/" + escape(o.Name), IdempotencyKey: o.IdempotencyKey}, new(SemaphoreDeleted)
+	return Request{Method: "DELETE", Path: "/v1/semaphores/{name}", Operation: "deleteSemaphore", IdempotencyKey: o.IdempotencyKey}.with(param{"name", o.Name}), new(SemaphoreDeleted)
 }
 
 // GetSemaphore is the operation GET /v1/semaphores/{name}. Show a semaphore: its limit, its holders
@@ -484,7 +484,7 @@ type GetSemaphore struct {
 
 // Request implements [Operation].
 func (o GetSemaphore) Request() (Request, *SemaphoreView) {
-	return Request{Method: "GET", Path: withQuery("/v1/semaphores/"+escape(o.Name), param{"consistency", o.Consistency})}, new(SemaphoreView)
+	return Request{Method: "GET", Path: "/v1/semaphores/{name}", Operation: "getSemaphore"}.with(param{"name", o.Name}, param{"consistency", o.Consistency}), new(SemaphoreView)
 }
 
 // AcquireSemaphore is the operation POST /v1/semaphores/{name}/acquire. Acquire units of a semaphore,
@@ -527,7 +527,7 @@ func (o AcquireSemaphore) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o AcquireSemaphore) Request() (Request, *UnitsGranted) {
-	return Request{Method: "POST", Path: "/v1/semaphores/" + escape(o.Name) + "/acquire", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(UnitsGranted)
+	return Request{Method: "POST", Path: "/v1/semaphores/{name}/acquire", Operation: "acquireSemaphore", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"name", o.Name}), new(UnitsGranted)
 }
 
 // ReleaseSemaphore is the operation POST /v1/semaphores/{name}/release. Release units: end a `hold` in
@@ -551,7 +551,7 @@ type ReleaseSemaphore struct {
 
 // Request implements [Operation].
 func (o ReleaseSemaphore) Request() (Request, *UnitsReleased) {
-	return Request{Method: "POST", Path: "/v1/semaphores/" + escape(o.Name) + "/release", IdempotencyKey: o.IdempotencyKey, Body: o}, new(UnitsReleased)
+	return Request{Method: "POST", Path: "/v1/semaphores/{name}/release", Operation: "releaseSemaphore", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"name", o.Name}), new(UnitsReleased)
 }
 
 // RevokeSemaphore is the operation POST /v1/semaphores/{name}/revoke. Take units away from their
@@ -585,7 +585,7 @@ func (o RevokeSemaphore) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o RevokeSemaphore) Request() (Request, *RevokeStatus) {
-	return Request{Method: "POST", Path: "/v1/semaphores/" + escape(o.Name) + "/revoke", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(RevokeStatus)
+	return Request{Method: "POST", Path: "/v1/semaphores/{name}/revoke", Operation: "revokeSemaphore", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"name", o.Name}), new(RevokeStatus)
 }
 
 // CheckSemaphore is the operation POST /v1/semaphores/{name}/check. Check whether a token of a
@@ -600,7 +600,7 @@ type CheckSemaphore struct {
 
 // Request implements [Operation].
 func (o CheckSemaphore) Request() (Request, *TokenChecked) {
-	return Request{Method: "POST", Path: withQuery("/v1/semaphores/"+escape(o.Name)+"/check", param{"consistency", o.Consistency}), Body: o}, new(TokenChecked)
+	return Request{Method: "POST", Path: "/v1/semaphores/{name}/check", Operation: "checkSemaphore", Body: o}.with(param{"name", o.Name}, param{"consistency", o.Consistency}), new(TokenChecked)
 }
 
 // ListSemaphores is the operation GET /v1/semaphores. List the semaphores by name.
@@ -620,7 +620,7 @@ type ListSemaphores struct {
 
 // Request implements [Operation].
 func (o ListSemaphores) Request() (Request, *SemaphorePage) {
-	return Request{Method: "GET", Path: withQuery("/v1/semaphores", param{"prefix", o.Prefix}, param{"search", o.Search}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(SemaphorePage)
+	return Request{Method: "GET", Path: "/v1/semaphores", Operation: "listSemaphores"}.with(param{"prefix", o.Prefix}, param{"search", o.Search}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(SemaphorePage)
 }
 
 // IssueTicket is the operation POST /v1/resources/{name}/tickets. Issue a ticket, or change its data;
@@ -655,7 +655,7 @@ func (o IssueTicket) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o IssueTicket) Request() (Request, *TicketIssued) {
-	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/tickets", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TicketIssued)
+	return Request{Method: "POST", Path: "/v1/resources/{name}/tickets", Operation: "issueTicket", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"name", o.Name}), new(TicketIssued)
 }
 
 // RemoveTicket is the operation POST /v1/resources/{name}/tickets/{ticket}/remove. Remove a ticket. A
@@ -671,7 +671,7 @@ type RemoveTicket struct {
 
 // Request implements [Operation].
 func (o RemoveTicket) Request() (Request, *TicketRemoved) {
-	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/tickets/" + escape(o.Ticket) + "/remove", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TicketRemoved)
+	return Request{Method: "POST", Path: "/v1/resources/{name}/tickets/{ticket}/remove", Operation: "removeTicket", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"name", o.Name}, param{"ticket", o.Ticket}), new(TicketRemoved)
 }
 
 // DeleteTicket is the operation DELETE /v1/resources/{name}/tickets/{ticket}. Remove a ticket of any
@@ -685,7 +685,7 @@ type DeleteTicket struct {
 
 // Request implements [Operation].
 func (o DeleteTicket) Request() (Request, *TicketRemoved) {
-	return Request{Method: "DELETE", Path: "/v1/resources/" + escape(o.Name) + "/tickets/" + escape(o.Ticket), IdempotencyKey: o.IdempotencyKey}, new(TicketRemoved)
+	return Request{Method: "DELETE", Path: "/v1/resources/{name}/tickets/{ticket}", Operation: "deleteTicket", IdempotencyKey: o.IdempotencyKey}.with(param{"name", o.Name}, param{"ticket", o.Ticket}), new(TicketRemoved)
 }
 
 // GetTicket is the operation GET /v1/resources/{name}/tickets/{ticket}. Show a ticket: its issuer, its
@@ -699,7 +699,7 @@ type GetTicket struct {
 
 // Request implements [Operation].
 func (o GetTicket) Request() (Request, *TicketView) {
-	return Request{Method: "GET", Path: withQuery("/v1/resources/"+escape(o.Name)+"/tickets/"+escape(o.Ticket), param{"consistency", o.Consistency})}, new(TicketView)
+	return Request{Method: "GET", Path: "/v1/resources/{name}/tickets/{ticket}", Operation: "getTicket"}.with(param{"name", o.Name}, param{"ticket", o.Ticket}, param{"consistency", o.Consistency}), new(TicketView)
 }
 
 // ClaimTicket is the operation POST /v1/resources/{name}/claim. Claim a ticket, or several, waiting at
@@ -747,7 +747,7 @@ func (o ClaimTicket) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o ClaimTicket) Request() (Request, *TicketClaimed) {
-	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/claim", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(TicketClaimed)
+	return Request{Method: "POST", Path: "/v1/resources/{name}/claim", Operation: "claimTicket", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"name", o.Name}), new(TicketClaimed)
 }
 
 // ReleaseTicket is the operation POST /v1/resources/{name}/release. Release tickets: end a `hold` in
@@ -769,7 +769,7 @@ type ReleaseTicket struct {
 
 // Request implements [Operation].
 func (o ReleaseTicket) Request() (Request, *TicketReleased) {
-	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/release", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TicketReleased)
+	return Request{Method: "POST", Path: "/v1/resources/{name}/release", Operation: "releaseTicket", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"name", o.Name}), new(TicketReleased)
 }
 
 // DrainTicket is the operation POST /v1/resources/{name}/tickets/{ticket}/drain. Let the holder of a
@@ -787,7 +787,7 @@ type DrainTicket struct {
 
 // Request implements [Operation].
 func (o DrainTicket) Request() (Request, *TicketDrained) {
-	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/tickets/" + escape(o.Ticket) + "/drain", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TicketDrained)
+	return Request{Method: "POST", Path: "/v1/resources/{name}/tickets/{ticket}/drain", Operation: "drainTicket", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"name", o.Name}, param{"ticket", o.Ticket}), new(TicketDrained)
 }
 
 // ResumeTicket is the operation POST /v1/resources/{name}/tickets/{ticket}/resume. Let a drained
@@ -801,7 +801,7 @@ type ResumeTicket struct {
 
 // Request implements [Operation].
 func (o ResumeTicket) Request() (Request, *TicketDrained) {
-	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/tickets/" + escape(o.Ticket) + "/resume", IdempotencyKey: o.IdempotencyKey}, new(TicketDrained)
+	return Request{Method: "POST", Path: "/v1/resources/{name}/tickets/{ticket}/resume", Operation: "resumeTicket", IdempotencyKey: o.IdempotencyKey}.with(param{"name", o.Name}, param{"ticket", o.Ticket}), new(TicketDrained)
 }
 
 // RevokeClaim is the operation POST /v1/resources/{name}/revoke. Take tickets away from their
@@ -837,7 +837,7 @@ func (o RevokeClaim) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o RevokeClaim) Request() (Request, *RevokeStatus) {
-	return Request{Method: "POST", Path: "/v1/resources/" + escape(o.Name) + "/revoke", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(RevokeStatus)
+	return Request{Method: "POST", Path: "/v1/resources/{name}/revoke", Operation: "revokeClaim", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"name", o.Name}), new(RevokeStatus)
 }
 
 // CheckTicket is the operation POST /v1/resources/{name}/tickets/{ticket}/check. Check whether a token
@@ -853,7 +853,7 @@ type CheckTicket struct {
 
 // Request implements [Operation].
 func (o CheckTicket) Request() (Request, *TokenChecked) {
-	return Request{Method: "POST", Path: withQuery("/v1/resources/"+escape(o.Name)+"/tickets/"+escape(o.Ticket)+"/check", param{"consistency", o.Consistency}), Body: o}, new(TokenChecked)
+	return Request{Method: "POST", Path: "/v1/resources/{name}/tickets/{ticket}/check", Operation: "checkTicket", Body: o}.with(param{"name", o.Name}, param{"ticket", o.Ticket}, param{"consistency", o.Consistency}), new(TokenChecked)
 }
 
 // GetResource is the operation GET /v1/resources/{name}. Show a resource: its tickets and waiters.
@@ -865,7 +865,7 @@ type GetResource struct {
 
 // Request implements [Operation].
 func (o GetResource) Request() (Request, *ResourceView) {
-	return Request{Method: "GET", Path: withQuery("/v1/resources/"+escape(o.Name), param{"consistency", o.Consistency})}, new(ResourceView)
+	return Request{Method: "GET", Path: "/v1/resources/{name}", Operation: "getResource"}.with(param{"name", o.Name}, param{"consistency", o.Consistency}), new(ResourceView)
 }
 
 // ListResources is the operation GET /v1/resources. List the resources that have tickets or waiters,
@@ -886,7 +886,7 @@ type ListResources struct {
 
 // Request implements [Operation].
 func (o ListResources) Request() (Request, *ResourcePage) {
-	return Request{Method: "GET", Path: withQuery("/v1/resources", param{"prefix", o.Prefix}, param{"search", o.Search}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(ResourcePage)
+	return Request{Method: "GET", Path: "/v1/resources", Operation: "listResources"}.with(param{"prefix", o.Prefix}, param{"search", o.Search}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(ResourcePage)
 }
 
 // CreateFifo is the operation POST /v1/fifos. Create a FIFO queue; 200 if one with the same name and
@@ -922,7 +922,7 @@ func (o CreateFifo) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o CreateFifo) Request() (Request, *FifoCreated) {
-	return Request{Method: "POST", Path: "/v1/fifos", IdempotencyKey: o.IdempotencyKey, Body: o}, new(FifoCreated)
+	return Request{Method: "POST", Path: "/v1/fifos", Operation: "createFifo", IdempotencyKey: o.IdempotencyKey, Body: o}, new(FifoCreated)
 }
 
 // ListFifos is the operation GET /v1/fifos. List the FIFO queues by name.
@@ -939,7 +939,7 @@ type ListFifos struct {
 
 // Request implements [Operation].
 func (o ListFifos) Request() (Request, *FifoPage) {
-	return Request{Method: "GET", Path: withQuery("/v1/fifos", param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(FifoPage)
+	return Request{Method: "GET", Path: "/v1/fifos", Operation: "listFifos"}.with(param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(FifoPage)
 }
 
 // DeleteFifo is the operation DELETE /v1/fifos/{fifo}. Delete a FIFO queue.
@@ -953,7 +953,7 @@ type DeleteFifo struct {
 
 // Request implements [Operation].
 func (o DeleteFifo) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: withQuery("/v1/fifos/"+escape(o.Fifo), param{"force", o.Force}), IdempotencyKey: o.IdempotencyKey}, new(struct{})
+	return Request{Method: "DELETE", Path: "/v1/fifos/{fifo}", Operation: "deleteFifo", IdempotencyKey: o.IdempotencyKey}.with(param{"fifo", o.Fifo}, param{"force", o.Force}), new(struct{})
 }
 
 // GetFifo is the operation GET /v1/fifos/{fifo}. Show a FIFO queue: its settings, its hold times, its
@@ -970,7 +970,7 @@ type GetFifo struct {
 
 // Request implements [Operation].
 func (o GetFifo) Request() (Request, *FifoView) {
-	return Request{Method: "GET", Path: withQuery("/v1/fifos/"+escape(o.Fifo), param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(FifoView)
+	return Request{Method: "GET", Path: "/v1/fifos/{fifo}", Operation: "getFifo"}.with(param{"fifo", o.Fifo}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(FifoView)
 }
 
 // JoinFifo is the operation POST /v1/fifos/{fifo}/tickets. Take a ticket at the end of the queue.
@@ -1001,7 +1001,7 @@ func (o JoinFifo) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o JoinFifo) Request() (Request, *FifoJoined) {
-	return Request{Method: "POST", Path: "/v1/fifos/" + escape(o.Fifo) + "/tickets", IdempotencyKey: o.IdempotencyKey, Body: o}, new(FifoJoined)
+	return Request{Method: "POST", Path: "/v1/fifos/{fifo}/tickets", Operation: "joinFifo", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"fifo", o.Fifo}), new(FifoJoined)
 }
 
 // AwaitTurn is the operation POST /v1/fifos/{fifo}/tickets/{ticket}/wait. Wait for the ticket's turn
@@ -1026,7 +1026,7 @@ func (o AwaitTurn) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o AwaitTurn) Request() (Request, *TurnAccepted) {
-	return Request{Method: "POST", Path: "/v1/fifos/" + escape(o.Fifo) + "/tickets/" + escape(o.Ticket) + "/wait", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(TurnAccepted)
+	return Request{Method: "POST", Path: "/v1/fifos/{fifo}/tickets/{ticket}/wait", Operation: "awaitTurn", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"fifo", o.Fifo}, param{"ticket", o.Ticket}), new(TurnAccepted)
 }
 
 // ExtendTurn is the operation POST /v1/fifos/{fifo}/tickets/{ticket}/extend. Start the `done_timeout`
@@ -1042,7 +1042,7 @@ type ExtendTurn struct {
 
 // Request implements [Operation].
 func (o ExtendTurn) Request() (Request, *TurnExtended) {
-	return Request{Method: "POST", Path: "/v1/fifos/" + escape(o.Fifo) + "/tickets/" + escape(o.Ticket) + "/extend", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TurnExtended)
+	return Request{Method: "POST", Path: "/v1/fifos/{fifo}/tickets/{ticket}/extend", Operation: "extendTurn", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"fifo", o.Fifo}, param{"ticket", o.Ticket}), new(TurnExtended)
 }
 
 // FinishTurn is the operation POST /v1/fifos/{fifo}/tickets/{ticket}/done. End the accepted turn; the
@@ -1058,7 +1058,7 @@ type FinishTurn struct {
 
 // Request implements [Operation].
 func (o FinishTurn) Request() (Request, *TurnFinished) {
-	return Request{Method: "POST", Path: "/v1/fifos/" + escape(o.Fifo) + "/tickets/" + escape(o.Ticket) + "/done", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TurnFinished)
+	return Request{Method: "POST", Path: "/v1/fifos/{fifo}/tickets/{ticket}/done", Operation: "finishTurn", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"fifo", o.Fifo}, param{"ticket", o.Ticket}), new(TurnFinished)
 }
 
 // LeaveFifo is the operation DELETE /v1/fifos/{fifo}/tickets/{ticket}. Give up a ticket, whatever its
@@ -1074,7 +1074,7 @@ type LeaveFifo struct {
 
 // Request implements [Operation].
 func (o LeaveFifo) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: withQuery("/v1/fifos/"+escape(o.Fifo)+"/tickets/"+escape(o.Ticket), param{"force", o.Force}), IdempotencyKey: o.IdempotencyKey}, new(struct{})
+	return Request{Method: "DELETE", Path: "/v1/fifos/{fifo}/tickets/{ticket}", Operation: "leaveFifo", IdempotencyKey: o.IdempotencyKey, Urgent: true}.with(param{"fifo", o.Fifo}, param{"ticket", o.Ticket}, param{"force", o.Force}), new(struct{})
 }
 
 // GetFifoTicket is the operation GET /v1/fifos/{fifo}/tickets/{ticket}. Show a ticket: its state, its
@@ -1088,7 +1088,7 @@ type GetFifoTicket struct {
 
 // Request implements [Operation].
 func (o GetFifoTicket) Request() (Request, *FifoTicketView) {
-	return Request{Method: "GET", Path: withQuery("/v1/fifos/"+escape(o.Fifo)+"/tickets/"+escape(o.Ticket), param{"consistency", o.Consistency})}, new(FifoTicketView)
+	return Request{Method: "GET", Path: "/v1/fifos/{fifo}/tickets/{ticket}", Operation: "getFifoTicket"}.with(param{"fifo", o.Fifo}, param{"ticket", o.Ticket}, param{"consistency", o.Consistency}), new(FifoTicketView)
 }
 
 // SetRoom is the operation PUT /v1/rooms/{room}. Create a waiting room (201), or change its settings
@@ -1132,7 +1132,7 @@ func (o SetRoom) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o SetRoom) Request() (Request, *RoomSet) {
-	return Request{Method: "PUT", Path: "/v1/rooms/" + escape(o.Room), IdempotencyKey: o.IdempotencyKey, Body: o}, new(RoomSet)
+	return Request{Method: "PUT", Path: "/v1/rooms/{room}", Operation: "setRoom", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"room", o.Room}), new(RoomSet)
 }
 
 // DeleteRoom is the operation DELETE /v1/rooms/{room}. Delete a waiting room; its passes become
@@ -1145,7 +1145,7 @@ type DeleteRoom struct {
 
 // Request implements [Operation].
 func (o DeleteRoom) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: "/v1/rooms/" + escape(o.Room), IdempotencyKey: o.IdempotencyKey}, new(struct{})
+	return Request{Method: "DELETE", Path: "/v1/rooms/{room}", Operation: "deleteRoom", IdempotencyKey: o.IdempotencyKey}.with(param{"room", o.Room}), new(struct{})
 }
 
 // GetRoom is the operation GET /v1/rooms/{room}. Show a waiting room: its settings and the number of
@@ -1158,7 +1158,7 @@ type GetRoom struct {
 
 // Request implements [Operation].
 func (o GetRoom) Request() (Request, *RoomView) {
-	return Request{Method: "GET", Path: withQuery("/v1/rooms/"+escape(o.Room), param{"consistency", o.Consistency})}, new(RoomView)
+	return Request{Method: "GET", Path: "/v1/rooms/{room}", Operation: "getRoom"}.with(param{"room", o.Room}, param{"consistency", o.Consistency}), new(RoomView)
 }
 
 // JoinRoom is the operation POST /v1/rooms/{room}/join. Join the queue and get a pass.
@@ -1170,7 +1170,7 @@ type JoinRoom struct {
 
 // Request implements [Operation].
 func (o JoinRoom) Request() (Request, *RoomJoined) {
-	return Request{Method: "POST", Path: "/v1/rooms/" + escape(o.Room) + "/join", IdempotencyKey: o.IdempotencyKey}, new(RoomJoined)
+	return Request{Method: "POST", Path: "/v1/rooms/{room}/join", Operation: "joinRoom", IdempotencyKey: o.IdempotencyKey}.with(param{"room", o.Room}), new(RoomJoined)
 }
 
 // GetPlace is the operation GET /v1/rooms/{room}/status. Show the position and status of a pass.
@@ -1184,7 +1184,7 @@ type GetPlace struct {
 
 // Request implements [Operation].
 func (o GetPlace) Request() (Request, *PlaceView) {
-	return Request{Method: "GET", Path: withQuery("/v1/rooms/"+escape(o.Room)+"/status", param{"consistency", o.Consistency}), Authorization: o.Authorization}, new(PlaceView)
+	return Request{Method: "GET", Path: "/v1/rooms/{room}/status", Operation: "getPlace", Authorization: o.Authorization}.with(param{"room", o.Room}, param{"consistency", o.Consistency}), new(PlaceView)
 }
 
 // GetAdmissionKey is the operation GET /v1/rooms/{room}/key. Show the key with which a site verifies
@@ -1197,7 +1197,7 @@ type GetAdmissionKey struct {
 
 // Request implements [Operation].
 func (o GetAdmissionKey) Request() (Request, *AdmissionKey) {
-	return Request{Method: "GET", Path: withQuery("/v1/rooms/"+escape(o.Room)+"/key", param{"consistency", o.Consistency})}, new(AdmissionKey)
+	return Request{Method: "GET", Path: "/v1/rooms/{room}/key", Operation: "getAdmissionKey"}.with(param{"room", o.Room}, param{"consistency", o.Consistency}), new(AdmissionKey)
 }
 
 // ListRooms is the operation GET /v1/rooms. List the waiting rooms by name.
@@ -1214,7 +1214,7 @@ type ListRooms struct {
 
 // Request implements [Operation].
 func (o ListRooms) Request() (Request, *RoomPage) {
-	return Request{Method: "GET", Path: withQuery("/v1/rooms", param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(RoomPage)
+	return Request{Method: "GET", Path: "/v1/rooms", Operation: "listRooms"}.with(param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(RoomPage)
 }
 
 // PutJob is the operation POST /v1/tubes/{tube}/jobs. Put a job into a tube, ready immediately or
@@ -1261,7 +1261,7 @@ func (o PutJob) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o PutJob) Request() (Request, *JobPut) {
-	return Request{Method: "POST", Path: "/v1/tubes/" + escape(o.Tube) + "/jobs", IdempotencyKey: o.IdempotencyKey, Body: o}, new(JobPut)
+	return Request{Method: "POST", Path: "/v1/tubes/{tube}/jobs", Operation: "putJob", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"tube", o.Tube}), new(JobPut)
 }
 
 // CancelJobByKey is the operation DELETE /v1/tubes/{tube}/jobs. Cancel the job with this key in a
@@ -1276,7 +1276,7 @@ type CancelJobByKey struct {
 
 // Request implements [Operation].
 func (o CancelJobByKey) Request() (Request, *Cancelled) {
-	return Request{Method: "DELETE", Path: withQuery("/v1/tubes/"+escape(o.Tube)+"/jobs", param{"key", o.Key}), IdempotencyKey: o.IdempotencyKey}, new(Cancelled)
+	return Request{Method: "DELETE", Path: "/v1/tubes/{tube}/jobs", Operation: "cancelJobByKey", IdempotencyKey: o.IdempotencyKey}.with(param{"tube", o.Tube}, param{"key", o.Key}), new(Cancelled)
 }
 
 // ListJobs is the operation GET /v1/tubes/{tube}/jobs. List the jobs of a tube in one state, in order,
@@ -1297,7 +1297,7 @@ type ListJobs struct {
 
 // Request implements [Operation].
 func (o ListJobs) Request() (Request, *JobPage) {
-	return Request{Method: "GET", Path: withQuery("/v1/tubes/"+escape(o.Tube)+"/jobs", param{"state", o.State}, param{"key", o.Key}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(JobPage)
+	return Request{Method: "GET", Path: "/v1/tubes/{tube}/jobs", Operation: "listJobs"}.with(param{"tube", o.Tube}, param{"state", o.State}, param{"key", o.Key}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(JobPage)
 }
 
 // ReserveJobs is the operation POST /v1/tubes/{tube}/reserve. Reserve ready jobs of a tube, or wait
@@ -1329,7 +1329,7 @@ func (o ReserveJobs) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o ReserveJobs) Request() (Request, *Reserved) {
-	return Request{Method: "POST", Path: "/v1/tubes/" + escape(o.Tube) + "/reserve", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(Reserved)
+	return Request{Method: "POST", Path: "/v1/tubes/{tube}/reserve", Operation: "reserveJobs", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"tube", o.Tube}), new(Reserved)
 }
 
 // ReserveFromTubes is the operation POST /v1/reserve. Reserve ready jobs from several tubes, ordered
@@ -1359,7 +1359,7 @@ func (o ReserveFromTubes) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o ReserveFromTubes) Request() (Request, *Reserved) {
-	return Request{Method: "POST", Path: "/v1/reserve", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(Reserved)
+	return Request{Method: "POST", Path: "/v1/reserve", Operation: "reserveFromTubes", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(Reserved)
 }
 
 // ReserveJob is the operation POST /v1/jobs/{job}/reserve. Reserve this job if it is ready, delayed or
@@ -1377,7 +1377,7 @@ type ReserveJob struct {
 
 // Request implements [Operation].
 func (o ReserveJob) Request() (Request, *OneReserved) {
-	return Request{Method: "POST", Path: "/v1/jobs/" + escape(o.Job) + "/reserve", IdempotencyKey: o.IdempotencyKey, Body: o}, new(OneReserved)
+	return Request{Method: "POST", Path: "/v1/jobs/{job}/reserve", Operation: "reserveJob", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"job", o.Job}), new(OneReserved)
 }
 
 // DeleteJob is the operation POST /v1/jobs/{job}/delete. Delete a job, usually after processing it.
@@ -1406,7 +1406,7 @@ func (o DeleteJob) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o DeleteJob) Request() (Request, *JobDeleted) {
-	return Request{Method: "POST", Path: "/v1/jobs/" + escape(o.Job) + "/delete", IdempotencyKey: o.IdempotencyKey, Body: o}, new(JobDeleted)
+	return Request{Method: "POST", Path: "/v1/jobs/{job}/delete", Operation: "deleteJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(JobDeleted)
 }
 
 // ReleaseJob is the operation POST /v1/jobs/{job}/release. Return a reserved job to its tube, ready
@@ -1441,7 +1441,7 @@ func (o ReleaseJob) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o ReleaseJob) Request() (Request, *JobMoved) {
-	return Request{Method: "POST", Path: "/v1/jobs/" + escape(o.Job) + "/release", IdempotencyKey: o.IdempotencyKey, Body: o}, new(JobMoved)
+	return Request{Method: "POST", Path: "/v1/jobs/{job}/release", Operation: "releaseJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(JobMoved)
 }
 
 // BuryJob is the operation POST /v1/jobs/{job}/bury. Bury a reserved job until it is kicked.
@@ -1462,7 +1462,7 @@ type BuryJob struct {
 
 // Request implements [Operation].
 func (o BuryJob) Request() (Request, *JobMoved) {
-	return Request{Method: "POST", Path: "/v1/jobs/" + escape(o.Job) + "/bury", IdempotencyKey: o.IdempotencyKey, Body: o}, new(JobMoved)
+	return Request{Method: "POST", Path: "/v1/jobs/{job}/bury", Operation: "buryJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(JobMoved)
 }
 
 // TouchJob is the operation POST /v1/jobs/{job}/touch. Restart the time-to-run of a reservation.
@@ -1478,7 +1478,7 @@ type TouchJob struct {
 
 // Request implements [Operation].
 func (o TouchJob) Request() (Request, *Touched) {
-	return Request{Method: "POST", Path: "/v1/jobs/" + escape(o.Job) + "/touch", IdempotencyKey: o.IdempotencyKey, Body: o}, new(Touched)
+	return Request{Method: "POST", Path: "/v1/jobs/{job}/touch", Operation: "touchJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(Touched)
 }
 
 // KickJob is the operation POST /v1/jobs/{job}/kick. Make a buried or delayed job ready.
@@ -1492,7 +1492,7 @@ type KickJob struct {
 
 // Request implements [Operation].
 func (o KickJob) Request() (Request, *JobKicked) {
-	return Request{Method: "POST", Path: "/v1/jobs/" + escape(o.Job) + "/kick", IdempotencyKey: o.IdempotencyKey, Body: o}, new(JobKicked)
+	return Request{Method: "POST", Path: "/v1/jobs/{job}/kick", Operation: "kickJob", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"job", o.Job}), new(JobKicked)
 }
 
 // CancelJob is the operation DELETE /v1/jobs/{job}. Cancel a job unless it is reserved; the response
@@ -1505,7 +1505,7 @@ type CancelJob struct {
 
 // Request implements [Operation].
 func (o CancelJob) Request() (Request, *Cancelled) {
-	return Request{Method: "DELETE", Path: "/v1/jobs/" + escape(o.Job), IdempotencyKey: o.IdempotencyKey}, new(Cancelled)
+	return Request{Method: "DELETE", Path: "/v1/jobs/{job}", Operation: "cancelJob", IdempotencyKey: o.IdempotencyKey}.with(param{"job", o.Job}), new(Cancelled)
 }
 
 // GetJob is the operation GET /v1/jobs/{job}. Show a job: its state, its body, its history, its
@@ -1520,7 +1520,7 @@ type GetJob struct {
 
 // Request implements [Operation].
 func (o GetJob) Request() (Request, *JobView) {
-	return Request{Method: "GET", Path: withQuery("/v1/jobs/"+escape(o.Job), param{"wait", o.Wait}, param{"consistency", o.Consistency}), Wait: o.Wait}, new(JobView)
+	return Request{Method: "GET", Path: "/v1/jobs/{job}", Operation: "getJob", Wait: o.Wait}.with(param{"job", o.Job}, param{"wait", o.Wait}, param{"consistency", o.Consistency}), new(JobView)
 }
 
 // PeekJob is the operation GET /v1/tubes/{tube}/peek. Show the first job of a tube in one state,
@@ -1535,7 +1535,7 @@ type PeekJob struct {
 
 // Request implements [Operation].
 func (o PeekJob) Request() (Request, *FirstJob) {
-	return Request{Method: "GET", Path: withQuery("/v1/tubes/"+escape(o.Tube)+"/peek", param{"state", o.State}, param{"consistency", o.Consistency})}, new(FirstJob)
+	return Request{Method: "GET", Path: "/v1/tubes/{tube}/peek", Operation: "peekJob"}.with(param{"tube", o.Tube}, param{"state", o.State}, param{"consistency", o.Consistency}), new(FirstJob)
 }
 
 // KickTube is the operation POST /v1/tubes/{tube}/kick. Make buried jobs of a tube ready, or delayed
@@ -1550,7 +1550,7 @@ type KickTube struct {
 
 // Request implements [Operation].
 func (o KickTube) Request() (Request, *TubeKicked) {
-	return Request{Method: "POST", Path: "/v1/tubes/" + escape(o.Tube) + "/kick", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TubeKicked)
+	return Request{Method: "POST", Path: "/v1/tubes/{tube}/kick", Operation: "kickTube", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"tube", o.Tube}), new(TubeKicked)
 }
 
 // PurgeTube is the operation POST /v1/tubes/{tube}/purge. Delete the jobs of a tube, including
@@ -1565,7 +1565,7 @@ type PurgeTube struct {
 
 // Request implements [Operation].
 func (o PurgeTube) Request() (Request, *TubePurged) {
-	return Request{Method: "POST", Path: "/v1/tubes/" + escape(o.Tube) + "/purge", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TubePurged)
+	return Request{Method: "POST", Path: "/v1/tubes/{tube}/purge", Operation: "purgeTube", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"tube", o.Tube}), new(TubePurged)
 }
 
 // RetryJobs is the operation POST /v1/tubes/{tube}/retry. Make the buried or the dead jobs of a tube
@@ -1582,7 +1582,7 @@ type RetryJobs struct {
 
 // Request implements [Operation].
 func (o RetryJobs) Request() (Request, *JobsRetried) {
-	return Request{Method: "POST", Path: "/v1/tubes/" + escape(o.Tube) + "/retry", IdempotencyKey: o.IdempotencyKey, Body: o}, new(JobsRetried)
+	return Request{Method: "POST", Path: "/v1/tubes/{tube}/retry", Operation: "retryJobs", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"tube", o.Tube}), new(JobsRetried)
 }
 
 // SetTube is the operation PUT /v1/tubes/{tube}. Change settings of a tube.
@@ -1612,7 +1612,7 @@ func (o SetTube) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o SetTube) Request() (Request, *TubeSet) {
-	return Request{Method: "PUT", Path: "/v1/tubes/" + escape(o.Tube), IdempotencyKey: o.IdempotencyKey, Body: o}, new(TubeSet)
+	return Request{Method: "PUT", Path: "/v1/tubes/{tube}", Operation: "setTube", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"tube", o.Tube}), new(TubeSet)
 }
 
 // GetTube is the operation GET /v1/tubes/{tube}. Show a tube: the number of its jobs by state, and the
@@ -1625,7 +1625,7 @@ type GetTube struct {
 
 // Request implements [Operation].
 func (o GetTube) Request() (Request, *TubeView) {
-	return Request{Method: "GET", Path: withQuery("/v1/tubes/"+escape(o.Tube), param{"consistency", o.Consistency})}, new(TubeView)
+	return Request{Method: "GET", Path: "/v1/tubes/{tube}", Operation: "getTube"}.with(param{"tube", o.Tube}, param{"consistency", o.Consistency}), new(TubeView)
 }
 
 // PauseTube is the operation PUT /v1/tubes/{tube}/pause. Pause a tube for a time; 0 ends the pause.
@@ -1648,7 +1648,7 @@ func (o PauseTube) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o PauseTube) Request() (Request, *TubePaused) {
-	return Request{Method: "PUT", Path: "/v1/tubes/" + escape(o.Tube) + "/pause", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TubePaused)
+	return Request{Method: "PUT", Path: "/v1/tubes/{tube}/pause", Operation: "pauseTube", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"tube", o.Tube}), new(TubePaused)
 }
 
 // ListTubes is the operation GET /v1/tubes. List the tubes by name, with totals.
@@ -1665,7 +1665,7 @@ type ListTubes struct {
 
 // Request implements [Operation].
 func (o ListTubes) Request() (Request, *TubePage) {
-	return Request{Method: "GET", Path: withQuery("/v1/tubes", param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(TubePage)
+	return Request{Method: "GET", Path: "/v1/tubes", Operation: "listTubes"}.with(param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(TubePage)
 }
 
 // PutTasks is the operation PUT /v1/pools/{pool}/tasks. Put tasks into a pool: add new ones, update
@@ -1698,7 +1698,7 @@ func (o PutTasks) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o PutTasks) Request() (Request, *TasksPut) {
-	return Request{Method: "PUT", Path: "/v1/pools/" + escape(o.Pool) + "/tasks", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TasksPut)
+	return Request{Method: "PUT", Path: "/v1/pools/{pool}/tasks", Operation: "putTasks", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"pool", o.Pool}), new(TasksPut)
 }
 
 // DeleteTask is the operation DELETE /v1/pools/{pool}/tasks/{task}. Remove a task from its pool; its
@@ -1712,7 +1712,7 @@ type DeleteTask struct {
 
 // Request implements [Operation].
 func (o DeleteTask) Request() (Request, *TaskRemoved) {
-	return Request{Method: "DELETE", Path: "/v1/pools/" + escape(o.Pool) + "/tasks/" + escape(o.Task), IdempotencyKey: o.IdempotencyKey}, new(TaskRemoved)
+	return Request{Method: "DELETE", Path: "/v1/pools/{pool}/tasks/{task}", Operation: "deleteTask", IdempotencyKey: o.IdempotencyKey}.with(param{"pool", o.Pool}, param{"task", o.Task}), new(TaskRemoved)
 }
 
 // GetTask is the operation GET /v1/pools/{pool}/tasks/{task}. Show a task: its workers, and when it is
@@ -1726,7 +1726,7 @@ type GetTask struct {
 
 // Request implements [Operation].
 func (o GetTask) Request() (Request, *TaskView) {
-	return Request{Method: "GET", Path: withQuery("/v1/pools/"+escape(o.Pool)+"/tasks/"+escape(o.Task), param{"consistency", o.Consistency})}, new(TaskView)
+	return Request{Method: "GET", Path: "/v1/pools/{pool}/tasks/{task}", Operation: "getTask"}.with(param{"pool", o.Pool}, param{"task", o.Task}, param{"consistency", o.Consistency}), new(TaskView)
 }
 
 // DeletePool is the operation DELETE /v1/pools/{pool}. Delete a pool with all its tasks.
@@ -1738,7 +1738,7 @@ type DeletePool struct {
 
 // Request implements [Operation].
 func (o DeletePool) Request() (Request, *PoolRemoved) {
-	return Request{Method: "DELETE", Path: "/v1/pools/" + escape(o.Pool), IdempotencyKey: o.IdempotencyKey}, new(PoolRemoved)
+	return Request{Method: "DELETE", Path: "/v1/pools/{pool}", Operation: "deletePool", IdempotencyKey: o.IdempotencyKey}.with(param{"pool", o.Pool}), new(PoolRemoved)
 }
 
 // GetPool is the operation GET /v1/pools/{pool}. Show a pool: its workers with their shares, and a
@@ -1755,7 +1755,7 @@ type GetPool struct {
 
 // Request implements [Operation].
 func (o GetPool) Request() (Request, *PoolView) {
-	return Request{Method: "GET", Path: withQuery("/v1/pools/"+escape(o.Pool), param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(PoolView)
+	return Request{Method: "GET", Path: "/v1/pools/{pool}", Operation: "getPool"}.with(param{"pool", o.Pool}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(PoolView)
 }
 
 // TakeTasks is the operation POST /v1/pools/{pool}/work. Get the session's share of a pool's tasks,
@@ -1793,7 +1793,7 @@ func (o TakeTasks) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o TakeTasks) Request() (Request, *Worked) {
-	return Request{Method: "POST", Path: "/v1/pools/" + escape(o.Pool) + "/work", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(Worked)
+	return Request{Method: "POST", Path: "/v1/pools/{pool}/work", Operation: "takeTasks", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait, Urgent: true}.with(param{"pool", o.Pool}), new(Worked)
 }
 
 // FinishTasks is the operation POST /v1/pools/{pool}/finish. Report finished tasks; each is accepted
@@ -1809,7 +1809,7 @@ type FinishTasks struct {
 
 // Request implements [Operation].
 func (o FinishTasks) Request() (Request, *TasksFinished) {
-	return Request{Method: "POST", Path: "/v1/pools/" + escape(o.Pool) + "/finish", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TasksFinished)
+	return Request{Method: "POST", Path: "/v1/pools/{pool}/finish", Operation: "finishTasks", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"pool", o.Pool}), new(TasksFinished)
 }
 
 // ReleaseTasks is the operation POST /v1/pools/{pool}/release. Return unfinished or failed tasks; they
@@ -1841,7 +1841,7 @@ func (o ReleaseTasks) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o ReleaseTasks) Request() (Request, *TasksReleased) {
-	return Request{Method: "POST", Path: "/v1/pools/" + escape(o.Pool) + "/release", IdempotencyKey: o.IdempotencyKey, Body: o}, new(TasksReleased)
+	return Request{Method: "POST", Path: "/v1/pools/{pool}/release", Operation: "releaseTasks", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"pool", o.Pool}), new(TasksReleased)
 }
 
 // RevokeTasks is the operation POST /v1/pools/{name}/revoke. Take tasks of a pool away from their
@@ -1877,7 +1877,7 @@ func (o RevokeTasks) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o RevokeTasks) Request() (Request, *RevokeStatus) {
-	return Request{Method: "POST", Path: "/v1/pools/" + escape(o.Name) + "/revoke", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(RevokeStatus)
+	return Request{Method: "POST", Path: "/v1/pools/{name}/revoke", Operation: "revokeTasks", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"name", o.Name}), new(RevokeStatus)
 }
 
 // LeavePool is the operation POST /v1/pools/{pool}/leave. Stop working in a pool, and release the
@@ -1892,7 +1892,7 @@ type LeavePool struct {
 
 // Request implements [Operation].
 func (o LeavePool) Request() (Request, *PoolLeft) {
-	return Request{Method: "POST", Path: "/v1/pools/" + escape(o.Pool) + "/leave", IdempotencyKey: o.IdempotencyKey, Body: o}, new(PoolLeft)
+	return Request{Method: "POST", Path: "/v1/pools/{pool}/leave", Operation: "leavePool", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"pool", o.Pool}), new(PoolLeft)
 }
 
 // PauseTask is the operation POST /v1/pools/{pool}/tasks/{task}/pause. Pause the schedule of a task;
@@ -1906,7 +1906,7 @@ type PauseTask struct {
 
 // Request implements [Operation].
 func (o PauseTask) Request() (Request, *TaskPaused) {
-	return Request{Method: "POST", Path: "/v1/pools/" + escape(o.Pool) + "/tasks/" + escape(o.Task) + "/pause", IdempotencyKey: o.IdempotencyKey}, new(TaskPaused)
+	return Request{Method: "POST", Path: "/v1/pools/{pool}/tasks/{task}/pause", Operation: "pauseTask", IdempotencyKey: o.IdempotencyKey}.with(param{"pool", o.Pool}, param{"task", o.Task}), new(TaskPaused)
 }
 
 // ResumeTask is the operation POST /v1/pools/{pool}/tasks/{task}/resume. Resume the schedule of a
@@ -1920,7 +1920,7 @@ type ResumeTask struct {
 
 // Request implements [Operation].
 func (o ResumeTask) Request() (Request, *TaskPaused) {
-	return Request{Method: "POST", Path: "/v1/pools/" + escape(o.Pool) + "/tasks/" + escape(o.Task) + "/resume", IdempotencyKey: o.IdempotencyKey}, new(TaskPaused)
+	return Request{Method: "POST", Path: "/v1/pools/{pool}/tasks/{task}/resume", Operation: "resumeTask", IdempotencyKey: o.IdempotencyKey}.with(param{"pool", o.Pool}, param{"task", o.Task}), new(TaskPaused)
 }
 
 // RunTask is the operation POST /v1/pools/{pool}/tasks/{task}/run. Run a scheduled task now, or retry
@@ -1934,7 +1934,7 @@ type RunTask struct {
 
 // Request implements [Operation].
 func (o RunTask) Request() (Request, *TaskRan) {
-	return Request{Method: "POST", Path: "/v1/pools/" + escape(o.Pool) + "/tasks/" + escape(o.Task) + "/run", IdempotencyKey: o.IdempotencyKey}, new(TaskRan)
+	return Request{Method: "POST", Path: "/v1/pools/{pool}/tasks/{task}/run", Operation: "runTask", IdempotencyKey: o.IdempotencyKey}.with(param{"pool", o.Pool}, param{"task", o.Task}), new(TaskRan)
 }
 
 // GetTaskHistory is the operation GET /v1/pools/{pool}/tasks/{task}/history. List the last runs of a
@@ -1948,7 +1948,7 @@ type GetTaskHistory struct {
 
 // Request implements [Operation].
 func (o GetTaskHistory) Request() (Request, *TaskHistory) {
-	return Request{Method: "GET", Path: withQuery("/v1/pools/"+escape(o.Pool)+"/tasks/"+escape(o.Task)+"/history", param{"consistency", o.Consistency})}, new(TaskHistory)
+	return Request{Method: "GET", Path: "/v1/pools/{pool}/tasks/{task}/history", Operation: "getTaskHistory"}.with(param{"pool", o.Pool}, param{"task", o.Task}, param{"consistency", o.Consistency}), new(TaskHistory)
 }
 
 // ListPools is the operation GET /v1/pools. List the pools by name.
@@ -1965,7 +1965,7 @@ type ListPools struct {
 
 // Request implements [Operation].
 func (o ListPools) Request() (Request, *PoolPage) {
-	return Request{Method: "GET", Path: withQuery("/v1/pools", param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(PoolPage)
+	return Request{Method: "GET", Path: "/v1/pools", Operation: "listPools"}.with(param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(PoolPage)
 }
 
 // SetRole is the operation PUT /v1/roles/{role}. Set the rights or limits of a role. Tokens with this
@@ -1998,7 +1998,7 @@ func (o SetRole) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o SetRole) Request() (Request, *RoleSet) {
-	return Request{Method: "PUT", Path: "/v1/roles/" + escape(o.Role), IdempotencyKey: o.IdempotencyKey, Body: o}, new(RoleSet)
+	return Request{Method: "PUT", Path: "/v1/roles/{role}", Operation: "setRole", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"role", o.Role}), new(RoleSet)
 }
 
 // DeleteRole is the operation DELETE /v1/roles/{role}. Delete a role. Tokens with this role lose its
@@ -2011,7 +2011,7 @@ type DeleteRole struct {
 
 // Request implements [Operation].
 func (o DeleteRole) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: "/v1/roles/" + escape(o.Role), IdempotencyKey: o.IdempotencyKey}, new(struct{})
+	return Request{Method: "DELETE", Path: "/v1/roles/{role}", Operation: "deleteRole", IdempotencyKey: o.IdempotencyKey}.with(param{"role", o.Role}), new(struct{})
 }
 
 // ListRoles is the operation GET /v1/roles. List the roles by name.
@@ -2028,7 +2028,7 @@ type ListRoles struct {
 
 // Request implements [Operation].
 func (o ListRoles) Request() (Request, *RolePage) {
-	return Request{Method: "GET", Path: withQuery("/v1/roles", param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(RolePage)
+	return Request{Method: "GET", Path: "/v1/roles", Operation: "listRoles"}.with(param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(RolePage)
 }
 
 // SetToken is the operation PUT /v1/tokens/{id}. Create or replace a token, which is then
@@ -2060,7 +2060,7 @@ func (o SetToken) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o SetToken) Request() (Request, *TokenSet) {
-	return Request{Method: "PUT", Path: "/v1/tokens/" + escape(o.ID), IdempotencyKey: o.IdempotencyKey, Body: o}, new(TokenSet)
+	return Request{Method: "PUT", Path: "/v1/tokens/{id}", Operation: "setToken", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"id", o.ID}), new(TokenSet)
 }
 
 // DeleteToken is the operation DELETE /v1/tokens/{id}. Delete a token. Nodes refuse it as soon as they
@@ -2075,7 +2075,7 @@ type DeleteToken struct {
 
 // Request implements [Operation].
 func (o DeleteToken) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: withQuery("/v1/tokens/"+escape(o.ID), param{"revoke_sessions", o.RevokeSessions}), IdempotencyKey: o.IdempotencyKey}, new(struct{})
+	return Request{Method: "DELETE", Path: "/v1/tokens/{id}", Operation: "deleteToken", IdempotencyKey: o.IdempotencyKey}.with(param{"id", o.ID}, param{"revoke_sessions", o.RevokeSessions}), new(struct{})
 }
 
 // ListTokens is the operation GET /v1/tokens. List the tokens by id.
@@ -2092,7 +2092,7 @@ type ListTokens struct {
 
 // Request implements [Operation].
 func (o ListTokens) Request() (Request, *TokenPage) {
-	return Request{Method: "GET", Path: withQuery("/v1/tokens", param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(TokenPage)
+	return Request{Method: "GET", Path: "/v1/tokens", Operation: "listTokens"}.with(param{"prefix", o.Prefix}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(TokenPage)
 }
 
 // GetIdentity is the operation GET /v1/whoami. Show who you are, and your rights.
@@ -2103,7 +2103,7 @@ type GetIdentity struct {
 
 // Request implements [Operation].
 func (o GetIdentity) Request() (Request, *PrincipalView) {
-	return Request{Method: "GET", Path: withQuery("/v1/whoami", param{"consistency", o.Consistency})}, new(PrincipalView)
+	return Request{Method: "GET", Path: "/v1/whoami", Operation: "getIdentity"}.with(param{"consistency", o.Consistency}), new(PrincipalView)
 }
 
 // GetUsage is the operation GET /v1/usage. Show how much of a node's capacity you use, and your
@@ -2117,7 +2117,7 @@ type GetUsage struct {
 
 // Request implements [Operation].
 func (o GetUsage) Request() (Request, *UsageView) {
-	return Request{Method: "GET", Path: withQuery("/v1/usage", param{"all", o.All}, param{"consistency", o.Consistency})}, new(UsageView)
+	return Request{Method: "GET", Path: "/v1/usage", Operation: "getUsage"}.with(param{"all", o.All}, param{"consistency", o.Consistency}), new(UsageView)
 }
 
 // RunBatch is the operation POST /v1/batch. Run several commands in one step, optionally all or none.
@@ -2130,7 +2130,7 @@ type RunBatch struct {
 
 // Request implements [Operation].
 func (o RunBatch) Request() (Request, *BatchDone) {
-	return Request{Method: "POST", Path: "/v1/batch", IdempotencyKey: o.IdempotencyKey, Body: o}, new(BatchDone)
+	return Request{Method: "POST", Path: "/v1/batch", Operation: "runBatch", IdempotencyKey: o.IdempotencyKey, Body: o}, new(BatchDone)
 }
 
 // ListEvents is the operation GET /v1/events. List the events after a log position, for polling.
@@ -2152,7 +2152,7 @@ type ListEvents struct {
 
 // Request implements [Operation].
 func (o ListEvents) Request() (Request, *EventPage) {
-	return Request{Method: "GET", Path: withQuery("/v1/events", param{"path", o.Path}, param{"prefix", o.Prefix}, param{"session", o.Session}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency})}, new(EventPage)
+	return Request{Method: "GET", Path: "/v1/events", Operation: "listEvents"}.with(param{"path", o.Path}, param{"prefix", o.Prefix}, param{"session", o.Session}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(EventPage)
 }
 
 // ExplainWait is the operation GET /v1/explain. Explain why a session waits: the holders, the waiters
@@ -2168,7 +2168,7 @@ type ExplainWait struct {
 
 // Request implements [Operation].
 func (o ExplainWait) Request() (Request, *Explained) {
-	return Request{Method: "GET", Path: withQuery("/v1/explain", param{"session", o.Session}, param{"want", o.Want}, param{"consistency", o.Consistency})}, new(Explained)
+	return Request{Method: "GET", Path: "/v1/explain", Operation: "explainWait"}.with(param{"session", o.Session}, param{"want", o.Want}, param{"consistency", o.Consistency}), new(Explained)
 }
 
 // ListDeadlocks is the operation GET /v1/deadlocks. List the sessions that wait for each other.
@@ -2179,7 +2179,7 @@ type ListDeadlocks struct {
 
 // Request implements [Operation].
 func (o ListDeadlocks) Request() (Request, *Deadlocks) {
-	return Request{Method: "GET", Path: withQuery("/v1/deadlocks", param{"consistency", o.Consistency})}, new(Deadlocks)
+	return Request{Method: "GET", Path: "/v1/deadlocks", Operation: "listDeadlocks"}.with(param{"consistency", o.Consistency}), new(Deadlocks)
 }
 
 // ListWarnings is the operation GET /v1/warnings. List the tubes, pools and locks that need attention.
@@ -2192,7 +2192,7 @@ type ListWarnings struct {
 
 // Request implements [Operation].
 func (o ListWarnings) Request() (Request, *Warnings) {
-	return Request{Method: "GET", Path: withQuery("/v1/warnings", param{"prefix", o.Prefix}, param{"consistency", o.Consistency})}, new(Warnings)
+	return Request{Method: "GET", Path: "/v1/warnings", Operation: "listWarnings"}.with(param{"prefix", o.Prefix}, param{"consistency", o.Consistency}), new(Warnings)
 }
 
 // ListWorkers is the operation GET /v1/workers. List the workers of tubes and pools, with their jobs
@@ -2206,7 +2206,7 @@ type ListWorkers struct {
 
 // Request implements [Operation].
 func (o ListWorkers) Request() (Request, *Workers) {
-	return Request{Method: "GET", Path: withQuery("/v1/workers", param{"prefix", o.Prefix}, param{"consistency", o.Consistency})}, new(Workers)
+	return Request{Method: "GET", Path: "/v1/workers", Operation: "listWorkers"}.with(param{"prefix", o.Prefix}, param{"consistency", o.Consistency}), new(Workers)
 }
 
 // ListTrends is the operation GET /v1/trends. Show the recent values of tubes, pools or rooms, as this
@@ -2224,7 +2224,7 @@ type ListTrends struct {
 
 // Request implements [Operation].
 func (o ListTrends) Request() (Request, *Trends) {
-	return Request{Method: "GET", Path: withQuery("/v1/trends", param{"kind", o.Kind}, param{"name", o.Name}, param{"period", o.Period}, param{"consistency", o.Consistency})}, new(Trends)
+	return Request{Method: "GET", Path: "/v1/trends", Operation: "listTrends"}.with(param{"kind", o.Kind}, param{"name", o.Name}, param{"period", o.Period}, param{"consistency", o.Consistency}), new(Trends)
 }
 
 // GetCluster is the operation GET /v1/cluster. Show the leader and the progress of each node, as seen
@@ -2236,7 +2236,7 @@ type GetCluster struct {
 
 // Request implements [Operation].
 func (o GetCluster) Request() (Request, *ClusterView) {
-	return Request{Method: "GET", Path: withQuery("/v1/cluster", param{"consistency", o.Consistency})}, new(ClusterView)
+	return Request{Method: "GET", Path: "/v1/cluster", Operation: "getCluster"}.with(param{"consistency", o.Consistency}), new(ClusterView)
 }
 
 // InitCluster is the operation POST /v1/cluster/init. Found a cluster from running empty nodes, or
@@ -2255,7 +2255,7 @@ type InitCluster struct {
 
 // Request implements [Operation].
 func (o InitCluster) Request() (Request, *ClusterView) {
-	return Request{Method: "POST", Path: "/v1/cluster/init", Body: o}, new(ClusterView)
+	return Request{Method: "POST", Path: "/v1/cluster/init", Operation: "initCluster", Body: o}, new(ClusterView)
 }
 
 // UploadBackup is the operation POST /v1/cluster/upload. Send a piece of a backup to an empty node, to
@@ -2278,7 +2278,7 @@ func (o UploadBackup) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o UploadBackup) Request() (Request, *struct{}) {
-	return Request{Method: "POST", Path: "/v1/cluster/upload", Body: o}, new(struct{})
+	return Request{Method: "POST", Path: "/v1/cluster/upload", Operation: "uploadBackup", Body: o}, new(struct{})
 }
 
 // FinishUpgrade is the operation POST /v1/cluster/upgrade/finish. Raise the feature level of the
@@ -2287,7 +2287,7 @@ type FinishUpgrade struct{}
 
 // Request implements [Operation].
 func (o FinishUpgrade) Request() (Request, *LevelView) {
-	return Request{Method: "POST", Path: "/v1/cluster/upgrade/finish"}, new(LevelView)
+	return Request{Method: "POST", Path: "/v1/cluster/upgrade/finish", Operation: "finishUpgrade"}, new(LevelView)
 }
 
 // TransferLeadership is the operation POST /v1/cluster/transfer. Transfer leadership to another node.
@@ -2297,7 +2297,7 @@ type TransferLeadership struct {
 
 // Request implements [Operation].
 func (o TransferLeadership) Request() (Request, *LeaderView) {
-	return Request{Method: "POST", Path: "/v1/cluster/transfer", Body: o}, new(LeaderView)
+	return Request{Method: "POST", Path: "/v1/cluster/transfer", Operation: "transferLeadership", Body: o}, new(LeaderView)
 }
 
 // AddMember is the operation POST /v1/cluster/members. Add a node; it becomes a voter when it has the
@@ -2312,7 +2312,7 @@ type AddMember struct {
 
 // Request implements [Operation].
 func (o AddMember) Request() (Request, *struct{}) {
-	return Request{Method: "POST", Path: "/v1/cluster/members", Body: o}, new(struct{})
+	return Request{Method: "POST", Path: "/v1/cluster/members", Operation: "addMember", Body: o}, new(struct{})
 }
 
 // RemoveMember is the operation DELETE /v1/cluster/members/{name}. Remove a node.
@@ -2322,7 +2322,7 @@ type RemoveMember struct {
 
 // Request implements [Operation].
 func (o RemoveMember) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: "/v1/cluster/members/" + escape(o.Name)}, new(struct{})
+	return Request{Method: "DELETE", Path: "/v1/cluster/members/{name}", Operation: "removeMember"}.with(param{"name", o.Name}), new(struct{})
 }
 
 // UpdateMember is the operation POST /v1/cluster/members/{name}/update. Change the address of a node.
@@ -2333,7 +2333,7 @@ type UpdateMember struct {
 
 // Request implements [Operation].
 func (o UpdateMember) Request() (Request, *struct{}) {
-	return Request{Method: "POST", Path: "/v1/cluster/members/" + escape(o.Name) + "/update", Body: o}, new(struct{})
+	return Request{Method: "POST", Path: "/v1/cluster/members/{name}/update", Operation: "updateMember", Body: o}.with(param{"name", o.Name}), new(struct{})
 }
 
 // PromoteMember is the operation POST /v1/cluster/members/{name}/promote. Make a learner a voter when
@@ -2344,7 +2344,7 @@ type PromoteMember struct {
 
 // Request implements [Operation].
 func (o PromoteMember) Request() (Request, *struct{}) {
-	return Request{Method: "POST", Path: "/v1/cluster/members/" + escape(o.Name) + "/promote"}, new(struct{})
+	return Request{Method: "POST", Path: "/v1/cluster/members/{name}/promote", Operation: "promoteMember"}.with(param{"name", o.Name}), new(struct{})
 }
 
 // DemoteMember is the operation POST /v1/cluster/members/{name}/demote. Make a voter a learner, which
@@ -2355,7 +2355,7 @@ type DemoteMember struct {
 
 // Request implements [Operation].
 func (o DemoteMember) Request() (Request, *struct{}) {
-	return Request{Method: "POST", Path: "/v1/cluster/members/" + escape(o.Name) + "/demote"}, new(struct{})
+	return Request{Method: "POST", Path: "/v1/cluster/members/{name}/demote", Operation: "demoteMember"}.with(param{"name", o.Name}), new(struct{})
 }
 
 // ReplaceMember is the operation POST /v1/cluster/members/{name}/replace. Replace a node that has lost
@@ -2366,7 +2366,7 @@ type ReplaceMember struct {
 
 // Request implements [Operation].
 func (o ReplaceMember) Request() (Request, *struct{}) {
-	return Request{Method: "POST", Path: "/v1/cluster/members/" + escape(o.Name) + "/replace"}, new(struct{})
+	return Request{Method: "POST", Path: "/v1/cluster/members/{name}/replace", Operation: "replaceMember"}.with(param{"name", o.Name}), new(struct{})
 }
 
 // AccessTokenNotFound is a schema of the API. No such token.

@@ -13,6 +13,7 @@ import {
 } from "./operations.js";
 import { checkOptions, checkType } from "./options.js";
 import type { ConnectionOptions } from "./platform/types.js";
+import { putAll } from "./puts.js";
 import { type CallOptions, CLEAN_UP_MS, Connection } from "./rpc/connection.js";
 import { elect, type ElectionOptions, type Leader, observe } from "./services/election.js";
 import { runInSession, type RunnerOptions, type Task } from "./services/runner.js";
@@ -69,6 +70,12 @@ export interface PutOptions extends CallOptions {
   keepMs?: number;
   /** Cancel the job that has the same `key`. If that job is reserved, it continues without the key. */
   replace?: boolean;
+}
+
+/** The options apply to all jobs, and `timeoutMs` to each request. */
+export interface PutManyOptions extends Omit<PutOptions, "key" | "idempotencyKey"> {
+  /** The `key` of each job. */
+  keys?: readonly (string | undefined)[];
 }
 
 export interface TaskDefinition {
@@ -161,23 +168,28 @@ export class Client implements AsyncDisposable {
   /** Put a job. Its body is a JSON value or a `Uint8Array`. */
   async put(tube: string, body: unknown, options: PutOptions = {}): Promise<JobPut> {
     checkOptions("put", options);
-    const { priority, key, deadLetter, delayMs, ttrMs, at, group, keepMs, replace, ...rest } = options;
-    const [delay, ttr, keep] = [delayMs, ttrMs, keepMs].map((ms) =>
-      ms === undefined ? undefined : toDuration(ms),
+    const { signal, timeoutMs, idempotencyKey, token } = options;
+    return this.call("putJob", jobOf(tube, body, options), { signal, timeoutMs, idempotencyKey, token });
+  }
+
+  /**
+   * Put a job for each body in this order, with one request for up to 100 jobs.
+   *
+   * This is not atomic: if a job is refused, the others are put. If a whole request fails, no further one is sent. Both
+   * throw a `PutIncompleteError`. One call puts no job twice. A second call does, unless the jobs have `keys` and still exist.
+   */
+  async putMany(tube: string, bodies: readonly unknown[], options: PutManyOptions = {}): Promise<JobPut[]> {
+    checkOptions("putMany", options);
+    const { keys, signal, token } = options;
+    if (!Array.isArray(bodies)) throw new TypeError("invalid bodies; pass an array, or use put for one job");
+    if (keys && (!Array.isArray(keys) || keys.length !== bodies.length))
+      throw new TypeError("invalid keys; pass an array with one key for each body");
+    const jobs = bodies.map((body, at) => jobOf(tube, body, { ...options, key: keys?.[at] }));
+    return putAll(
+      jobs,
+      (batch, timeoutMs = options.timeoutMs) => this.#send(batch, { signal, token, timeoutMs }),
+      signal,
     );
-    const job = {
-      body: toPayload(body),
-      priority,
-      key,
-      dead_letter: deadLetter,
-      delay,
-      ttr,
-      at: at?.toISOString(),
-      group,
-      keep,
-      replace,
-    };
-    return this.call("putJob", { tube, ...job }, rest);
   }
 
   /**
@@ -271,7 +283,7 @@ export class Client implements AsyncDisposable {
     checkOptions("call", options);
     using scope = new Scope(options.signal, this.#closed.signal);
     const { timeoutMs, idempotencyKey, token } = options;
-    return (await this.#connection.send(encoded, { timeoutMs, idempotencyKey, token, signal: scope.signal }))
+    return (await this.#connection.call(encoded, { timeoutMs, idempotencyKey, token, signal: scope.signal }))
       .body;
   }
 
@@ -327,4 +339,24 @@ export class Client implements AsyncDisposable {
     this.#session.then((session) => onAbort(session.signal, forget), forget);
     return this.#session;
   }
+}
+
+function jobOf(tube: string, body: unknown, options: PutOptions): RequestOf<"putJob"> {
+  const { priority, key, deadLetter, delayMs, ttrMs, at, group, keepMs, replace } = options;
+  const [delay, ttr, keep] = [delayMs, ttrMs, keepMs].map((ms) =>
+    ms === undefined ? undefined : toDuration(ms),
+  );
+  return {
+    tube,
+    body: toPayload(body),
+    priority,
+    key,
+    dead_letter: deadLetter,
+    delay,
+    ttr,
+    at: at?.toISOString(),
+    group,
+    keep,
+    replace,
+  };
 }

@@ -1,7 +1,13 @@
 /// <reference lib="esnext.disposable" preserve="true" />
 
 export type * as Api from "./api.js";
-export { Client, type ClientOptions, type PutOptions, type TaskDefinition } from "./client.js";
+export {
+  Client,
+  type ClientOptions,
+  type PutManyOptions,
+  type PutOptions,
+  type TaskDefinition,
+} from "./client.js";
 export {
   ClosedError,
   CoterieError,
@@ -13,6 +19,7 @@ export {
 } from "./errors.js";
 export type { Held } from "./lease.js";
 export type { OperationName, RequestOf, ResponseOf } from "./operations.js";
+export { PutIncompleteError } from "./puts.js";
 export type { CallOptions } from "./rpc/connection.js";
 export type { ElectionOptions, Leader } from "./services/election.js";
 export type { RunnerOptions, Task } from "./services/runner.js";

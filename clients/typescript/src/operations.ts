@@ -11,8 +11,13 @@ const CALL_LENGTH_MAX = 8192;
 
 /** An encoded operation. */
 export interface Operation<Response = unknown> {
-  /** Method, path and query, as on the channel. */
+  /** Method, path and query. */
   call: string;
+  /** A channel sends the name and the values in path and query instead of `call`, which is faster. */
+  name?: OperationName;
+  params?: Record<string, string>;
+  /** True if it keeps or ends a lease. */
+  urgent?: boolean;
   /** The body as JSON. */
   body?: string;
   /** How long the cluster may wait before it responds. */
@@ -29,15 +34,17 @@ export function operation<Name extends OperationName>(
   request: RequestOf<Name>,
 ): Operation<ResponseOf<Name>> {
   if (!Object.hasOwn(routes, name)) throw new TypeError(`unknown operation "${name}"; see /openapi.json`);
-  const route: { call: string; query?: string[]; body?: boolean; renews?: boolean } = routes[name];
+  const route: { call: string; query?: string[]; body?: boolean; renews?: boolean; urgent?: boolean } =
+    routes[name];
   const members = new Map<string, unknown>(
     Object.entries(request).filter(([, value]) => value !== undefined),
   );
+  const params: Record<string, string> = {};
   const take = (member: string) => {
     const value = members.get(member);
     if (!members.delete(member)) throw new TypeError(`${member} is missing in the request of ${name}`);
     if (typeof value === "object") throw new TypeError(`invalid ${member}; expected a string or a number`);
-    return encodeURIComponent(wellFormed(String(value)));
+    return encodeURIComponent((params[member] = wellFormed(String(value))));
   };
   const path = route.call.replace(/\{(\w+)\}/g, (_, member: string) => take(member));
   const query = route.query
@@ -52,7 +59,7 @@ export function operation<Name extends OperationName>(
   const encoded = rawOperation<ResponseOf<Name>>(query?.length ? `${path}?${query.join("&")}` : path, body);
   // The cluster ignores the keys of these requests.
   const needsNoKey = route.renews || members.has("hold") || name === "openSession";
-  return needsNoKey ? { ...encoded, repeatable: true } : encoded;
+  return { ...encoded, name, params, urgent: route.urgent, repeatable: needsNoKey || encoded.repeatable };
 }
 
 /** Encode an operation that is given by method and path. */

@@ -1,6 +1,6 @@
 /** Checks of options at run time: JavaScript has no compiler that refuses a misspelt one. */
 
-import type { ClientOptions, PutOptions } from "./client.js";
+import type { ClientOptions, PutManyOptions, PutOptions } from "./client.js";
 import type { CallOptions } from "./rpc/connection.js";
 import type { ElectionOptions } from "./services/election.js";
 import type { RunnerOptions } from "./services/runner.js";
@@ -14,6 +14,16 @@ type Names<Options> = Record<keyof Options, 1>;
 
 const call = { signal: 1, timeoutMs: 1, idempotencyKey: 1, token: 1 } satisfies Names<CallOptions>;
 const queue = { waitMs: 1, signal: 1, priority: 1, note: 1 } as const;
+const job = {
+  priority: 1,
+  delayMs: 1,
+  at: 1,
+  ttrMs: 1,
+  deadLetter: 1,
+  group: 1,
+  keepMs: 1,
+  replace: 1,
+} as const;
 const worker = {
   signal: 1,
   graceMs: 1,
@@ -39,18 +49,8 @@ const OPTIONS = {
   semaphore: { ...queue, units: 1 } satisfies Names<SemaphoreOptions>,
   claim: { ...queue, ticket: 1, labels: 1, count: 1 } satisfies Names<ClaimOptions>,
   issue: { labels: 1, signal: 1 } satisfies Names<IssueOptions>,
-  put: {
-    priority: 1,
-    delayMs: 1,
-    at: 1,
-    ttrMs: 1,
-    key: 1,
-    deadLetter: 1,
-    group: 1,
-    keepMs: 1,
-    replace: 1,
-    ...call,
-  } satisfies Names<PutOptions>,
+  put: { ...job, key: 1, ...call } satisfies Names<PutOptions>,
+  putMany: { ...job, keys: 1, signal: 1, timeoutMs: 1, token: 1 } satisfies Names<PutManyOptions>,
   worker,
   runner: { ...worker, ttlMs: 1, name: 1, only: 1 } satisfies Names<RunnerOptions>,
   election: { signal: 1, graceMs: 1, ttlMs: 1, name: 1, value: 1 } satisfies Names<ElectionOptions>,

@@ -2,7 +2,15 @@
 
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
-import { Client, CoterieError, type Grant, type Held, type Service, type Session } from "@coterie/client";
+import {
+  Client,
+  CoterieError,
+  PutIncompleteError,
+  type Grant,
+  type Held,
+  type Service,
+  type Session,
+} from "@coterie/client";
 
 // The suite is trusted to send the members that each command needs.
 type Command = { id: number; do: string } & Record<string, any>;
@@ -61,6 +69,14 @@ async function follow<T>(id: number, items: AsyncIterable<T>, eventOf: (item: T)
   }
 }
 
+function bodiesOf({ count, sizes }: Command): string[] {
+  return Array.from({ length: count }, (_, at) => "x".repeat(sizes[at % sizes.length]));
+}
+
+function orderOf(puts: { job: number }[]): object {
+  return { in_order: puts.every(({ job }, at) => job > (puts[at - 1]?.job ?? 0)) };
+}
+
 async function execute(command: Command, signal: AbortSignal): Promise<object | void> {
   const { id, name, of, wait_ms: waitMs, ttl_ms: ttlMs, concurrency } = command;
   const owner = sessions.get(command.session) ?? client;
@@ -109,6 +125,17 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
       const options = { ttrMs: command.ttr_ms, delayMs: command.delay_ms, key: command.key, signal };
       return { job: (await client.put(command.tube, command.body, options)).job };
     }
+    case "burst":
+      return orderOf(
+        await Promise.all(bodiesOf(command).map((body) => client.put(command.tube, body, { signal }))),
+      );
+    case "put_many":
+      try {
+        return orderOf(await client.putMany(command.tube, bodiesOf(command), { keys: command.keys, signal }));
+      } catch (error) {
+        if (!(error instanceof PutIncompleteError)) throw error;
+        return { failed: error.results.flatMap((each, at) => (each instanceof Error ? at : [])) };
+      }
     case "schedule": {
       const schedule = command.every_ms ? `${command.every_ms}ms` : undefined;
       return void (await client.putTasks(command.pool, [{ id: command.task, data: command.data, schedule }], {

@@ -1,16 +1,19 @@
 /** Tests without a cluster. */
 
 import assert from "node:assert/strict";
-import { getEventListeners } from "node:events";
+import { getEventListeners, once } from "node:events";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
 import { test } from "node:test";
 import { Client, LostError, UnavailableError } from "../src/index.js";
 import { usableMs } from "../src/lease.js";
 import { fromPayload, operation, rawOperation, toPayload } from "../src/operations.js";
-import { parseEndpoints } from "../src/platform/endpoints.js";
+import { parseEndpoints, shuffled } from "../src/platform/endpoints.js";
 import { serverSentEvents } from "../src/rpc/http.js";
 import { Link } from "../src/rpc/link.js";
 import type { Attempt } from "../src/rpc/transport.js";
+import { PLACES, Window } from "../src/rpc/window.js";
 import { Session } from "../src/session.js";
 import { onAbort, Scope } from "../src/signals.js";
 import { after, backoffMs, fromDuration, now } from "../src/time.js";
@@ -189,7 +192,7 @@ test("a call with a slot is repeated for 15 minutes", async (t) => {
   const { mock } = t.mock.method(Link.prototype, "send", async () => reply(200, {}));
   const putInOutage = async (minutes: number, definite: boolean, idempotencyKey?: string) => {
     await using client = new Client({ endpoints: "127.0.0.1:1", timeoutMs: Infinity });
-    mock.mockImplementationOnce(async (_attempt, _signal, onSent) => {
+    mock.mockImplementationOnce(async ({ onSent }: Attempt) => {
       onSent?.();
       wallMs += minutes * 60_000;
       return reply(503, { code: "no_leader", definite });
@@ -204,8 +207,8 @@ test("a call with a slot is repeated for 15 minutes", async (t) => {
 
 test("a lock is released at once if its delay is refused", async (t) => {
   let isReleased = false;
-  t.mock.method(Link.prototype, "send", async ({ call, body }: Attempt, _: unknown, onSent: () => void) => {
-    onSent();
+  t.mock.method(Link.prototype, "send", async ({ call, body, onSent }: Attempt) => {
+    onSent?.();
     if (body?.includes('"after"')) return reply(429, { code: "queue_full", definite: true });
     isReleased ||= call.endsWith("/release");
     return reply(200, { id: "a", session: "b", token: 1, ttl_ms: 600_000, expires_in_ms: 600_000 });
@@ -217,12 +220,44 @@ test("a lock is released at once if its delay is refused", async (t) => {
 });
 
 test("a delay that is not confirmed is an error", async (t) => {
-  t.mock.method(Link.prototype, "send", async ({ body }: Attempt, _: unknown, onSent: () => void) => {
-    onSent();
+  t.mock.method(Link.prototype, "send", async ({ body, onSent }: Attempt) => {
+    onSent?.();
     if (body?.includes('"after"')) return reply(503, { code: "no_leader", definite: false });
     return reply(200, { id: "a", session: "b", token: 1, ttl_ms: 600_000, expires_in_ms: 600_000 });
   });
   await using client = new Client({ endpoints: "127.0.0.1:1", timeoutMs: 1000, onError() {} });
   const lock = await client.lock("a");
   await assert.rejects(lock.release({ afterMs: 1000 }), { name: "UnavailableError", definite: false });
+});
+
+test("clients try their endpoints in any order", () => {
+  assert.equal(new Set(Array.from({ length: 1000 }, () => shuffled(["a", "b", "c"]).join())).size, 6);
+});
+
+test("a refused connection is definite over HTTP too", async () => {
+  // It refuses the channel, and stops listening.
+  const server = createServer((_, response) => {
+    server.close();
+    response.writeHead(400, { connection: "close" }).end();
+  }).listen(0, "127.0.0.1");
+  await once(server, "listening");
+  await using client = new Client({
+    endpoints: `127.0.0.1:${(server.address() as AddressInfo).port}`,
+    timeoutMs: 1000,
+  });
+  await assert.rejects(client.put("a", "b"), { code: "unavailable", definite: true });
+  server.close();
+});
+
+test("at most a window of puts overtakes one, and a queued call can end", async () => {
+  const [channel, cancel, { signal }] = [{}, new AbortController(), new AbortController()];
+  const [window, put] = [new Window(() => channel), operation("putJob", { tube: "a", body: 1 })];
+  const slow = await window.enter(put, Infinity, signal);
+  for (let count = 1; count < PLACES; count++) window.leave(await window.enter(put, Infinity, signal), true);
+  await assert.rejects(window.enter(put, 1, signal), { code: "unavailable", definite: true });
+  const [cancelled, last] = [cancel.signal, signal].map((each) => window.enter(put, Infinity, each));
+  cancel.abort();
+  await assert.rejects(cancelled!, { name: "AbortError" });
+  window.leave(slow, true);
+  await last;
 });

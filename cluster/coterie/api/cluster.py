@@ -178,14 +178,9 @@ class Liveness(msgspec.Struct, frozen=True):
 
 
 class Readiness(msgspec.Struct, frozen=True):
-    """The node can serve requests.
-
-    `requests` counts its writes and linearizable reads since its start; on a leader, also the writes of the
-    other nodes. Clients compare how fast it grows to find a node with less load.
-    """
+    """The node can serve requests."""
 
     ready: bool = True
-    requests: int = 0
 
 
 # Clients may send this parameter with every read.

@@ -22,3 +22,11 @@ OPERATIONS: Final = (
     cluster.READINESS,
     cluster.METRICS,
 )
+
+
+URGENT_CALLS: Final = frozenset(
+    each.call
+    for each in OPERATIONS
+    if each.command is not None and (each.command.is_urgent or each.command.renews is True)
+)
+"""The operations that keep or end a lease. Clients send them before those that wait for their window."""

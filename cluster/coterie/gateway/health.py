@@ -22,16 +22,14 @@ async def live(_node: NodeApi, _request: ParsedRequest) -> Response:
 
 
 async def ready(node: NodeApi, _request: ParsedRequest) -> Response:
-    """Return whether this node can serve requests, and how many it has had.
+    """Return whether this node can serve requests.
 
     Raises:
         Problem: it cannot, with the reason.
     """
     status = node.status()
     if status.ready:
-        counters = node.counters
-        requests = counters.reads + counters.commands_forwarded + counters.commands_sealed
-        return Response(200, Readiness(requests=requests))
+        return Response(200, Readiness())
     raise Problem("not_ready", status.why_not_ready or "the node is not ready yet")
 
 

@@ -58,7 +58,7 @@ def deterministic(world: World) -> Iterator[None]:
             "os.urandom": rng.randbytes,
             "secrets.token_bytes": lambda size=32: rng.randbytes(size),
             "coterie.client.rpc.backoff.random": SimpleNamespace(Random=lambda: rng),
-            "coterie.client.rpc.connection.random": SimpleNamespace(Random=lambda: rng),
+            "coterie.client.rpc.connection.shuffled": lambda urls: rng.sample([*urls], len(urls)),
             "socket.gethostname": lambda: "host",
             "sys.argv": ["program"],
             "coterie.client.rpc.process_name.os": SimpleNamespace(getpid=lambda: 1),

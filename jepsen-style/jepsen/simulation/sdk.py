@@ -74,6 +74,7 @@ class SdkConnection(Connection):
             policy=retry.Policy(attempt_ms=rng.choice((500, 5_000))),
             clock=lambda: offset_ms + world.now_us // MS,
         )
+        self._endpoints.reorder(self._endpoints)  # The order depends only on the seed.
 
     async def call(
         self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
@@ -84,7 +85,7 @@ class SdkConnection(Connection):
         policy = policy or self._policy
         backoff = Backoff(policy.pause_first_ms, policy.pause_most_ms, self.rng)
         deadline_ms = self.clock() + (timeout_ms or self.timeout_ms)
-        call = retry.Call(request, self._endpoints, policy, backoff, deadline_ms)
+        call = retry.Call(request, self._endpoints, policy, deadline_ms, backoff)
         command = _command_of(request, f"{self.rng.getrandbits(64):x}")
         end = await Until(lambda resume: _Calling(self, call, command, request.key, resume).start())
         if isinstance(end, retry.Failed):

@@ -87,10 +87,10 @@ async def test_calls_share_a_connection_until_it_is_full(proxy: Proxy, client: A
     await asyncio.gather(*(tube.put("x" * 7_000) for _ in range(OPERATIONS_MAX)))
     assert proxy.opened == 1
     names = [str(number) for number in range(OPERATIONS_MAX + 1)]
-    shown = await asyncio.gather(*(client.lock(name).show() for name in names))
-    assert [lock.name for lock in shown] == names
+    held = await asyncio.gather(*(client.lock(name).acquire() for name in names))
+    assert [lock.name for lock in held] == names
     assert proxy.opened == 2
-    await tube.put("x" * 20_000)
+    await tube.put("x" * 65_536)
     assert proxy.opened == 3
 
 

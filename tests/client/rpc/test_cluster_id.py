@@ -244,7 +244,7 @@ async def test_endpoints_that_start_after_the_first_write_are_compared(
 def test_a_late_grant_of_a_replaced_cluster_is_not_used() -> None:
     endpoints = Endpoints(["http://a:1"])
     endpoints.cluster.accepts("old")
-    call = Call(PUT, endpoints, Policy(), Backoff(1, 1), 1_000)
+    call = Call(PUT, endpoints, Policy(), 1_000, Backoff(1, 1))
     sent = call.begin(0)
     assert isinstance(sent, Send)
     endpoints.cluster.compare({"http://a:1": "new"})

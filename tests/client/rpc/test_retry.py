@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import json
+import random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from coterie.client.rpc.blocking import BlockingClient
+from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.requests import Request, Response, path_of
 from coterie.client.rpc.retry import (
     OVERDUE_MS_MIN,
@@ -82,7 +85,7 @@ def begun(
     request: Request = WRITE, urls: str = "a:1,b:1,c:1", deadline_ms: int = 10_000
 ) -> tuple[SequentialCall, Send]:
     """Return a call at time 0 and its first step."""
-    call = Call(request, Endpoints(parse_endpoints(urls)), POLICY, ConstantBackoff(), deadline_ms)
+    call = Call(request, Endpoints(parse_endpoints(urls)), POLICY, deadline_ms, ConstantBackoff())
     step = call.begin(0)
     assert isinstance(step, Send)
     return SequentialCall(call, step), step
@@ -106,20 +109,17 @@ class TestSending:
     def test_a_send_has_the_body_the_key_and_the_time_limits(self) -> None:
         """All that the client needs for the request."""
         _, step = begun()
-        assert step == Send(
-            endpoint="http://a:1",
-            method="POST",
-            path="/v1/locks/a/acquire",
-            headers={
-                "Accept": "application/json",
-                "Content-Type": "application/json",
-                "Idempotency-Key": "k1",
-            },
-            body=b'{"session":"s"}',
-            connect_ms=200,
-            timeout_ms=1_000,
-            sent_ms=0,
-            pause_ms=OVERDUE_MS_MIN,
+        assert (step.endpoint, step.request, step.body) == ("http://a:1", WRITE, b'{"session":"s"}')
+        assert step.headers == {
+            "Accept": "application/json",
+            "Content-Type": "application/json",
+            "Idempotency-Key": "k1",
+        }
+        assert (step.connect_ms, step.timeout_ms, step.sent_ms, step.pause_ms) == (
+            200,
+            1_000,
+            0,
+            OVERDUE_MS_MIN,
         )
 
     def test_a_request_without_a_body_has_no_content_type(self) -> None:
@@ -149,7 +149,7 @@ class TestSending:
 
     def test_nothing_is_sent_after_the_deadline(self) -> None:
         """The error is definite."""
-        call = Call(WRITE, Endpoints(["http://a:1"]), POLICY, ConstantBackoff(), 0)
+        call = Call(WRITE, Endpoints(["http://a:1"]), POLICY, 0, ConstantBackoff())
         error = error_in(call.begin(0))
         assert (error.definite, error.code) == (True, "deadline")
 
@@ -175,7 +175,7 @@ class TestOverdue:
     def test_the_first_response_counts_and_its_node_becomes_the_current_one(self) -> None:
         """The slow node may have applied the request, from time 0 on."""
         endpoints = Endpoints(parse_endpoints("a:1,b:1,c:1"))
-        call = Call(WRITE, endpoints, POLICY, ConstantBackoff(), 10_000)
+        call = Call(WRITE, endpoints, POLICY, 10_000, ConstantBackoff())
         call.begin(0)
         second = call.resumed(300)
         assert isinstance(second, Send)
@@ -330,7 +330,7 @@ class TestRepeating:
         """Even if there are other nodes and time is left."""
         endpoints = Endpoints(parse_endpoints("a:1,b:1,c:1"))
         policy = Policy(attempts_max=2)
-        first = (call_ := Call(READ, endpoints, policy, ConstantBackoff(), 10_000)).begin(0)
+        first = (call_ := Call(READ, endpoints, policy, 10_000, ConstantBackoff())).begin(0)
         assert isinstance(first, Send)
         call = SequentialCall(call_, first)
         assert isinstance(call.failed("unsent", "refused", 1), Send)
@@ -553,7 +553,7 @@ def test_a_call_with_overlapping_attempts_ends_with_the_right_error(
 ) -> None:
     """For all orders in which the attempts end."""
     call = Call(
-        request, Endpoints(parse_endpoints("a:1,b:1,c:1")), POLICY, ConstantBackoff(), 2_000
+        request, Endpoints(parse_endpoints("a:1,b:1,c:1")), POLICY, 2_000, ConstantBackoff()
     )
     step, now_ms, is_open = call.begin(0), 0, False
     going: list[Send] = []
@@ -605,3 +605,32 @@ def test_a_stopped_node_does_not_hide_a_rate_limit() -> None:
     call, _ = begun(urls="a:1,b:1")
     call.answered(429, {}, problem("rate_limited"), 1)
     assert error_in(call.failed("unsent", "refused", 9_999)).code == "rate_limited"
+
+
+def test_a_client_stays_with_an_overloaded_node_while_that_serves_other_calls() -> None:
+    endpoints = Endpoints(["a", "b"])
+    call = Call(WRITE, endpoints, POLICY, 10_000, ConstantBackoff())
+    step, asked = call.begin(0), ""
+    for is_serving in (False, True, True, False, False):
+        step = call.resumed(0) if isinstance(step, Pause) else step
+        assert isinstance(step, Send)
+        asked += step.endpoint
+        if is_serving:
+            endpoints.answered("a", (), 1)
+        step = call.answered(step, 503, {}, problem("overloaded"), 0)
+    assert asked == "aaaab"
+
+
+@pytest.mark.parametrize("client", [Connection, BlockingClient])
+def test_clients_begin_and_continue_at_random_nodes(
+    client: type[Connection | BlockingClient], monkeypatch: pytest.MonkeyPatch, rng: random.Random
+) -> None:
+    def first_two() -> tuple[str, str]:
+        endpoints = client(parse_endpoints("a:1,b:1,c:1"))._endpoints
+        endpoints.failed(first := endpoints.current)
+        return first, endpoints.current
+
+    monkeypatch.setattr(random, "Random", lambda: rng)
+    assert {first_two() for _ in range(200)} == {("http://a:1", "http://b:1")}
+    monkeypatch.delenv("COTERIE_NO_SHUFFLE")
+    assert len({first_two() for _ in range(200)}) == 6

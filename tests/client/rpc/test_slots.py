@@ -42,14 +42,14 @@ def test_the_key_of_a_user_outlasts_lock_cycles_and_large_jobs(
 async def test_a_client_has_a_slot_for_each_concurrent_call() -> None:
     async with ProxiedNode() as node, AsyncClient(node.endpoint) as client:
         for _ in range(3):
-            await asyncio.gather(*(client.tube("a").put("x") for _ in range(4)))
+            await asyncio.gather(*(client.tube(name).put("x") for name in "abcd"))
         assert len(slots(node)) == 4
         with pytest.raises(IdempotencyKeyReused):
             await client.call(node.writes[0])
         blocking = BlockingClient([f"http://{node.endpoint}"])
         for _ in range(3):
             await asyncio.to_thread(blocking.call, operations.put_job("a", body="x"))
-        assert (len(slots(node)), (await client.tube("a").show()).ready) == (5, 15)
+        assert (len(slots(node)), (await client.tube("a").show()).ready) == (5, 6)
 
 
 def test_a_fork_has_its_own_slots(coterie: VirtualCluster) -> None:
@@ -91,7 +91,7 @@ async def test_a_slot_stays_taken_until_an_abandoned_reserve_is_undone() -> None
 def test_an_outcome_stays_unknown_without_its_slot(is_late: bool) -> None:
     """The slot may have expired, or there is no room for it."""
     request = Request("POST", "/v1/tubes/a/jobs", {}, key="~a:1")
-    call = Call(request, Endpoints(["a", "b"]), Policy(), ConstantBackoff(), 3_600_000)
+    call = Call(request, Endpoints(["a", "b"]), Policy(), 3_600_000, ConstantBackoff())
     step = call.begin(0)
     assert isinstance(step, Send)
     step = call.failed(step, "lost", "cut", 900_001 if is_late else 1)

@@ -10,6 +10,7 @@ import (
 	"errors"
 	"log"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -27,6 +28,8 @@ type command struct {
 	Endpoints                                               []string
 	Labels                                                  map[string]string
 	Token, Body, Data                                       any
+	Sizes                                                   []int
+	Keys                                                    []string
 	Shared                                                  bool
 	Concurrency                                             int
 	Timeout                                                 ms `json:"timeout_ms"`
@@ -80,6 +83,17 @@ func main() {
 	if client != nil {
 		client.Close()
 	}
+}
+
+func jobsOf(c command) []api.PutJob {
+	jobs := make([]api.PutJob, c.Count)
+	for i := range jobs {
+		jobs[i] = api.PutJob{Tube: c.Tube, Body: strings.Repeat("x", c.Sizes[i%len(c.Sizes)])}
+		if c.Keys != nil {
+			jobs[i].Key = c.Keys[i]
+		}
+	}
+	return jobs
 }
 
 func execute(ctx context.Context, c command) (object, error) {
@@ -170,6 +184,28 @@ func execute(ctx context.Context, c command) (object, error) {
 			return nil, err
 		}
 		return object{"job": put.Job}, nil
+	case "burst":
+		var puts sync.WaitGroup
+		jobs := jobsOf(c)
+		errs := make([]error, len(jobs))
+		for i, job := range jobs {
+			puts.Go(func() { _, errs[i] = coterie.Call(ctx, client, job) })
+		}
+		puts.Wait()
+		return nil, cmp.Or(errs...)
+	case "put_many":
+		results, err := client.PutMany(ctx, jobsOf(c))
+		var failed []int
+		for i, result := range results {
+			if result.Err != nil {
+				failed = append(failed, i)
+			}
+		}
+		if failed != nil {
+			return object{"failed": failed}, nil
+		}
+		byID := func(a, b coterie.PutResult) int { return cmp.Compare(a.Job, b.Job) }
+		return object{"in_order": slices.IsSortedFunc(results, byID)}, err
 	case "schedule":
 		task := api.TaskToPut{ID: c.Task, Data: c.Data}
 		if c.Every > 0 {

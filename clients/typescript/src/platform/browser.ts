@@ -1,12 +1,12 @@
 import { onAbort } from "../signals.js";
-import { parseEndpoints } from "./endpoints.js";
+import { parseEndpoints, shuffled } from "./endpoints.js";
 import type { ConnectionOptions, Platform } from "./types.js";
 
 export function createPlatform({ endpoints = location.origin, token, tls }: ConnectionOptions): Platform {
   if (tls) throw new TypeError("tls is not supported in browsers; install the certificates in the browser");
 
   return {
-    endpoints: parseEndpoints(endpoints, location.protocol === "https:"),
+    endpoints: shuffled(parseEndpoints(endpoints, location.protocol === "https:")),
     token: typeof token === "function" ? token : () => token,
 
     async connect(endpoint, _headers, signal) {
@@ -22,10 +22,11 @@ export function createPlatform({ endpoints = location.origin, token, tls }: Conn
       });
     },
 
-    async fetch(endpoint, { path, ...init }, signal) {
+    async fetch(endpoint, { path, onSent, ...init }, signal) {
       const url = new URL(endpoint + path);
       if (url.pathname !== path.split("?")[0])
         throw new RangeError(`a browser cannot send the path ${path} over HTTP`);
+      onSent?.();
       const { status, headers, body } = await fetch(url, {
         ...init,
         signal,

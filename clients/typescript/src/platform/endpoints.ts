@@ -17,3 +17,10 @@ export function parseEndpoints(endpoints: string | readonly string[], secure: bo
   });
   return [...new Set(urls)];
 }
+
+/** Return the endpoints in a random order, so that clients spread over the nodes, also after a failure. */
+export function shuffled(urls: readonly string[]): string[] {
+  const order: string[] = [];
+  for (const url of urls) order.splice(Math.floor(Math.random() * (order.length + 1)), 0, url);
+  return order;
+}

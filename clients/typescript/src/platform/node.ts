@@ -4,7 +4,7 @@ import https from "node:https";
 import { hostname } from "node:os";
 import { WebSocket } from "ws";
 import { onAbort } from "../signals.js";
-import { parseEndpoints } from "./endpoints.js";
+import { parseEndpoints, shuffled } from "./endpoints.js";
 import type { ConnectionOptions, Platform } from "./types.js";
 
 const DEFAULT_ENDPOINTS = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
@@ -20,12 +20,13 @@ export function createPlatform({
     http: new http.Agent({ keepAlive: true }),
     https: new https.Agent({ keepAlive: true, ...tls }),
   };
+  const urls = parseEndpoints(
+    endpoints ?? (process.env.COTERIE_ENDPOINTS || DEFAULT_ENDPOINTS),
+    tls !== undefined,
+  );
 
   return {
-    endpoints: parseEndpoints(
-      endpoints ?? (process.env.COTERIE_ENDPOINTS || DEFAULT_ENDPOINTS),
-      tls !== undefined,
-    ),
+    endpoints: process.env.COTERIE_NO_SHUFFLE ? urls : shuffled(urls),
     processName: `${hostname()}:${process.pid}`,
     token: typeof token === "function" ? token : () => token,
 
@@ -46,13 +47,17 @@ export function createPlatform({
       }),
 
     // The global `fetch` has no options for TLS, and changes paths with the names "." and "..".
-    fetch: (endpoint, { body, ...options }, signal) =>
+    fetch: (endpoint, { body, onSent = () => {}, ...options }, signal) =>
       new Promise((resolve, reject) => {
         const [module, agent] = endpoint.startsWith("https:") ? [https, agents.https] : [http, agents.http];
         if (body) options.headers = { ...options.headers, "content-length": String(Buffer.byteLength(body)) };
         const request = module.request(endpoint, { ...options, agent, signal }, (response) => {
           const header = (name: string) => headerOf(response, name);
           resolve({ status: response.statusCode ?? 0, header, text: response.setEncoding("utf8") });
+        });
+        request.on("socket", (socket) => {
+          if (socket.connecting) socket.once(module === https ? "secureConnect" : "connect", onSent);
+          else onSent();
         });
         request.on("error", reject).end(body);
       }),

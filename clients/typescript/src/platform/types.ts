@@ -1,7 +1,7 @@
 /** How to reach a cluster. In Node.js, the defaults come from the same variables as in the Python SDK. */
 export interface ConnectionOptions {
   /**
-   * The nodes, as `host:port` or as URLs.
+   * The nodes, as `host:port` or as URLs. They are tried in a random order, unless `COTERIE_NO_SHUFFLE` is set.
    * Default: `COTERIE_ENDPOINTS`, or the ports 7101 to 7103 of this machine; in a browser, the origin of the page.
    */
   endpoints?: string | readonly string[];
@@ -29,6 +29,8 @@ export interface HttpRequest {
   path: string;
   headers: Record<string, string>;
   body?: string;
+  /** Called when the request may reach the node: in Node.js, only when there is a connection. */
+  onSent?: () => void;
 }
 
 export interface HttpResponse {

@@ -52,8 +52,12 @@ export class Channel implements Transport {
     });
   }
 
-  async send({ call, body, key, authorization, onPush }: Attempt, signal: AbortSignal): Promise<Reply> {
+  async send(
+    { call, body, key, authorization, onSent, onPush }: Attempt,
+    signal: AbortSignal,
+  ): Promise<Reply> {
     const id = ++this.#lastId;
+    onSent?.();
     const json = JSON.stringify;
     this.#write(`[${id},${json(call)},${body ?? null},${json(key ?? null)},${json({ authorization })}]`);
     try {

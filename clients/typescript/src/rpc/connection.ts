@@ -17,6 +17,7 @@ import type { Link } from "./link.js";
 import { Nodes } from "./nodes.js";
 import { REPEAT_MAX_MS, Slots } from "./slots.js";
 import type { Attempt, Reply } from "./transport.js";
+import { Window } from "./window.js";
 
 const ATTEMPT_MS = 5000;
 /** How long a release or a close delays its caller. It then continues in the background. */
@@ -40,6 +41,7 @@ export interface SendOptions extends CallOptions {
   attemptMs?: number;
   /** Called for each attempt that may take effect. */
   onSent?: () => void;
+  isWindowed?: boolean;
 }
 
 export interface Result<Body> {
@@ -56,6 +58,11 @@ export class Connection {
   readonly slots = new Slots();
   readonly #closed = new AbortController();
   readonly #cleanUps = new Set<Promise<unknown>>();
+  readonly #window = new Window(({ body }) => this.nodes.channelFor(body));
+  /** Calls at the same time share the token, so that they continue in their order. */
+  #token?: Promise<string | undefined>;
+  /** The number of calls that have succeeded. */
+  #served = 0;
 
   constructor(
     readonly platform: Platform,
@@ -70,9 +77,27 @@ export class Connection {
     return this.#closed.signal;
   }
 
+  /** Send a call of the application, after earlier ones if the window is full. */
+  async call<Body>(
+    operation: Operation<Body>,
+    options: CallOptions & { signal: AbortSignal },
+  ): Promise<Result<Body>> {
+    if (!operation.name || operation.urgent || operation.waitMs > 0) return this.send(operation, options);
+    const place = await this.#window.enter(operation, options.timeoutMs ?? this.timeoutMs, options.signal);
+    let wasServed = true;
+    try {
+      return await this.send(operation, { ...options, timeoutMs: place.timeoutMs, isWindowed: true });
+    } catch (error) {
+      wasServed = error instanceof ProblemError && (!isTemporary(error) || isProblem(error, "queue_full"));
+      throw error;
+    } finally {
+      this.#window.leave(place, wasServed);
+    }
+  }
+
   /** Send an operation until it has a response of the cluster, or until its timeout. */
   async send<Body>(operation: Operation<Body>, options: SendOptions = {}): Promise<Result<Body>> {
-    const { call, body, waitMs, repeatable } = operation;
+    const { call, name, params, body, waitMs, repeatable } = operation;
     const { timeoutMs = this.timeoutMs } = options;
     let { attemptMs = Math.min(ATTEMPT_MS, timeoutMs / 2) } = options;
     using slot = repeatable || options.idempotencyKey ? undefined : this.slots.take();
@@ -80,9 +105,11 @@ export class Connection {
     const sentAts: number[] = [];
     let definiteErrors = 0;
     let otherClusters = 0;
+    let servedAtRefusal = -1;
     let failure: unknown;
     const isDefinite = () => call.startsWith("GET ") || definiteErrors === sentAts.length;
     const unavailable = () => {
+      if (isLimit(failure)) return new ProblemError((failure as ProblemError).problem, isDefinite());
       let message = `${call} has failed: ${failure ? messageOf(failure) : "no response in time"}`;
       if (!(failure instanceof ProblemError)) {
         message +=
@@ -101,18 +128,19 @@ export class Connection {
       const authorization = await abortable(this.authorization(options.token), scope.signal);
       scope.signal.throwIfAborted();
       if (key?.startsWith("~") && !isDefinite() && now() - sentAts[0]! > REPEAT_MAX_MS) throw unavailable();
-      const link = this.nodes.link(authorization);
+      const link = this.nodes.link(authorization, options.isWindowed);
       let reply: Reply | undefined;
       try {
         reply = await this.#attempt(
           link,
-          { call, body, key, authorization },
+          { call, name, params, body, key, authorization },
           attemptMs,
           waitMs,
           scope.signal,
           onSent,
         );
         throwIfError(reply);
+        this.#served++;
         return {
           body: reply.body as Body,
           index: reply.index,
@@ -127,8 +155,20 @@ export class Connection {
 
       if (failure instanceof ProblemError && failure.definite) definiteErrors++;
       otherClusters = isProblem(failure, "wrong_cluster") ? otherClusters + 1 : 0;
+      // A node that serves other calls is only busy, and new connections would add to the load.
+      if (
+        isLimit(failure) ||
+        (isProblem(failure, "overloaded") && !operation.urgent && this.#served > servedAtRefusal)
+      ) {
+        servedAtRefusal = this.#served;
+        await this.pause(attempts * this.nodes.count, scope.signal, reply?.retryAfterS);
+        continue;
+      }
       if (isProblem(failure, "withdrawn") && !options.idempotencyKey) key = slot?.nextKey();
-      else if (isBusy(failure) || (otherClusters > 0 && otherClusters < this.nodes.count))
+      else if (
+        isProblem(failure, "overloaded", "shutting_down") ||
+        (otherClusters > 0 && otherClusters < this.nodes.count)
+      )
         this.nodes.leave(link);
       else if (failure instanceof ProblemError && ![408, 503, 504].includes(failure.problem.status)) {
         throw isRefusal(failure) ? failure : new ProblemError(failure.problem, isDefinite());
@@ -152,7 +192,8 @@ export class Connection {
   /** Wait until an attempt may be sent, and return its header `authorization`. */
   async authorization(token?: string): Promise<string | undefined> {
     await this.nodes.ready();
-    token = printable("token", (token ?? (await this.platform.token()))?.trim() || undefined, 8000);
+    token ??= await (this.#token ??= this.#readToken());
+    token = printable("token", token?.trim() || undefined, 8000);
     return token && `Bearer ${token}`;
   }
 
@@ -196,6 +237,16 @@ export class Connection {
     this.platform.close();
   }
 
+  #readToken(): Promise<string | undefined> {
+    const token = Promise.resolve(this.platform.token());
+    // A function that hangs once must not block all later calls.
+    const cancelTimer = after(PAUSE_MAX_MS, () => (this.#token = undefined));
+    return token.finally(() => {
+      cancelTimer();
+      this.#token = undefined;
+    });
+  }
+
   async #attempt(
     link: Link,
     attempt: Attempt,
@@ -206,12 +257,13 @@ export class Connection {
   ): Promise<Reply> {
     const giveUp = () => this.nodes.fail(link, new AttemptTimeout(`${link.endpoint} does not respond`));
     let cancelTimer = after(attemptMs, giveUp);
+    const restartTimer = () => {
+      cancelTimer();
+      cancelTimer = after(attemptMs + waitMs, giveUp);
+      onSent();
+    };
     try {
-      return await link.send(attempt, signal, () => {
-        cancelTimer();
-        cancelTimer = after(attemptMs + waitMs, giveUp);
-        onSent();
-      });
+      return await link.send({ ...attempt, onSent: restartTimer }, signal);
     } finally {
       cancelTimer();
     }
@@ -229,9 +281,9 @@ export function throwIfError({ status, body }: Reply): void {
   throw new Error(`a response with status ${status} is not from a node`);
 }
 
-/** Return whether a node refuses new operations, but still serves those in progress. */
-function isBusy(error: unknown): boolean {
-  return isProblem(error, "overloaded", "shutting_down", "rate_limited", "share_exceeded");
+/** Return whether the principal has exceeded its own limits. The cluster is available. */
+function isLimit(error: unknown): boolean {
+  return isProblem(error, "rate_limited", "share_exceeded");
 }
 
 /** A node closes the channel after an invalid header or key, and all operations on it would fail. */

@@ -14,7 +14,10 @@ export class Http implements Transport {
     this.#cluster = cluster;
   }
 
-  async send({ call, body, key, authorization, onPush }: Attempt, signal: AbortSignal): Promise<Reply> {
+  async send(
+    { call, body, key, authorization, onSent, onPush }: Attempt,
+    signal: AbortSignal,
+  ): Promise<Reply> {
     const [method = "", path = ""] = call.split(" ");
     const headers = {
       ...this.#cluster.headers(),
@@ -24,7 +27,7 @@ export class Http implements Transport {
     };
     const { status, header, text } = await this.#platform.fetch(
       this.#endpoint,
-      { method, path, headers, body },
+      { method, path, headers, body, onSent },
       signal,
     );
     this.#cluster.accepts(header("coterie-cluster"));

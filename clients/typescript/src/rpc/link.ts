@@ -4,10 +4,11 @@ import { Channel, mayCloseChannel } from "./channel.js";
 import type { KnownCluster } from "./cluster.js";
 import { Http } from "./http.js";
 import type { Attempt, Push, Reply, Transport } from "./transport.js";
+import { PLACES } from "./window.js";
 
-/** A channel may have 512 operations with 8 MiB, and 32 watches. Load counts each of them in operations. */
-const LOAD_MAX = 400;
 const LOAD_OF_WATCH = 16;
+/** A channel may have 512 operations with 8 MiB, and 32 watches. Load counts each of them in operations. */
+const LOAD_MAX = 512 - PLACES - LOAD_OF_WATCH;
 const BODY_LENGTH_PER_LOAD = 5000;
 
 export interface LinkOptions {
@@ -24,6 +25,7 @@ export class Link {
   readonly #closed = new AbortController();
   readonly #http: Http;
   readonly #transport: Promise<Transport>;
+  #hasChannel = false;
   #load = 0;
   #retired = false;
 
@@ -39,19 +41,25 @@ export class Link {
       .then(({ socket, clusterId }) =>
         cluster.accepts(clusterId) && socket ? new Channel(socket, onPush, onBroken) : this.#http,
       );
-    this.#transport.catch(onBroken);
+    this.#transport.then((transport) => (this.#hasChannel = transport !== this.#http), onBroken);
   }
 
   get closed(): AbortSignal {
     return this.#closed.signal;
   }
 
+  /** Return whether this body would be sent on a channel immediately. */
+  hasChannelFor(body?: string): boolean {
+    return this.#hasChannel && !mayCloseChannel(body);
+  }
+
+  /** True if it has room only for the calls of the window. */
   get isFull(): boolean {
     return this.#load >= LOAD_MAX;
   }
 
-  /** Return the response, or throw if there is none. From the call of `onSent`, the attempt may take effect. */
-  async send(attempt: Attempt, signal: AbortSignal, onSent?: () => void): Promise<Reply> {
+  /** Return the response, or throw if there is none. */
+  async send(attempt: Attempt, signal: AbortSignal): Promise<Reply> {
     using scope = new Scope(signal, this.closed);
     const length = attempt.body?.length ?? 0;
     const load = attempt.onPush ? LOAD_OF_WATCH : 1 + Math.floor(length / BODY_LENGTH_PER_LOAD);
@@ -59,7 +67,6 @@ export class Link {
     try {
       const transport = await abortable(this.#transport, scope.signal);
       scope.signal.throwIfAborted();
-      onSent?.();
       return await (mayCloseChannel(attempt.body) ? this.#http : transport).send(attempt, scope.signal);
     } catch (error) {
       throw scope.signal.aborted ? scope.signal.reason : error;

@@ -20,6 +20,8 @@ export class Nodes {
   readonly #links = new Set<Link>();
   #compared?: Promise<void>;
   #current?: Link;
+  /** To the same node, for the attempts that do not fit. */
+  #spare?: Link;
   #index = 0;
 
   constructor(platform: Platform, closed: AbortSignal) {
@@ -43,11 +45,22 @@ export class Nodes {
     ));
   }
 
-  /** Return the link for a new attempt. */
-  link(authorization: string | undefined): Link {
+  /** Return the link on whose channel a call of the window would be sent immediately, if there is one. */
+  channelFor(body?: string): Link | undefined {
+    return this.#current?.hasChannelFor(body) ? this.#current : undefined;
+  }
+
+  /** Return the link for a new attempt. The calls of the window share one, to keep their order. */
+  link(authorization: string | undefined, isWindowed = false): Link {
     this.#closed.throwIfAborted();
-    if (this.#current && !this.#current.isFull) return this.#current;
-    this.#current?.retire();
+    this.#current ??= this.#open(authorization);
+    if (isWindowed || !this.#current.isFull) return this.#current;
+    if (this.#spare && !this.#spare.isFull) return this.#spare;
+    this.#spare?.retire();
+    return (this.#spare = this.#open(authorization));
+  }
+
+  #open(authorization: string | undefined): Link {
     const link: Link = new Link(this.#platform.endpoints[this.#index]!, {
       platform: this.#platform,
       cluster: this.#cluster,
@@ -56,18 +69,25 @@ export class Nodes {
         if (push.name === "draining") this.leave(link);
         else this.subscribers.get((push.data as { session?: string } | null)?.session ?? "")?.onPush(push);
       },
-      onBroken: (error) => this.fail(link, error),
+      onBroken: (error) => {
+        if (link !== this.#spare) return this.fail(link, error);
+        // A node closes an idle channel, which is no reason to leave it.
+        link.close(error);
+        this.#spare = undefined;
+      },
     });
     this.#links.add(link);
     onAbort(link.closed, () => this.#links.delete(link));
-    return (this.#current = link);
+    return link;
   }
 
   /** Send new attempts to the next node. Those in progress can still get their responses. */
   leave(link: Link): void {
     link.retire();
-    if (link !== this.#current) return;
-    this.#current = undefined;
+    if (link !== this.#current && link !== this.#spare) return;
+    this.#current?.retire();
+    this.#spare?.retire();
+    this.#current = this.#spare = undefined;
     this.#index = (this.#index + 1) % this.count;
     for (const subscriber of this.subscribers.values()) subscriber.onMove();
   }

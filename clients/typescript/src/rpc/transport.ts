@@ -1,3 +1,5 @@
+import type { Operation } from "../operations.js";
+
 /** A message that a node sends by itself: news about a session, or an event of a watch. */
 export interface Push {
   name: string;
@@ -7,12 +9,11 @@ export interface Push {
 }
 
 /** One attempt of an operation. */
-export interface Attempt {
-  call: string;
-  /** The body as JSON. */
-  body?: string;
+export interface Attempt extends Pick<Operation, "call" | "name" | "params" | "body"> {
   key?: string;
   authorization?: string;
+  /** Called when the attempt may take effect from now on. */
+  onSent?: () => void;
   /** Receives the events if the operation is a watch. */
   onPush?: (push: Push) => void;
 }

@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import json
 import math
+import os
 import secrets
 import sys
 from collections import Counter
@@ -148,7 +149,8 @@ class Bench:
         """Run the benchmark, print the results, clean up, and return the exit code."""
         prefix = f"coterie-bench-{secrets.token_hex(3)}"
         async with contextlib.AsyncExitStack() as stack:
-            # A client stays at its first endpoint: use a different one for each.
+            # One client begins at each endpoint.
+            os.environ["COTERIE_NO_SHUFFLE"] = "1"
             clients = [
                 await stack.enter_async_context(
                     async_client(endpoints[at:] + endpoints[:at], timeout_ms)

@@ -19,6 +19,7 @@ from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import CancelScope, OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.rpc.backoff import Backoff
+from coterie.client.rpc.polls import STILL_WAITING
 from coterie.client.rpc.requests import ApiRequest, Response, text_of
 from coterie.errors import (
     ClientClosed,
@@ -83,7 +84,7 @@ class NumberedHold(Hold):
         if (releasing := self.start_release(after_ms)) is None:
             return None
         connection = self.session.connection
-        is_delayed = self.kept_until_ms > connection.clock()
+        is_delayed = self.kept_until_ms and self.kept_until_ms > connection.clock()
         limit_ms = connection.timeout_ms if is_delayed else RELEASE_TIMEOUT_MS
         await connection.wait(releasing, limit_ms / 1_000)
         if is_delayed and not releasing.done():
@@ -96,8 +97,9 @@ class NumberedHold(Hold):
         """End the hold in the background, unless a nested reader has the same number."""
         session = self.session
         session.own_locks.discard(self)
-        now_ms = session.connection.clock()
-        if after_ms := max(after_ms, self.kept_until_ms - now_ms):
+        if after_ms or self.kept_until_ms:
+            now_ms = session.connection.clock()
+            after_ms = max(after_ms, self.kept_until_ms - now_ms)
             for each in cast("list[NumberedHold]", session.holds[self.number]):
                 each.kept_until_ms = now_ms + after_ms
         if len(session.holds[self.number]) > 1 or not session.may_release:
@@ -125,7 +127,7 @@ class NumberedHold(Hold):
         pause_ms = RETRY_PAUSE_MS
         try:
             while session.may_release:
-                request = self.release_request(**fields).without_key()
+                request = self.release_request(**fields)
                 try:
                     response = await session.connection.call(request)
                 except ClientClosed:
@@ -219,18 +221,22 @@ class HeldBySession(Acquirable):
         clock = self._connection.clock
         until_ms = clock() + wait_ms
         if isinstance(self._sessions, SessionLease):
+            if self._sessions.state == "lost":
+                # Let the loop run: a program that retries in a loop could otherwise never be cancelled.
+                await asyncio.sleep(0)
             return await self._acquire_in(self._sessions, until_ms)
-        is_first, backoff = True, Backoff(RETRY_PAUSE_MS, RETRY_PAUSE_MS_MAX)
+        is_first, backoff = True, None
         while True:
-            # A lost session does not restart the timeout.
-            left_ms = max(REOPEN_MS_MIN, until_ms + self._connection.timeout_ms - clock())
             try:
-                session = await self._sessions.current(None if is_first else left_ms / 1_000)
+                session = await self._sessions.current(
+                    None if is_first else self._reopen_s(until_ms)
+                )
             except CoterieError as error:
                 # An outage may last longer than one call.
                 repeats = self._connection.needs_more_time(error) if is_first else error.retryable
                 if not repeats or clock() >= until_ms:
                     raise
+                backoff = backoff or Backoff(RETRY_PAUSE_MS, RETRY_PAUSE_MS_MAX)
                 await asyncio.sleep(backoff.next_ms() / 1_000)
                 continue
             try:
@@ -241,12 +247,13 @@ class HeldBySession(Acquirable):
                     raise
             is_first = False
 
+    def _reopen_s(self, until_ms: int) -> float:
+        """Return the time for replacing a lost session, which does not restart the timeout."""
+        connection = self._connection
+        return max(REOPEN_MS_MIN, until_ms + connection.timeout_ms - connection.clock()) / 1_000
+
     async def _acquire_in(self, session: SessionLease, until_ms: int) -> NumberedHold:
         renewer = session.renewer
-        if renewer.state == "lost":
-            # Let the loop run: a program that retries in a loop could otherwise never be cancelled.
-            await asyncio.sleep(0)
-            renewer.ensure_held()
         hold = self._nested_reader(session)
         try:
             with CancelScope(renewer):
@@ -282,8 +289,8 @@ class HeldBySession(Acquirable):
             self.kind, self.name, session, number, partial(self._release_request, **names)
         )
         try:
-            response = await self._connection.long_poll(request.without_key())
-            if response.status != HTTPStatus.ACCEPTED:
+            response = await self._connection.long_poll(request)
+            if response.status != STILL_WAITING:
                 grant = self._grant_in(request.decode(response))
                 # Renewals may have failed during the wait: do not start work in the grace time.
                 await renewer.until_held()

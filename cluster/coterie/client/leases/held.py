@@ -14,7 +14,6 @@ Each acquire creates a `Hold`, and returns a copy of the object that stands for 
 from __future__ import annotations
 
 import asyncio
-import copy
 import threading
 from collections.abc import Coroutine
 from typing import Any, ClassVar, Literal, Self, TypeVar, overload
@@ -216,7 +215,8 @@ class Acquirable(Held):
             if old.user is user and old.state == "lost" and not old.is_in_block:
                 old.abandon()
         self._holds = (*self._in_use(), hold)
-        held = copy.copy(self)
+        held = object.__new__(type(self))  # `copy.copy` is ten times slower.
+        vars(held).update(vars(self))
         held._hold, held._holds, held._entered = hold, (hold,), ()
         return held
 
@@ -311,7 +311,8 @@ async def enter_block(entered: A, block: Block | None, *, cancels: bool) -> A:
     hold = hold_of(held)
     if hold.is_in_block:
         raise RuntimeError(f'this hold of {held.kind} "{held.name}" is in a `with` block already')
-    hold.grant_or_abandon()
+    if hold.grant is None or hold.why_lost or not cancels:  # Otherwise, the scope checks the lease.
+        hold.grant_or_abandon()
     if cancels:
         hold.enter_scope()
     hold.is_in_block = True

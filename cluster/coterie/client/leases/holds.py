@@ -58,19 +58,20 @@ class Hold:
         scope: cancels the task in its `async with` block.
     """
 
+    grant: Grant | None = None
+    why_lost: str | None = None
+    why_interrupted: str | None = None
+    user: asyncio.Task[Any] | threading.Thread | None = None
+    is_in_block = False
+    scope: CancelScope | None = None
+    _on_state: OnState | None = None
+    _is_taken = False
+    _last_lease: Lease | None = None
+
     def __init__(self, kind: str, name: str, renewer: LeaseRenewer) -> None:
         self.kind = kind
         self.name = name
         self.renewer = renewer
-        self.grant: Grant | None = None
-        self.why_lost: str | None = None
-        self.why_interrupted: str | None = None
-        self.user: asyncio.Task[Any] | threading.Thread | None = None
-        self.is_in_block = False
-        self.scope: CancelScope | None = None
-        self._on_state: OnState | None = None
-        self._is_taken = False
-        self._last_lease: Lease | None = None
         # Key of the listener. The renewer must not keep the hold, and so its session, alive.
         self._key = object()
 

@@ -61,6 +61,7 @@ class Lease:
 
     Attributes:
         ends_ms: before this time, no other client can hold what the lease protects.
+        grace_at_ms: when the state changes to `grace` without a renewal.
         renew_at_ms: when to send the next renewal.
         timeout_ms: its time limit. It is short, so that a silent connection is replaced in time, but grows
             while responses are slow.
@@ -84,16 +85,12 @@ class Lease:
             interval_ms = min((ttl_ms - 2 * self.margin_ms) // 4, RENEWAL_INTERVAL_MS_MAX)
         self.interval_ms = self.timeout_ms = max(20, interval_ms)
         self._first_sent_ms = self._renewed_ms = sent_ms
-        self.ends_ms = self.renew_at_ms = sent_ms
+        self.ends_ms = self.grace_at_ms = self.renew_at_ms = sent_ms
         self.lost_reason: str | None = None
         self._refusal: str | None = None
         self._reported: LeaseState = "held"
+        self._is_lost = False
         self._extend(Renewal(ttl_ms if expires_in_ms is None else expires_in_ms, sent_ms))
-
-    @property
-    def grace_at_ms(self) -> int:
-        """When the state changes to `grace` without a renewal."""
-        return self.ends_ms - 2 * self.margin_ms
 
     @property
     def lost_at_ms(self) -> int:
@@ -102,7 +99,7 @@ class Lease:
 
     def state(self, now_ms: int) -> LeaseState:
         """Return the state at this time, whether or not `changed_state` was called in time."""
-        if self._reported == "lost" or self.lost_reason is not None:
+        if self._is_lost:
             return "lost"
         if now_ms < self.grace_at_ms:
             return "held"
@@ -116,7 +113,7 @@ class Lease:
         state = self.state(now_ms)
         if state == self._reported:
             return None
-        self._reported = state
+        self._reported, self._is_lost = state, state == "lost"
         return state
 
     def next_change_ms(self, now_ms: int) -> int:
@@ -144,6 +141,7 @@ class Lease:
         if renewal.sent_ms >= self._renewed_ms:
             self._renewed_ms = renewal.sent_ms
             self.ends_ms = renewal.sent_ms + min(renewal.expires_in_ms, self.ttl_ms)
+            self.grace_at_ms = self.ends_ms - 2 * self.margin_ms
         self.renew_at_ms = max(self.renew_at_ms, renewal.sent_ms + self.interval_ms)
 
     def renewal_failed(self, now_ms: int, refusal: str | None = None) -> None:
@@ -159,7 +157,7 @@ class Lease:
     def lose(self, reason: str) -> None:
         """End the lease now, because the cluster has ended it, or because its owner is gone."""
         if self.lost_reason is None:
-            self.lost_reason = reason
+            self.lost_reason, self._is_lost = reason, True
 
     def why_lost(self) -> str:
         """Return the reason for error messages."""

@@ -42,7 +42,7 @@ class ManagedSession:
                 )
             if not opening.cancelled():
                 opening.result()
-        self.lease.connection.ensure_open()
+            self.lease.connection.ensure_open()
         return self.lease
 
     async def _open(self) -> None:

@@ -386,16 +386,17 @@ class CancelScope:
     catches that error inside the session's scope, the task is cancelled again.
     """
 
-    __slots__ = ("_cancellations", "_error", "_has_cancelled", "_loss", "_renewer", "_task")
+    _task: asyncio.Task[Any] | None = None
+    # All scopes of the task.
+    _scopes: list[CancelScope]
+    # Cancellations of the task before it entered the scope.
+    _cancellations = 0
+    _error: LockLost | None = None
+    _has_cancelled = False
 
     def __init__(self, renewer: LeaseRenewer, *, loss: Callable[[], LockLost] | None = None):
         self._renewer = renewer
-        self._loss = renewer.loss if loss is None else loss
-        self._task: asyncio.Task[Any] | None = None
-        # Cancellations of the task before it entered the scope.
-        self._cancellations = 0
-        self._error: LockLost | None = None
-        self._has_cancelled = False
+        self._loss = loss or renewer.loss
 
     def __enter__(self) -> Self:
         self.enter()
@@ -416,7 +417,8 @@ class CancelScope:
             self._renewer.check()
             raise self._loss()
         self._task, self._cancellations = task, task.cancelling()
-        _ENTERED.setdefault(task, []).append(self)
+        self._scopes = _ENTERED.setdefault(task, [])
+        self._scopes.append(self)
         self._renewer.listen(self, self._on_state)
 
     def released(self) -> None:
@@ -433,7 +435,7 @@ class CancelScope:
         if self._error is not None or self._task is None:
             return
         self._error = error
-        is_stopping = may_wait and any(scope._has_cancelled for scope in _ENTERED[self._task])
+        is_stopping = may_wait and any(scope._has_cancelled for scope in self._scopes)
         if asyncio.current_task() is not self._task and not is_stopping:
             self._cancel_task()
 
@@ -465,7 +467,7 @@ class CancelScope:
             return
         if self._has_cancelled:
             task.uncancel()
-            for scope in _ENTERED.get(task, ()):
+            for scope in self._scopes:
                 if scope._error is not None:
                     asyncio.get_running_loop().call_soon(scope._cancel_task)
         if error is None:
@@ -473,7 +475,7 @@ class CancelScope:
         if isinstance(error, LockLost):
             return
         if isinstance(error, asyncio.CancelledError):
-            outer = [scope for scope in _ENTERED.get(task, ()) if scope._has_cancelled]
+            outer = [scope for scope in self._scopes if scope._has_cancelled]
             # If other code has cancelled the task as well, the cancellation continues.
             is_ours = self._has_cancelled or bool(outer)
             if is_ours and task.cancelling() - len(outer) <= self._cancellations:
@@ -487,7 +489,7 @@ class CancelScope:
     def _unbind(self) -> asyncio.Task[Any]:
         task, self._task = self._task, None
         assert task is not None
-        _ENTERED[task].remove(self)
+        self._scopes.remove(self)
         return task
 
     def _cancel_again(self) -> None:

@@ -65,7 +65,9 @@ async def open_session(
 ) -> OpenedSession:
     """Open a session without renewing it."""
     name = process_name() if name is None else name
-    request = operations.open_session(ttl_ms=ttl_ms, name=name, meta=meta).without_key()
+    request = (
+        operations.open_session(ttl_ms=ttl_ms, name=name, meta=meta).without_key().without_place()
+    )
     response = await connection.call(request, timeout_ms=timeout_ms)
     opened = msgspec.structs.asdict(request.decode(response))
     return OpenedSession(**opened, sent_ms=response.first_sent_ms)

@@ -20,9 +20,8 @@ from urllib.parse import unquote, urlsplit
 from coterie.api.schema.durations import roughly
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
-from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.environment import proxy_for
+from coterie.client.rpc.environment import proxy_for, shuffled
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import (
@@ -62,6 +61,7 @@ class BlockingClient:
         policy: Policy | None = None,
     ):
         self._endpoints = Endpoints(endpoints)
+        self._endpoints.reorder(shuffled(self._endpoints))
         self._timeout_ms = timeout_ms
         self._policy = Policy() if policy is None else policy
         self._tls = tls
@@ -136,9 +136,8 @@ class BlockingClient:
             with contextlib.suppress(CoterieError):
                 self._call(operations.get_liveness(), self._policy.connect_ms)
         self._endpoints.cluster.check(request, replacements)
-        backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
         deadline_ms = now_ms() + timeout_ms + request.wait_ms + request.later_ms
-        call = Call(request, self._endpoints, self._policy, backoff, deadline_ms)
+        call = Call(request, self._endpoints, self._policy, deadline_ms)
         ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]] = SimpleQueue()
         # The attempts in progress by endpoint, each with the lock for `_exchange`.
         running: dict[str, tuple[Send, threading.Lock]] = {}
@@ -205,7 +204,7 @@ class BlockingClient:
                 raise AttemptFailed("unsent", "no connection in time")
             fields = authorization() | step.headers
             headers = {name: value.encode() for name, value in fields.items()}
-            connection.request(step.method, step.path, step.body, headers)
+            connection.request(step.request.method, step.request.path, step.body, headers)
             response = connection.getresponse()
             body = b""
             while part := response.read1(65_536):

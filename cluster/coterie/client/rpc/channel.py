@@ -21,14 +21,14 @@ from urllib.parse import urlsplit
 import msgspec
 
 from coterie.api.channel import CANCEL, DRAINED, JSON, OPERATIONS_MAX, PATH, TEXT_LENGTH_MAX
+from coterie.client.rpc import window
 from coterie.client.rpc.authorization import authorization
-from coterie.client.rpc.requests import Request
-from coterie.client.rpc.retry import CLUSTER, RESPONSE_BYTES_MAX, AttemptFailed
+from coterie.client.rpc.retry import CLUSTER, RESPONSE_BYTES_MAX, AttemptFailed, Send
 from coterie.client.rpc.running_attempt import RunningAttempt
 from coterie.net import websocket
 from coterie.net.keepalive import keep_alive
 
-# Larger requests use HTTP, so that they do not delay keepalives.
+# Larger requests use HTTP, so that they do not delay keepalives. The window limits its own calls.
 ITEM_BYTES_MAX: Final = TEXT_LENGTH_MAX
 # A full message is sent immediately, so that the cluster works while the client prepares the next one.
 ITEMS_PER_MESSAGE: Final = 32
@@ -115,8 +115,8 @@ class Channel(asyncio.Protocol):
 
     # For the transport.
 
-    def has_room(self, now: float) -> bool:
-        """Return whether it accepts another request."""
+    def is_usable(self, now: float) -> bool:
+        """Return whether it accepts requests."""
         if now > self._confirm_by:
             self._confirm_by = math.inf
             if not self.received_at:
@@ -124,23 +124,24 @@ class Channel(asyncio.Protocol):
             self.retire()
         elif not self._attempts and now > self._used_at + IDLE_S:
             self.retire()
-        return not (self._is_retired or self._is_suspect or self.is_full)
+        return not (self._is_retired or self._is_suspect)
 
     @property
     def is_full(self) -> bool:
-        """Whether it has as many requests as a node allows."""
-        return len(self._attempts) >= OPERATIONS_MAX
+        """Whether it has room only for the calls of the window, which share a channel to keep their order."""
+        return len(self._attempts) >= OPERATIONS_MAX - window.PLACES
 
-    def send(self, running: RunningAttempt, request: Request) -> bool:
+    def send(self, running: RunningAttempt) -> bool:
         """Send a request soon; return False if it is too large."""
         sent = running.sent
+        request = sent.request
         self._last_id = id = self._last_id + 1
         headers = None
-        if request.bearer is not None or "traceparent" in sent.headers:
+        if request.bearer is not None or request.traceparent is not None:
             headers = {name.lower(): value for name, value in sent.headers.items()}
         body = None if sent.body is None else msgspec.Raw(sent.body)
-        item = _encode((id, f"{sent.method} {sent.path}", body, request.key, headers))
-        if len(item) > ITEM_BYTES_MAX:
+        item = _encode((id, f"{request.method} {request.path}", body, request.key, headers))
+        if len(item) > ITEM_BYTES_MAX and not _fits_window(sent, len(item)):
             return False
         running.withdraw, running.id = self.cancel, id
         self._attempts[id] = running
@@ -258,7 +259,7 @@ class Channel(asyncio.Protocol):
 
     def _check_idle(self) -> None:
         self._timer = self._loop.call_later(IDLE_S, self._check_idle)
-        self.has_room(self._loop.time())
+        self.is_usable(self._loop.time())
 
     # Sending.
 
@@ -316,14 +317,16 @@ class Channel(asyncio.Protocol):
         self.received_at = self._used_at = self._loop.time()
         self._confirm_by, self._is_suspect = math.inf, False
         pushes: list[Push] = []
+        cluster_id = cast(str, self.cluster_id)
         for item in items:
-            if item.status == "draining":
-                self._is_retired = True
-                self._callbacks.on_draining(self.endpoint)
-            elif isinstance(item.status, str):
-                pushes.append((item.status, msgspec.json.decode(item.body, type=dict)))
+            if isinstance(item.status, str):
+                if item.status == "draining":
+                    self._is_retired = True
+                    self._callbacks.on_draining(self.endpoint)
+                else:
+                    pushes.append((item.status, msgspec.json.decode(item.body, type=dict)))
             elif (running := self._attempts.pop(item.id, None)) is not None:
-                headers = {CLUSTER: cast(str, self.cluster_id), "Coterie-Index": str(item.index)}
+                headers = {CLUSTER: cluster_id, "Coterie-Index": str(item.index)}
                 if item.headers:
                     headers |= {name.title(): value for name, value in item.headers.items()}
                 body = bytes(item.body)
@@ -333,6 +336,12 @@ class Channel(asyncio.Protocol):
             self._loop.call_soon(self._callbacks.on_pushes, pushes)
         if self._is_retired:
             self.retire()
+
+
+def _fits_window(sent: Send, item_bytes: int) -> bool:
+    """Return whether an item is large only because of a body that the window counts."""
+    size = len(sent.body or b"")
+    return sent.request.is_windowed and item_bytes - ITEM_BYTES_MAX <= size < window.BODY_BYTES_MAX
 
 
 @cache

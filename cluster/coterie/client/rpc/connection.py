@@ -9,10 +9,9 @@ import asyncio
 import contextlib
 import logging
 import os
-import random
 import ssl
 import weakref
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, cast
 
@@ -20,17 +19,18 @@ import aiohttp
 import msgspec
 from yarl import URL
 
-from coterie.client.rpc import balancer, operations
+from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.environment import endpoints_and_tls, proxy_for
+from coterie.client.rpc.environment import endpoints_and_tls, proxy_for, shuffled
 from coterie.client.rpc.events import EventStream, WatchItem
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import SLOT, ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import CLUSTER, Call, Endpoints, Policy, error_of, problem_in
 from coterie.client.rpc.slots import Slots
 from coterie.client.rpc.transport import Subscriber, Transport, read_body
+from coterie.client.rpc.window import place_of
 from coterie.errors import (
     ClientClosed,
     CoterieError,
@@ -90,11 +90,11 @@ class Connection:
     ):
         urls, self._tls = endpoints_and_tls(endpoints, tls)
         self._endpoints = Endpoints(urls)
+        self._endpoints.reorder(shuffled(urls))
         self._token = token
         self._policy = Policy() if policy is None else policy
         self.timeout_ms = timeout_ms
         self.clock = clock
-        self._balancer = balancer.Balancer(random.Random())
         self._pid = os.getpid()
         self._slots = Slots()
         self._sessions: weakref.WeakSet[Closeable] = weakref.WeakSet()
@@ -116,6 +116,8 @@ class Connection:
 
     async def _close(self) -> None:
         until_ms = self.clock() + CLOSE_TIMEOUT_MS
+        if self._own_transport is not None:
+            self._own_transport.window.fail_queued()
         try:
             closing = [session.close() for session in list(self._sessions)]
             await asyncio.gather(*closing, return_exceptions=True)
@@ -153,13 +155,27 @@ class Connection:
         self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
     ) -> Response:
         """Send a request, and repeat it after failures if that is safe; see `AsyncClient.call`."""
-        if request.key != SLOT:
-            return await self._call(request, timeout_ms, policy)
-        request = self.slots.take(request)
+        transport, replacements = self._transport(), self._endpoints.cluster.replacements
+        if timeout_ms is None:
+            timeout_ms = self.timeout_ms
+        if not request.is_windowed:
+            return await self._call(transport, request, timeout_ms, policy, replacements)
+        window, place = transport.window, place_of(request)
+        if not window.try_enter(place):
+            timeout_ms = await window.wait(place, timeout_ms)
+        was_served = False
         try:
-            return await self._call(request, timeout_ms, policy)
+            # At a second node, a put could overtake the earlier ones.
+            response = await self._call(
+                transport, request, timeout_ms, policy, replacements, may_overlap=not place.follows
+            )
+            was_served = True
+        except Refused:
+            was_served = True
+            raise
         finally:
-            self._slots.free(request)
+            window.leave(place, was_served=was_served)
+        return response
 
     async def call_or_undo(
         self,
@@ -188,34 +204,43 @@ class Connection:
         return self._slots
 
     async def _call(
-        self, request: Request, timeout_ms: int | None, policy: Policy | None
+        self,
+        transport: Transport,
+        request: Request,
+        timeout_ms: int,
+        policy: Policy | None,
+        replacements: int,
+        *,
+        may_overlap: bool = True,
     ) -> Response:
-        policy = self._policy if policy is None else policy
-        cluster = self._endpoints.cluster
-        replacements = cluster.replacements
-        if cluster.needs_comparison and not request.is_read:
+        endpoints = self._endpoints
+        if endpoints.cluster.needs_comparison and not request.is_read:
             await self._compare_endpoints()
-        backoff = Backoff(policy.pause_first_ms, policy.pause_most_ms)
-        limit_ms = self.timeout_ms if timeout_ms is None else timeout_ms
-        began_ms = self.clock()
-        deadline_ms = began_ms + limit_ms + request.wait_ms + request.later_ms
-        if self._balancer.count_call(began_ms) and self._endpoints.others and not self._closing:
-            self.until_closed(self._balance())
+        now_ms = self.clock()
+        deadline_ms = now_ms + timeout_ms + request.wait_ms + request.later_ms
+        keyed = self._slots.take(request) if request.key == SLOT else request
         is_repeated = False
-        while True:
-            if not self._endpoints.has_answered and not request.may_overlap:
-                await self._find_node()
-            cluster.check(request, replacements)
-            call = Call(request, self._endpoints, policy, backoff, deadline_ms)
-            try:
-                return await self._transport().run(call, request)
-            except CoterieError as error:
-                if error.code != WrongCluster.code:
-                    raise
-                await self._compare_endpoints()
-                if is_repeated or not error.definite:
-                    raise
-                is_repeated = True
+        try:
+            while True:
+                if not endpoints.has_answered and not request.may_overlap:
+                    await self._find_node()
+                    now_ms = self.clock()
+                endpoints.cluster.check(request, replacements)
+                call = Call(
+                    keyed, endpoints, policy or self._policy, deadline_ms, may_overlap=may_overlap
+                )
+                try:
+                    return await transport.run(call, call.begin(now_ms))
+                except CoterieError as error:
+                    if error.code != WrongCluster.code:
+                        raise
+                    await self._compare_endpoints()
+                    if is_repeated or not error.definite:
+                        raise
+                    is_repeated, now_ms = True, self.clock()
+        finally:
+            if keyed is not request:
+                self._slots.free(keyed)
 
     async def long_poll(
         self,
@@ -390,32 +415,10 @@ class Connection:
             once = msgspec.structs.replace(self._policy, attempts_max=len(self._endpoints))
             with contextlib.suppress(CoterieError):
                 await self.call(
-                    operations.get_liveness(), timeout_ms=self._policy.connect_ms, policy=once
+                    operations.get_liveness().without_place(),
+                    timeout_ms=self._policy.connect_ms,
+                    policy=once,
                 )
-
-    async def _balance(self) -> None:
-        """Move to another node if it has less load; requests in progress stay where they are."""
-        endpoints, calls = self._endpoints, self._balancer.calls
-        here, there = endpoints.current, self._balancer.pick(endpoints.others)
-        loads = await asyncio.gather(self._load_of(here), self._load_of(there))
-        own_calls = self._balancer.calls - calls
-        if self._balancer.should_move(*loads, own_calls) and endpoints.current == here:
-            endpoints.current = there
-
-    async def _load_of(self, url: str) -> balancer.Load | None:
-        async def requests(*, is_last: bool) -> int | None:
-            path = operations.get_readiness.path
-            probe = self._endpoints.probe(url, path, self.clock(), is_last=is_last)
-            results = await self._transport().send_all([probe])
-            return balancer.requests_in(results[url], self._endpoints.cluster.id)
-
-        before = await requests(is_last=False)
-        await asyncio.sleep(balancer.MEASURE_S)
-        began_ms = self.clock()
-        after = await requests(is_last=True)
-        if before is None or after is None or after < before:
-            return None
-        return balancer.Load(after - before, self.clock() - began_ms)
 
     # Tasks and resources.
 
@@ -434,9 +437,9 @@ class Connection:
         self._until_closed.add(task)
         task.add_done_callback(self._until_closed.discard)
 
-    async def wait(self, task: asyncio.Task[Any], timeout_s: float) -> None:
+    def wait(self, task: asyncio.Task[Any], timeout_s: float) -> Awaitable[None]:
         """Wait until a task ends, like `asyncio.wait`, but with a shared timer."""
-        await self._transport().wait(task, timeout_s)
+        return self._transport().wait(task, timeout_s)
 
     def ensure_open(self) -> None:
         """Raise `ClientClosed` if `close` was called."""
@@ -457,8 +460,8 @@ class Connection:
             self._own_transport, self._background, self._closing = None, set(), None
             self._leases, self._comparison = weakref.WeakSet(), None
             self._until_closed, self._slots = set(), Slots()
-            # Otherwise, all children would make the same choices.
-            self._balancer = balancer.Balancer(random.Random())
+            # Otherwise, all children would use the same node.
+            self._endpoints.reorder(shuffled(self._endpoints))
             self._pid = os.getpid()
 
     def _transport(self) -> Transport:

@@ -78,7 +78,7 @@ class DeleteBatcher:
         batch = operations.run_batch(
             commands=[{"call": call.format(job=each.job), "token": each.token} for each in deletes]
         )
-        response = await self._connection.call(batch, timeout_ms=timeout_ms)
+        response = await self._connection.call(batch.without_place(), timeout_ms=timeout_ms)
         return batches.results_of(response, len(deletes))
 
 

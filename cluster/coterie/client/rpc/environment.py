@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import random
 from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -36,6 +37,15 @@ def endpoints_and_tls(
         if cert:
             tls.load_cert_chain(cert, os.environ.get("COTERIE_CERT_KEY") or None)
     return urls, tls
+
+
+def shuffled(urls: Iterable[str]) -> list[str]:
+    """Return the order in which a client tries its endpoints: random, unless COTERIE_NO_SHUFFLE is set."""
+    order = list(urls)
+    if not os.environ.get("COTERIE_NO_SHUFFLE"):
+        # Not the shared generator: all processes of a program may give it the same seed.
+        random.Random().shuffle(order)
+    return order
 
 
 def proxy_for(url: str) -> str | None:

@@ -14,6 +14,7 @@ from typing import Any, Generic, Literal, Self, TypeVar
 from urllib.parse import quote, urlencode
 
 import msgspec
+from msgspec.structs import replace
 
 from coterie.api.limits import HOLD_WAIT_MS_MAX
 from coterie.api.schema.converting import convert
@@ -54,6 +55,9 @@ class Request(msgspec.Struct, frozen=True):
         bearer: a waiting-room pass.
         traceparent: the W3C trace context of the caller.
         later_ms: how long the caller waits after `wait_ms`, with further requests.
+        is_urgent: it keeps or ends a lease.
+        is_windowed: it takes a place in the client's window; see `window.py`.
+        operation, names: for a channel, the id of its operation, and the values in its path and query.
     """
 
     method: str
@@ -65,19 +69,24 @@ class Request(msgspec.Struct, frozen=True):
     bearer: str | None = None
     traceparent: str | None = None
     later_ms: int = 0
+    is_urgent: bool = False
+    is_windowed: bool = False
+    operation: str | None = None
+    names: Mapping[str, object] = {}
 
     def with_wait(self, wait_ms: int, later_ms: int = 0) -> Self:
         """Return the request with another wait."""
         if self.is_read:
             path = re.sub(r"(?<=[?&]wait=)\w+", f"{wait_ms}ms", self.path)
-            return msgspec.structs.replace(self, path=path, wait_ms=wait_ms, later_ms=later_ms)
+            names = {**self.names, "wait": f"{wait_ms}ms"} if "wait" in self.names else self.names
+            return replace(self, path=path, names=names, wait_ms=wait_ms, later_ms=later_ms)
         body = {**(self.body or {}), "wait": f"{wait_ms}ms"}
         if wait_ms and self.has_hold:
             body["wait"] = f"{min(wait_ms + later_ms, HOLD_WAIT_MS_MAX)}ms"
             body["poll"] = f"{wait_ms + (0 if later_ms else LAST_POLL_EXTRA_MS)}ms"
         elif self.has_hold:
             body["poll"] = "0ms"
-        return msgspec.structs.replace(self, body=body, wait_ms=wait_ms, later_ms=later_ms)
+        return replace(self, body=body, wait_ms=wait_ms, later_ms=later_ms)
 
     @property
     def has_hold(self) -> bool:
@@ -90,11 +99,6 @@ class Request(msgspec.Struct, frozen=True):
         return self.method in {"GET", "HEAD"}
 
     @property
-    def is_stale(self) -> bool:
-        """Whether it is a read of the state of one node."""
-        return "consistency=stale" in self.path
-
-    @property
     def may_repeat(self) -> bool:
         """Whether it can be repeated if an earlier attempt may have taken effect."""
         return self.key is not None or self.is_repeatable or self.is_read
@@ -102,7 +106,7 @@ class Request(msgspec.Struct, frozen=True):
     @property
     def may_overlap(self) -> bool:
         """Whether it can be sent to several nodes at once."""
-        return self.may_repeat and not self.wait_ms
+        return not self.wait_ms and self.may_repeat
 
     @property
     def is_bound(self) -> bool:
@@ -151,9 +155,13 @@ class ApiRequest(Request, Generic[R], frozen=True, kw_only=True):
 
     result: type[R]
 
+    def without_place(self) -> Self:
+        """Return the request so that it does not wait for the client's window."""
+        return replace(self, is_windowed=False)
+
     def without_key(self) -> Self:
         """Return the request without an Idempotency-Key, if repeating it has no further effect."""
-        return msgspec.structs.replace(self, key=None, is_repeatable=True)
+        return replace(self, key=None, is_repeatable=True)
 
     def decode(self, response: Response) -> R:
         """Return the body of the response as a value. Unknown members are ignored.
@@ -172,20 +180,43 @@ class Operation(Generic[R]):
     """An operation of the API. Call it to make a request.
 
     Args:
+        id: its name in the OpenAPI document.
         call: method and path, with names in braces.
         result: class of the response.
         kind: a `write` has an Idempotency-Key. A `read` and a `renewal` are repeated without one. A `local`
             request is not in the log, and is not repeated if it may have taken effect.
+        is_urgent: it keeps or ends a lease.
     """
 
     def __init__(
-        self, call: str, result: type[R], kind: Literal["write", "read", "renewal", "local"]
+        self,
+        id: str,
+        call: str,
+        result: type[R],
+        kind: Literal["write", "read", "renewal", "local"],
+        *,
+        is_urgent: bool = False,
     ) -> None:
+        self.id = id
         self.call = call
         self.method, self.path = call.split(" ")
         self._template = re.sub(r"{\w+}", "{}", self.path)
         self.result = result
         self.kind = kind
+        self._names = re.findall(r"{(\w+)}", self.path)
+        self._has_body = self.method in {"POST", "PUT"}
+        self._request = ApiRequest(
+            self.method,
+            self.path,
+            key=SLOT if kind == "write" else None,
+            is_repeatable=kind in {"read", "renewal"},
+            is_urgent=is_urgent,
+            is_windowed=not is_urgent,
+            operation=id,
+            result=result,
+        )
+        # Its number makes a request with a hold repeatable.
+        self._with_hold = self._request.without_key().without_place()
 
     def __call__(self, /, *names: str | int, **fields: Any) -> ApiRequest[R]:
         """Return a request.
@@ -197,21 +228,23 @@ class Operation(Generic[R]):
         """
         values: dict[str, Any] = {}
         for name, value in fields.items():
+            if value is None:
+                continue
             if value is _NULL:
                 values[name.removesuffix("_ms")] = None
-            elif value is not None:
-                is_duration = name.endswith("_ms")
-                values[name[:-3] if is_duration else name] = f"{value}ms" if is_duration else value
-        has_body = self.method in {"POST", "PUT"}
-        return ApiRequest(
-            self.method,
-            self._path(names) if has_body else self.target(*names, **values),
-            values if has_body and values else None,
-            key=SLOT if self.kind == "write" else None,
-            wait_ms=fields.get("wait_ms") or 0,
-            is_repeatable=self.kind in {"read", "renewal"},
-            result=self.result,
-        )
+            elif name.endswith("_ms"):
+                values[name[:-3]] = f"{value}ms"
+            else:
+                values[name] = value
+        texts = [*map(_text, names)]
+        in_url = dict(zip(self._names, texts, strict=True))
+        path = self._template.format(*map(_quoted, texts))
+        if not self._has_body and values:
+            path, in_url, values = self.target(*names, **values), in_url | values, {}
+        blank = self._with_hold if "hold" in values else self._request
+        if wait_ms := fields.get("wait_ms"):
+            blank = replace(blank, wait_ms=wait_ms, is_windowed=False)
+        return replace(blank, path=path, body=values or None, names=in_url)
 
     def target(self, /, *names: str | int, **query: object) -> str:
         """Return the path with these names, and a query without the values that are None."""
@@ -221,10 +254,7 @@ class Operation(Generic[R]):
             if value is not None
         }
         text = urlencode(values, doseq=True)
-        return self._path(names) + (text and f"?{text}")
-
-    def _path(self, names: tuple[str | int, ...]) -> str:
-        return self._template.format(*map(_quoted, names))
+        return self._template.format(*map(_quoted, map(_text, names))) + (text and f"?{text}")
 
 
 def text_of(name: object) -> str:
@@ -234,8 +264,11 @@ def text_of(name: object) -> str:
     return str.__str__(name)
 
 
-def _quoted(name: str | int) -> str:
-    text = str(name) if type(name) is int else text_of(name)
+def _text(name: str | int) -> str:
+    return str(name) if type(name) is str or type(name) is int else text_of(name)
+
+
+def _quoted(text: str) -> str:
     # `quote` looks at each character in Python if one of them needs it, as in orders/123.
     return text.replace("/", "%2F") if _PLAIN.fullmatch(text) else quote(text, safe="")
 

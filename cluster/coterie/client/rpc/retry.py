@@ -3,7 +3,7 @@
 This module has no I/O and no clock. The caller sends what a step contains, reports the result, and gets the
 next step. Times are milliseconds of one monotonic clock.
 
-    call = Call(request, endpoints, policy, backoff, deadline_ms)
+    call = Call(request, endpoints, policy, deadline_ms)
     step = call.begin(now_ms)
     while not isinstance(step, Done | Failed):
         Send  -> start an attempt
@@ -25,6 +25,7 @@ has no wait: its response is the grant or the refusal.
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
+from types import MappingProxyType
 from typing import Any, Literal, Protocol, final
 
 import msgspec
@@ -32,6 +33,7 @@ import msgspec
 from coterie.api.hints import hint_of
 from coterie.api.limits import SLOT_MS
 from coterie.client.rpc import operations
+from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.known_cluster import KnownCluster
 from coterie.client.rpc.requests import SLOT, Request, Response, ResponseBody
 from coterie.errors import (
@@ -51,6 +53,7 @@ from coterie.errors.refusals import FAILURES, NODE_CODES, REFUSALS
 
 KEY = "Idempotency-Key"
 CLUSTER = "Coterie-Cluster"
+_STALE = "Coterie-Stale-Ms"
 DEFAULT_ENDPOINTS = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103"
 UNREACHABLE_HINT = (
     "check that the cluster runs and that these are its endpoints (COTERIE_ENDPOINTS), or start one "
@@ -74,6 +77,8 @@ POLL_GAP_MS = 2
 _PROBLEM_MEMBERS = frozenset(
     {"type", "title", "status", "detail", "instance", "code", "retryable", "definite", "hint"}
 )
+_PROBE = operations.get_liveness()
+_encode = msgspec.json.Encoder().encode
 _decode_object = msgspec.json.Decoder(dict[str, Any]).decode
 
 
@@ -107,21 +112,43 @@ class Send(msgspec.Struct, frozen=True):
     """Step: send a request to a node, with a time limit of `timeout_ms`.
 
     Attributes:
+        body: that of the request, as JSON.
+        cluster_id: nodes of other clusters must refuse it.
         sent_ms: the current time.
         pause_ms: call `resumed` if no attempt ends within this time; None: wait until one ends.
         is_cut_short: the time limit ends before the wait, so a timeout is not a failure of the node.
     """
 
     endpoint: str
-    method: str
-    path: str
-    headers: dict[str, str]
+    request: Request
     body: bytes | None
-    connect_ms: int
+    cluster_id: str | None
+    connect_ms_max: int
     timeout_ms: int
     sent_ms: int
     pause_ms: int | None
     is_cut_short: bool = False
+
+    @property
+    def connect_ms(self) -> int:
+        """The time for a connection. It ends a little early: without one, the request was certainly not sent."""
+        return min(self.connect_ms_max, max(1, self.timeout_ms * 9 // 10))
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """The header fields for HTTP."""
+        request = self.request
+        headers = {
+            "Accept": "application/json",
+            CLUSTER: self.cluster_id,
+            "Content-Type": None if self.body is None else "application/json",
+            KEY: request.key,
+            "Authorization": None if request.bearer is None else f"Bearer {request.bearer}",
+            "traceparent": request.traceparent,
+            # Most connections of probes would never be used again.
+            "Connection": "close" if request is _PROBE else None,
+        }
+        return {name: value for name, value in headers.items() if value is not None}
 
 
 @final
@@ -195,36 +222,23 @@ def parse_endpoints(text: str, *, is_secure: bool = False) -> tuple[str, ...]:
 class Endpoints:
     """The nodes of a client, and the current one.
 
-    The client stays with a node until it fails, or until another one has less load (`balancer.py`). All calls
-    of a client share this object.
+    The client stays with a node until it fails. All calls of a client share this object.
 
     Attributes:
         current: the current node.
-        freshest: the node that has responded with the highest log position. Stale reads go there, so that the
-            client reads its own writes after a move.
+        served: number of calls that the cluster has served.
         has_answered: the current node has responded since it became the current one.
         cluster: the cluster of the nodes.
     """
 
-    __slots__ = (
-        "_index",
-        "_next_poll_ms",
-        "_typical_ms",
-        "_urls",
-        "cluster",
-        "current",
-        "freshest",
-        "has_answered",
-    )
-
     def __init__(self, urls: Iterable[str]):
-        self._urls = tuple(urls)
+        self._urls = self._order = tuple(urls)
         self._typical_ms = 0.0
         self.has_answered = False
         if not self._urls:
             raise ValueError("no endpoints; expected host:port such as 127.0.0.1:7101")
-        self.current = self.freshest = self._urls[0]
-        self._index = self._next_poll_ms = 0
+        self.current = self._urls[0]
+        self.served = self._next_poll_ms = 0
         self.cluster = KnownCluster(len(self._urls))
 
     def __iter__(self) -> Iterator[str]:
@@ -233,29 +247,22 @@ class Endpoints:
     def __len__(self) -> int:
         return len(self._urls)
 
-    @property
-    def others(self) -> list[str]:
-        """All nodes except the current one."""
-        return [url for url in self._urls if url != self.current]
+    def reorder(self, urls: Iterable[str]) -> None:
+        """Begin with the first of these nodes, and continue in this order after failures."""
+        self._order = tuple(urls)
+        self.current, self.has_answered = self._order[0], False
 
     def failed(self, url: str) -> None:
         """Continue with the next node, unless another call already has."""
         if url == self.current:
             self.current = self.next((url,)) or url
             self.has_answered = False
-        if url == self.freshest:
-            self.freshest, self._index = self.current, 0
 
     def schedule_poll(self, now_ms: int, latest_ms: int) -> int:
         """Return the pause before a failed poll is repeated, at `latest_ms` at the latest."""
         at_ms = max(now_ms, min(self._next_poll_ms, latest_ms))
         self._next_poll_ms = max(self._next_poll_ms, at_ms + POLL_GAP_MS)
         return at_ms - now_ms
-
-    def note_index(self, url: str, index: int | None) -> None:
-        """Note the log position in a response."""
-        if index is not None and index >= self._index:
-            self.freshest, self._index = url, index
 
     def answered(self, url: str, slower: Container[str], took_ms: int | None) -> None:
         """Make a node the current one if the current one is slower.
@@ -265,11 +272,9 @@ class Endpoints:
             slower: nodes that were asked as well and have not responded.
             took_ms: duration of the request; None if it has waited.
         """
-        if self.current in slower:
-            self.current = url
-        if self.freshest in slower:
-            self.freshest, self._index = url, 0
-        self.has_answered |= url == self.current
+        self.served += 1
+        if url == self.current or self.current in slower:
+            self.current, self.has_answered = url, True
         if took_ms is not None:
             self._typical_ms += (took_ms - self._typical_ms) / (4 if self._typical_ms else 1)
 
@@ -280,23 +285,16 @@ class Endpoints:
 
     def next(self, asked: Container[str]) -> str | None:
         """Return the next node that is not one of these, or None."""
-        at = self._urls.index(self.current)
-        order = (*self._urls[at:], *self._urls[:at])
+        at = self._order.index(self.current)
+        order = (*self._order[at:], *self._order[:at])
         return next((url for url in order if url not in asked), None)
-
-    def probe(self, url: str, path: str, now_ms: int, *, is_last: bool = True) -> Send:
-        """Return a request for a health check of a node.
-
-        Args:
-            is_last: close the connection; most of them would never be used again.
-        """
-        limit_ms = max(COMPARISON_MS_MIN, self.overdue_ms)
-        headers = {"Connection": "close"} if is_last else {}
-        return Send(url, "GET", path, headers, None, limit_ms, limit_ms, now_ms, None)
 
     def probes(self, now_ms: int) -> list[Send]:
         """Return the requests for `compare`, to be sent at the same time."""
-        return [self.probe(url, operations.get_liveness.path, now_ms) for url in self._urls]
+        limit_ms = max(COMPARISON_MS_MIN, self.overdue_ms)
+        return [
+            Send(url, _PROBE, None, None, limit_ms, limit_ms, now_ms, None) for url in self._urls
+        ]
 
     def compare(self, results: Mapping[str, object]) -> str | None:
         """Compare the clusters of the nodes; see `KnownCluster.compare`.
@@ -309,58 +307,60 @@ class Endpoints:
             for url, result in results.items()
             if isinstance(result, tuple) and result[0] == 200
         }
-        for url in ids:
+        for url in filter(ids.__contains__, self._order):
             self.answered(url, set(self._urls) - ids.keys(), None)
         return self.cluster.compare(ids)
 
 
-class Call:
-    """One request, until there is a response or its deadline has passed."""
+class Call(msgspec.Struct, eq=False):
+    """One request, until there is a response or its deadline has passed.
 
-    def __init__(
-        self,
-        request: Request,
-        endpoints: Endpoints,
-        policy: Policy,
-        backoff: Pauses,
-        deadline_ms: int,
-    ):
-        self._request = request
-        self._body = None if request.body is None else msgspec.json.encode(request.body)
-        self._endpoints = endpoints
-        # All attempts go to this cluster, even if the client continues with another one.
-        self._cluster_id: str | None = None
-        self._policy = policy
-        self._backoff = backoff
-        self._deadline_ms = deadline_ms
-        self._wait_ends_ms = 0
-        # An attempt was sent without the wait.
-        self._has_two_bodies = False
-        self._attempts = 0
-        # Attempts in progress, by endpoint.
-        self._in_progress: dict[str, Send] = {}
-        self._tried: set[str] = set()
-        self._error: CoterieError | None = None
-        # The last failure of each endpoint.
-        self._failures: dict[str, CoterieError] = {}
-        # Sending times of failed attempts that may have taken effect. After such an attempt, only a
-        # response of the cluster to the same key is definite.
-        self._unknown_ms: list[int] = []
+    Most calls have one attempt, so the state for retries begins as shared constants.
+
+    Attributes:
+        backoff: by default, created from the policy at the first pause.
+        may_overlap: if the request allows it, another node is asked as well when a response is overdue.
+    """
+
+    _request: Request
+    _endpoints: Endpoints
+    _policy: Policy
+    _deadline_ms: int
+    backoff: Pauses | None = None
+    may_overlap: bool = True
+    _body: bytes | None = None
+    # All attempts go to this cluster, even if the client continues with another one.
+    _cluster_id: str | None = None
+    _began_ms: int = 0
+    _attempts: int = 0
+    # Attempts in progress, by endpoint.
+    _in_progress: dict[str, Send] = {}
+    # An attempt was sent without the wait.
+    _has_two_bodies: bool = False
+    _tried: frozenset[str] = frozenset()
+    _error: CoterieError | None = None
+    # The last failure of each endpoint.
+    _failures: Mapping[str, CoterieError] = MappingProxyType({})
+    # Sending times of failed attempts that may have taken effect. After such an attempt, only a
+    # response of the cluster to the same key is definite.
+    _unknown_ms: tuple[int, ...] = ()
+    # `Endpoints.served` at the last refusal for lack of capacity.
+    _served: int = -1
 
     def begin(self, now_ms: int) -> Step:
         """Return the first step."""
-        self._wait_ends_ms = now_ms + self._request.wait_ms + self._request.later_ms
-        endpoints = self._endpoints
-        return self._send(
-            endpoints.freshest if self._request.is_stale else endpoints.current, now_ms
-        )
+        request = self._request
+        self._began_ms = now_ms
+        if request.body is not None:
+            self._body = _encode(request.body)
+        return self._send(self._endpoints.current, now_ms, request, self._body, request.wait_ms)
 
     def resumed(self, now_ms: int) -> Step:
         """Return the next step if no attempt has ended within `pause_ms`."""
         url = self._endpoints.next(self._tried | self._in_progress.keys())
         if url is None or (self._in_progress and self._attempts >= self._policy.attempts_max):
             return Pause(None)
-        return self._send(url, now_ms)
+        return self._repeat(url, now_ms)
 
     def answered(
         self, sent: Send, status: int, headers: Mapping[str, str], body: bytes, now_ms: int
@@ -368,8 +368,8 @@ class Call:
         """Return the next step after an HTTP response."""
         del self._in_progress[sent.endpoint]
         found = headers.get(CLUSTER)
-        is_known = self._endpoints.cluster.accepts(found)
-        if not is_known or (found is not None and self._cluster_id not in (None, found)):
+        is_late = found != self._cluster_id and found and self._cluster_id
+        if not self._endpoints.cluster.accepts(found) or is_late:
             return self._other_cluster(sent, found, body)
         if 200 <= status < 300:
             return self._succeeded(sent, status, headers, body, now_ms)
@@ -380,7 +380,7 @@ class Call:
             return self._retry(sent, error, _retry_after_ms(headers), now_ms)
         if isinstance(error, IdempotencyKeyReused) and self._has_two_bodies:
             # An attempt with the other body has an outcome, or is still in the queue.
-            return self._send(sent.endpoint, now_ms, must_wait=sent.body != self._body)
+            return self._repeat(sent.endpoint, now_ms, must_wait=sent.body != self._body)
         self._endpoints.answered(sent.endpoint, self._in_progress, None)
         if status >= 500 or error.code in NODE_CODES:
             return Failed(self._final(error))
@@ -404,8 +404,8 @@ class Call:
         error = Timeout(detail) if how == "late" else ConnectionLost(detail)
         if how == "late" and sent.is_cut_short:
             self._error = error
-            self._unknown_ms.append(sent.sent_ms)
-            return self._send(sent.endpoint, now_ms)
+            self._unknown_ms += (sent.sent_ms,)
+            return self._repeat(sent.endpoint, now_ms)
         return self._retry(sent, error, 0, now_ms)
 
     def _other_cluster(self, sent: Send, cluster_id: str | None, body: bytes) -> Failed:
@@ -431,8 +431,6 @@ class Call:
             return self._retry(sent, Indefinite(detail, code="bad_answer"), 0, now_ms)
         took_ms = None if self._request.wait_ms else now_ms - sent.sent_ms
         self._endpoints.answered(sent.endpoint, self._in_progress, took_ms)
-        index = _number(headers, "Coterie-Index")
-        self._endpoints.note_index(sent.endpoint, index)
         first_sent_ms = sent.sent_ms
         if self._attempts > 1:
             in_progress_ms = (other.sent_ms for other in self._in_progress.values())
@@ -441,65 +439,75 @@ class Call:
             Response(
                 status=status,
                 body=ResponseBody(decoded),
-                index=index,
+                index=_number(headers.get("Coterie-Index", "")),
                 endpoint=sent.endpoint,
                 first_sent_ms=first_sent_ms,
                 last_sent_ms=sent.sent_ms,
-                stale_ms=_number(headers, "Coterie-Stale-Ms"),
+                stale_ms=_number(headers[_STALE]) if _STALE in headers else None,
             )
         )
 
-    def _send(self, endpoint: str, now_ms: int, *, must_wait: bool = False) -> Step:
-        body, wait_ms, is_cut_short = self._body, self._request.wait_ms, False
-        path = self._request.path
+    def _repeat(self, endpoint: str, now_ms: int, *, must_wait: bool = False) -> Step:
+        """Return a further attempt, for the rest of the wait."""
+        if self._is_slot_old(now_ms):
+            return self._give_up()
+        request, body, is_cut_short = self._request, self._body, False
         left_ms = max(0, self._wait_ends_ms - now_ms)
-        if wait_ms and self._attempts and self._request.has_hold:
+        wait_ms = min(request.wait_ms, left_ms)
+        if request.wait_ms and request.has_hold:
             # This may be the first copy that arrives, so it asks for the rest of the wait.
-            wait_ms = min(wait_ms, left_ms)
-            body = msgspec.json.encode(self._request.with_wait(wait_ms, left_ms - wait_ms).body)
-        elif wait_ms and self._attempts and left_ms < wait_ms:
-            wait_ms, is_cut_short = left_ms, left_ms > 0 or must_wait
-            if self._request.is_read:
+            body = _encode(request.with_wait(wait_ms, left_ms - wait_ms).body)
+        elif wait_ms < request.wait_ms:
+            if request.is_read:
                 # It has no key, so it can ask for the rest of the wait.
-                path, is_cut_short = self._request.with_wait(wait_ms).path, False
-            elif not is_cut_short:
-                body = msgspec.json.encode(self._request.with_wait(0).body)
-                self._has_two_bodies = True
-        timeout_ms = self._attempt_ms(now_ms, wait_ms)
+                request = request.with_wait(wait_ms)
+            elif wait_ms or must_wait:
+                is_cut_short = True
+            else:
+                body, self._has_two_bodies = _encode(request.with_wait(0).body), True
+        return self._send(endpoint, now_ms, request, body, wait_ms, is_cut_short=is_cut_short)
+
+    def _send(
+        self,
+        endpoint: str,
+        now_ms: int,
+        request: Request,
+        body: bytes | None,
+        wait_ms: int,
+        *,
+        is_cut_short: bool = False,
+    ) -> Step:
+        timeout_ms = wait_ms + self._attempt_ms(self._deadline_ms - now_ms - wait_ms)
         if is_cut_short:
             timeout_ms = min(timeout_ms, wait_ms + ATTEMPT_MS_MIN)
-        if timeout_ms <= 0 or (self._attempts and self._is_slot_old(now_ms)):
-            if self._in_progress:
-                return Pause(None)
-            late = Definite("the deadline passed before the request was sent", code="deadline")
-            return Failed(self._final(self._error or late))
+        if timeout_ms <= 0:
+            return self._give_up()
         self._attempts += 1
-        headers = {"Accept": "application/json"}
         self._cluster_id = self._cluster_id or self._endpoints.cluster.id
-        if self._cluster_id is not None:
-            headers[CLUSTER] = self._cluster_id
-        if self._body is not None:
-            headers["Content-Type"] = "application/json"
-        if self._request.key is not None:
-            headers[KEY] = self._request.key
-        if self._request.bearer is not None:
-            headers["Authorization"] = f"Bearer {self._request.bearer}"
-        if self._request.traceparent is not None:
-            headers["traceparent"] = self._request.traceparent
         sent = self._in_progress[endpoint] = Send(
             endpoint=endpoint,
-            method=self._request.method,
-            path=path,
-            headers=headers,
+            request=request,
             body=body,
-            # A little less than the whole time: without a connection, the request was certainly not sent.
-            connect_ms=min(self._policy.connect_ms, max(1, timeout_ms * 9 // 10)),
+            cluster_id=self._cluster_id,
+            connect_ms_max=self._policy.connect_ms,
             timeout_ms=timeout_ms,
             sent_ms=now_ms,
-            pause_ms=self._endpoints.overdue_ms if self._request.may_overlap else None,
+            pause_ms=self._endpoints.overdue_ms
+            if self.may_overlap and self._request.may_overlap
+            else None,
             is_cut_short=is_cut_short,
         )
         return sent
+
+    @property
+    def _wait_ends_ms(self) -> int:
+        return self._began_ms + self._request.wait_ms + self._request.later_ms
+
+    def _give_up(self) -> Step:
+        if self._in_progress:
+            return Pause(None)
+        late = Definite("the deadline passed before the request was sent", code="deadline")
+        return Failed(self._final(self._error or late))
 
     def _is_slot_old(self, now_ms: int) -> bool:
         """Return whether an attempt with a slot may have taken effect too long ago for a repeat."""
@@ -510,14 +518,18 @@ class Call:
     def _retry(self, sent: Send, error: CoterieError, retry_after_ms: int, now_ms: int) -> Step:
         """Return the next step after a failed attempt: another node, a pause, or the end."""
         self._error = error
+        if self._is_only_busy(error):
+            pause_ms = self._pause_ms(retry_after_ms)
+            if now_ms + pause_ms + ATTEMPT_MS_MIN < self._deadline_ms:
+                return Pause(pause_ms)
         self._endpoints.failed(sent.endpoint)
-        self._tried.add(sent.endpoint)
+        self._tried |= {sent.endpoint}
         # Keep the earlier failure: the last attempts are so short that a healthy node can time out.
         is_rushed = isinstance(error, Timeout) and sent.timeout_ms < self._policy.attempt_ms
         if not is_rushed or sent.endpoint not in self._failures:
-            self._failures[sent.endpoint] = error
+            self._failures = {**self._failures, sent.endpoint: error}
         if not error.definite:
-            self._unknown_ms.append(sent.sent_ms)
+            self._unknown_ms += (sent.sent_ms,)
             if not self._request.may_repeat:
                 return Failed(self._final(error))
         if self._attempts < self._policy.attempts_max:
@@ -528,24 +540,40 @@ class Call:
             if (
                 untried := self._endpoints.next(self._tried | self._in_progress.keys())
             ) is not None:
-                return Pause(turn_ms) if turn_ms else self._send(untried, now_ms)
-            self._tried.clear()
-            pause_ms = max(self._backoff.next_ms(), min(retry_after_ms, self._policy.pause_most_ms))
+                return Pause(turn_ms) if turn_ms else self._repeat(untried, now_ms)
+            self._tried = frozenset()
+            pause_ms = self._pause_ms(retry_after_ms)
             if now_ms + pause_ms < self._deadline_ms:
                 return Pause(max(pause_ms, turn_ms))
         return Pause(None) if self._in_progress else Failed(self._final(error))
 
-    def _attempt_ms(self, now_ms: int, wait_ms: int) -> int:
-        """Return the time limit of an attempt that starts now.
+    def _is_only_busy(self, error: CoterieError) -> bool:
+        """Return whether to stay with an overloaded node: at first, and then while it serves other calls.
+
+        If all nodes are overloaded, new connections would only add to their load.
+        """
+        if error.code != Overloaded.code or not error.definite or self._request.is_urgent:
+            return False
+        before, self._served = self._served, self._endpoints.served
+        return self._served > before and self._attempts < self._policy.attempts_max
+
+    def _pause_ms(self, retry_after_ms: int) -> int:
+        policy = self._policy
+        self.backoff = self.backoff or Backoff(policy.pause_first_ms, policy.pause_most_ms)
+        return max(self.backoff.next_ms(), min(retry_after_ms, policy.pause_most_ms))
+
+    def _attempt_ms(self, left_ms: int) -> int:
+        """Return the time limit of an attempt, without its wait.
 
         If there are other nodes to ask, this is half of the remaining time, because a node may accept the
         connection and never respond.
         """
-        left_ms = self._deadline_ms - now_ms
-        limit_ms = left_ms - wait_ms
+        limit_ms = self._policy.attempt_ms
+        if left_ms >= 2 * limit_ms:
+            return limit_ms
         if self._request.may_repeat and len(self._tried) + 1 < len(self._endpoints):
-            limit_ms = max(ATTEMPT_MS_MIN, limit_ms // 2)
-        return min(self._policy.attempt_ms + wait_ms, limit_ms + wait_ms, left_ms)
+            limit_ms = min(limit_ms, max(ATTEMPT_MS_MIN, left_ms // 2))
+        return min(limit_ms, left_ms)
 
     def _final(self, error: CoterieError) -> CoterieError:
         """Return the error of the whole call for the last failure."""
@@ -627,6 +655,5 @@ def _retry_after_ms(headers: Mapping[str, str]) -> int:
     return int(seconds) * 1_000 if seconds.isdecimal() and len(seconds) < 6 else 0
 
 
-def _number(headers: Mapping[str, str], name: str) -> int | None:
-    text = headers.get(name, "")
+def _number(text: str) -> int | None:
     return int(text) if text.isdecimal() and len(text) < 20 else None

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
+import msgspec
+
 from coterie.client.rpc.retry import AttemptFailed, FailureKind, RawResponse, Send
 
 
-class RunningAttempt:
+class RunningAttempt(msgspec.Struct, eq=False):
     """One attempt of a call: a request to one node, on a channel or in a task that uses HTTP.
 
     Attributes:
@@ -16,37 +18,25 @@ class RunningAttempt:
         withdraw: while it is on a channel, cancels it by its `id`, and returns whether it was sent.
         has_connected: its task has got an HTTP connection, so it may have been sent.
         result: None while it is in progress. An exception is raised in the caller.
-        woken: the caller waits for this future.
+        woken: the caller waits for this future, which gets the attempt.
     """
 
-    __slots__ = (
-        "began",
-        "due",
-        "has_connected",
-        "id",
-        "result",
-        "sent",
-        "task",
-        "withdraw",
-        "woken",
-    )
-
-    def __init__(self, sent: Send, now: float) -> None:
-        self.sent = sent
-        self.began = now
-        self.due = now + sent.timeout_ms / 1_000
-        self.withdraw: Callable[[int], bool] | None = None
-        self.id = 0
-        self.task: asyncio.Task[None] | None = None
-        self.has_connected = False
-        self.result: RawResponse | AttemptFailed | Exception | None = None
-        self.woken: asyncio.Future[None] | None = None
+    sent: Send
+    began: float
+    due: float
+    withdraw: Callable[[int], bool] | None = None
+    id: int = 0
+    task: asyncio.Task[None] | None = None
+    has_connected: bool = False
+    result: RawResponse | AttemptFailed | Exception | None = None
+    woken: asyncio.Future[RunningAttempt] | None = None
 
     def end(self, result: RawResponse | AttemptFailed | Exception) -> None:
         """Set the result, and wake the caller."""
         self.result, self.withdraw = result, None
-        if self.woken is not None:
-            wake(self.woken)
+        if self.woken is not None and not self.woken.done():
+            self.woken.set_result(self)
+            self.woken = None  # No reference cycle.
 
     def cancel(self, how: FailureKind = "lost", why: str = "the response was overdue") -> None:
         """End without a response, unless it has ended."""

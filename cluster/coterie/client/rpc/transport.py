@@ -26,9 +26,8 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.channel import Channel, ChannelCallbacks, Push
 from coterie.client.rpc.environment import proxy_for
-from coterie.client.rpc.requests import Request, Response
+from coterie.client.rpc.requests import Response
 from coterie.client.rpc.retry import (
-    CLUSTER,
     RESPONSE_BYTES_MAX,
     AttemptFailed,
     Call,
@@ -40,6 +39,7 @@ from coterie.client.rpc.retry import (
     Step,
 )
 from coterie.client.rpc.running_attempt import RunningAttempt, wake
+from coterie.client.rpc.window import Window
 from coterie.errors import ClientClosed
 from coterie.net.keepalive import keep_alive
 
@@ -89,8 +89,9 @@ class Transport:
         # Loop time, by endpoint.
         self._http_until: dict[str, float] = {}
         # Futures of callers, by the tick in which to wake them.
-        self._alarms: dict[int, set[asyncio.Future[None]]] = {}
+        self._alarms: dict[float, set[asyncio.Future[None]]] = {}
         self._is_closed = False
+        self.window = Window(self._open_channel)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -108,19 +109,19 @@ class Transport:
 
     # Calls.
 
-    async def run(self, call: Call, request: Request) -> Response:
-        """Take the steps of a call, and return its response."""
+    async def run(self, call: Call, step: Step) -> Response:
+        """Take the steps of a call from its first one, and return its response."""
         loop = self.loop
         attempts: list[RunningAttempt] = []
-        step = call.begin(self._clock())
         try:
             # `isinstance` is slow for Structs.
             while type(step) is Send or type(step) is Pause:
                 now = loop.time()
+                ended = _ended(attempts, now) if attempts else None
                 if type(step) is Send:
-                    attempts.append(self._start(step, request, now))
+                    attempts.append(self._start(step, now))
                 resume_at = math.inf if step.pause_ms is None else now + step.pause_ms / 1_000
-                while (ended := _ended(attempts, now)) is None and now < resume_at:
+                while ended is None and now < resume_at:
                     woken, until = loop.create_future(), resume_at
                     for running in attempts:
                         running.woken = woken
@@ -129,15 +130,14 @@ class Transport:
                     alarm = self._alarm(until)
                     alarm.add(woken)
                     try:
-                        await woken
+                        ended = await woken or _ended(attempts, now := loop.time())
                     finally:
                         alarm.discard(woken)
-                    now = loop.time()
                 if ended is None:
                     step = call.resumed(self._clock())
                 else:
                     attempts.remove(ended)
-                    step = self._report(call, ended, request)
+                    step = self._report(call, ended)
             for slower in attempts:
                 self.node_is_silent(slower.sent.endpoint, slower.began)
         finally:
@@ -147,7 +147,7 @@ class Transport:
             raise step.error
         return step.response
 
-    def _start(self, sent: Send, request: Request, now: float) -> RunningAttempt:
+    def _start(self, sent: Send, now: float) -> RunningAttempt:
         """Start an attempt.
 
         An attempt that waits is cancelled when its node stops responding to other requests: another node
@@ -155,22 +155,21 @@ class Transport:
         """
         if self._is_closed:
             raise ClientClosed
-        running = RunningAttempt(sent, now)
+        running = RunningAttempt(sent, now, now + sent.timeout_ms / 1_000)
         channel = self._channel(sent, now)
-        if channel is None or not channel.send(running, request):
+        if channel is None or not channel.send(running):
             self._send_http(running)
-        if request.wait_ms:
+        if sent.request.wait_ms:
             self.polls[sent.endpoint][running] = running.cancel
         return running
 
-    def _report(self, call: Call, running: RunningAttempt, request: Request) -> Step:
+    def _report(self, call: Call, running: RunningAttempt) -> Step:
         """Return the next step after an attempt has ended."""
         sent, result = running.sent, running.result
-        if request.wait_ms:
+        if sent.request.wait_ms:
             self.polls[running.sent.endpoint].pop(running, None)
         if isinstance(result, tuple):
-            status, headers, body = result
-            return call.answered(sent, status, headers, body, self._clock())
+            return call.answered(sent, *result, self._clock())
         assert result is not None
         if not isinstance(result, AttemptFailed):
             raise result
@@ -199,16 +198,15 @@ class Transport:
 
     def _alarm(self, at: float) -> set[asyncio.Future[None]]:
         """Return the set of futures that are completed soon after this loop time."""
-        if at == math.inf:
-            return set()
-        tick = int(at / TICK_S) + 1
-        alarm = self._alarms.get(tick)
-        if alarm is None:
+        tick = at // TICK_S + 1
+        if (alarm := self._alarms.get(tick)) is None:
+            if at == math.inf:
+                return set()
             alarm = self._alarms[tick] = set()
             self.loop.call_at(tick * TICK_S, self._wake_tick, tick)
         return alarm
 
-    def _wake_tick(self, tick: int) -> None:
+    def _wake_tick(self, tick: float) -> None:
         for woken in self._alarms.pop(tick):
             wake(woken)
 
@@ -236,12 +234,16 @@ class Transport:
 
     def _channel(self, sent: Send, now: float) -> Channel | None:
         """Return a channel for a request, or None if it needs HTTP."""
-        if sent.method == "HEAD" or not sent.path.startswith(_CHANNEL_PATHS):
+        request = sent.request
+        if request.method == "HEAD" or not request.path.startswith(_CHANNEL_PATHS):
             return None
         channels = self._channels[sent.endpoint]
-        cluster_id = sent.headers.get(CLUSTER)
         for channel in channels:
-            if channel.has_room(now) and cluster_id in (channel.cluster_id, None):
+            if (
+                channel.is_usable(now)
+                and (request.is_windowed or not channel.is_full)
+                and sent.cluster_id in (channel.cluster_id, None)
+            ):
                 return channel
         if not self._uses_channels or now < self._http_until.get(sent.endpoint, 0.0):
             return None
@@ -257,11 +259,19 @@ class Transport:
             self._use_http, self._send_http, self._deliver, self._endpoints.failed
         )
         new = Channel(
-            sent.endpoint, cluster_id, open_s, callbacks, tls=self._tls, token=self._token
+            sent.endpoint, sent.cluster_id, open_s, callbacks, tls=self._tls, token=self._token
         )
         channels.append(new)
         new.closed.add_done_callback(lambda _: channels.remove(new))
         return new
+
+    def _open_channel(self) -> Channel | None:
+        """Return the channel on which the next call of the window is sent immediately, if there is one."""
+        if not self._endpoints.cluster.needs_comparison:
+            for channel in self._channels[self._endpoints.current]:
+                if channel.is_usable(self.loop.time()):
+                    return channel if channel.received_at else None
+        return None
 
     def _use_http(self, endpoint: str) -> None:
         """Open no channel to a node for some time."""
@@ -283,11 +293,12 @@ class Transport:
         left_s = max(0.001, running.due - self.loop.time())
         # aiohttp has the timer now.
         running.withdraw, running.due = None, math.inf
-        running.task = self.loop.create_task(self._request(running, left_s))
+        # Not with the loop's task factory: an eager task could fail before the caller waits.
+        running.task = asyncio.Task(self._request(running, left_s), loop=self.loop)
 
     async def send_all(self, requests: list[Send]) -> dict[str, object]:
         """Send each request once over HTTP, at the same time; return the results by endpoint."""
-        attempts = [RunningAttempt(sent, self.loop.time()) for sent in requests]
+        attempts = [RunningAttempt(sent, self.loop.time(), math.inf) for sent in requests]
         await asyncio.gather(
             *(self._request(each, each.sent.timeout_ms / 1_000) for each in attempts)
         )
@@ -301,9 +312,9 @@ class Transport:
         )
         try:
             async with self.pool().request(
-                sent.method,
+                sent.request.method,
                 # Encoded already: aiohttp would decode quoted slashes and dots in names.
-                URL(sent.endpoint + sent.path, encoded=True),
+                URL(sent.endpoint + sent.request.path, encoded=True),
                 headers=authorization(self._token) | sent.headers,
                 data=sent.body,
                 timeout=aiohttp.ClientTimeout(total=left_s, sock_connect=sent.connect_ms / 1_000),

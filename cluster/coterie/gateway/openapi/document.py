@@ -12,6 +12,7 @@ from urllib.parse import parse_qs, unquote
 import msgspec
 
 from coterie.api import channel, watch
+from coterie.api.contract import URGENT_CALLS
 from coterie.api.holds import HoldWaiting
 from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.primitives import PRIMITIVES
@@ -211,6 +212,8 @@ def _operation(
         operation["x-coterie-waits"] = True
     if isinstance(route, Write) and route.renews:
         operation["x-coterie-renews"] = True
+    if f"{route.method} {route.path}" in URGENT_CALLS:
+        operation["x-coterie-urgent"] = True
     if isinstance(route, Stream):
         operation["x-coterie-messages"] = {
             name: schema_of[kind] for name, kind in watch.MESSAGES.items()
@@ -385,7 +388,7 @@ _DESCRIPTION: Final = (
     "the page Channel protocol of the documentation. `x-coterie-pushes` has the data of its pushes, and "
     "`x-coterie-messages` that of the messages of a watch. An operation with `x-coterie-waits` can wait, so "
     "the timeout of a client must allow for `wait`. One with `x-coterie-renews` extends a lease, and can be "
-    "repeated without a key."
+    "repeated without a key. One with `x-coterie-urgent` keeps or ends a lease, and should not wait behind others."
 )
 
 _TAGS: Final[Mapping[str, str]] = {

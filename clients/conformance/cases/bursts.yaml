@@ -1,0 +1,74 @@
+- name: burst
+  rule: C17
+  alone: true
+  each: [transport]
+  steps:
+    - {do: connect, timeout_ms: 30000}
+    - {do: burst, tube: $name, count: 300, sizes: [1], expect: {in_order: {not: false}}}
+    - {do: burst, tube: $name, count: 60, sizes: [65536, 1, 60000, 1, 9000, 1], expect: {in_order: {not: false}}}
+    - {cluster: GET /v1/tubes/$name, expect: {total_jobs: 360}}
+
+- name: burst-with-failures
+  rule: C16
+  alone: true
+  each: [transport]
+  steps:
+    - {do: connect, timeout_ms: 30000}
+    - {fault: respond, match: /jobs, code: overloaded, nth: 20, times: 2}
+    - {fault: drop_response, match: /jobs, nth: 100}
+    - {do: burst, tube: $name, count: 200, sizes: [1]}
+    - {cluster: GET /v1/tubes/$name, expect: {total_jobs: 200}}
+
+- name: locks-pass-a-burst
+  rule: C16
+  alone: true
+  each: [transport]
+  steps:
+    - {do: connect, timeout_ms: 60000}
+    - {fault: hold_request, match: /jobs, nth: 2, times: all}
+    - {fault: count, match: keepalive}
+    - {do: burst, tube: $name, count: 600, sizes: [1], as: burst, background: true}
+    - {triggered: hold_request}
+    - {use: client-holds, ttl_ms: 10000}
+    - {triggered: count}
+    - {do: release, of: $grant.id}
+    - {use: rival-acquires}
+    - {triggered: hold_request, expect: {slots: {not: {above: 256}}}}
+    - {do: close}
+    - {reply: burst, expect: {code: {not: ok}}}
+
+- name: put-many
+  rule: C17
+  alone: true
+  each: [transport]
+  steps:
+    - {do: connect, timeout_ms: 30000}
+    - {fault: drop_response, match: /batch, nth: 2}
+    - {do: put_many, tube: $name, count: 1100, sizes: [1], expect: {in_order: true}}
+    - {do: put_many, tube: $name, count: 40, sizes: [65536, 1], expect: {in_order: true}}
+    - {do: put_many, tube: $name, count: 3, sizes: [1], keys: [a, a, b], expect: {failed: [1]}}
+    - {cluster: GET /v1/tubes/$name, expect: {total_jobs: 1142}}
+
+- name: put-many-stops-at-a-failed-request
+  rule: C17
+  steps:
+    - {fault: respond, match: '/batch.*"first"', code: forbidden, times: all}
+    - {do: put_many, tube: $name, count: 4, sizes: [65536], keys: [first, b, c, d], expect: {failed: [0, 1, 2, 3]}}
+    - {cluster: GET /v1/tubes/$name, expect: {total_jobs: 0}}
+
+- name: busy-node-keeps-its-client
+  rule: C18
+  steps:
+    - {do: connect, timeout_ms: 30000}
+    - {fault: respond, match: /reserve, code: overloaded, times: 2}
+    - {do: work, tube: $name, concurrency: 1}
+    - {poll: GET /v1/tubes/$name, expect: {waiting: 1}}
+    - {triggered: respond, expect: {endpoints: 1}}
+
+- name: lasting-rate-limit
+  rule: C2
+  each: [transport]
+  steps:
+    - {do: connect, timeout_ms: 4500}
+    - {fault: respond, match: /jobs, code: rate_limited, times: all}
+    - {do: put, tube: $name, body: x, expect: rate_limited}

@@ -1,0 +1,106 @@
+package coterie
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+const (
+	windowPlaces = 128
+	// A call takes one place, and another one for each placeBytes of its body, up to placesMax.
+	placeBytes = 2 << 10
+	placesMax  = 33
+)
+
+// A window limits the calls in progress. A burst waits before it in order of arrival, and not in the
+// buffers of a connection, where it would delay the renewals.
+//
+// A put keeps its places until the earlier ones of its tube have ended, so one that has to be repeated
+// is overtaken by at most a window of others.
+type window struct {
+	mu     sync.Mutex
+	taken  int
+	queue  []*place
+	puts   map[string][]*place // by path, in order
+	served time.Time           // when the cluster has last served a call
+}
+
+// A place is the part of the window that one call takes.
+type place struct {
+	count    int
+	tube     string // for a put, its path
+	entered  signal
+	isInside bool
+	hasEnded bool
+}
+
+// add appends a call to the queue. The caller must wait for its place, and leave it in any case.
+func (w *window) add(m message) *place {
+	p := &place{count: min(1+len(m.body)/placeBytes, placesMax), entered: newSignal()}
+	if m.operation == "putJob" {
+		p.tube = m.path
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.queue = append(w.queue, p)
+	w.admit()
+	return p
+}
+
+// wait returns the rest of the timeout when the call has entered, or 0 if that is over or ctx is done.
+// The timeout starts again whenever the cluster serves a call, so only an outage ends a long queue.
+func (w *window) wait(ctx context.Context, p *place, timeout time.Duration) time.Duration {
+	for began := time.Now(); ; {
+		w.mu.Lock()
+		left, isInside := timeout-min(time.Since(began), time.Since(w.served)), p.isInside
+		w.mu.Unlock()
+		if isInside || left <= 0 {
+			return max(left, 0)
+		}
+		select {
+		case <-p.entered:
+		case <-time.After(left):
+		case <-ctx.Done():
+			return 0
+		}
+	}
+}
+
+func (w *window) leave(p *place, wasServed bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	p.hasEnded = true
+	if wasServed {
+		w.served = time.Now()
+	}
+	if p.isInside && p.tube == "" {
+		w.taken -= p.count
+	}
+	puts := w.puts[p.tube]
+	for ; len(puts) > 0 && puts[0].hasEnded; puts = puts[1:] {
+		w.taken -= puts[0].count
+	}
+	if w.puts[p.tube] = puts; len(puts) == 0 {
+		delete(w.puts, p.tube)
+	}
+	w.admit()
+}
+
+func (w *window) admit() {
+	for ; len(w.queue) > 0; w.queue = w.queue[1:] {
+		p := w.queue[0]
+		if p.hasEnded {
+			continue
+		}
+		if w.taken+p.count > windowPlaces {
+			return
+		}
+		w.taken += p.count
+		if p.tube != "" {
+			w.puts[p.tube] = append(w.puts[p.tube], p)
+		}
+		p.isInside = true
+		p.entered.send()
+	}
+}
