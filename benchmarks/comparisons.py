@@ -9,11 +9,11 @@ from __future__ import annotations
 import random
 import signal
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from benchmarks import figures, throughput
 from benchmarks.contenders import (
@@ -23,7 +23,9 @@ from benchmarks.contenders import (
     Contender,
     Coterie,
     Etcd,
+    PythonEtcd3,
     Redis,
+    SecureCoterie,
     ZooKeeper,
 )
 from benchmarks.results import Ratio
@@ -71,9 +73,13 @@ class Row(NamedTuple):
 
 CHANNEL = Setup("Coterie, channel", Coterie, "coterie-channel")
 SDK = Setup("Coterie, Python SDK", Coterie, "coterie-sdk")
+SYNC = Setup("Coterie, sync Python SDK", Coterie, "coterie-sync")
+GO = Setup("Coterie, Go SDK", Coterie, "sdk-go")
+SECURE = Setup("Coterie, Go SDK, TLS and access control", SecureCoterie, "sdk-go")
 HTTP = Setup("Coterie, HTTP", Coterie, "coterie-http")
 FRONT = Setup("Coterie, front for beanstalkd", Coterie, "beanstalk")
 ETCD = Setup("etcd", Etcd, "etcd-grpc")
+ETCD3 = Setup("etcd with python-etcd3", PythonEtcd3, "python-etcd3")
 GATEWAY = Setup("etcd's HTTP gateway", Etcd, "etcd-http")
 ZOOKEEPER = Setup("ZooKeeper", ZooKeeper, "kazoo")
 REDIS = Setup("Redis (1 node, no sync)", Redis, "redis-py")
@@ -89,6 +95,7 @@ ROWS = {
         Row("lock cycles/s, channel, 512 in flight", CHANNEL, ETCD, Case(in_flight=512)),
         Row("lock cycles/s, channel, 64 in flight", CHANNEL, ETCD, MANY),
         Row("lock cycles/s, Python SDK, 64 in flight", SDK, ETCD, MANY),
+        Row("lock cycles/s, sync Python SDK, 16 threads", SYNC, ETCD3, Case(in_flight=16)),
         Row("lock cycles/s, HTTP, 64 in flight", HTTP, ETCD, MANY),
         Row("lock cycles/s, HTTP, 64 in flight", HTTP, GATEWAY, MANY),
         Row("lock cycles/s, channel, 1 in flight", CHANNEL, ETCD, ONE),
@@ -106,6 +113,10 @@ ROWS = {
         Row("linearizable reads per CPU second", CHANNEL, ETCD, Case("read"), "per_cpu_s"),
         Row("leader's CPU µs per keepalive, 64 in flight", CHANNEL, ETCD, Case("keepalive"), "leader_us"),
         Row("the same with 512 in flight", CHANNEL, ETCD, Case("keepalive", 512), "leader_us"),
+    ),
+    "secure": (
+        Row("lock cycles/s, TLS and access control, 64 in flight", SECURE, GO, MANY),
+        Row("leader's CPU µs for each of them", SECURE, GO, MANY, "leader_us"),
     ),
     "others": tuple(
         Row(f"{title}, {case.in_flight} in flight", ours, other, case._replace(work=work))
@@ -159,6 +170,20 @@ class Runner(NamedTuple):
                 for run, cell in self._on_new_clusters(together[:: -1 if number % 2 else 1]):
                     found[run].append(cell)
                     figures.progress(f"round {number + 1}: {run}: {cell.per_s:,.0f}/s")
+        return found
+
+    def on_each(self, kinds: Sequence[type[Contender]], measure: Callable[[Any], Any]) -> list[Any]:
+        """Measure a new cluster of each kind in each round, while no other one runs."""
+        found = []
+        for kind in [*kinds] * self.rounds:
+            cluster = kind(self.folder, self.rng, self.added)
+            try:
+                cluster.start()
+                found.append(measure(cluster))
+            finally:
+                cluster.signal(signal.SIGKILL)
+                cluster.stop()
+            figures.progress(str(found[-1]))
         return found
 
     def _on_new_clusters(self, runs: Sequence[Run]) -> Iterator[tuple[Run, Cell]]:

@@ -5,6 +5,7 @@ All calls block, and must come from the main thread (see `processes.dies_with_us
 
 from __future__ import annotations
 
+import hashlib
 import http.client
 import json
 import os
@@ -13,6 +14,7 @@ import re
 import secrets
 import shutil
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -23,7 +25,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, NamedTuple
 
+import trustme
+
 from benchmarks import processes, programs
+from coterie.gateway.credentials.principals import root_token
 from jepsen.tools import debian_programs
 
 REPOSITORY = Path(__file__).parents[1]
@@ -79,6 +84,7 @@ class Contender(ABC):
         self.peer_ports = self.dialled_ports = processes.free_ports(self.nodes, rng)
         if conditions.delay_ms:
             self.dialled_ports = processes.free_ports(self.nodes, rng)
+        self._headers = {"Content-Type": "application/json"}
         self._conditions = conditions
         self._proxy: subprocess.Popen[bytes] | None = None
         self._processes: list[subprocess.Popen[bytes] | None] = [None] * self.nodes
@@ -114,7 +120,7 @@ class Contender(ABC):
 
     @classmethod
     def missing(cls) -> str | None:
-        """Return the Debian packages to install; None if the system can run."""
+        """Return the command that installs it on Debian; None if the system can run."""
         return None
 
     def environment(self) -> dict[str, str]:
@@ -183,8 +189,11 @@ class Contender(ABC):
         """Return the log file of a node."""
         return self.folder / f"node{number}.log"
 
-    def settled(self) -> int:
+    def settled(self, *, is_idle: bool = True) -> int:
         """Wait until all nodes agree on a leader and have applied the same entries; return the leader.
+
+        Args:
+            is_idle: False if clients are writing, so that the entries always differ.
 
         Raises:
             Unsettled: this took too long. The message has the end of each log.
@@ -196,23 +205,29 @@ class Contender(ABC):
                     raise Unsettled(
                         self._describe_failure(f"node {number} ended: {process.returncode}")
                     )
-            leader = self._agreed()
+            leader = self._agreed(is_idle)
             if leader is not None:
                 return leader
             time.sleep(POLL_S)
         raise Unsettled(self._describe_failure("no rest"))
 
     def ask(self, number: int, method: str, path: str, body: bytes = b"") -> dict[str, Any]:
+        """Return the JSON of `fetch`."""
+        return json.loads(self.fetch(number, method, path, body) or b"{}")
+
+    def connect(self, number: int) -> http.client.HTTPConnection:
+        """Return a new connection to a node."""
+        return http.client.HTTPConnection("127.0.0.1", self.ports[number], timeout=ASK_TIMEOUT_S)
+
+    def fetch(self, number: int, method: str, path: str, body: bytes = b"") -> bytes:
         """Send a request to a node on a new connection.
 
         Raises:
             OSError: no response, or no success.
         """
-        connection = http.client.HTTPConnection(
-            "127.0.0.1", self.ports[number], timeout=ASK_TIMEOUT_S
-        )
+        connection = self.connect(number)
         try:
-            connection.request(method, path, body, {"Content-Type": "application/json"})
+            connection.request(method, path, body, self._headers)
             answer = connection.getresponse()
             data = answer.read()
         except http.client.HTTPException as error:
@@ -221,8 +236,7 @@ class Contender(ABC):
             connection.close()
         if answer.status >= 300:
             raise OSError(f"{self.name}: {method} {path}: {answer.status} {data[:200]!r}")
-        response: dict[str, Any] = json.loads(data) if data else {}
-        return response
+        return data
 
     def ask_text(self, number: int, request: bytes) -> str:
         """Send a request to a node, and return all text until it closes the connection."""
@@ -230,7 +244,7 @@ class Contender(ABC):
             link.sendall(request)
             return link.makefile().read()
 
-    def _agreed(self) -> int | None:
+    def _agreed(self, is_idle: bool) -> int | None:
         seen = []
         for number in range(self.nodes):
             try:
@@ -243,7 +257,7 @@ class Contender(ABC):
         leaders = {view.leader for view in views}
         applied = [view.applied for view in views]
         # A node may have applied another entry between the requests.
-        if len(leaders) != 1 or max(applied) - min(applied) > 5:
+        if len(leaders) != 1 or (is_idle and max(applied) - min(applied) > 5):
             return None
         names = [view.node for view in views]
         leader = leaders.pop()
@@ -334,6 +348,52 @@ class Coterie(Contender):
         return "POST", "/v1/cluster/transfer", json.dumps({"to": f"n{to}"}).encode()
 
 
+class SecureCoterie(Coterie):
+    """As in production: TLS for peers and clients, and clients with a token that may only use locks."""
+
+    name = "coterie with TLS and access control"
+
+    def __init__(self, *arguments: Any, **options: Any):
+        super().__init__(*arguments, **options)
+        authority = trustme.CA()
+        self._ca = str(self.folder / "ca.pem")
+        authority.cert_pem.write_to_path(self._ca)
+        for number in range(self.nodes):
+            certificate = authority.issue_cert("127.0.0.1", f"n{number}")
+            certificate.private_key_and_cert_chain_pem.write_to_path(self.folder / f"n{number}.pem")
+        self._headers["Authorization"] = f"Bearer {root_token(self._secret.encode())}"
+        self._token = secrets.token_hex(32)
+
+    def connect(self, number: int) -> http.client.HTTPConnection:
+        tls = ssl.create_default_context(cafile=self._ca)
+        return http.client.HTTPSConnection(
+            "127.0.0.1", self.ports[number], timeout=ASK_TIMEOUT_S, context=tls
+        )
+
+    def environment(self) -> dict[str, str]:
+        return super().environment() | {
+            "COTERIE_CA": self._ca,
+            "COTERIE_ACCESS_TOKEN": f"ct_bench_{self._token}",
+        }
+
+    def command(self, number: int) -> Sequence[str]:
+        own = str(self.folder / f"n{number}.pem")
+        return (
+            *super().command(number),
+            *("--access", "on", "--front-role", "bench"),
+            *("--tls-ca", self._ca, "--tls-cert", own, "--tls-key", own),
+            *("--http-tls-cert", own, "--http-tls-key", own),
+        )
+
+    def start(self) -> int:
+        leader = super().start()
+        digest = hashlib.sha256(self._token.encode()).hexdigest()
+        token = {"principal": "bench", "roles": ["bench"], "digest": digest}
+        self.ask(leader, "PUT", "/v1/roles/bench", b'{"rights": ["use locks/"]}')
+        self.ask(leader, "PUT", "/v1/tokens/bench", json.dumps(token).encode())
+        return self.settled()
+
+
 class Etcd(Contender):
     """Three processes of etcd, with default settings except for the log."""
 
@@ -377,6 +437,21 @@ class Etcd(Contender):
         return "POST", "/v3/maintenance/transfer-leadership", body
 
 
+class PythonEtcd3(Etcd):
+    """etcd for the client python-etcd3, which has its own environment because it needs old libraries."""
+
+    name = "python-etcd3"
+    _VENV = REPOSITORY / ".venv" / "etcd3"
+
+    @classmethod
+    def missing(cls) -> str | None:
+        install = f"{cls._VENV}/bin/pip install etcd3==0.12.0 protobuf==3.20.3 uvloop"
+        return None if cls._VENV.exists() else f"python3.11 -m venv {cls._VENV} && {install}"
+
+    def python(self) -> str:
+        return str(self._VENV / "bin" / "python")
+
+
 class ZooKeeper(Contender):
     """Three processes of Debian's ZooKeeper, with the settings of its example configuration."""
 
@@ -404,7 +479,7 @@ class ZooKeeper(Contender):
     @classmethod
     def missing(cls) -> str | None:
         is_there = shutil.which("java") and Path(cls._JARS[0]).exists()
-        return None if is_there else "default-jre-headless libzookeeper-java"
+        return None if is_there else "apt-get install default-jre-headless libzookeeper-java"
 
     @property
     def version(self) -> str:
@@ -436,7 +511,7 @@ class SingleNode(Contender):
 
     @classmethod
     def missing(cls) -> str | None:
-        return None if debian_programs.find(cls.name) else cls.name
+        return None if debian_programs.find(cls.name) else f"apt-get install {cls.name}"
 
     @property
     def version(self) -> str:

@@ -37,7 +37,8 @@ class Plan:
     Attributes:
         client: key of CLIENTS, or a client in Go, whose name starts with its folder in `go/`.
         work: "lock", "contended" (all workers wait for one lock), "read" (of a held lock), "keepalive" or
-            "job". Clients in Python only have "lock", without pauses.
+            "job". Clients in Python only have "lock", without pauses. For "hold" and "overload", which
+            have their own output, see `leases.py`.
         ports: the workers are spread evenly over these ports of the loopback interface.
         in_flight: number of workers.
         pause_s: mean of the random pauses of a worker between its cycles.
@@ -49,10 +50,10 @@ class Plan:
     work: str
     ports: list[int]
     in_flight: int
-    pause_s: float
-    same_names: bool
+    pause_s: float = 0
+    same_names: bool = False
     seconds: float
-    warmup_s: float
+    warmup_s: float = 0
 
 
 async def repeat(
@@ -114,6 +115,29 @@ async def _connect_sdk(address: str, stack: AsyncExitStack) -> NewWorker:
     return new_worker
 
 
+async def _connect_sync_sdk(address: str, stack: AsyncExitStack) -> NewWorker:
+    from coterie import Client
+
+    client = await asyncio.to_thread(Client, f"http://{address}")
+    stack.push_async_callback(asyncio.to_thread, client.close)
+
+    async def new_worker() -> Worker:
+        return partial(asyncio.to_thread, _cycle_in_thread, client.lock)
+
+    return new_worker
+
+
+async def _connect_etcd3(address: str, stack: AsyncExitStack) -> NewWorker:
+    import etcd3
+
+    client = stack.enter_context(etcd3.client(*address.split(":")))
+
+    async def new_worker() -> Worker:
+        return partial(asyncio.to_thread, _cycle_in_thread, client.lock)
+
+    return new_worker
+
+
 async def _connect_redis(address: str, stack: AsyncExitStack) -> NewWorker:
     from redis.asyncio import Redis
 
@@ -138,7 +162,13 @@ async def _connect_kazoo(address: str, stack: AsyncExitStack) -> NewWorker:
     return new_worker
 
 
-CLIENTS = {"coterie-sdk": _connect_sdk, "kazoo": _connect_kazoo, "redis-py": _connect_redis}
+CLIENTS = {
+    "coterie-sdk": _connect_sdk,
+    "coterie-sync": _connect_sync_sdk,
+    "python-etcd3": _connect_etcd3,
+    "kazoo": _connect_kazoo,
+    "redis-py": _connect_redis,
+}
 
 
 async def run(plan: Plan) -> None:

@@ -7,11 +7,12 @@ from pathlib import Path
 from jepsen.tools.go_programs import build_package
 
 _MODULE = Path(__file__).parent / "go"
+_CLIENT = Path(__file__).parents[1] / "clients" / "go"
 
 
 def build(folder: str) -> Path:
     """Return the program of a folder in `go/`."""
-    return build_package(_MODULE, f"./{folder}", f"bench-{folder}")
+    return build_package(_MODULE, f"./{folder}", f"bench-{folder}", uses=(_CLIENT,))
 
 
 def etcd() -> Path:

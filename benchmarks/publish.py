@@ -18,8 +18,8 @@ from benchmarks.results import Result
 PAGES = ("benchmarks/README.md", "docs/pages/sizing.md")
 CHART = "docs/pages/assets/benchmarks.svg"
 CHARTED = ("locks", "network", "operations", "workers")
-COMPARED = (*CHARTED, "others")
-PUBLISHED = (*COMPARED, "learners")
+COMPARED = (*CHARTED, "secure", "others")
+PUBLISHED = (*COMPARED, "learners", "overload", "holders")
 
 _PLACE = re.compile(r"(<!-- figures: (\w+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
 

@@ -18,6 +18,7 @@ from benchmarks import (
     failover,
     figures,
     learners,
+    leases,
     machine,
     machine_restart,
     processes,
@@ -26,7 +27,16 @@ from benchmarks import (
     ttl,
     workers,
 )
-from benchmarks.contenders import REPOSITORY, Conditions, Contender, Coterie, Etcd, Redis, ZooKeeper
+from benchmarks.contenders import (
+    REPOSITORY,
+    Conditions,
+    Contender,
+    Coterie,
+    Etcd,
+    Redis,
+    SecureCoterie,
+    ZooKeeper,
+)
 from benchmarks.results import Ratio, Result
 
 SYSTEMS: dict[str, tuple[type[Contender], ...]] = {
@@ -37,6 +47,8 @@ SYSTEMS: dict[str, tuple[type[Contender], ...]] = {
     "ttl": (Coterie,),
     "failover": (Coterie, Etcd),
     "handover": (Coterie, Etcd),
+    "overload": (),
+    "holders": (),
     "machine": (),
     "restart": (),
 }
@@ -107,6 +119,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=2.0, help="of each measurement [2]")
     parser.add_argument("--rounds", type=int, default=3, help="each has new clusters [3]")
     parser.add_argument("--kills", type=int, default=20, help="kills, and hand-overs [20]")
+    parser.add_argument("--clients", type=int, default=1_000, help="idle ones, for holders [1000]")
     parser.add_argument("--alone", action="store_true", help="without other systems")
     parser.add_argument(
         "--beside",
@@ -175,6 +188,7 @@ def _run(options: argparse.Namespace, folder: Path, report: Report) -> None:
     if "learners" in names:
         rounds = runner.measure(learners.RUNS.values())
         report.add("learners", learners.report(rounds), _by_title(rounds))
+    _run_leases(names, options, runner, report)
     with ExitStack() as stack:
         kinds = _usable((kind for name in names for kind in SYSTEMS[name]), options)
         systems = {kind: kind(folder, rng, added) for kind in kinds}
@@ -207,16 +221,31 @@ def _run(options: argparse.Namespace, folder: Path, report: Report) -> None:
         report.add("restart", machine_restart.report(restart), restart)
 
 
+def _run_leases(
+    names: Sequence[str], options: argparse.Namespace, runner: comparisons.Runner, report: Report
+) -> None:
+    if "overload" in names:
+        runs = runner.on_each(
+            [Coterie], lambda cluster: leases.overload(cluster, 10 * options.seconds)
+        )
+        report.add("overload", leases.report_overload(runs), runs)
+    if "holders" in names:
+        # A client of etcd connects to all nodes, so that many would run out of file descriptors.
+        kinds = _usable([Coterie, SecureCoterie, *[Etcd] * (options.clients <= 1_000)], options)
+        runs = runner.on_each(kinds, lambda cluster: leases.hold(cluster, options.clients))
+        report.add("holders", leases.report_holders(runs), runs)
+
+
 def _usable(kinds: Iterable[type[Contender]], options: argparse.Namespace) -> list[type[Contender]]:
     return [kind for kind in dict.fromkeys(kinds) if _is_used(kind, options)]
 
 
 def _is_used(kind: type[Contender], options: argparse.Namespace) -> bool:
     if options.alone:
-        return kind is Coterie
-    if packages := kind.missing():
-        print(f"{kind.name} is skipped; to install it on Debian: apt-get install {packages}\n")
-    return not packages
+        return issubclass(kind, Coterie)
+    if command := kind.missing():
+        print(f"{kind.name} is skipped; to install it on Debian: {command}\n")
+    return not command
 
 
 def _by_title(rounds: comparisons.Rounds) -> dict[str, object]:

@@ -107,19 +107,25 @@ def measure(
     )
 
 
-def _run(plan: load.Plan, contender: Contender, nodes: list[int]) -> tuple[list[int], list[float]]:
-    """Return the sorted latencies, and the CPU seconds of the machine, the client and each node."""
+def generator(plan: load.Plan, contender: Contender) -> subprocess.Popen[bytes]:
+    """Start the load generator of a plan."""
     if plan.client in load.CLIENTS:
         program = [contender.python(), "-m", load.__name__]
     else:
         program = [programs.build(plan.client.partition("-")[0])]
-    with subprocess.Popen(
+    return subprocess.Popen(
         [*program, json.dumps(asdict(plan))],
+        stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         cwd=REPOSITORY,
         env=contender.environment(),
         preexec_fn=processes.dies_with_us(),  # noqa: PLW1509 - we have one thread
-    ) as client:
+    )
+
+
+def _run(plan: load.Plan, contender: Contender, nodes: list[int]) -> tuple[list[int], list[float]]:
+    """Return the sorted latencies, and the CPU seconds of the machine, the client and each node."""
+    with generator(plan, contender) as client:
         pids = [client.pid, *map(contender.pid, nodes)]
         readings = []
         for _ in ("started", "ended"):

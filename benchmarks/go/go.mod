@@ -2,7 +2,10 @@ module coterie/benchmarks
 
 go 1.26.0
 
+replace coterie => ../../clients/go
+
 require (
+	coterie v0.0.0
 	github.com/beanstalkd/go-beanstalk v0.2.0
 	github.com/gorilla/websocket v1.5.3
 	go.etcd.io/etcd/api/v3 v3.7.4
@@ -14,6 +17,7 @@ require (
 	github.com/beorn7/perks v1.0.1 // indirect
 	github.com/cenkalti/backoff/v5 v5.0.3 // indirect
 	github.com/cespare/xxhash/v2 v2.3.0 // indirect
+	github.com/coder/websocket v1.8.16 // indirect
 	github.com/coreos/go-semver v0.3.1 // indirect
 	github.com/coreos/go-systemd/v22 v22.7.0 // indirect
 	github.com/dustin/go-humanize v1.0.1 // indirect

@@ -27,5 +27,6 @@ func connect(address string) load.Client {
 }
 
 func main() {
+	load.ReadPlan()
 	load.Run(map[string]func(string) load.Client{"beanstalk": connect})
 }

@@ -33,9 +33,9 @@ func openChannel(address string) *channel {
 	return c
 }
 
-func (c *channel) call(method, path, key string, body *fields) fields {
+func (c *channel) call(name, key string, body fields) fields {
 	id, response := c.lastID.Add(1), make(chan fields, 1)
-	operation := []any{id, method + " " + path, body}
+	operation := []any{id, name, body}
 	if key != "" {
 		operation = append(operation, key)
 	}

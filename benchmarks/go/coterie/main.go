@@ -10,6 +10,7 @@ import (
 
 // fields has the fields of all requests and responses that a worker needs.
 type fields struct {
+	Name    string `json:"name,omitempty"`
 	TTL     string `json:"ttl,omitempty"`
 	Wait    string `json:"wait,omitempty"`
 	Session string `json:"session,omitempty"`
@@ -18,8 +19,18 @@ type fields struct {
 	Detail  string `json:"detail,omitempty"`
 }
 
-// A caller runs an operation. The idempotency key may be empty, and the body nil.
-type caller func(method, path, key string, body *fields) fields
+// A caller runs an operation. The idempotency key may be empty.
+type caller func(operation, key string, request fields) fields
+
+// paths has those of the operations for HTTP, with the name of the lock or the id of the session.
+var paths = map[string]string{
+	"openSession":  "/v1/sessions%s",
+	"renewSession": "/v1/sessions/%s/keepalive",
+	"closeSession": "/v1/sessions/%s/close",
+	"acquireLock":  "/v1/locks/%s/acquire",
+	"releaseLock":  "/v1/locks/%s/release",
+	"getLock":      "/v1/locks/%s",
+}
 
 // newSlot returns a function for the keys of one worker, which has one call in progress at a time.
 func newSlot() func() string {
@@ -35,25 +46,25 @@ func newSlot() func() string {
 
 func newWorker(call caller, name string) load.Worker {
 	newKey := newSlot()
-	opened := call("POST", "/v1/sessions", "", &fields{TTL: "10m"})
-	session, path := opened.Session, "/v1/sessions/"+opened.ID
+	opened := call("openSession", "", fields{TTL: "10m"})
+	session := opened.Session
 	var lock string
 	var token uint64
 	acquire := func() {
-		lock = "/v1/locks/" + load.LockName(name)
-		token = call("POST", lock+"/acquire", newKey(), &fields{Session: session, Wait: "30s"}).Token
+		lock = load.LockName(name)
+		token = call("acquireLock", newKey(), fields{Name: lock, Session: session, Wait: "30s"}).Token
 	}
-	worker := load.Worker{Close: func() { call("POST", path+"/close", "", &fields{Session: session}) }}
+	worker := load.Worker{Close: func() { call("closeSession", "", fields{ID: opened.ID, Session: session}) }}
 	switch load.Plan.Work {
 	case "keepalive":
-		worker.Begin = func() { call("POST", path+"/keepalive", "", &fields{Session: session}) }
+		worker.Begin = func() { call("renewSession", "", fields{ID: opened.ID, Session: session}) }
 	case "read":
 		acquire()
-		worker.Begin = func() { call("GET", lock, "", nil) }
+		worker.Begin = func() { call("getLock", "", fields{Name: lock}) }
 	default:
 		worker.Begin = acquire
 		worker.Finish = func() {
-			call("POST", lock+"/release", newKey(), &fields{Session: session, Token: token})
+			call("releaseLock", newKey(), fields{Name: lock, Session: session, Token: token})
 		}
 	}
 	return worker
@@ -63,7 +74,12 @@ func newWorker(call caller, name string) load.Worker {
 func connectHTTP(address string) load.Client {
 	return func(name string) load.Worker {
 		connection := load.NewHTTP(address)
-		return newWorker(func(method, path, key string, body *fields) (result fields) {
+		return newWorker(func(operation, key string, request fields) (result fields) {
+			method, path, body := "POST", fmt.Sprintf(paths[operation], request.Name+request.ID), &request
+			request.Name, request.ID = "", ""
+			if operation == "getLock" {
+				method, body = "GET", nil
+			}
 			connection.Call(method, path, key, body, &result)
 			return result
 		}, name)
@@ -77,6 +93,7 @@ func connectChannel(address string) load.Client {
 }
 
 func main() {
+	load.ReadPlan()
 	load.Run(map[string]func(string) load.Client{
 		"coterie-channel": connectChannel,
 		"coterie-http":    connectHTTP,

@@ -71,6 +71,21 @@ func connectHTTP(address string) load.Client {
 	}
 }
 
+// hold acquires a lock with a new client, and with the default TTL of Coterie.
+func hold(ctx context.Context, name string) (context.Context, error) {
+	client := load.Must(clientv3.New(clientv3.Config{Endpoints: load.Addresses()}))
+	session, err := concurrency.NewSession(client, concurrency.WithTTL(10))
+	if err != nil {
+		return nil, err
+	}
+	return session.Ctx(), concurrency.NewMutex(session, name).Lock(ctx)
+}
+
 func main() {
+	load.ReadPlan()
+	if load.Plan.Work == "hold" {
+		load.Hold(hold)
+		return
+	}
 	load.Run(map[string]func(string) load.Client{"etcd-grpc": connectGRPC, "etcd-http": connectHTTP})
 }

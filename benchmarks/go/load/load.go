@@ -85,15 +85,25 @@ func cycle(w Worker, start, end time.Time) (latencies []time.Duration) {
 	}
 }
 
-// Run reads the plan, connects, warms up, measures, and prints the result.
+// ReadPlan reads Plan from the command line.
+func ReadPlan() { Check(json.Unmarshal([]byte(os.Args[1]), &Plan)) }
+
+// Addresses returns those of the nodes in the plan.
+func Addresses() (addresses []string) {
+	for _, port := range Plan.Ports {
+		addresses = append(addresses, fmt.Sprintf("127.0.0.1:%d", port))
+	}
+	return addresses
+}
+
+// Run connects, warms up, measures, and prints the result.
 func Run(connect map[string]func(address string) Client) {
-	Check(json.Unmarshal([]byte(os.Args[1]), &Plan))
 	// The client shares the processors with the nodes, so it should use little of them.
 	debug.SetGCPercent(800)
 	var clients []Client
 	for len(clients)*workersPerClient < Plan.InFlight {
-		for _, port := range Plan.Ports {
-			clients = append(clients, connect[Plan.Client](fmt.Sprintf("127.0.0.1:%d", port)))
+		for _, address := range Addresses() {
+			clients = append(clients, connect[Plan.Client](address))
 		}
 	}
 	workers := make([]Worker, Plan.InFlight)

@@ -52,14 +52,25 @@ def with_race_detector(environment: dict[str, str]) -> dict[str, str]:
     return environment | {"CGO_ENABLED": "1", "GOFLAGS": f"{environment['GOFLAGS']} -race"}
 
 
-def build_package(folder: Path, package: str, name: str, *, detects_races: bool = False) -> Path:
+def build_package(
+    folder: Path,
+    package: str,
+    name: str,
+    *,
+    detects_races: bool = False,
+    uses: tuple[Path, ...] = (),
+) -> Path:
     """Build a package with the module in a folder, unless the program is newer than its sources.
+
+    Args:
+        uses: further folders with its sources.
 
     Raises:
         CannotBuildError: Go is missing, or the build failed.
     """
     program = TOOLS / "bin" / name
-    sources = [file for file in folder.rglob("*") if file.suffix in {".go", ".mod", ".sum"}]
+    files = (file for each in (folder, *uses) for file in each.rglob("*"))
+    sources = [file for file in files if file.suffix in {".go", ".mod", ".sum"}]
     if not sources:
         raise CannotBuildError(f"{folder} has no sources")
     newest_s = max(file.stat().st_mtime for file in sources)

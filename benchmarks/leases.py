@@ -1,0 +1,167 @@
+"""Whether real clients keep their leases: under overload, and among thousands of idle holders."""
+
+from __future__ import annotations
+
+import json
+import re
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from benchmarks import figures, load, processes, throughput
+from benchmarks.contenders import Contender, Coterie
+
+TTL_S = 10
+"""The default of Coterie's clients."""
+START_TIMEOUT_S = 180
+OVERLOAD_TIMES = 3
+OVERLOAD_CLIENTS = 30
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Overload:
+    """One run with more lock cycles than the cluster can finish.
+
+    Attributes:
+        capacity: cycles per second of workers that wait for their responses.
+        started, finished, failed: cycles. The rest was still in progress at the end.
+        refusals: responses with status 503, which the client repeats.
+        keepalive_ms: the longest renewal.
+        lost: sessions.
+    """
+
+    capacity: float
+    seconds: float
+    refusals: int
+    started: int = 0
+    finished: int = 0
+    failed: int = 0
+    keepalive_ms: int = 0
+    lost: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Holders:
+    """One run with idle clients that each hold a lock.
+
+    Attributes:
+        start_s: until the last one had its lock, or had `failed`.
+        lost: locks before the leader was killed.
+        leader_cpu: share of a core while the clients were idle.
+    """
+
+    system: str
+    clients: int
+    start_s: float
+    failed: int
+    lost: int
+    lost_in_failover: int
+    leader_cpu: float
+
+
+def overload(cluster: Coterie, seconds: float) -> Overload:
+    """Measure the capacity of a cluster, and then start several times as many cycles."""
+    case = throughput.Case(in_flight=512, at="all voters")
+    capacity = throughput.measure(cluster, "sdk-go", case, seconds / 5, warmup_s=seconds / 20).per_s
+    plan = load.Plan(
+        client="sdk-go",
+        work="overload",
+        ports=cluster.ports,
+        in_flight=OVERLOAD_CLIENTS,
+        pause_s=OVERLOAD_CLIENTS / (OVERLOAD_TIMES * capacity),
+        seconds=seconds,
+    )
+    with throughput.generator(plan, cluster) as clients:
+        counts = json.load(clients.stdout)
+    cluster.settled()
+    metrics = b"".join(cluster.fetch(node, "GET", "/metrics") for node in range(cluster.nodes))
+    refusals = sum(map(float, re.findall(rb'requests_total\{.*"503".*\} (\S+)', metrics)))
+    return Overload(capacity=capacity, seconds=seconds, refusals=int(refusals), **counts)
+
+
+def hold(cluster: Contender, count: int, idle_s: float = TTL_S) -> Holders:
+    """Start clients at once, leave them idle, and kill the leader. Each phase lasts until its losses are known."""
+    client = "sdk-go" if isinstance(cluster, Coterie) else "etcd-grpc"
+    plan = load.Plan(
+        client=client, work="hold", ports=cluster.ports, in_flight=count, seconds=START_TIMEOUT_S
+    )
+    with throughput.generator(plan, cluster) as clients:
+
+        def state() -> dict[str, float]:
+            clients.stdin.write(b"\n")
+            clients.stdin.flush()
+            return json.loads(clients.stdout.readline())
+
+        state()
+        leader = cluster.settled(is_idle=False)
+        cpu_s = processes.cpu_s(cluster.pid(leader))
+        time.sleep(idle_s)
+        cpu_s = processes.cpu_s(cluster.pid(leader)) - cpu_s
+        before = state()
+        cluster.kill_node(leader)
+        time.sleep(2 * idle_s)
+        lost = state()["lost"] - before["lost"]
+    return Holders(
+        system=cluster.name,
+        clients=count,
+        lost_in_failover=lost,
+        leader_cpu=cpu_s / idle_s,
+        **before,
+    )
+
+
+def report_overload(runs: Sequence[Overload]) -> str:
+    """Return a table with a row for each run."""
+    head = (
+        "capacity, cycles/s",
+        "started",
+        "finished",
+        "failed",
+        "refusals",
+        "longest keepalive, ms",
+        "lost leases",
+    )
+    rows = [
+        (
+            f"{run.capacity:,.0f}",
+            *(
+                f"{cycles / run.seconds / run.capacity:.0%}"
+                for cycles in (run.started, run.finished, run.failed)
+            ),
+            *(f"{run.refusals:,}", f"{run.keepalive_ms:,}", f"{run.lost} of {OVERLOAD_CLIENTS}"),
+        )
+        for run in runs
+    ]
+    return figures.table(head, rows)
+
+
+def report_holders(runs: Sequence[Holders]) -> str:
+    """Return a table with a row for each run, and the ratios of the leaders' CPU times."""
+    head = (
+        "system",
+        "clients",
+        "start, s",
+        "failed",
+        "lost",
+        "lost in the failover",
+        "leader's core",
+    )
+    rows = [
+        (
+            run.system,
+            f"{run.clients:,}",
+            f"{run.start_s:.1f}",
+            run.failed,
+            run.lost,
+            run.lost_in_failover,
+            f"{run.leader_cpu:.1%}",
+        )
+        for run in runs
+    ]
+    ours, etcd = (
+        [run.leader_cpu for run in runs if run.system == name] for name in ("coterie", "etcd")
+    )
+    ratios = [own / other for own, other in zip(ours, etcd, strict=False)]
+    return figures.table(head, rows) + (
+        f"\n\nLeader's CPU time, etcd = 1: {figures.spread(ratios)}." if ratios else ""
+    )
