@@ -10,6 +10,10 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, TypeAlias, get_args
 
 from coterie.api.problems import KINDS
+from coterie.client.rpc import operations
+from coterie.client.rpc.requests import Operation
+
+_OPERATIONS = {each.id: each for each in vars(operations).values() if isinstance(each, Operation)}
 
 Action: TypeAlias = Literal[
     "count",
@@ -38,6 +42,16 @@ class Request:
 
     def __str__(self) -> str:
         return self.call if self.body is None else f"{self.call} {json.dumps(self.body)}"
+
+
+def request_of(call: str, fields: Any, key: str | None) -> Request:
+    """Return an operation of a channel as an HTTP request, so that faults match both."""
+    if (operation := _OPERATIONS.get(call)) is None:
+        return Request(call, fields, key)
+    rest = dict(fields or {})
+    names = [rest.pop(name, "") for name in re.findall(r"{(\w+)}", operation.path)]
+    body, query = (rest, {}) if operation.method in {"POST", "PUT"} else ({}, rest)
+    return Request(f"{operation.method} {operation.target(*names, **query)}", body or None, key)
 
 
 @dataclass(frozen=True)

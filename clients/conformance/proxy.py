@@ -19,7 +19,7 @@ from aiohttp import web
 from yarl import URL
 
 from conformance.catalog import Case
-from conformance.faults import Fault, Request, Response, with_unknown_fields
+from conformance.faults import Fault, Request, Response, request_of, with_unknown_fields
 from coterie.api import channel
 
 # Not the address of the nodes: a port of the proxy could otherwise be that of a node that is starting.
@@ -370,7 +370,7 @@ class Relay:
             await self._write(self._node, item)
             return await response
 
-        request = Request(call, body, key)
+        request = request_of(call, body, key)
         for each in await self._proxy.exchange(self._endpoint, request, forward, self):
             await self.send([id, each.status, each.body, each.index, each.headers])
 

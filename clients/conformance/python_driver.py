@@ -17,8 +17,7 @@ from itertools import cycle, islice, pairwise
 from typing import Any
 
 import coterie
-from coterie import PutIncomplete
-from coterie.errors import CoterieError, LockLost
+from coterie.errors import CoterieError, LockLost, PutIncomplete
 
 Command = dict[str, Any]
 UNAVAILABLE = {"timeout", "connection_lost", "unreachable", "deadline"}

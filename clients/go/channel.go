@@ -69,6 +69,21 @@ func (ch *channel) hasRoomFor(m message) bool {
 	return len(ch.pending) < operationsMax && len(m.path)+len(m.body)+len(m.authorization) <= operationBytesMax
 }
 
+// onChannel returns the call and the fields of an item.
+func (m message) onChannel() (string, json.RawMessage) {
+	if m.operation == "" || len(m.body) > 0 && m.body[0] != '{' {
+		return m.method + " " + m.path, m.body
+	}
+	if len(m.params) == 0 {
+		return m.operation, m.body
+	}
+	fields, _ := json.Marshal(m.params)
+	if len(m.body) > len("{}") {
+		fields = slices.Concat(fields[:len(fields)-1], []byte(","), m.body[1:])
+	}
+	return m.operation, fields
+}
+
 // exchange sends an operation and waits for its response. If ctx is done or the time is over first, it cancels it.
 func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duration) (*reply, *Error) {
 	var key, headers any
@@ -84,7 +99,8 @@ func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duratio
 	id := ch.lastID
 	ch.pending[id] = result
 	ch.mu.Unlock()
-	ch.enqueue(id, m.method+" "+m.path, m.body, key, headers)
+	call, fields := m.onChannel()
+	ch.enqueue(id, call, fields, key, headers)
 	var reason error
 	for timer := time.NewTimer(m.wait + timeout); reason == nil; timer.Reset(timeout) {
 		served := ch.transport.served.Load()

@@ -30,10 +30,11 @@
     - {fault: hold_request, match: first, times: all}
     - {do: put, tube: $name, body: first, as: first, background: true}
     - {triggered: hold_request}
-    - {do: put, tube: $name, body: second}
+    # A put to the same tube may wait for it (C17).
+    - {do: put, tube: $name-other, body: second}
     - {resume: hold_request}
     - {reply: first}
-    - {cluster: GET /v1/tubes/$name, expect: {total_jobs: 2}}
+    - {cluster: GET /v1/tubes/$name, expect: {total_jobs: 1}}
 
 - name: delayed-copy-of-refused-acquire
   rule: L7

@@ -74,7 +74,14 @@ func (c BatchCommand) MarshalJSON() ([]byte, error) {
 			return nil, err
 		}
 	}
-	members["call"], _ = json.Marshal(c.request.Method + " " + c.request.Path)
+	call := c.request.Method + " " + c.request.Path
+	if c.request.Operation != "" {
+		call = c.request.Operation
+		for name, value := range c.request.Params {
+			members[name], _ = json.Marshal(value)
+		}
+	}
+	members["call"], _ = json.Marshal(call)
 	return json.Marshal(members)
 }
 

@@ -76,8 +76,8 @@ def _release_ends_the_newest() -> Off:
 
 
 def _a_number_for_each_poll() -> Off:
-    def one_poll(request: Any, clock: Any, until_ms: int) -> Any:
-        left_ms = max(0, until_ms - clock())
+    def one_poll(request: Any, clock: Any) -> Any:
+        left_ms = request.wait_ms
         wait_ms = min(left_ms, polls.POLL_MS_MAX)
         return (yield request.with_wait(wait_ms, left_ms - wait_ms))
 

@@ -40,7 +40,7 @@ class SlowDeletes(InterceptedClient):
         self.error: CoterieError | None = None
 
     async def call(self, request: Request, **options: Any) -> Response:
-        if request.path.endswith("/delete") or "/delete" in str(request.body):
+        if request.path.endswith("/delete") or "deleteJob" in str(request.body):
             self.waiting += 1
             await self.may_delete.wait()
             if self.error is not None:

@@ -53,13 +53,15 @@ export class Channel implements Transport {
   }
 
   async send(
-    { call, body, key, authorization, onSent, onPush }: Attempt,
+    { call, name, params, body, key, authorization, onSent, onPush }: Attempt,
     signal: AbortSignal,
   ): Promise<Reply> {
     const id = ++this.#lastId;
     onSent?.();
     const json = JSON.stringify;
-    this.#write(`[${id},${json(call)},${body ?? null},${json(key ?? null)},${json({ authorization })}]`);
+    const members = [json(params), body].flatMap((object) => object?.slice(1, -1) || []);
+    const fields = name ? `{${members.join()}}` : (body ?? null);
+    this.#write(`[${id},${json(name ?? call)},${fields},${json(key ?? null)},${json({ authorization })}]`);
     try {
       return await abortable(
         new Promise<Reply>((resolve) => this.#pending.set(id, { resolve, onPush })),

@@ -70,7 +70,8 @@ class Handle(msgspec.Struct, array_like=True):
         return operations.close_session(id_of(self.session), session=self.session).without_key()
 
     def _request(self, operation: Operation[Any], **fields: Any) -> ApiRequest[Any]:
-        return operation(self.name, session=self.session, hold=self.number, **fields).without_key()
+        names = () if self.kind == "locks" else (self.name,)
+        return operation(*names, session=self.session, hold=self.number, **fields)
 
 
 def parse_handle(text: str, kind: HoldKind) -> Handle:

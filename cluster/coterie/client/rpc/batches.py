@@ -22,7 +22,11 @@ BYTES_MAX: Final = 192 * 1024
 
 def command_in_batch(request: Request) -> dict[str, object]:
     """Return a request as a command of a batch."""
-    return {"call": f"{request.method} {request.path}", **(request.body or {})}
+    return {
+        "call": request.operation or f"{request.method} {request.path}",
+        **request.names,
+        **(request.body or {}),
+    }
 
 
 def split(requests: Iterable[Request]) -> Iterator[list[dict[str, object]]]:

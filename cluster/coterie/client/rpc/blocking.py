@@ -17,6 +17,8 @@ from queue import Empty, SimpleQueue
 from typing import cast
 from urllib.parse import unquote, urlsplit
 
+import msgspec
+
 from coterie.api.schema.durations import roughly
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
@@ -97,6 +99,7 @@ class BlockingClient:
 
     def _call(self, request: Request, timeout_ms: int) -> Response:
         """Send a request to the known cluster, as `Connection.call` does."""
+        msgspec.json.encode(request.body)  # In the thread of an attempt, an error would be retried.
         cluster = self._endpoints.cluster
         replacements = cluster.replacements
         if cluster.needs_comparison and not request.is_read:

@@ -139,8 +139,11 @@ class Channel(asyncio.Protocol):
         headers = None
         if request.bearer is not None or request.traceparent is not None:
             headers = {name.lower(): value for name, value in sent.headers.items()}
-        body = None if sent.body is None else msgspec.Raw(sent.body)
-        item = _encode((id, f"{request.method} {request.path}", body, request.key, headers))
+        if (call := request.operation) is None:
+            call, fields = f"{request.method} {request.path}", request.body
+        else:
+            fields = {**request.names, **(request.body or {})}
+        item = _encode((id, call, fields, request.key, headers))
         if len(item) > ITEM_BYTES_MAX and not _fits_window(sent, len(item)):
             return False
         running.withdraw, running.id = self.cancel, id

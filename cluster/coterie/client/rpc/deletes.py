@@ -74,9 +74,9 @@ class DeleteBatcher:
             request = operations.delete_job(deletes[0].job, token=deletes[0].token)
             return [await self._connection.call(request, timeout_ms=timeout_ms)]
         # Not with `command_in_batch`: it is slow to make a request with a key for each job.
-        call = operations.delete_job.call
+        call = operations.delete_job.id
         batch = operations.run_batch(
-            commands=[{"call": call.format(job=each.job), "token": each.token} for each in deletes]
+            commands=[{"call": call, "job": each.job, "token": each.token} for each in deletes]
         )
         response = await self._connection.call(batch.without_place(), timeout_ms=timeout_ms)
         return batches.results_of(response, len(deletes))

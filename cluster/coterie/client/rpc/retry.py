@@ -78,7 +78,6 @@ _PROBLEM_MEMBERS = frozenset(
     {"type", "title", "status", "detail", "instance", "code", "retryable", "definite", "hint"}
 )
 _PROBE = operations.get_liveness()
-_encode = msgspec.json.Encoder().encode
 _decode_object = msgspec.json.Decoder(dict[str, Any]).decode
 
 
@@ -112,7 +111,7 @@ class Send(msgspec.Struct, frozen=True):
     """Step: send a request to a node, with a time limit of `timeout_ms`.
 
     Attributes:
-        body: that of the request, as JSON.
+        request: that of the call, perhaps with a shorter wait.
         cluster_id: nodes of other clusters must refuse it.
         sent_ms: the current time.
         pause_ms: call `resumed` if no attempt ends within this time; None: wait until one ends.
@@ -121,7 +120,6 @@ class Send(msgspec.Struct, frozen=True):
 
     endpoint: str
     request: Request
-    body: bytes | None
     cluster_id: str | None
     connect_ms_max: int
     timeout_ms: int
@@ -135,13 +133,18 @@ class Send(msgspec.Struct, frozen=True):
         return min(self.connect_ms_max, max(1, self.timeout_ms * 9 // 10))
 
     @property
+    def body(self) -> bytes | None:
+        """The body for HTTP."""
+        return None if self.request.body is None else msgspec.json.encode(self.request.body)
+
+    @property
     def headers(self) -> dict[str, str]:
         """The header fields for HTTP."""
         request = self.request
         headers = {
             "Accept": "application/json",
             CLUSTER: self.cluster_id,
-            "Content-Type": None if self.body is None else "application/json",
+            "Content-Type": None if request.body is None else "application/json",
             KEY: request.key,
             "Authorization": None if request.bearer is None else f"Bearer {request.bearer}",
             "traceparent": request.traceparent,
@@ -292,9 +295,7 @@ class Endpoints:
     def probes(self, now_ms: int) -> list[Send]:
         """Return the requests for `compare`, to be sent at the same time."""
         limit_ms = max(COMPARISON_MS_MIN, self.overdue_ms)
-        return [
-            Send(url, _PROBE, None, None, limit_ms, limit_ms, now_ms, None) for url in self._urls
-        ]
+        return [Send(url, _PROBE, None, limit_ms, limit_ms, now_ms, None) for url in self._urls]
 
     def compare(self, results: Mapping[str, object]) -> str | None:
         """Compare the clusters of the nodes; see `KnownCluster.compare`.
@@ -328,7 +329,6 @@ class Call(msgspec.Struct, eq=False):
     _deadline_ms: int
     backoff: Pauses | None = None
     may_overlap: bool = True
-    _body: bytes | None = None
     # All attempts go to this cluster, even if the client continues with another one.
     _cluster_id: str | None = None
     _began_ms: int = 0
@@ -351,9 +351,7 @@ class Call(msgspec.Struct, eq=False):
         """Return the first step."""
         request = self._request
         self._began_ms = now_ms
-        if request.body is not None:
-            self._body = _encode(request.body)
-        return self._send(self._endpoints.current, now_ms, request, self._body, request.wait_ms)
+        return self._send(self._endpoints.current, now_ms, request, request.wait_ms)
 
     def resumed(self, now_ms: int) -> Step:
         """Return the next step if no attempt has ended within `pause_ms`."""
@@ -380,7 +378,7 @@ class Call(msgspec.Struct, eq=False):
             return self._retry(sent, error, _retry_after_ms(headers), now_ms)
         if isinstance(error, IdempotencyKeyReused) and self._has_two_bodies:
             # An attempt with the other body has an outcome, or is still in the queue.
-            return self._repeat(sent.endpoint, now_ms, must_wait=sent.body != self._body)
+            return self._repeat(sent.endpoint, now_ms, must_wait=sent.request is not self._request)
         self._endpoints.answered(sent.endpoint, self._in_progress, None)
         if status >= 500 or error.code in NODE_CODES:
             return Failed(self._final(error))
@@ -451,12 +449,12 @@ class Call(msgspec.Struct, eq=False):
         """Return a further attempt, for the rest of the wait."""
         if self._is_slot_old(now_ms):
             return self._give_up()
-        request, body, is_cut_short = self._request, self._body, False
+        request, is_cut_short = self._request, False
         left_ms = max(0, self._wait_ends_ms - now_ms)
         wait_ms = min(request.wait_ms, left_ms)
         if request.wait_ms and request.has_hold:
             # This may be the first copy that arrives, so it asks for the rest of the wait.
-            body = _encode(request.with_wait(wait_ms, left_ms - wait_ms).body)
+            request = request.with_wait(wait_ms, left_ms - wait_ms)
         elif wait_ms < request.wait_ms:
             if request.is_read:
                 # It has no key, so it can ask for the rest of the wait.
@@ -464,15 +462,14 @@ class Call(msgspec.Struct, eq=False):
             elif wait_ms or must_wait:
                 is_cut_short = True
             else:
-                body, self._has_two_bodies = _encode(request.with_wait(0).body), True
-        return self._send(endpoint, now_ms, request, body, wait_ms, is_cut_short=is_cut_short)
+                request, self._has_two_bodies = request.with_wait(0), True
+        return self._send(endpoint, now_ms, request, wait_ms, is_cut_short=is_cut_short)
 
     def _send(
         self,
         endpoint: str,
         now_ms: int,
         request: Request,
-        body: bytes | None,
         wait_ms: int,
         *,
         is_cut_short: bool = False,
@@ -487,7 +484,6 @@ class Call(msgspec.Struct, eq=False):
         sent = self._in_progress[endpoint] = Send(
             endpoint=endpoint,
             request=request,
-            body=body,
             cluster_id=self._cluster_id,
             connect_ms_max=self._policy.connect_ms,
             timeout_ms=timeout_ms,

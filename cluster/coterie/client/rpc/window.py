@@ -76,6 +76,7 @@ class Window:
         """
         loop, began = self._loop, self._loop.time()
         entered = self._queue[place] = loop.create_future()
+        timer: asyncio.TimerHandle
 
         def left_s() -> float:
             return max(began, self._served_at) + timeout_ms / 1_000 - loop.time()

@@ -1,0 +1,55 @@
+"""With each library, a burst of puts succeeds in order, and costs no lock with the default TTL."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from contextlib import AsyncExitStack, closing, suppress
+from functools import partial
+from typing import Any
+
+import pytest
+
+from conformance.driver import Driver
+from jepsen.workloads.libraries import DRIVERS
+from tests.integration.cluster import NAMES, Cluster
+
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.floods]
+
+
+async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Pass data on, without the header that a channel needs."""
+    with closing(writer), suppress(OSError):
+        while data := await reader.read(1 << 20):
+            writer.write(data.replace(b"\r\nUpgrade:", b"\r\nRemoved:"))
+
+
+async def proxy(url: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    from_node, to_node = await asyncio.open_connection(*url.removeprefix("http://").split(":"))
+    await asyncio.gather(copy(reader, to_node), copy(from_node, writer))
+
+
+@pytest.mark.parametrize("library", DRIVERS)
+@pytest.mark.parametrize("transport", ["channel", "http"])
+async def test_a_burst_costs_no_lock(cluster: Cluster, library: str, transport: str) -> None:
+    endpoints, name = [cluster.members[node].url for node in NAMES], f"{library}-{transport}"
+    async with AsyncExitStack() as stack:
+        if transport == "http":
+            server = await asyncio.start_server(partial(proxy, endpoints[0]), "127.0.0.1", 0)
+            stack.enter_context(closing(server))
+            endpoints = ["{}:{}".format(*server.sockets[0].getsockname())]
+        driver = await Driver.start(DRIVERS[library](), print)
+        stack.push_async_callback(driver.exit)
+        stack.callback(driver.signal, signal.SIGKILL)
+
+        async def do(command: str, **members: Any) -> int:
+            reply = await driver.reply(id := driver.send({"do": command, **members}))
+            assert (reply["code"], reply.get("in_order", True)) == ("ok", True), reply
+            return id
+
+        await do("connect", endpoints=endpoints)
+        lock = await do("lock", name=name, wait_ms=0)
+        await do("burst", tube=name, count=30_000, sizes=[10])
+        await do("burst", tube=name, count=1_000, sizes=[65_536, 10, 60_000, 10, 9_000])
+        await do("release", of=lock)
+    assert (await cluster.ask("n1", "GET", f"/v1/tubes/{name}")).body["total_jobs"] == 31_000
