@@ -6,14 +6,17 @@ import json
 import re
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
 
 from benchmarks import figures, load, processes, throughput
 from benchmarks.contenders import Contender, Coterie
 
 TTL_S = 10
 """The default of Coterie's clients."""
-START_TIMEOUT_S = 180
+START_TIMEOUT_S = 120
+CLIENTS_PER_PROCESS = 2_500
+"""A new client connects to all nodes, and a process has a limit of open files."""
 OVERLOAD_TIMES = 3
 OVERLOAD_CLIENTS = 30
 
@@ -85,12 +88,22 @@ def hold(cluster: Contender, count: int, idle_s: float = TTL_S) -> Holders:
     plan = load.Plan(
         client=client, work="hold", ports=cluster.ports, in_flight=count, seconds=START_TIMEOUT_S
     )
-    with throughput.generator(plan, cluster) as clients:
+    with ExitStack() as stack:
+        parts = [
+            min(CLIENTS_PER_PROCESS, count - at) for at in range(0, count, CLIENTS_PER_PROCESS)
+        ]
+        generators = [
+            stack.enter_context(throughput.generator(replace(plan, in_flight=part), cluster))
+            for part in parts
+        ]
 
         def state() -> dict[str, float]:
-            clients.stdin.write(b"\n")
-            clients.stdin.flush()
-            return json.loads(clients.stdout.readline())
+            for generator in generators:
+                generator.stdin.write(b"\n")
+                generator.stdin.flush()
+            states = [json.loads(generator.stdout.readline()) for generator in generators]
+            combine = {"start_s": max, "failed": sum, "lost": sum}
+            return {name: total(each[name] for each in states) for name, total in combine.items()}
 
         state()
         leader = cluster.settled(is_idle=False)

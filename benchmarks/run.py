@@ -230,8 +230,7 @@ def _run_leases(
         )
         report.add("overload", leases.report_overload(runs), runs)
     if "holders" in names:
-        # A client of etcd connects to all nodes, so that many would run out of file descriptors.
-        kinds = _usable([Coterie, SecureCoterie, *[Etcd] * (options.clients <= 1_000)], options)
+        kinds = _usable([Coterie, SecureCoterie, Etcd], options)
         runs = runner.on_each(kinds, lambda cluster: leases.hold(cluster, options.clients))
         report.add("holders", leases.report_holders(runs), runs)
 

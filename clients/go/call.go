@@ -1,7 +1,6 @@
 package coterie
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -58,21 +57,21 @@ func (c *Client) Do(ctx context.Context, request api.Request) (*Response, error)
 }
 
 func (c *Client) do(ctx context.Context, request api.Request, timeout time.Duration) (_ *Response, err error) {
-	m, err := c.encode(request)
+	encode, isWindowed := c.encode, request.Operation != "" && request.Wait == 0 && !request.Urgent
+	if isWindowed {
+		encode = c.encodeInTurn
+	}
+	m, err := encode(request)
 	if err != nil {
 		return nil, err
 	}
-	if m.operation != "" && m.wait == 0 && !m.isUrgent {
+	if isWindowed {
 		p := c.window.add(m)
-		defer func() {
-			problem, ok := errors.AsType[*Error](err)
-			c.window.leave(p, !ok || problem.isFinal())
-		}()
+		defer func() { c.window.leave(p, wasServed(err)) }()
 		queued, cancel := either(ctx, c.closing)
 		defer cancel()
-		if timeout = c.window.wait(queued, p, timeout); timeout == 0 {
-			unsent := noResponse(errors.New("the request was not sent, because it waited for earlier ones"), false)
-			return nil, unsent.endedBy(cmp.Or(context.Cause(queued), ErrUnavailable), queued.Err())
+		if timeout, err = c.window.wait(queued, p, timeout); err != nil {
+			return nil, err
 		}
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, m.wait+timeout, ErrUnavailable)
@@ -225,6 +224,13 @@ type message struct {
 	operation         string
 	params            map[string]string
 	isUrgent          bool
+}
+
+// encodeInTurn encodes one request at a time. Thousands of busy goroutines would delay the renewals.
+func (c *Client) encodeInTurn(request api.Request) (message, error) {
+	c.encoding.Lock()
+	defer c.encoding.Unlock()
+	return c.encode(request)
 }
 
 func (c *Client) encode(request api.Request) (m message, err error) {

@@ -39,14 +39,16 @@ type channel struct {
 	conn      *websocket.Conn
 	queued    signal
 
-	mu      sync.Mutex
-	lastID  int64
-	pending map[int64]chan *reply
-	queue   [][]byte
+	mu       sync.Mutex
+	lastID   int64
+	pending  map[int64]chan *reply
+	queue    [][]byte
+	index    int64     // the highest log position in a response
+	advanced time.Time // when that has arrived
 }
 
 func (t *transport) dial(l *link) (*channel, error) {
-	ctx, cancel := context.WithTimeout(l.ctx, t.config.Timeout)
+	ctx, cancel := context.WithTimeout(l.ctx, max(t.config.Timeout, 4*l.slowness))
 	defer cancel()
 	conn, response, err := websocket.Dial(ctx, l.url+"/v1/channel", &websocket.DialOptions{
 		HTTPClient: t.http, HTTPHeader: t.header(), Subprotocols: []string{"coterie.v1.json"},
@@ -66,7 +68,7 @@ func (t *transport) dial(l *link) (*channel, error) {
 func (ch *channel) hasRoomFor(m message) bool {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	return len(ch.pending) < operationsMax && len(m.path)+len(m.body)+len(m.authorization) <= operationBytesMax
+	return (m.isUrgent && m.wait == 0 || len(ch.pending) < operationsMax) && len(m.path)+len(m.body)+len(m.authorization) <= operationBytesMax
 }
 
 // onChannel returns the call and the fields of an item.
@@ -84,7 +86,7 @@ func (m message) onChannel() (string, json.RawMessage) {
 	return m.operation, fields
 }
 
-// exchange sends an operation and waits for its response. If ctx is done or the time is over first, it cancels it.
+// exchange sends an operation and waits for its response. If ctx is done first, it cancels it.
 func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duration) (*reply, *Error) {
 	var key, headers any
 	if m.key != "" {
@@ -101,35 +103,40 @@ func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duratio
 	ch.mu.Unlock()
 	call, fields := m.onChannel()
 	ch.enqueue(id, call, fields, key, headers)
-	var reason error
-	for timer := time.NewTimer(m.wait + timeout); reason == nil; timer.Reset(timeout) {
-		served := ch.transport.served.Load()
-		select {
-		case r := <-result:
-			return r, nil
-		case <-ctx.Done():
-			reason = context.Cause(ctx)
-		case <-timer.C:
-			// A node that serves other calls is only busy. Sending all of them again would add to the load.
-			if m.isUrgent || ch.transport.served.Load() == served {
-				reason = errTimeout
-			}
-		}
+	if r := ch.await(ctx, result, m, timeout); r != nil {
+		return r, nil
 	}
 	if len(result) > 0 {
 		return <-result, nil
 	}
 	ch.enqueue(id, "cancel")
 	// Callers with short deadlines would otherwise never leave a node that is silent.
-	ch.transport.background.start(func() {
+	ch.transport.background.start(func() { ch.await(ch.link.ctx, result, message{}, attemptTimeout) })
+	return nil, noResponse(context.Cause(ctx), true)
+}
+
+// await returns a response, or nil if ctx is done. If the response is overdue, it has the link
+// replaced. A node whose log advances is only busy, and gets more time; for a lease, only once.
+func (ch *channel) await(ctx context.Context, result chan *reply, m message, timeout time.Duration) *reply {
+	waiting, cancel := context.WithCancel(ctx)
+	defer cancel()
+	for left, isFirst := m.wait+timeout, true; ; isFirst = false {
 		select {
-		case <-result:
-		case <-ch.link.ctx.Done():
-		case <-time.After(attemptTimeout):
-			ch.transport.drop(ch.link, fmt.Errorf("%s: %w", ch.link.url, errTimeout))
+		case r := <-result:
+			return r
+		case <-ctx.Done():
+			return nil
+		case <-time.After(left):
 		}
-	})
-	return nil, noResponse(reason, true)
+		ch.mu.Lock()
+		left = timeout - time.Since(ch.advanced)
+		ch.mu.Unlock()
+		if left > 0 && (isFirst || !m.isUrgent) {
+			continue
+		}
+		left = timeout
+		ch.transport.background.start(func() { ch.transport.replace(waiting, ch.link, timeout) })
+	}
 }
 
 func (ch *channel) enqueue(elements ...any) {
@@ -209,6 +216,9 @@ func (ch *channel) receive(item []json.RawMessage) error {
 	}
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
+	if r.Index > ch.index {
+		ch.index, ch.advanced = r.Index, time.Now()
+	}
 	if result, ok := ch.pending[id]; ok {
 		delete(ch.pending, id)
 		result <- &r

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"coterie/api"
@@ -25,6 +26,8 @@ type Client struct {
 	config    Config
 	transport *transport
 	slots     slots
+	acquires  atomic.Int64 // first polls in progress
+	encoding  sync.Mutex
 	window    window
 
 	// closing is done when Close begins, and ctx when Close needs the cluster no longer.
@@ -135,7 +138,9 @@ func (c *Client) openSessions() []*Session {
 // connected renews all sessions, because their pushes go to the channel that renewed them last.
 func (c *Client) connected() {
 	for _, s := range c.openSessions() {
-		s.lease.renewSoon()
+		if !s.lease.isRenewing.Load() {
+			s.lease.renewSoon()
+		}
 	}
 }
 

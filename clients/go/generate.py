@@ -36,7 +36,7 @@ ENCODERS = {
     "any": ("payload", "payload{o.%s}"),
 }
 # Durations for which 0 differs from leaving them out. They are pointers, like such numbers.
-ZERO_IS_A_VALUE = {"keep", "jitter"}
+ZERO_IS_A_VALUE = {"keep", "jitter", "poll"}
 # The client encodes names and creates keys, so the document's descriptions would mislead.
 NOTES = {"path": "", "header": "optional; see [Request]"}
 HANDWRITTEN = {"BatchCommand"}

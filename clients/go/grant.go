@@ -18,6 +18,8 @@ const (
 	pollMax = 10 * time.Second
 	// pollMargin lets the last poll outlast the wait, so that it gets the refusal.
 	pollMargin = 250 * time.Millisecond
+	// acquiresMax is the number of new acquires in progress, above which they take places in the window.
+	acquiresMax = 64
 	// waitMax is the longest wait of one hold that the cluster allows.
 	waitMax = 365 * 24 * time.Hour
 	// afterMax is the longest delay of a release that the cluster allows.
@@ -143,13 +145,11 @@ func (s *Session) poll(ctx context.Context, w want, grant *Grant) (result *grant
 	defer cancel()
 	isCapped := w.left() > waitMax
 	for ; ; mayExist = true {
-		wait, poll := min(w.left(), waitMax), time.Duration(0)
-		if wait > 0 {
-			poll = min(wait+pollMargin, pollMax)
+		send := s.sendPoll
+		if !mayExist {
+			send = s.sendFirstPoll
 		}
-		request := w.acquire(s.secret, &grant.number, wait, poll)
-		request.Wait = poll
-		response, err := s.client.send(ctx, request, attemptTimeout)
+		response, err := send(ctx, w, grant, pollMax)
 		isOccupied := hasCode(err, api.ErrLockHeld, api.ErrSemaphoreFull, api.ErrNoTicketFree)
 		switch {
 		case hasCode(err, api.ErrWithdrawn):
@@ -165,6 +165,37 @@ func (s *Session) poll(ctx context.Context, w want, grant *Grant) (result *grant
 			return nil, true, errHoldOver
 		}
 	}
+}
+
+// sendPoll sends an acquire whose response is delayed for at most longest.
+func (s *Session) sendPoll(ctx context.Context, w want, grant *Grant, longest time.Duration) (*Response, error) {
+	wait, poll := min(w.left(), waitMax), time.Duration(0)
+	if wait > 0 {
+		poll = min(wait+pollMargin, longest)
+	}
+	request := w.acquire(s.secret, &grant.number, wait, poll)
+	request.Wait = poll
+	return s.client.send(ctx, request, attemptTimeout)
+}
+
+// sendFirstPoll sends a burst of acquires through the window, with polls that return at once. Only
+// those that really have to wait continue outside of it.
+func (s *Session) sendFirstPoll(ctx context.Context, w want, grant *Grant, longest time.Duration) (_ *Response, err error) {
+	c := s.client
+	defer c.acquires.Add(-1)
+	if c.acquires.Add(1) <= acquiresMax {
+		return s.sendPoll(ctx, w, grant, longest)
+	}
+	p := c.window.add(message{})
+	defer func() { c.window.leave(p, wasServed(err)) }()
+	// Half of the timeout is kept for the request. Under overload, all would otherwise be sent too late.
+	limit := min(w.left(), waitMax) + c.config.Timeout/2
+	queued, cancel := context.WithTimeoutCause(ctx, limit, ErrUnavailable)
+	defer cancel()
+	if _, err := c.window.wait(queued, p, limit); err != nil {
+		return nil, err
+	}
+	return s.sendPoll(ctx, w, grant, 0)
 }
 
 // handOver prepares a grant for the application, whose release calls giveBack.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -19,6 +20,8 @@ type lease struct {
 	cancel context.CancelCauseFunc
 	renew  renewFunc
 	due    signal
+
+	isRenewing atomic.Bool
 
 	mu      sync.Mutex
 	term    term
@@ -127,7 +130,9 @@ func (l *lease) keep() {
 		if l.err() != nil {
 			return
 		}
+		l.isRenewing.Store(true)
 		next, err := l.renew(l.ctx, t.attemptTimeout())
+		l.isRenewing.Store(false)
 		l.mu.Lock()
 		l.failure, pause = err, t.interval()/4
 		if errors.Is(err, ErrLost) {

@@ -93,7 +93,7 @@ func wantLock(name, mode string, o options) want {
 		options: o, name: fmt.Sprintf("lock %q", name), isLock: true,
 		acquire: func(secret string, hold *int64, wait, poll time.Duration) api.Request {
 			return requestOf(api.AcquireLock{
-				Name: name, Session: secret, Hold: hold, Wait: wait, Poll: poll, Mode: mode, Priority: o.priority, Note: o.note,
+				Name: name, Session: secret, Hold: hold, Wait: wait, Poll: &poll, Mode: mode, Priority: o.priority, Note: o.note,
 			})
 		},
 		release: func(secret string, hold *int64, after time.Duration) api.Request {
@@ -113,7 +113,7 @@ func (a acquirer) Acquire(ctx context.Context, semaphore string, units int64, op
 		options: o, name: fmt.Sprintf("semaphore %q", semaphore),
 		acquire: func(secret string, hold *int64, wait, poll time.Duration) api.Request {
 			return requestOf(api.AcquireSemaphore{
-				Name: semaphore, Session: secret, Hold: hold, Wait: wait, Poll: poll, Units: units, Priority: o.priority, Note: o.note,
+				Name: semaphore, Session: secret, Hold: hold, Wait: wait, Poll: &poll, Units: units, Priority: o.priority, Note: o.note,
 			})
 		},
 		release: func(secret string, hold *int64, _ time.Duration) api.Request {
@@ -151,7 +151,7 @@ func (a acquirer) ClaimSeveral(ctx context.Context, resource string, count int64
 		options: o, name: fmt.Sprintf("ticket of %q", resource),
 		acquire: func(secret string, hold *int64, wait, poll time.Duration) api.Request {
 			claim := claim
-			claim.Session, claim.Hold, claim.Wait, claim.Poll = secret, hold, wait, poll
+			claim.Session, claim.Hold, claim.Wait, claim.Poll = secret, hold, wait, &poll
 			return requestOf(claim)
 		},
 		release: func(secret string, hold *int64, _ time.Duration) api.Request {

@@ -23,8 +23,11 @@ import (
 
 const (
 	clusterHeader = "Coterie-Cluster"
-	// compareTimeout is how long the endpoints have to name their cluster.
+	// compareTimeout is how long the endpoints have to name their cluster after the first one has responded or failed.
 	compareTimeout = 500 * time.Millisecond
+	// connectTimeout is long, because the node does the work of a handshake even if the client gives up.
+	// Calls have their own time limits.
+	connectTimeout = time.Minute
 	// redialPause is how long a link uses HTTP before it asks for a channel again.
 	redialPause = 30 * time.Second
 	// responseBytesMax is far above the few megabytes that a node can send.
@@ -58,11 +61,15 @@ type transport struct {
 // A link is the use of one node. When it is dropped, all its attempts fail, so that requests that
 // wait follow the first one that notices a failure.
 type link struct {
-	url     string
-	ctx     context.Context
-	cancel  context.CancelCauseFunc
-	ready   chan struct{} // closed when the first handshake has ended
-	channel atomic.Pointer[channel]
+	url    string
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// slowness is how long the fastest endpoint took in the comparison of clusters, if there was one.
+	slowness  time.Duration
+	compared  chan struct{} // closed after it
+	ready     chan struct{} // closed when the first handshake has ended
+	channel   atomic.Pointer[channel]
+	replacing sync.Mutex
 }
 
 // A reply is a response of any status.
@@ -77,7 +84,7 @@ func newTransport(ctx context.Context, config Config, background *group, listene
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
 			TLSClientConfig:     config.TLS,
-			TLSHandshakeTimeout: config.Timeout,
+			TLSHandshakeTimeout: connectTimeout,
 			IdleConnTimeout:     time.Minute,
 			MaxIdleConnsPerHost: 64,
 			Proxy: func(r *http.Request) (*url.URL, error) {
@@ -121,10 +128,23 @@ func (t *transport) exchange(ctx context.Context, l *link, m message, timeout ti
 	ctx, cancel := either(ctx, l.ctx)
 	defer cancel()
 	select {
+	case <-l.compared:
+		if !m.isUrgent {
+			timeout += 2 * l.slowness
+		}
+	case <-ctx.Done():
+	}
+	select {
 	case <-l.ready:
 	case <-ctx.Done():
-	case <-time.After(timeout):
-		return nil, noResponse(errTimeout, false)
+	case <-time.After(2 * timeout): // All clients of a failed node connect at the same time.
+		waiting, cancel := context.WithCancel(ctx)
+		t.background.start(func() { t.replace(waiting, l, timeout) })
+		select {
+		case <-l.ready:
+		case <-ctx.Done():
+		}
+		cancel()
 	}
 	if ctx.Err() != nil {
 		return nil, noResponse(context.Cause(ctx), false)
@@ -173,7 +193,7 @@ func (t *transport) open(ctx context.Context, base string, m message) (*http.Res
 	if err != nil {
 		return nil, &Error{Detail: err.Error(), Definite: true}
 	}
-	request.Header = t.header()
+	request.Header, request.Close = t.header(), m.path == livenessPath
 	request.Header.Set("Content-Type", "application/json")
 	for name, value := range map[string]string{"Idempotency-Key": m.key, "Authorization": m.authorization} {
 		if value != "" {
@@ -211,21 +231,59 @@ func (t *transport) current() *link {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.link == nil {
-		l := &link{url: t.config.Endpoints[t.position], ready: make(chan struct{})}
-		l.ctx, l.cancel = context.WithCancelCause(t.ctx)
-		t.link = l
-		t.background.start(func() { t.drop(l, t.serve(l)) })
+		t.link = t.connect(t.position)
 	}
 	return t.link
 }
 
+func (t *transport) connect(position int) *link {
+	l := &link{url: t.config.Endpoints[position], compared: make(chan struct{}), ready: make(chan struct{})}
+	l.ctx, l.cancel = context.WithCancelCause(t.ctx)
+	t.background.start(func() { t.drop(l, t.serve(l)) })
+	return l
+}
+
+// replace drops a link whose handshake or response is overdue, when another one is ready or all have
+// failed, unless ctx is done first. If the nodes are busy, new connections are even slower.
+func (t *transport) replace(ctx context.Context, old *link, timeout time.Duration) {
+	if !old.replacing.TryLock() {
+		return
+	}
+	defer old.replacing.Unlock()
+	nodes, reason := t.config.Endpoints, fmt.Errorf("%s: %w", old.url, errTimeout)
+	for i := range nodes {
+		position := (slices.Index(nodes, old.url) + 1 + i) % len(nodes)
+		l := t.connect(position)
+		select {
+		case <-l.ready:
+		case <-time.After(2 * timeout):
+		case <-ctx.Done():
+			l.cancel(reason)
+			return
+		}
+		t.mu.Lock()
+		if t.link == old && l.channel.Load() != nil {
+			t.link, t.position = l, position
+		} else {
+			l.cancel(reason)
+		}
+		isReplaced := t.link != old
+		t.mu.Unlock()
+		if isReplaced {
+			break
+		}
+	}
+	t.drop(old, reason)
+}
+
 // serve runs the channel of a link until it fails. Without a channel, the link uses HTTP.
 func (t *transport) serve(l *link) error {
-	if len(t.config.Endpoints) > 1 && t.learn("") == "" {
+	if t.learn("") == "" && len(t.config.Endpoints) > 1 {
 		if err := t.compareClusters(l); err != nil {
 			return err
 		}
 	}
+	close(l.compared)
 	setReady := sync.OnceFunc(func() { close(l.ready) })
 	for {
 		ch, err := t.dial(l)
@@ -249,9 +307,16 @@ const livenessPath = "/livez"
 
 // compareClusters asks all endpoints for their cluster. If there were several, two clients with
 // these endpoints could hold the same lock.
+//
+// While none responds, they may be busy with a crowd of new clients, so it does not start again.
 func (t *transport) compareClusters(l *link) error {
-	ctx, cancel := context.WithTimeout(l.ctx, compareTimeout)
+	ctx, cancel := context.WithTimeout(l.ctx, connectTimeout)
 	defer cancel()
+	began := time.Now()
+	limitTheOthers := sync.OnceFunc(func() {
+		l.slowness = time.Since(began)
+		time.AfterFunc(max(compareTimeout, l.slowness), cancel)
+	})
 	ids := make([]string, len(t.config.Endpoints))
 	var probes sync.WaitGroup
 	for i, base := range t.config.Endpoints {
@@ -260,6 +325,7 @@ func (t *transport) compareClusters(l *link) error {
 				ids[i] = response.Header.Get(clusterHeader)
 				response.Body.Close()
 			}
+			limitTheOthers()
 		})
 	}
 	probes.Wait()

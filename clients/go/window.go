@@ -1,7 +1,9 @@
 package coterie
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"sync"
 	"time"
 )
@@ -48,23 +50,31 @@ func (w *window) add(m message) *place {
 	return p
 }
 
-// wait returns the rest of the timeout when the call has entered, or 0 if that is over or ctx is done.
+// wait returns the rest of the timeout when the call has entered.
 // The timeout starts again whenever the cluster serves a call, so only an outage ends a long queue.
-func (w *window) wait(ctx context.Context, p *place, timeout time.Duration) time.Duration {
-	for began := time.Now(); ; {
+func (w *window) wait(ctx context.Context, p *place, timeout time.Duration) (time.Duration, error) {
+	for began := time.Now(); ctx.Err() == nil; {
 		w.mu.Lock()
 		left, isInside := timeout-min(time.Since(began), time.Since(w.served)), p.isInside
 		w.mu.Unlock()
-		if isInside || left <= 0 {
-			return max(left, 0)
+		if left <= 0 {
+			break
+		} else if isInside {
+			return left, nil
 		}
 		select {
 		case <-p.entered:
 		case <-time.After(left):
 		case <-ctx.Done():
-			return 0
 		}
 	}
+	unsent := noResponse(errors.New("the request was not sent, because it waited for earlier ones"), false)
+	return 0, unsent.endedBy(cmp.Or(context.Cause(ctx), ErrUnavailable), ctx.Err())
+}
+
+func wasServed(err error) bool {
+	problem, ok := errors.AsType[*Error](err)
+	return !ok || problem.isFinal()
 }
 
 func (w *window) leave(p *place, wasServed bool) {

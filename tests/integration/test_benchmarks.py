@@ -12,9 +12,9 @@ import click
 import msgspec
 import pytest
 
-from benchmarks import comparisons, learners, programs, publish, results, workers
+from benchmarks import comparisons, learners, leases, programs, publish, results, workers
 from benchmarks.comparisons import ROWS, Run, Runner
-from benchmarks.contenders import REPOSITORY, Conditions
+from benchmarks.contenders import REPOSITORY, Conditions, SecureCoterie
 from benchmarks.throughput import Cell
 from jepsen.tools import debian_programs
 from jepsen.tools.go_programs import CannotBuildError
@@ -72,6 +72,16 @@ def test_the_workers_of_the_benchmark_empty_their_queues(tmp_path: Path) -> None
         ratio = each.jobs_per_s / dramatiq.jobs_per_s
         assert charted.rounds == [ratio]
         assert f"| {each.title} | {ratio:.2f} (" in workers.report(cells)
+
+
+@pytest.mark.floods
+def test_overload_and_holders_can_be_measured(tmp_path: Path, rng: random.Random) -> None:
+    runner = Runner(tmp_path, rng, seconds=1, rounds=1)
+    [overload] = runner.on_each([SecureCoterie], lambda cluster: leases.overload(cluster, 2))
+    assert overload.started >= overload.finished + overload.failed
+    assert "| 0 of 30 |" in leases.report_overload([overload])
+    [holders] = runner.on_each([SecureCoterie], lambda cluster: leases.hold(cluster, 20, idle_s=5))
+    assert "| 0 | 0 | 0 |" in leases.report_holders([holders])
 
 
 def test_another_checkout_replaces_the_other_systems() -> None:

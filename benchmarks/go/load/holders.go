@@ -18,9 +18,9 @@ func Hold(acquire func(ctx context.Context, name string) (context.Context, error
 	var failed, lost atomic.Int64
 	var group sync.WaitGroup
 	began := time.Now()
-	for i := range Plan.InFlight {
+	for range Plan.InFlight {
 		group.Go(func() {
-			if held, err := acquire(ctx, fmt.Sprintf("holder-%d", i)); err == nil {
+			if held, err := acquire(ctx, LockName("")); err == nil {
 				context.AfterFunc(held, func() { lost.Add(1) })
 			} else if failed.Add(1) == 1 {
 				fmt.Fprintln(os.Stderr, "a client has failed:", err)

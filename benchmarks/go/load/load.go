@@ -86,7 +86,11 @@ func cycle(w Worker, start, end time.Time) (latencies []time.Duration) {
 }
 
 // ReadPlan reads Plan from the command line.
-func ReadPlan() { Check(json.Unmarshal([]byte(os.Args[1]), &Plan)) }
+func ReadPlan() {
+	Check(json.Unmarshal([]byte(os.Args[1]), &Plan))
+	// The client shares the processors with the nodes, so it should use little of them.
+	debug.SetGCPercent(800)
+}
 
 // Addresses returns those of the nodes in the plan.
 func Addresses() (addresses []string) {
@@ -98,8 +102,6 @@ func Addresses() (addresses []string) {
 
 // Run connects, warms up, measures, and prints the result.
 func Run(connect map[string]func(address string) Client) {
-	// The client shares the processors with the nodes, so it should use little of them.
-	debug.SetGCPercent(800)
 	var clients []Client
 	for len(clients)*workersPerClient < Plan.InFlight {
 		for _, address := range Addresses() {

@@ -201,7 +201,7 @@ type AcquireLocks struct {
 	// a number can be repeated at any time
 	Hold *int64 `json:"hold,omitzero"`
 	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
-	Poll time.Duration `json:"poll,omitzero"`
+	Poll *time.Duration `json:"poll,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -209,9 +209,9 @@ func (o AcquireLocks) MarshalJSON() ([]byte, error) {
 	type plain AcquireLocks
 	return json.Marshal(struct {
 		plain
-		Wait duration `json:"wait,omitzero"`
-		Poll duration `json:"poll,omitzero"`
-	}{plain(o), duration(o.Wait), duration(o.Poll)})
+		Wait duration  `json:"wait,omitzero"`
+		Poll *duration `json:"poll,omitzero"`
+	}{plain(o), duration(o.Wait), (*duration)(o.Poll)})
 }
 
 // Request implements [Operation].
@@ -258,7 +258,7 @@ type AcquireLock struct {
 	// a number can be repeated at any time
 	Hold *int64 `json:"hold,omitzero"`
 	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
-	Poll time.Duration `json:"poll,omitzero"`
+	Poll *time.Duration `json:"poll,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -266,10 +266,10 @@ func (o AcquireLock) MarshalJSON() ([]byte, error) {
 	type plain AcquireLock
 	return json.Marshal(struct {
 		plain
-		Wait duration `json:"wait,omitzero"`
-		TTL  duration `json:"ttl,omitzero"`
-		Poll duration `json:"poll,omitzero"`
-	}{plain(o), duration(o.Wait), duration(o.TTL), duration(o.Poll)})
+		Wait duration  `json:"wait,omitzero"`
+		TTL  duration  `json:"ttl,omitzero"`
+		Poll *duration `json:"poll,omitzero"`
+	}{plain(o), duration(o.Wait), duration(o.TTL), (*duration)(o.Poll)})
 }
 
 // Request implements [Operation].
@@ -511,7 +511,7 @@ type AcquireSemaphore struct {
 	// a number can be repeated at any time
 	Hold *int64 `json:"hold,omitzero"`
 	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
-	Poll time.Duration `json:"poll,omitzero"`
+	Poll *time.Duration `json:"poll,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -519,10 +519,10 @@ func (o AcquireSemaphore) MarshalJSON() ([]byte, error) {
 	type plain AcquireSemaphore
 	return json.Marshal(struct {
 		plain
-		Wait duration `json:"wait,omitzero"`
-		TTL  duration `json:"ttl,omitzero"`
-		Poll duration `json:"poll,omitzero"`
-	}{plain(o), duration(o.Wait), duration(o.TTL), duration(o.Poll)})
+		Wait duration  `json:"wait,omitzero"`
+		TTL  duration  `json:"ttl,omitzero"`
+		Poll *duration `json:"poll,omitzero"`
+	}{plain(o), duration(o.Wait), duration(o.TTL), (*duration)(o.Poll)})
 }
 
 // Request implements [Operation].
@@ -731,7 +731,7 @@ type ClaimTicket struct {
 	// a number can be repeated at any time
 	Hold *int64 `json:"hold,omitzero"`
 	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
-	Poll time.Duration `json:"poll,omitzero"`
+	Poll *time.Duration `json:"poll,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -739,10 +739,10 @@ func (o ClaimTicket) MarshalJSON() ([]byte, error) {
 	type plain ClaimTicket
 	return json.Marshal(struct {
 		plain
-		Wait duration `json:"wait,omitzero"`
-		TTL  duration `json:"ttl,omitzero"`
-		Poll duration `json:"poll,omitzero"`
-	}{plain(o), duration(o.Wait), duration(o.TTL), duration(o.Poll)})
+		Wait duration  `json:"wait,omitzero"`
+		TTL  duration  `json:"ttl,omitzero"`
+		Poll *duration `json:"poll,omitzero"`
+	}{plain(o), duration(o.Wait), duration(o.TTL), (*duration)(o.Poll)})
 }
 
 // Request implements [Operation].
