@@ -74,7 +74,7 @@ def write_state(folder: Path, addresses: dict[str, str], size: int) -> list[str]
 
     def apply(commands: Iterable[Command]) -> None:
         requests = (LogRequest(next(numbers), command) for command in commands)
-        while some := tuple(itertools.islice(requests, 1_000)):
+        while some := tuple(itertools.islice(requests, 300)):
             group = Group(Origin("", 1), some[0].seq, some)
             machine.apply(machine.index + 1, LogEntry(0, 0, (group,)))
 

@@ -18,7 +18,7 @@ from coterie.api.sessions import id_of
 from coterie.launcher.cluster import LocalCluster, members_on_free_ports
 
 JOBS = 1_000_000
-PER_BATCH = 1_000
+PER_BATCH = 500
 BODY = "x" * 64
 READY_WITHIN_S = 300.0
 CALM_S = 3.0

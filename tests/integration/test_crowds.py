@@ -45,7 +45,7 @@ REQUESTS_MAX = 64
 EXPIRING = scaled(5_000)
 EXPIRING_TTL_S = 10.0
 SURVIVORS_TTL_S = 10.0
-RENEWED_AT_A_TIME = 2_000
+RENEWED_AT_A_TIME = 1_000
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -188,8 +188,8 @@ async def _end_at_once(cluster: Cluster, lock: str) -> None:
             group.create_task(agent.keep(NAMES[number % 3], session, is_over))
         renewing = group.create_task(agent.renew())
         while len(agent.sessions) < EXPIRING:
-            opens = [{"call": "POST /v1/sessions", "ttl": f"{EXPIRING_TTL_S:g}s"}] * 1_000
-            answers = await _batch(cluster, NAMES[len(agent.sessions) // 1_000 % 3], opens)
+            opens = [{"call": "POST /v1/sessions", "ttl": f"{EXPIRING_TTL_S:g}s"}] * 500
+            answers = await _batch(cluster, NAMES[len(agent.sessions) // 500 % 3], opens)
             agent.sessions += [Session.of(answer["session"]) for answer in answers]
         expiring = agent.sessions[: len(survivors) + 1]
         held = await settled(

@@ -28,7 +28,7 @@ FLOOD_S = 5.0
 async def test_batches_of_jobs(cluster: Cluster) -> None:
     """15 connections send batches of 1,000 jobs."""
     put = {"call": "POST /v1/tubes/flood/jobs", "body": "x"}
-    batch = request("POST", "/v1/batch", {"commands": [put] * 1_000})
+    batch = request("POST", "/v1/batch", {"commands": [put] * 500})
     await check_leases(cluster, lambda: flood(cluster, *[batch] * 15))
     await purge(cluster, "flood")
 
@@ -59,8 +59,8 @@ async def test_reads_and_end_of_a_large_session(cluster: Cluster) -> None:
 
     async def use() -> None:
         session = await cluster.open_session("n1")
-        for part in range(50):
-            names = [f"POST /v1/locks/{part}-{at}/acquire" for at in range(1_000)]
+        for part in range(100):
+            names = [f"POST /v1/locks/{part}-{at}/acquire" for at in range(500)]
             await batch(cluster, [{"call": name, "session": session} for name in names])
         await flood(cluster, *[request("GET", f"/v1/sessions/{session}")] * 9)
         await cluster.ask("n1", "POST", f"/v1/sessions/{session}/close", {"session": session})

@@ -22,7 +22,7 @@ MEMORY_MAX = 256 << 20
 FLOOD_S = 10
 """For which a flood continues after its first refusal."""
 
-_TASKS = [{"id": str(number)} for number in range(5_000)]
+_TASKS = [{"id": str(number)} for number in range(1_000)]
 _JOBS = [{"call": "POST /v1/tubes/flood/jobs", "body": "x" * 60_000}] * 16
 
 FLOODS: dict[str, Callable[[int], tuple[str, object]]] = {

@@ -295,8 +295,8 @@ async def large_keepalives(arena: Arena) -> Sequence[Flood]:
 
 async def slow_reads(arena: Arena) -> Sequence[Flood]:
     session = Session.of((await arena.must(TENANT, "POST /v1/sessions", {"ttl": "1h"}))["session"])
-    for part in range(10):
-        calls = [f"POST /v1/locks/a{part}-{at}/acquire" for at in range(1_000)]
+    for part in range(20):
+        calls = [f"POST /v1/locks/a{part}-{at}/acquire" for at in range(500)]
         commands = [{"call": call, "session": session} for call in calls]
         await arena.must(TENANT, "POST /v1/batch", {"commands": commands})
     read = partial(arena.flood, token=TENANT, how="channel", connections=8, in_flight=512)

@@ -170,15 +170,27 @@ def _has_weekday(days: str, months: str, weekdays: str) -> bool:
     lengths = {
         calendar.monthrange(year, month)[1] for month in cron.months for year in (2000, 2001)
     }
-    # `L` and `LW` are negative.
-    numbers = cron.days if min(cron.days) > 0 else cron.days.union(range(26, 32))
-    return not cron.day_and or any(
-        cron.match_day(date(year, month, day))
-        for (_, length), (year, month) in _KINDS_OF_MONTHS.items()
-        if length in lengths
-        for day in numbers
-        if 0 < day <= length
-    )
+    if not cron.day_and:
+        return True
+    for length in lengths:
+        for day in range(length, 0, -1):
+            # `L` and `LW` are negative, and mean one of the last three days.
+            if day in cron.days or (day > length - 3 and min(cron.days) < 0):
+                for weekday in _weekdays_for(cron, day, length):
+                    year, month = _KINDS_OF_MONTHS[(weekday - day) % 7, length]
+                    if cron.match_dom(date(year, month, day)):
+                        return True
+    return False
+
+
+def _weekdays_for(cron: CronSim, day: int, length: int) -> Iterator[int]:
+    """Yield the days of the week that an expression allows on a day of a month with this length."""
+    weeks = (day + 6) // 7, CronSim.LAST if day + 7 > length else 0
+    for one in cron.weekdays:
+        if isinstance(one, int):
+            yield one
+        elif one[1] in weeks:
+            yield one[0]
 
 
 @lru_cache(maxsize=1024)

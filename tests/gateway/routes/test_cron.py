@@ -77,7 +77,7 @@ async def test_the_cron_expressions_of_a_request_have_a_limited_length(api: Api)
     """Otherwise, parsing them would stop the node for seconds."""
     tasks = [
         {"id": str(number), "schedule": f"{number % 60} {number // 60} * * " + "1," * 44 + "1"}
-        for number in range(100)
+        for number in range(60)
     ]
     got = await api.call("PUT", "/v1/pools/p/tasks", {"tasks": tasks})
     assert (got.status, got.body["field"]) == (400, "tasks")

@@ -59,7 +59,7 @@ CATCHUP_MS_MIN: Final = 1_000
 JITTER_MS_MAX: Final = 24 * 3_600_000
 YEAR_MS: Final = 366 * 24 * 3_600_000
 
-CRON_LENGTH_MAX: Final = 8 * 1024
+CRON_LENGTH_MAX: Final = 4 * 1024
 """Of all different cron expressions in one request, because a node parses them in one step."""
 
 DATA_JSON_BYTES_MAX: Final = 2 * TASK_DATA_BYTES_MAX + 2
