@@ -34,6 +34,7 @@ NORMALIZED: dict[str, Callable[[Any], object]] = {
     "Names": lambda names: (len(names), [*names]),
     "Lock.entries": lambda lock: lock.entries or None,
     "Session.revoked": lambda session: session.revoked or None,
+    "Session.revoked_in": lambda session: session.revoked_in or None,
     "Fifo.queue": lambda fifo: fifo.queue or None,
     "OriginOutcomes.undelivered": lambda origin: (
         [*origin.undelivered.values()],

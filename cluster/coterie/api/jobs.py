@@ -239,6 +239,7 @@ class ReleaseJob(Command, frozen=True, tag=84):
     """
 
     is_urgent: ClassVar[bool] = True
+    size: ClassVar[int] = 2  # With its error.
     internal: ClassVar[tuple[str, ...]] = ("counts_downtime",)
 
     job: JobId
@@ -259,6 +260,7 @@ class BuryJob(Command, frozen=True, tag=85):
     """
 
     is_urgent: ClassVar[bool] = True
+    size: ClassVar[int] = 2  # With its error.
 
     job: JobId
     token: Count

@@ -166,6 +166,7 @@ _SESSION = Layout(
         "owned",
         "entries",
         "revoked",
+        "revoked_in",
         "holds",
         "accounts",
     ),

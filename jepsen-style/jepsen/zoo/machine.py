@@ -309,7 +309,7 @@ PLANTS: Final = (
         "ending sessions are not marked in a snapshot",
         "machine",
         _ending_not_in_snapshots,
-        Simulated(_SNAPSHOT | {"equal events"}, "tiny-budget", "mixed", budget=40),
+        Simulated(_SNAPSHOT | {"a node can restart"}, "tiny-budget", "mixed", budget=40),
     ),
     Plant(
         "plant-waits",

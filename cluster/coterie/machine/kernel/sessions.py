@@ -69,6 +69,7 @@ class Session:
         entries: queue entries of the session by arrival; None if there are none.
         revoked: its revocations by token; None or empty if there are none. Its own token means that the
             whole session is revoked.
+        revoked_in: their tokens, by the kind and name of the object.
         holds: its numbered holds; None until it has used a number.
         sweep_ms: for clients of ticketd: the session expires only at multiples of this; 0: at its
             deadline.
@@ -100,6 +101,7 @@ class Session:
     holds_revision: int = 0
     entries: dict[int, QueueEntry] | None = None
     revoked: dict[int, Revocation] | None = None
+    revoked_in: dict[tuple[str, str], dict[int, None]] | None = None
     holds: SessionHolds | None = None
 
     @property
@@ -203,15 +205,22 @@ class Session:
     def add_revocation(self, revocation: Revocation) -> None:
         """Add a revocation."""
         grant = revocation.grant
-        if self.revoked is None:
-            self.revoked = {}
+        if self.revoked is None or self.revoked_in is None:
+            self.revoked, self.revoked_in = {}, {}
+        self.revoked_in.setdefault((grant.kind, grant.name), {})[grant.token] = None
         self.revoked[grant.token] = revocation
         self.count_revocation(revocation, 1)
 
     def remove_revocation(self, token: int) -> None:
         """Remove the revocation of a grant that the session has released."""
         assert self.revoked is not None
-        self.count_revocation(self.revoked.pop(token), -1)
+        assert self.revoked_in is not None
+        revocation = self.revoked.pop(token)
+        key = revocation.grant.kind, revocation.grant.name
+        del self.revoked_in[key][token]
+        if not self.revoked_in[key]:
+            del self.revoked_in[key]
+        self.count_revocation(revocation, -1)
         if self.holds is not None:
             self.holds.on_released(token)
 

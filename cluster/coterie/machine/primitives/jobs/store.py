@@ -146,7 +146,7 @@ class JobStore:
 
     def leave(self, entry: TubeQueueEntry) -> None:
         """Remove a queue entry from the queues of its tubes."""
-        self.core.budget.spend(len(entry.tubes))
+        self.core.budget.spend(4 * len(entry.tubes))
         self.waiters -= 1
         for tube in entry.tubes:
             del tube.waiters[tube.rank(entry)]
