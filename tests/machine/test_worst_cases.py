@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import sys
 from collections import Counter
 from collections.abc import Callable
@@ -13,7 +14,8 @@ import pytest
 
 from benchmarks.worst_cases import CASES, Case, State, waits_for_many_tubes
 from coterie.api import limits
-from coterie.api.contract import COMMANDS
+from coterie.api.contract import COMMANDS, OUTCOMES
+from coterie.api.schema import levels
 from coterie.machine.kernel.budget import Budget
 from coterie.machine.kernel.entry import RequestOutcome
 from coterie.machine.machine import Machine
@@ -27,6 +29,13 @@ TRACED_ENTRIES = 3
 """Of those that do the work of one request or timer. Tracing is slow, and the later ones repeat them."""
 
 each_case = pytest.mark.parametrize("case", CASES, ids=lambda case: case.__name__)
+
+
+@pytest.fixture(autouse=True)
+def analysed_types() -> None:
+    """A process analyses each type of outcome once, at its first use."""
+    for outcome in OUTCOMES:
+        levels._changes(outcome)
 
 
 def traced(function: Callable[[], T]) -> tuple[T, int]:
@@ -44,11 +53,13 @@ def traced(function: Callable[[], T]) -> tuple[T, int]:
         return on_bytecode
 
     sys._getframe().f_trace_opcodes = True  # Python 3.12 needs this before `settrace`.
+    gc.disable()  # It would run the finalizers of other tests.
     sys.settrace(on_call)
     try:
         return function(), count
     finally:
         sys.settrace(before)
+        gc.enable()
 
 
 def problems_of(case: Case, **sizes: int) -> list[str]:
