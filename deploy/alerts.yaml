@@ -135,7 +135,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value }} requests per second (503)."
-          description: More than requests_max requests are in progress; the cluster is overloaded.
+          description: Requests wait too long, or more than requests_max are in progress; the cluster is overloaded.
 
       - alert: CoterieMemoryAlmostFull
         expr: coterie_memory_ratio > 0.7
