@@ -7,9 +7,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+import pytest
+
 from coterie.api.channel import ITEMS_MAX, OPERATIONS_MAX
 from coterie.api.jobs import PutJob
+from coterie.gateway.operations import scheduler
 from coterie.net.time_share import TimeShare
+from coterie.testing.local_node import LocalNode
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, MakeApi
 from tests.polling import until
@@ -95,3 +99,25 @@ async def test_the_queues_of_all_channels_have_limited_memory(make_api: MakeApi)
         assert pool.total < 2 * pool.limit
     assert (await channel.next(100))[0] == 201
     assert (bodies(api), pool.total) == ([*range(1, 101)], 0)
+
+
+@pytest.mark.parametrize("is_stuck", [False, True])
+async def test_a_backlog_stays_before_the_log(
+    make_api: MakeApi, monkeypatch: pytest.MonkeyPatch, is_stuck: bool
+) -> None:
+    """There, it can still be refused. But a log that stands still must not block stale reads."""
+    monkeypatch.setattr(scheduler, "_WRITES_MAX", 20)
+    now = [0.0]
+    api = await make_api(clock=lambda: now[0])
+    channel = await ChannelClient.open(api)
+    with monkeypatch.context() as slow_log:
+        slow_log.setattr(LocalNode, "_seal", lambda _: None)
+        await channel.send(*puts(200))
+        await until(lambda: api.node.taken)
+        await api.get("/livez")
+        assert 20 <= len(api.node.taken) < 40
+        if is_stuck:
+            now[0] = 0.9
+            assert (await channel.call("listLocks", {"consistency": "stale"})).status == 200
+    api.node._seal()
+    assert ((await channel.next(200))[0], bodies(api)) == (201, [*range(1, 201)])

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
-from coterie.net import time_share
 from coterie.net.time_share import Step, TimeShare
 from coterie.shares import EVERYBODY, stranger
 
@@ -36,7 +34,7 @@ class Loop:
         self._timers: list[tuple[float, Any, Any]] = []
 
     def share(self, **options: Any) -> TimeShare:
-        return TimeShare(lambda: self.now, 0.002, **options)
+        return TimeShare(self, lambda: self.now, 0.002, **options)
 
     def step(self, name: str, seconds: float = 0.001_1) -> Step:
         def run() -> None:
@@ -59,10 +57,8 @@ class Loop:
 
 
 @pytest.fixture
-def loop(monkeypatch: pytest.MonkeyPatch) -> Loop:
-    made = Loop()
-    monkeypatch.setattr(time_share, "asyncio", Mock(asyncio, get_running_loop=lambda: made))
-    return made
+def loop() -> Loop:
+    return Loop()
 
 
 def test_steps_run_at_once_until_the_time_of_the_iteration_is_used_up(loop: Loop) -> None:

@@ -94,8 +94,8 @@ class Server(asyncio.Protocol):
 
 @pytest.fixture
 async def server(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Server]:
-    """Each step takes a second, so there is one in each loop iteration."""
-    monkeypatch.setattr(tls_transport, "monotonic", itertools.count().__next__)
+    """Each step takes 10 ms, so there is one in each loop iteration."""
+    monkeypatch.setattr(tls_transport, "monotonic", itertools.count(0, 0.01).__next__)
     yield (made := Server())
     for client in made.clients:
         client.transport.abort()

@@ -220,7 +220,7 @@ class Gateway:
             clock=self._clock,
             router=Router((route.method, route.path, route) for route in routes),
             operations={route.operation: route for route in routes if route.is_on_channels},
-            scheduler=Scheduler(loop, self._clock),
+            scheduler=Scheduler(self._node, loop, self._clock),
             admission=RequestLimits(
                 requests_max=settings.fitted(settings.requests_max, _REQUEST_BYTES, 16),
                 keepalives_max=settings.fitted(settings.keepalives_max, _REQUEST_BYTES, 16),

@@ -178,7 +178,7 @@ class Holds(Primitive):
     def _release_grants(
         self, command: Release, request: RequestId, session: Session, hold: Hold
     ) -> Outcome | Parked:
-        revoked = any(token in (session.revoked or ()) for token in hold.tokens)
+        revoked = session.revoked is not None and not session.revoked.keys().isdisjoint(hold.tokens)
         after_ms = command.after_ms if type(command) is ReleaseLock else 0
         releases = releases_by_token(hold.grant, after_ms)
         self._core.budget.left -= ACTION * (len(releases) - 1)

@@ -175,7 +175,9 @@ class HttpServer:
         )
         self._listener = Listener(limits, self.accept)
         self._sweeper: asyncio.Task[None] | None = None
-        self.parsing = TimeShare(monotonic, _PARSING_S, step_s_min=_STEP_S)
+        self.parsing = TimeShare(
+            asyncio.get_running_loop(), monotonic, _PARSING_S, step_s_min=_STEP_S
+        )
         self._starts: FairPool | None = None
 
     @property

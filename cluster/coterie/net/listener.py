@@ -11,7 +11,7 @@ import contextlib
 import socket
 import ssl
 from collections.abc import Callable
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from coterie.net.keepalive import keep_alive
@@ -34,11 +34,15 @@ class Listener:
     def __init__(
         self, limits: Limits, make: Callable[[], asyncio.Protocol], *, negotiates_tls: bool = False
     ) -> None:
-        self._tls = TlsServer(limits, make, negotiates_tls=negotiates_tls)
+        self._negotiates_tls = negotiates_tls
         self._limits = limits
         self._make = make
         self._sockets: list[socket.socket] = []
         self._starting: set[asyncio.Task[None]] = set()
+
+    @cached_property
+    def _tls(self) -> TlsServer:
+        return TlsServer(self._limits, self._make, negotiates_tls=self._negotiates_tls)
 
     @property
     def addresses(self) -> list[tuple[str, int]]:

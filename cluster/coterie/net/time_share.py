@@ -43,22 +43,27 @@ class TimeShare:
         step_s_min: the least that a step counts for, if most of its work follows in other callbacks.
         rest: when the time is used up, all owners pause for this multiple of it.
         group: returns whose turns an owner uses. By default, all strangers count as one principal.
+        is_congested: returns whether an owner must pause until the effects of its steps are processed.
     """
 
     def __init__(
         self,
+        loop: asyncio.AbstractEventLoop,
         clock: Callable[[], float],
         iteration_s: float,
         *,
         step_s_min: float = 0.0,
         rest: float = 0.0,
         group: Callable[[str], str] = group_of,
+        is_congested: Callable[[str], bool] | None = None,
     ) -> None:
+        self._loop = loop
         self._clock = clock
         self._iteration_s = self._left_s = iteration_s
         self._step_s_min = step_s_min
         self._rest = rest
         self._group = group
+        self._is_congested = is_congested
         self._turns: Turns[Source, Step] = Turns()
         self._is_running = self._is_scheduled = False
 
@@ -95,8 +100,9 @@ class TimeShare:
             seconds = max(now - began, self._step_s_min)
             self._left_s -= seconds
             if seconds > SLOW_S and owner != EVERYBODY:
-                pause_s = min(seconds, _PAUSE_S_MAX)
-                asyncio.get_running_loop().call_later(pause_s, self._resume, owner)
+                self._loop.call_later(min(seconds, _PAUSE_S_MAX), self._resume, owner)
+            elif self._is_congested is not None and self._is_congested(owner):
+                self._loop.call_later(self._iteration_s, self._resume, owner)
             else:
                 turns.done(owner, seconds)
         self._is_running = False
@@ -104,12 +110,15 @@ class TimeShare:
             self._schedule(min(self._rest * (self._iteration_s - self._left_s), _PAUSE_S_MAX))
 
     def _resume(self, owner: str) -> None:
-        self._turns.done(owner, 0.0)
-        self._schedule()
+        if self._is_congested is not None and self._is_congested(owner):
+            self._loop.call_later(self._iteration_s, self._resume, owner)
+        else:
+            self._turns.done(owner, 0.0)
+            self._schedule()
 
     def _schedule(self, pause_s: float = 0.0) -> None:
         if not self._is_scheduled and not self._is_running:
-            self._is_scheduled, loop = True, asyncio.get_running_loop()
+            self._is_scheduled, loop = True, self._loop
             if pause_s:
                 loop.call_later(pause_s, self._continue)
             else:

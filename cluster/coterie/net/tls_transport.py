@@ -55,8 +55,9 @@ class TlsServer:
         self.limits = limits
         self.make = make
         self.negotiates_tls = negotiates_tls
-        self.records = TimeShare(monotonic, RECORDS_S)
-        self.handshakes = TimeShare(monotonic, HANDSHAKES_S, group=lambda address: address)
+        loop = asyncio.get_running_loop()
+        self.records = TimeShare(loop, monotonic, RECORDS_S)
+        self.handshakes = TimeShare(loop, monotonic, HANDSHAKES_S, group=lambda address: address)
         self.buffer = memoryview(bytearray(_READ_BYTES))
 
 

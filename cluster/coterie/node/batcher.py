@@ -177,7 +177,7 @@ class Batcher:
         self, origin: Origin, ack: int, requests: Sequence[ForwardedRequest], delivered: int = 0
     ) -> list[int]:
         """Queue requests. Return the numbers of those that do not fit; they certainly do not happen."""
-        refused = []
+        refused, half, half_bytes = [], self._requests_max // 2, self._bytes_max // 2
         for request in requests:
             body, principal = request.body, request.principal
             size = len(body) + len(request.key or "") + _OVERHEAD_BYTES
@@ -187,16 +187,11 @@ class Batcher:
                 queue = self._urgent
             else:
                 queue = self._ordinary
-            free, free_bytes = self._requests_max - queue.count, self._bytes_max - queue.bytes
             line = queue.lines.get(principal)
-            if request.internal:
-                free, free_bytes = free + self._requests_max, free_bytes + self._bytes_max
-            elif principal:
-                # Internal commands reduce only the space of their own principal.
-                free += queue.internal
-                if line is not None:
-                    free, free_bytes = free - len(line.requests), free_bytes - line.bytes
-            if free <= 0 or size > free_bytes:
+            # While half of a queue is free, no principal has its share.
+            if (queue.count >= half or queue.bytes + size > half_bytes) and not self._fits(
+                queue, request, size
+            ):
                 refused.append(request.seq)
                 continue
             if line is None:
@@ -210,6 +205,17 @@ class Batcher:
             known = self._acks.get(origin, (0, 0))
             self._acks[origin] = max(ack, known[0]), max(delivered, known[1])
         return refused
+
+    def _fits(self, queue: _Queue, request: ForwardedRequest, size: int) -> bool:
+        free, free_bytes = self._requests_max - queue.count, self._bytes_max - queue.bytes
+        if request.internal:
+            free, free_bytes = free + self._requests_max, free_bytes + self._bytes_max
+        elif request.principal:
+            # Internal commands reduce only the space of their own principal.
+            free += queue.internal
+            if (line := queue.lines.get(request.principal)) is not None:
+                free, free_bytes = free - len(line.requests), free_bytes - line.bytes
+        return free > 0 and size <= free_bytes
 
     def seal(
         self,

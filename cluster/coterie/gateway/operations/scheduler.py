@@ -11,9 +11,15 @@ from typing import Final, Protocol
 import structlog
 
 from coterie.net.time_share import SLOW_S, Source, TimeShare
+from coterie.node.api import NodeApi
 
 _ITERATION_S: Final = 0.002
 """The time for one kind of work in each iteration of the event loop."""
+
+_WRITES_MAX: Final = 1_024
+"""Writes of a node on their way through the log. More would not make it faster, and could no longer be refused."""
+
+_STUCK_S: Final = 0.5
 
 _SLOW_MAX: Final = 1_000
 _REST: Final = 5
@@ -36,18 +42,34 @@ class Scheduler:
         long: steps that may take milliseconds, such as parsing a batch or reading a list.
     """
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, clock: Callable[[], float]):
-        self.urgent = TimeShare(clock, 3 * _ITERATION_S)
-        self.ordinary = TimeShare(clock, _ITERATION_S)
-        self.long = TimeShare(clock, _ITERATION_S)
-        self._slow_reads = TimeShare(clock, _ITERATION_S, rest=_REST)
+    def __init__(self, node: NodeApi, loop: asyncio.AbstractEventLoop, clock: Callable[[], float]):
+        self.urgent = TimeShare(loop, clock, 3 * _ITERATION_S)
+        self.ordinary = TimeShare(loop, clock, _ITERATION_S, is_congested=self._is_congested)
+        self.long = TimeShare(loop, clock, _ITERATION_S)
+        self._slow_reads = TimeShare(loop, clock, _ITERATION_S, rest=_REST)
         # Owner and subject of the reads that were slow the last time.
         self._slow: set[tuple[str, object]] = set()
+        self._node = node
+        self._writes = node.pools().get("writes")
+        # The last log position that was seen in a congestion, and since when.
+        self._progress = -1, 0.0
         self._loop = loop
         self._clock = clock
         self._due: list[Answered] = []
         self._after: deque[Callable[[], None]] = deque()
         self._is_responding = False
+
+    def _is_congested(self, owner: str) -> bool:
+        """Return whether the node has enough writes in progress, and the owner a considerable part of them."""
+        node = self._node
+        if node.in_progress < _WRITES_MAX:
+            return False
+        if owner and (self._writes is None or self._writes.used.get(owner, 0) < _WRITES_MAX // 16):
+            return False
+        if node.applied_index != self._progress[0]:
+            self._progress = node.applied_index, self._clock()
+        # If the log stands still, load is not the cause. Requests then get the true error, or stale state.
+        return self._clock() - self._progress[1] < _STUCK_S
 
     def respond_later(self, exchange: Answered) -> None:
         """Respond after the round of the node.
