@@ -53,6 +53,15 @@ async def test_renewals_and_releases_pass_the_backlog_of_their_channel(make_api:
     assert bodies(api) == [*range(1, OPERATIONS_MAX + 1)]
 
 
+@pytest.mark.parametrize(
+    "call", ["takeTasks", "awaitTurn", "touchJob", "extendTurn", "closeSession"]
+)
+async def test_other_operations_on_which_a_lease_depends_need_no_turn(api: Api, call: str) -> None:
+    channel = await ChannelClient.open(api)
+    with busy(api):
+        assert (await channel.call(call, {})).body["code"] == "bad_request"
+
+
 async def test_work_that_has_waited_too_long_is_refused_and_does_not_happen(
     make_api: MakeApi,
 ) -> None:

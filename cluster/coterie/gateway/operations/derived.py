@@ -13,6 +13,7 @@ from typing import Any, NamedTuple, TypeAlias, get_args, get_type_hints
 
 import msgspec
 
+from coterie.api.contract import URGENT_CALLS
 from coterie.api.schema.base import Command, Outcome
 from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN, Name, SessionId
 from coterie.api.schema.operations import Operation, without_none
@@ -85,7 +86,7 @@ def _write(tag: str, operation: Operation, make: Make | None) -> Write:
         also=tuple(also),
         command=make,
         renews=command.renews,
-        is_urgent=command.is_urgent,
+        is_urgent=operation.call in URGENT_CALLS,
         lane=Lane.KEEPALIVE if command.is_urgent else Lane.ORDINARY,
     )
 
