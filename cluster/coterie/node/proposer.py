@@ -110,6 +110,9 @@ class Proposer:
         self._send = send
         self._round_at = now
         self._sealed_at = now
+        # The result of `_next_timers`, and its log position.
+        self._timers: tuple[int | None, int | None] = None, None
+        self._timers_index = -1
 
     def lead(self, now: float) -> None:
         """Begin to propose: this node is the leader, and has applied all earlier entries."""
@@ -182,19 +185,27 @@ class Proposer:
         if (next_at := self._next_at()) > self._round_at:
             # Also without requests, so that those which arrive meanwhile need not cause a round.
             return max(next_at - now, 0.0)
-        machine, now_ms = self._replica.machine, self._cluster_clock.now_ms(now)
+        now_ms = self._cluster_clock.now_ms(now)
         delay = (self.batcher.due_ms - now_ms) / 1000
         if delay <= 0 or has_new:
             return 0.0
         if self._engine.last_index > self._engine.commit_index:
             return delay
-        timer = math.inf
-        if (deadline_ms := machine.next_deadline_ms()) is not None:
+        timer, (deadline_ms, slot_ms) = math.inf, self._next_timers()
+        if deadline_ms is not None:
             time_entry_in = self._sealed_at + self._settings.time_every - now
             timer = min((deadline_ms - now_ms) / 1000, time_entry_in)
-        if (slot_ms := machine.next_wall_ms()) is not None:
+        if slot_ms is not None:
             timer = min(timer, (slot_ms - self._wall_clock.now_ms()) / 1000)
         return min(delay, max(timer, 0.001))
+
+    def _next_timers(self) -> tuple[int | None, int | None]:
+        """Return the next deadline in cluster time, and that in wall time. Only an entry changes them."""
+        machine = self._replica.machine
+        if machine.index != self._timers_index:
+            self._timers = machine.next_deadline_ms(), machine.next_wall_ms()
+            self._timers_index = machine.index
+        return self._timers
 
     def _next_at(self) -> float:
         if self._cluster_clock.leads and self._engine.can_take_entry:
@@ -210,7 +221,7 @@ class Proposer:
             # The entry in progress contains a time. Deadlines that are due are checked when it is
             # applied.
             return False
-        deadline_ms = machine.next_deadline_ms()
+        deadline_ms, _ = self._next_timers()
         if deadline_ms is not None and (
             deadline_ms <= now_ms or self._round_at - self._sealed_at >= self._settings.time_every
         ):
