@@ -17,6 +17,7 @@ from coterie.api.batch import Batch, Batched, BatchRefused, BatchUnfit
 from coterie.api.schema.base import GrantEnded, Queued, QueueFull, Refusal, Void, Withdrawn
 from coterie.api.watch import WatchEvent
 from coterie.gateway.events.matching import event_fields
+from coterie.machine.kernel.core import TEMPORARY
 from coterie.machine.kernel.entry import LogEntry, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import cbor
@@ -182,7 +183,8 @@ class Invariants:
         """Check that none is left without a use, and that only a waiting one has the deadline of its wait."""
         for session in machine.sessions:
             if session.is_temporary and not session.is_ending:
-                assert session.size or session.revoked
+                is_closed_next = (TEMPORARY, session.id) in machine.core.pending
+                assert session.size or session.revoked or is_closed_next
                 assert not session.is_opening or session.entries or session.revoked
 
     def of_events(self, machine: Machine) -> None:
