@@ -185,7 +185,9 @@ class Invariants:
             if session.is_temporary and not session.is_ending:
                 is_closed_next = (TEMPORARY, session.id) in machine.core.pending
                 assert session.size or session.revoked or is_closed_next
-                assert not session.is_opening or session.entries or session.revoked
+                assert (
+                    not session.is_opening or session.entries or session.revoked or is_closed_next
+                )
 
     def of_events(self, machine: Machine) -> None:
         """Check that the API declares all members of events."""

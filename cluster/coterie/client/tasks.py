@@ -6,14 +6,39 @@ await pool.put([{"id": "weekly", "schedule": {"cron": "0 6 * * 1"}}, {"id": "imp
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 
+import msgspec
+
+from coterie.api.limits import TASKS_PER_COMMAND_MAX
 from coterie.api.schema.settings import KEEP
 from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
 from coterie.client.rpc.payloads import Default, payload_of
 from coterie.client.rpc.requests import setting
 from coterie.client.rpc.responses import PoolView, TaskRan, TasksPut, TaskView
+from coterie.errors import Refused
+
+
+async def _in_parts(
+    send: Callable[[list[dict[str, object]]], Awaitable[TasksPut]], tasks: list[dict[str, object]]
+) -> TasksPut:
+    """Put tasks; if they are too many for one request, put each half in this way."""
+    if len(tasks) <= TASKS_PER_COMMAND_MAX:
+        try:
+            return await send(tasks)
+        except Refused as error:
+            # The field is the whole list only if that is too long.
+            if len(tasks) < 2 or error.reason.get("field") != "tasks":
+                raise
+    first = await _in_parts(send, tasks[: len(tasks) // 2])
+    second = await _in_parts(send, tasks[len(tasks) // 2 :])
+    return msgspec.structs.replace(
+        second,
+        added=first.added + second.added,
+        updated=first.updated + second.updated,
+        unchanged=first.unchanged + second.unchanged,
+    )
 
 
 class AsyncPool(BaseObject):
@@ -34,6 +59,9 @@ class AsyncPool(BaseObject):
         default: Default | None = None,
     ) -> TasksPut:
         """Add tasks, or change the given settings of tasks and of the pool. None removes a setting.
+
+        Tasks that do not fit into one request are sent in several; after an error, repeat the call. With
+        `replace`, all must fit into one: at most 1,000.
 
         Args:
             tasks: each is an id, or `{"id", "data"?, "schedule"?}` as in the HTTP API. The data may also
@@ -58,15 +86,18 @@ class AsyncPool(BaseObject):
         for task in listed:
             if (data := task.get("data")) is not None:
                 task["data"] = payload_of(data, default)
-        return await self._connection.send(
-            operations.put_tasks(
+
+        async def send(part: list[dict[str, object]]) -> TasksPut:
+            request = operations.put_tasks(
                 self.name,
-                tasks=None if tasks is KEEP else listed,
+                tasks=None if tasks is KEEP else part,
                 replace=replace,
                 cap=setting(cap),
                 give_back=setting(give_back),
             )
-        )
+            return await self._connection.send(request)
+
+        return await (send(listed) if replace else _in_parts(send, listed))
 
     async def show(self) -> PoolView:
         """Return the pool, its workers and the first page of its tasks.

@@ -11,13 +11,14 @@ from msgspec.structs import replace
 from coterie.api import limits
 from coterie.api.batch import Batch, Batched
 from coterie.api.fifos import CreateFifo, DeleteFifo, JoinFifo
-from coterie.api.jobs import JobPut, PauseTube, PutJob, Reserved, ReserveJobs
+from coterie.api.jobs import DeleteJob, JobPut, PauseTube, PutJob, Reserved, ReserveJobs
 from coterie.api.locks import AcquireLock, AcquireLocks, ReleaseLock, ReleaseLocks
 from coterie.api.schema.base import Command, Queued, QueueFull, Refusal, TooMuchWork
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.sessions import KeepAlive
 from coterie.api.tasks import NewTask, PutTasks, RemovePool, Work
 from coterie.api.tickets import ClaimTicket, IssueTicket
+from coterie.client.rpc.batches import COMMANDS_MAX
 from tests.machine.drive import Drive, set_steps
 from tests.machine.snapshots import reloaded
 from tests.machine.test_all import objects
@@ -168,6 +169,20 @@ def test_the_longest_batch_of_simple_commands_fits(atomic: bool) -> None:
     drive.ask(Batch((PUT,) * most, atomic))
     catch_up(drive)
     assert drive.machine.counts().jobs_reserved == most
+
+
+@pytest.mark.parametrize("atomic", [False, True])
+def test_the_batches_of_the_sdks_always_fit(atomic: bool) -> None:
+    """These jobs have all features that take steps."""
+    drive, numbers = Drive(), range(1, COMMANDS_MAX + 1)
+    drive.principal, drive.memory_pool = "ann", 1_000_000
+    puts = [
+        PutJob("t", b"", key=f"k{n}", group=f"g{n}", keep_ms=HOUR, replace=True) for n in numbers
+    ]
+    for commands in puts, puts, [DeleteJob(COMMANDS_MAX + n, result=bytes(999)) for n in numbers]:
+        done = drive.one(Batch(tuple(commands), atomic))
+        assert isinstance(done, Batched)
+        assert not any(isinstance(one, Refusal) for one in done.outcomes)
 
 
 def test_few_requests_can_wait_for_the_same_payload() -> None:

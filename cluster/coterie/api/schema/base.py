@@ -419,10 +419,10 @@ class TooMuchWork(Refusal, frozen=True, tag=200):
     most: int
 
     def detail(self) -> str:
-        return (
-            f"{self.field}: too much work for one request; only the first {self.most} fit, so send "
-            "the others in further requests"
-        )
+        advice = "send the others in further requests"
+        if self.field == "tasks":
+            advice = "put them in parts, without `replace`: each part would remove the others"
+        return f"{self.field}: too much work for one request; only the first {self.most} fit, so {advice}"
 
 
 class MemoryShareUsed(Refusal, frozen=True, tag=184):

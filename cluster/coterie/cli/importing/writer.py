@@ -17,6 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
+from coterie.api.limits import COMMANDS_PER_BATCH_MAX
 from coterie.cli.importing.items import DELAY_MS_MAX, ImportItem, NotImportable
 from coterie.client.aio import AsyncClient
 from coterie.client.rpc import operations
@@ -28,7 +29,7 @@ TIMEOUT_MS: Final = 60_000
 LIST_TUBE: Final = "coterie-imports"
 """Tube with the lists of imported jobs; it can be deleted when no import will be repeated."""
 
-JOBS_PER_BATCH: Final = 500
+JOBS_PER_BATCH: Final = COMMANDS_PER_BATCH_MAX - 1  # One command puts their list.
 BATCH_BYTES: Final = 512 * 1024
 
 
