@@ -30,6 +30,7 @@ class Overload:
         started, finished, failed: cycles. The rest was still in progress at the end.
         refusals: responses with status 503, which the client repeats.
         keepalive_ms: the longest renewal.
+        late_ms: the longest delay of a start. If it is large, the load generator had too little CPU time.
         lost: sessions.
     """
 
@@ -40,6 +41,7 @@ class Overload:
     finished: int = 0
     failed: int = 0
     keepalive_ms: int = 0
+    late_ms: int = 0
     lost: int = 0
 
 
@@ -133,6 +135,7 @@ def report_overload(runs: Sequence[Overload]) -> str:
         "refusals",
         "longest keepalive, ms",
         "lost leases",
+        "generator's delay, ms",
     )
     rows = [
         (
@@ -142,6 +145,7 @@ def report_overload(runs: Sequence[Overload]) -> str:
                 for cycles in (run.started, run.finished, run.failed)
             ),
             *(f"{run.refusals:,}", f"{run.keepalive_ms:,}", f"{run.lost} of {OVERLOAD_CLIENTS}"),
+            f"{run.late_ms:,}",
         )
         for run in runs
     ]

@@ -24,6 +24,13 @@ func (f *figures) count(name string) {
 	f.values[name]++
 }
 
+func (f *figures) longest(name string, since time.Time) {
+	ms := time.Since(since).Milliseconds()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.values[name] = max(f.values[name], ms)
+}
+
 // overload lets each client start lock cycles at fixed intervals, whether or not the earlier ones have ended.
 func overload() {
 	f := &figures{values: map[string]int64{}}
@@ -38,6 +45,7 @@ func overload() {
 			go func() {
 				for due := time.Now(); ctx.Err() == nil; due = due.Add(time.Duration(load.Plan.PauseS * 1e9)) {
 					time.Sleep(time.Until(due))
+					f.longest("late_ms", due)
 					go f.cycle(ctx, session)
 				}
 			}()
@@ -68,8 +76,6 @@ func (f *figures) probe(measurement context.Context, client *coterie.Client, ses
 	for ; measurement.Err() == nil; time.Sleep(500 * time.Millisecond) {
 		began := time.Now()
 		coterie.Call(context.Background(), client, api.RenewSession{ID: session.ID(), Session: session.Secret()})
-		f.mu.Lock()
-		f.values["keepalive_ms"] = max(f.values["keepalive_ms"], time.Since(began).Milliseconds())
-		f.mu.Unlock()
+		f.longest("keepalive_ms", began)
 	}
 }
