@@ -634,3 +634,11 @@ def test_clients_begin_and_continue_at_random_nodes(
     assert {first_two() for _ in range(200)} == {("http://a:1", "http://b:1")}
     monkeypatch.delenv("COTERIE_NO_SHUFFLE")
     assert len({first_two() for _ in range(200)}) == 6
+
+
+def test_a_rushed_last_attempt_does_not_hide_a_rate_limit() -> None:
+    call, _ = begun(urls="a:1", deadline_ms=100)
+    call.answered(429, {}, problem("rate_limited"), 80)
+    call.resumed(90)
+    error = error_in(call.failed("late", "no response", 100))
+    assert (error.code, error.definite) == ("rate_limited", False)

@@ -123,7 +123,7 @@ def callers_share_a_number(acquire: Any, *args: Any, **fields: Any) -> Any:
 
 @mistake("L7", "lost-response-of-acquire/ticket", '"do": "claim"', operations, "claim_ticket")
 def sends_no_number(claim: Any, *args: Any, **fields: Any) -> Any:
-    return claim(*args, **fields | {"hold": None})
+    return claim(*args, **fields | {"hold": None}).without_key()
 
 
 @mistake("C7", "large-waiter-is-not-overtaken/units", "waiters", HeldBySession, "_wait_for_grant")

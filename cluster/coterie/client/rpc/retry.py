@@ -45,6 +45,7 @@ from coterie.errors import (
     Indefinite,
     MemoryFull,
     Overloaded,
+    RateLimited,
     Refused,
     Timeout,
     WrongCluster,
@@ -581,7 +582,9 @@ class Call(msgspec.Struct, eq=False):
             # A stopped node must not hide that the others refuse the request.
             error = next(filter(is_refusal, self._failures.values()), error)
         elif isinstance(error, Timeout) and not error.definite and details:
-            error = Timeout(each)
+            # Nor must a last attempt that had too little time.
+            is_limited = all(isinstance(one, RateLimited) for one in self._failures.values())
+            error = Indefinite(each, code=RateLimited.code) if is_limited else Timeout(each)
         if self._request.is_read:
             return error
         if error.definite and (self._unknown_ms or self._in_progress):
