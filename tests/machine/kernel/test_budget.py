@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from coterie.api import limits
 from coterie.api.batch import Batch, Batched
 from coterie.api.fifos import CreateFifo, DeleteFifo, JoinFifo
-from coterie.api.jobs import DeleteJob, JobPut, PauseTube, PutJob, Reserved, ReserveJobs
+from coterie.api.jobs import DeleteJob, JobPut, PauseTube, PutJob, Reserved, ReserveJob, ReserveJobs
 from coterie.api.locks import AcquireLock, AcquireLocks, ReleaseLock, ReleaseLocks
 from coterie.api.schema.base import Command, Queued, QueueFull, Refusal, TooMuchWork
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
@@ -70,6 +70,7 @@ HAND_OVERS: dict[str, Callable[[str, str], tuple[Command, Any, Command]]] = {
     ),
     "ticket": lambda a, b: (PUT, ClaimTicket(b, "r"), IssueTicket(a, "r", "t")),
     "job": lambda a, b: (KeepAlive(a), ReserveJobs(("t",), b), PUT),
+    "job by id": lambda a, b: (KeepAlive(a), ReserveJobs(("t",), b), PUT),
     "task": lambda a, b: (PutTasks("p", ()), Work(b, "p"), PutTasks("p", TASKS.tasks[:1])),
 }
 """For two sessions: a preparation, an acquire, and a command that makes one object free."""
@@ -87,6 +88,8 @@ def test_nothing_overtakes_a_hand_over(
     seq, late = drive.seqs["n1", 1], replace(acquire, session=other)
     if hasattr(late, "priority"):
         late = replace(late, priority=-1)
+    if kind == "job by id":
+        late = ReserveJob(10, other)  # Nine jobs are put before it.
     # These keep the first part of the next entries busy.
     drive.ask(*[PutJob("delayed", b"", delay_ms=1)] * 9, *[ReserveJobs(("u",), wait_ms=1)] * 9)
     set_steps(monkeypatch, 1)

@@ -625,7 +625,8 @@ class Core:
         if command.is_urgent or command.adds == "jobs":
             return []
         kind = getattr(command, "kind", None) or self._kinds.get(type(command), "")
-        return [(kind, name) for name in command.object_names() if (kind, name) in self.pending]
+        names = self.primitives[kind].names_in(command) if kind in self.primitives else ()
+        return [(kind, name) for name in names if (kind, name) in self.pending]
 
     def catch_up(self, command: Command) -> bool:
         """Do the pending work that must precede a command. Return whether it is done, and steps are left."""

@@ -233,6 +233,10 @@ class Primitive:
         """
         raise NotImplementedError
 
+    def names_in(self, command: Command) -> Iterable[str]:
+        """Return the names of the objects from which a command could take something."""
+        return command.object_names()
+
     def settle(self, name: str) -> None:
         """Grant an object to waiters, as requested by `Core.mark_dirty`, or continue its clean-up.
 

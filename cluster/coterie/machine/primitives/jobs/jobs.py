@@ -67,7 +67,7 @@ from coterie.api.jobs import (
     TubeSet,
 )
 from coterie.api.revocations import Revoked
-from coterie.api.schema.base import InvalidSetting, Outcome, QueueFull, Refusal, StaleToken
+from coterie.api.schema.base import Command, InvalidSetting, Outcome, QueueFull, Refusal, StaleToken
 from coterie.machine.kernel.accounts import OBJECT_BYTES, new_bytes, own_bytes
 from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
@@ -442,6 +442,11 @@ class Jobs(WallTimePrimitive):
 
     def process_wall_time(self) -> bool:
         return self.store.process_date()
+
+    def names_in(self, command: Command) -> Iterable[str]:
+        if type(command) is ReserveJob and (job := self.store.jobs.get(command.job)) is not None:
+            return (job.tube.name,)
+        return command.object_names()
 
     def steps_to_free(self, session: Session, owned_key: Owned) -> int:
         return 4 * ACTION if owned_key[2] else ACTION
