@@ -204,7 +204,9 @@ def channel(data: bytes) -> None:
     """Parse a message of a channel, as JSON and as CBOR."""
     for is_cbor in (False, True):
         with contextlib.suppress(BadMessage):
-            assert all(type(item.body) is bytes for item in items.parse(data, is_cbor))
+            assert all(
+                item.fields is None or bytes(item.fields) for item in items.parse(data, is_cbor)
+            )
 
 
 def gob(data: bytes) -> None:

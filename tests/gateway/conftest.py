@@ -156,7 +156,9 @@ async def make_api() -> AsyncIterator[MakeApi]:
     async def make(node: Any = None, clock: Any = None, port: int = 0, **settings: Any) -> Api:
         served = LocalNode() if node is None else node
         gateway = Gateway(
-            served, GatewaySettings(**{"linger_ms": 20} | settings), clock=clock or monotonic
+            served,
+            GatewaySettings(**{"linger_ms": 20, "queue_timeout_ms": 600_000} | settings),
+            clock=clock or monotonic,
         )
         await gateway.start("127.0.0.1", port)
         session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))

@@ -982,7 +982,7 @@ async def test_a_stopping_server_completes_requests(make_api: MakeApi) -> None:
     stopping = asyncio.get_running_loop().create_task(api.gateway.stop(grace_s=60.0))
     assert await idle.until_closed() == b""
     assert not stopping.done()
-    api.node.submit(ReleaseLock(holder, "orders", token), lambda reply: None)
+    api.node.submit(ReleaseLock(str(holder), "orders", token), lambda reply: None)
     status, answer = await waiting.answer()
     assert status == 200
     assert b'"token"' in answer

@@ -66,7 +66,7 @@ async def test_work_that_has_waited_too_long_is_refused_and_does_not_happen(
     make_api: MakeApi,
 ) -> None:
     now = [0.0]
-    api = await make_api(clock=lambda: now[0])
+    api = await make_api(clock=lambda: now[0], queue_timeout_ms=1_000)
     channel, session = await ChannelClient.open(api), await api.open()
     old, new = puts(2)
     with busy(api) as share:

@@ -5,6 +5,7 @@ import { fromPayload, type Operation, operation, toPayload } from "./operations.
 import { checkOptions, checkType } from "./options.js";
 import { CLEAN_UP_MS } from "./rpc/connection.js";
 import { LATE_MS, POLL_MS } from "./rpc/waits.js";
+import { ACQUIRES_MAX } from "./rpc/window.js";
 import type { SessionState } from "./session-state.js";
 import { abortable, ownError, Scope, settled } from "./signals.js";
 import { now, toDuration } from "./time.js";
@@ -266,17 +267,19 @@ export class Session implements AsyncDisposable {
       // The cluster does not count the time without a leader, so the hold may still wait after `until`.
       do {
         const waitMs = Math.max(0, Math.min(until - now(), WAIT_MAX_MS));
-        const pollMs = waitMs && Math.min(waitMs + LATE_MS, POLL_MS);
+        const isInBurst = !hasWaited && state.connection.acquires >= ACQUIRES_MAX;
+        const pollMs = isInBurst ? 0 : waitMs && Math.min(waitMs + LATE_MS, POLL_MS);
         const times = waitMs ? { wait: toDuration(waitMs), poll: toDuration(pollMs) } : {};
         const { timeoutMs } = state.connection;
-        const { body } = await state.connection.send(
-          { ...kind.acquire({ ...name, ...times }), waitMs: pollMs },
-          {
-            timeoutMs: timeoutMs + Math.max(0, waitMs - pollMs),
-            signal: scope.signal,
-            onSent: () => (mayExist = true),
-          },
-        );
+        const poll = { ...kind.acquire({ ...name, ...times }), waitMs: pollMs };
+        const options = {
+          timeoutMs: timeoutMs + Math.max(0, waitMs - pollMs),
+          signal: scope.signal,
+          onSent: () => (mayExist = true),
+        };
+        // A burst passes the window, with polls that return at once. Only those that really wait continue outside of it.
+        const sending = isInBurst ? state.connection.call(poll, options) : state.connection.send(poll, options);
+        const { body } = await (hasWaited ? sending : state.connection.countAcquire(sending));
         if ("token" in body) {
           if (!hold.isHeld() || signal.aborted) break;
           state.use(

@@ -21,7 +21,8 @@ class ServedNode:
 
     def __init__(self) -> None:
         self.node = LocalNode()
-        self.gateway = Gateway(self.node, GatewaySettings())
+        # A slow machine or a debugger is not an overload.
+        self.gateway = Gateway(self.node, GatewaySettings(queue_timeout_ms=86_400_000))
         self.flows = True
 
     @property

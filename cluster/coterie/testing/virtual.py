@@ -614,7 +614,9 @@ class VirtualCluster(Closing):
 
     async def _start(self) -> None:
         routes = self._faults.around(NATIVE_ROUTES)
-        self._gateway = QuickGateway(self._node, GatewaySettings(linger_ms=20), routes=routes)
+        self._gateway = QuickGateway(
+            self._node, GatewaySettings(linger_ms=20, queue_timeout_ms=86_400_000), routes=routes
+        )
         await self._gateway.start(HOST, 0)
         host, port = self._gateway.addresses[0]
         self._node.http, self._node.fronts = f"{host}:{port}", {}

@@ -225,4 +225,4 @@ def _least_size(kind: type[Command]) -> int:
 
 
 _BATCH = _number(Batch)
-_BYTES = (bytes,)
+_BYTES = (bytes, bytearray)

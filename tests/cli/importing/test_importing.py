@@ -44,7 +44,9 @@ class Place:
 
     def __init__(self) -> None:
         self.node = LocalNode(wall_ms=GOLDEN_MS)
-        self.gateway = Gateway(self.node, GatewaySettings())
+        self.gateway = Gateway(
+            self.node, GatewaySettings(slow_ms=600_000)
+        )  # Its log would be in the output.
 
     async def run(self, *arguments: str | Path) -> tuple[int, str, str]:
         host, port = self.gateway.addresses[0]

@@ -14,6 +14,7 @@ from coterie.client.rpc.window import PLACES, Place, Window
 from coterie.errors import ClientClosed, Definite
 from coterie.testing.served_node import ServedNode
 from tests.client.proxied_node import ProxiedNode, problem
+from tests.polling import until
 
 HOUR_MS = 3_600_000
 
@@ -42,6 +43,23 @@ async def test_puts_of_any_size_keep_their_order(
         puts = await asyncio.gather(*(client.tube("t").put("\0" * size) for size in sizes))
     ids = [put.job for put in puts]
     assert ids == sorted(ids)
+
+
+async def test_a_burst_of_acquires_passes_the_window_and_its_waiters_leave_it(
+    served: ServedNode,
+) -> None:
+    count = 3 * PLACES + window.ACQUIRES_MAX
+    async with AsyncClient(served.endpoint, timeout_ms=HOUR_MS) as client:
+        holder, waiter = [await client.session(ttl="1h").open() for _ in range(2)]
+        held = await asyncio.gather(*(holder.lock(f"l{at}").acquire() for at in range(count)))
+        assert len(client._connection._transport()._channels[f"http://{served.endpoint}"]) == 1
+        waiting = asyncio.gather(
+            *(waiter.lock(f"l{at}", wait="1h").acquire() for at in range(count))
+        )
+        await until(lambda: served.node.machine.locks.waiters == count)
+        await client.tube("t").put("x")
+        await asyncio.gather(*(one.release() for one in held))
+        assert all(one.token for one in await waiting)
 
 
 @pytest.fixture

@@ -347,7 +347,7 @@ async def test_a_keepalive_overtakes_a_flood(
     make_api: MakeApi, count: int, size: int, padding: int, ahead_max: int
 ) -> None:
     """Time passes so fast that the flood uses up that of each loop iteration."""
-    api = await make_api(clock=itertools.count(0, 0.002).__next__, queue_timeout_ms=60_000)
+    api = await make_api(clock=itertools.count(0, 0.002).__next__)
     other = await ChannelClient.open(api)
     [keeping] = server_side(api)
     flood = await ChannelClient.open(api)

@@ -213,7 +213,7 @@ async def test_warnings(make_api: MakeApi) -> None:
     node.carry_out(PutJob("later", b"", delay_ms=590_000))
     for name in ("orders", "election/scheduler"):
         await api.acquire(name, holder)
-        node.issue(AcquireLock(waiter, name, wait_ms=HOUR_MS))
+        node.issue(AcquireLock(str(waiter), name, wait_ms=HOUR_MS))
     await api.call("PUT", "/v1/pools/late/tasks", {"tasks": [{"id": "a", "schedule": "5m"}]})
     assert await _warnings(api) == {}
 

@@ -53,3 +53,27 @@ async def test_a_burst_costs_no_lock(cluster: Cluster, library: str, transport: 
         await do("burst", tube=name, count=1_000, sizes=[65_536, 10, 60_000, 10, 9_000])
         await do("release", of=lock)
     assert (await cluster.ask("n1", "GET", f"/v1/tubes/{name}")).body["total_jobs"] == 31_000
+
+
+@pytest.mark.parametrize("library", DRIVERS)
+async def test_a_burst_of_acquires_and_releases_costs_no_lock(
+    cluster: Cluster, library: str
+) -> None:
+    driver = await Driver.start(DRIVERS[library](), lambda *_: None)
+
+    async def do_all(*commands: dict[str, Any]) -> list[int]:
+        ids = [*map(driver.send, commands)]
+        assert {(await driver.reply(id))["code"] for id in ids} == {"ok"}
+        return ids
+
+    try:
+        await do_all({"do": "connect", "endpoints": [cluster.members[node].url for node in NAMES]})
+        locks = (
+            {"do": "lock", "name": f"{library}/{at}", "wait_ms": 120_000} for at in range(30_000)
+        )
+        first, *others = await do_all(*locks)
+        await do_all(*({"do": "release", "of": id} for id in others))
+        await do_all({"do": "release", "of": first})
+    finally:
+        driver.signal(signal.SIGKILL)
+        await driver.exit()

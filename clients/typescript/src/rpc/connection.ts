@@ -63,6 +63,8 @@ export class Connection {
   #token?: Promise<string | undefined>;
   /** The number of calls that have succeeded. */
   #served = 0;
+  /** The number of first polls in progress. */
+  acquires = 0;
 
   constructor(
     readonly platform: Platform,
@@ -77,10 +79,16 @@ export class Connection {
     return this.#closed.signal;
   }
 
+  /** Count the first poll of an acquire until it has ended. */
+  countAcquire<Value>(poll: Promise<Value>): Promise<Value> {
+    this.acquires++;
+    return poll.finally(() => this.acquires--);
+  }
+
   /** Send a call of the application, after earlier ones if the window is full. */
   async call<Body>(
     operation: Operation<Body>,
-    options: CallOptions & { signal: AbortSignal },
+    options: SendOptions & { signal: AbortSignal },
   ): Promise<Result<Body>> {
     if (!operation.name || operation.urgent || operation.waitMs > 0) return this.send(operation, options);
     const place = await this.#window.enter(operation, options.timeoutMs ?? this.timeoutMs, options.signal);

@@ -4,6 +4,8 @@ import { onAbort } from "../signals.js";
 import { after, now } from "../time.js";
 
 export const PLACES = 128;
+/** New acquires in progress, above which the first poll of each takes a place. */
+export const ACQUIRES_MAX = 64;
 /** A call takes one place, and another one for so many characters of its body. */
 const PLACE_LENGTH = 2048;
 /** A call with this many places takes no further ones. A node may let later calls overtake it. */

@@ -30,7 +30,7 @@ from coterie.client.rpc.requests import SLOT, ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import CLUSTER, Call, Endpoints, Policy, error_of, problem_in
 from coterie.client.rpc.slots import Slots
 from coterie.client.rpc.transport import Subscriber, Transport, read_body
-from coterie.client.rpc.window import place_of
+from coterie.client.rpc.window import ACQUIRES_MAX, place_of
 from coterie.errors import (
     ClientClosed,
     CoterieError,
@@ -257,10 +257,12 @@ class Connection:
         """
         polls = polls_of(request, self.clock)
         try:
-            poll = next(polls)
+            poll = first = next(polls)
             while True:
                 try:
-                    if undo is None:
+                    if poll is first and request.has_hold:
+                        response = await self._first_poll(poll, timeout_ms)
+                    elif undo is None:
                         response = await self.call(poll, timeout_ms=timeout_ms)
                     else:
                         response = await self.call_or_undo(poll, undo, timeout_ms=timeout_ms)
@@ -272,6 +274,26 @@ class Connection:
                     poll = polls.send(response)
         except StopIteration as end:
             return cast("Response", end.value)
+
+    async def _first_poll(self, poll: Request, timeout_ms: int | None) -> Response:
+        """Send a burst of acquires through the window, with polls that return at once.
+
+        Only those that really have to wait continue outside of it.
+        """
+        window = self._transport().window
+        if window.acquires >= ACQUIRES_MAX:
+            timeout_ms = (
+                (self.timeout_ms if timeout_ms is None else timeout_ms)
+                + poll.wait_ms
+                + poll.later_ms
+            )
+            body = {**(poll.body or {}), "poll": "0ms"}
+            poll = msgspec.structs.replace(poll, body=body, wait_ms=0, later_ms=0, is_windowed=True)
+        window.acquires += 1
+        try:
+            return await self.call(poll, timeout_ms=timeout_ms)
+        finally:
+            window.acquires -= 1
 
     async def outcome(self, request: Request) -> Response | None:
         """Return the response to an abandoned request that could wait, or None if it was refused.

@@ -25,6 +25,8 @@ PLACE_BYTES: Final = 2 * 1024
 """A call takes one place, and another one for so many bytes of its body."""
 BODY_BYTES_MAX: Final = 64 * 1024
 """From this size on, a body takes no further places, and is not sent on a channel."""
+ACQUIRES_MAX: Final = 64
+"""New acquires in progress, above which the first poll of each takes a place."""
 _COUNT_MAX: Final = 1 + BODY_BYTES_MAX // PLACE_BYTES
 
 
@@ -50,9 +52,13 @@ class Window:
 
     Args:
         channel: returns the open channel that the next call would use, or None.
+
+    Attributes:
+        acquires: the number of first polls in progress.
     """
 
     def __init__(self, channel: Callable[[], object]) -> None:
+        self.acquires = 0
         self._channel = channel
         self._loop = asyncio.get_running_loop()
         self._free = PLACES
