@@ -194,7 +194,7 @@ async def test_deadlocks_are_found_beside_a_long_queue(
     for ring in rings:
         for shift in (0, 1):
             for at, session in enumerate(ring):
-                await _want(api, session, ring[at - shift])
+                await _want(api, session, str(ring[at - shift]))
     body = (await api.get("/v1/deadlocks")).body
     assert [set(one["sessions"]) for one in body["deadlocks"]] == list(map(set, rings))
     assert body["complete"]
