@@ -278,7 +278,9 @@ export class Session implements AsyncDisposable {
           onSent: () => (mayExist = true),
         };
         // A burst passes the window, with polls that return at once. Only those that really wait continue outside of it.
-        const sending = isInBurst ? state.connection.call(poll, options) : state.connection.send(poll, options);
+        const sending = isInBurst
+          ? state.connection.call(poll, options)
+          : state.connection.send(poll, options);
         const { body } = await (hasWaited ? sending : state.connection.countAcquire(sending));
         if ("token" in body) {
           if (!hold.isHeld() || signal.aborted) break;
