@@ -69,6 +69,7 @@ class Contender(ABC):
     """A cluster whose nodes are numbered from 0.
 
     Attributes:
+        checkout: has the load generators in Go.
         warmup_s: time under load that it needs once to reach its speed.
         peer_ports: at which the nodes listen for each other.
         dialled_ports: to which they connect; those of a proxy if there is a delay.
@@ -76,6 +77,7 @@ class Contender(ABC):
 
     name: str
     nodes = NODES
+    checkout = REPOSITORY
     warmup_s = 0.5
 
     def __init__(self, folder: Path, rng: random.Random, conditions: Conditions = LOCAL):
@@ -290,13 +292,13 @@ class Coterie(Contender):
 
         Args:
             learners: their numbers follow those of the voters.
-            checkout: has the code of the nodes and the SDK, and perhaps its own `.venv`.
+            checkout: has the code of the nodes and the clients, and perhaps its own `.venv`.
         """
         if checkout != REPOSITORY:
             self.name = "other checkout"
         self.nodes = NODES + learners
         super().__init__(folder, rng, conditions)
-        self._checkout = checkout.resolve()
+        self.checkout = checkout.resolve()
         self._job_ports = processes.free_ports(self.nodes, rng)
         self._secret = secrets.token_hex(16)
 
@@ -308,14 +310,14 @@ class Coterie(Contender):
         return (self._job_ports if client == "beanstalk" else self.ports)[number]
 
     def python(self) -> str:
-        own = self._checkout / ".venv" / "bin" / "python"
+        own = self.checkout / ".venv" / "bin" / "python"
         return str(own) if own.exists() else sys.executable
 
     def environment(self) -> dict[str, str]:
         return {
             **super().environment(),
             "COTERIE_SECRET": self._secret,
-            "PYTHONPATH": str(self._checkout / "cluster"),
+            "PYTHONPATH": str(self.checkout / "cluster"),
         }
 
     def command(self, number: int) -> Sequence[str]:

@@ -6,13 +6,15 @@ from pathlib import Path
 
 from jepsen.tools.go_programs import build_package
 
-_MODULE = Path(__file__).parent / "go"
-_CLIENT = Path(__file__).parents[1] / "clients" / "go"
+_REPOSITORY = Path(__file__).resolve().parents[1]
+_MODULE = _REPOSITORY / "benchmarks" / "go"
 
 
-def build(folder: str) -> Path:
-    """Return the program of a folder in `go/`."""
-    return build_package(_MODULE, f"./{folder}", f"bench-{folder}", uses=(_CLIENT,))
+def build(folder: str, checkout: Path = _REPOSITORY) -> Path:
+    """Return the program of a folder in `go/`. Each checkout has its own, which speaks its protocol."""
+    name = f"bench-{folder}" if checkout == _REPOSITORY else f"bench-{folder}-of-{checkout.name}"
+    module, client = checkout / "benchmarks" / "go", checkout / "clients" / "go"
+    return build_package(module, f"./{folder}", name, uses=(client,))
 
 
 def etcd() -> Path:

@@ -112,7 +112,7 @@ def generator(plan: load.Plan, contender: Contender) -> subprocess.Popen[bytes]:
     if plan.client in load.CLIENTS:
         program = [contender.python(), "-m", load.__name__]
     else:
-        program = [programs.build(plan.client.partition("-")[0])]
+        program = [programs.build(plan.client.partition("-")[0], contender.checkout)]
     return subprocess.Popen(
         [*program, json.dumps(asdict(plan))],
         stdin=subprocess.PIPE,

@@ -86,9 +86,11 @@ async def test_calls_share_a_connection_until_it_is_full(proxy: Proxy, client: A
     tube = client.tube("mail")
     await asyncio.gather(*(tube.put("x" * 7_000) for _ in range(OPERATIONS_MAX)))
     assert proxy.opened == 1
-    names = [str(number) for number in range(OPERATIONS_MAX + 1)]
-    held = await asyncio.gather(*(client.lock(name).acquire() for name in names))
-    assert [lock.name for lock in held] == names
+    empty = client.tube("empty")
+    waits = [asyncio.create_task(empty.reserve(wait="1h")) for _ in range(OPERATIONS_MAX + 1)]
+    await until(lambda: proxy.opened == 2)
+    await asyncio.gather(*(empty.put("x") for _ in waits))
+    assert all(await asyncio.gather(*waits))
     assert proxy.opened == 2
     await tube.put("x" * 65_536)
     assert proxy.opened == 3
