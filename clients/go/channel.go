@@ -48,7 +48,7 @@ type channel struct {
 }
 
 func (t *transport) dial(l *link) (*channel, error) {
-	ctx, cancel := context.WithTimeout(l.ctx, max(t.config.Timeout, 4*l.slowness))
+	ctx, cancel := context.WithTimeout(l.ctx, max(t.config.Timeout, 4*time.Duration(t.slowness.Load())))
 	defer cancel()
 	conn, response, err := websocket.Dial(ctx, l.url+"/v1/channel", &websocket.DialOptions{
 		HTTPClient: t.http, HTTPHeader: t.header(), Subprotocols: []string{"coterie.v1.json"},

@@ -50,6 +50,8 @@ type transport struct {
 	listener   listener
 	http       *http.Client
 	served     atomic.Int64 // counts the responses that were not failures of a node
+	// slowness is how long the fastest endpoint took in the comparison of clusters, until the first response.
+	slowness atomic.Int64
 
 	mu       sync.Mutex
 	cluster  string // the id; once it is known, nodes of other clusters refuse our requests
@@ -61,11 +63,9 @@ type transport struct {
 // A link is the use of one node. When it is dropped, all its attempts fail, so that requests that
 // wait follow the first one that notices a failure.
 type link struct {
-	url    string
-	ctx    context.Context
-	cancel context.CancelCauseFunc
-	// slowness is how long the fastest endpoint took in the comparison of clusters, if there was one.
-	slowness  time.Duration
+	url       string
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
 	compared  chan struct{} // closed after it
 	ready     chan struct{} // closed when the first handshake has ended
 	channel   atomic.Pointer[channel]
@@ -130,7 +130,7 @@ func (t *transport) exchange(ctx context.Context, l *link, m message, timeout ti
 	select {
 	case <-l.compared:
 		if !m.isUrgent {
-			timeout += 2 * l.slowness
+			timeout += 2 * time.Duration(t.slowness.Load())
 		}
 	case <-ctx.Done():
 	}
@@ -286,8 +286,11 @@ func (t *transport) serve(l *link) error {
 	close(l.compared)
 	setReady := sync.OnceFunc(func() { close(l.ready) })
 	for {
+		began := time.Now()
 		ch, err := t.dial(l)
-		if errors.Is(err, context.DeadlineExceeded) {
+		// A busy node closes handshakes for which it has no time. HTTP would need even more of them.
+		_, hasNoResponse := errors.AsType[*url.Error](err)
+		if errors.Is(err, context.DeadlineExceeded) || hasNoResponse && time.Since(began) > attemptTimeout {
 			return fmt.Errorf("%s: %w", l.url, errTimeout)
 		}
 		l.channel.Store(ch)
@@ -314,8 +317,8 @@ func (t *transport) compareClusters(l *link) error {
 	defer cancel()
 	began := time.Now()
 	limitTheOthers := sync.OnceFunc(func() {
-		l.slowness = time.Since(began)
-		time.AfterFunc(max(compareTimeout, l.slowness), cancel)
+		t.slowness.Store(int64(time.Since(began)))
+		time.AfterFunc(max(compareTimeout, time.Since(began)), cancel)
 	})
 	ids := make([]string, len(t.config.Endpoints))
 	var probes sync.WaitGroup
@@ -330,6 +333,9 @@ func (t *transport) compareClusters(l *link) error {
 	}
 	probes.Wait()
 	id := cmp.Or(ids...)
+	if id == "" {
+		t.slowness.Store(0) // They are not slow, but unreachable.
+	}
 	if slices.ContainsFunc(ids, func(other string) bool { return other != "" && other != id }) {
 		return &Error{Code: api.ErrWrongCluster, Definite: true, Detail: fmt.Sprintf(
 			"the endpoints %q belong to the clusters %q; use those of one cluster", t.config.Endpoints, ids)}
@@ -371,6 +377,7 @@ func (t *transport) drop(l *link, reason error) {
 
 func (t *transport) responded() {
 	t.served.Add(1)
+	t.slowness.Store(0)
 	t.mu.Lock()
 	wasOutage := t.failures > len(t.config.Endpoints)
 	t.failures = 0

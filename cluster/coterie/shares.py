@@ -159,12 +159,16 @@ class Turns(Generic[K, V]):
         if owner in self._queues:
             self._queues[owner].pop(key, None)
 
-    def pop(self) -> tuple[str, K, V] | None:
-        """Remove and return the next item with its owner; None if no owner can have a turn."""
+    def pop(self, newest: bool = False) -> tuple[str, K, V] | None:
+        """Remove and return the next item with its owner; None if no owner can have a turn.
+
+        Args:
+            newest: take the last item of that owner instead of its first.
+        """
         while self._heap:
             self._now, _, owner = heappop(self._heap)
             if queue := self._queues[owner]:
-                return owner, *queue.popitem(last=False)
+                return owner, *queue.popitem(newest)
             del self._queues[owner]
         return None
 

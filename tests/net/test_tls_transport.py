@@ -186,3 +186,25 @@ async def test_incomplete_handshake_messages_are_limited(server: Server) -> None
     assert not last.transport.is_closing()
     last.sock.sendall((b"\x16\x03\x01\x04\x00" + bytes(1024)) * (OVERHEAD_BYTES_MAX // 1024))
     await until(lambda: not server.limits.received.pool.total)
+
+
+async def test_the_newest_handshake_of_an_address_is_first(server: Server) -> None:
+    """In a long queue, the oldest ones would reach their time limit just after their expensive step."""
+    clients = [await server.connect() for _ in range(20)]
+    for client in clients[:-1]:
+        client.shake_hands()
+    await asyncio.sleep(0)
+    await asyncio.sleep(0)
+    clients[-1].shake_hands()
+    while not clients[-1].has_response():
+        await asyncio.sleep(0)
+    assert sum(client.has_response() for client in clients) < 10
+
+
+async def test_a_client_that_has_given_up_gets_no_handshake(server: Server) -> None:
+    clients = [await server.connect() for _ in range(20)]
+    for client in clients:
+        client.shake_hands()
+        client.sock.shutdown(socket.SHUT_WR)
+    await until(lambda: not len(server.limits))
+    assert sum(client.has_response() for client in clients) < 5

@@ -275,7 +275,7 @@ class Gateway:
             write_timeout_s=settings.write_timeout_ms / 1000,
             trusted_proxies=settings.trusted_proxies,
         )
-        return HttpServer(HttpHandler(context, channels), limits, http)
+        return HttpServer(HttpHandler(context, channels), limits, http, context.scheduler.urgent)
 
     def sample(self, wall_ms: int) -> None:
         """Add the current values to the trends; see `TrendStore.sample`."""

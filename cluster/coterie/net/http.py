@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, Final, Protocol, cast
@@ -160,11 +160,16 @@ class HttpSettings:
 class HttpServer:
     """A server on any number of addresses. Create it in its event loop.
 
+    Args:
+        waiting: the upgraded connections that wait for a turn; see `Listener`.
+
     Attributes:
         is_draining: each connection is closed after its next response.
     """
 
-    def __init__(self, handler: Handler, limits: Limits, settings: HttpSettings):
+    def __init__(
+        self, handler: Handler, limits: Limits, settings: HttpSettings, waiting: Sized = ()
+    ):
         self.handler = handler
         self.limits = limits
         self.settings = settings
@@ -173,7 +178,7 @@ class HttpServer:
             lambda request: cast(HttpConnection, request.protocol).respond(request),
             handler_cancellation=True,
         )
-        self._listener = Listener(limits, self.accept)
+        self._listener = Listener(limits, self.accept, waiting=waiting)
         self._sweeper: asyncio.Task[None] | None = None
         self.parsing = TimeShare(
             asyncio.get_running_loop(), monotonic, _PARSING_S, step_s_min=_STEP_S

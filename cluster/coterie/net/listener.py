@@ -2,6 +2,9 @@
 
 The event loops do not fit: uvloop accepts one connection in each iteration, so new clients wait for seconds
 while a node is busy, and asyncio accepts a thousand, which delays everything else.
+
+Open connections come first, because their clients may hold leases: while many of them wait for a turn, new ones are accepted
+slowly, and wait in the queue of the kernel.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ import asyncio
 import contextlib
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Sized
 from functools import cached_property, partial
 from typing import Final
 
@@ -20,6 +23,8 @@ from coterie.net.tls_transport import TlsServer, TlsTransport
 
 BACKLOG: Final = 4096
 ACCEPTS_PER_ITERATION: Final = 8
+BUSY_CONNECTIONS: Final = 100
+"""While so many connections wait for a turn, an iteration accepts only one."""
 RETRY_S: Final = 0.1
 """Pause after an error, such as a lack of file descriptors."""
 
@@ -29,11 +34,18 @@ class Listener:
 
     Args:
         limits, make, negotiates_tls: see `TlsServer`.
+        waiting: the open connections that wait for a turn of their protocol.
     """
 
     def __init__(
-        self, limits: Limits, make: Callable[[], asyncio.Protocol], *, negotiates_tls: bool = False
+        self,
+        limits: Limits,
+        make: Callable[[], asyncio.Protocol],
+        *,
+        negotiates_tls: bool = False,
+        waiting: Sized = (),
     ) -> None:
+        self._waiting = waiting
         self._negotiates_tls = negotiates_tls
         self._limits = limits
         self._make = make
@@ -99,6 +111,8 @@ class Listener:
             task = loop.create_task(_connect(client, make))
             self._starting.add(task)
             task.add_done_callback(self._starting.discard)
+            if len(self._waiting) + len(self._tls.records) >= BUSY_CONNECTIONS:
+                return
 
 
 async def _connect(client: socket.socket, make: Callable[[], asyncio.BaseProtocol]) -> None:

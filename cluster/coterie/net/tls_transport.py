@@ -57,7 +57,9 @@ class TlsServer:
         self.negotiates_tls = negotiates_tls
         loop = asyncio.get_running_loop()
         self.records = TimeShare(loop, monotonic, RECORDS_S)
-        self.handshakes = TimeShare(loop, monotonic, HANDSHAKES_S, group=lambda address: address)
+        self.handshakes = TimeShare(
+            loop, monotonic, HANDSHAKES_S, group=lambda address: address, newest_first=True
+        )
         self.buffer = memoryview(bytearray(_READ_BYTES))
 
 
@@ -83,7 +85,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls: ssl.SSLObject | None = None
         self._timer: asyncio.TimerHandle | None = None
-        # Data that OpenSSL has not got yet. Meanwhile, the socket is not read.
+        # Data that OpenSSL has not got yet. Meanwhile, reading usually pauses.
         self._unread = b""
         self._overhead_bytes = 0
         self._is_plain = True
@@ -267,7 +269,9 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     def _update_reading(self) -> None:
         if self._tcp.is_closing():
             return
-        if not self._is_closing and (self._is_paused or self._unread):
+        # A new connection is read while it waits, to notice if its client gives up.
+        unread_max = STEP_BYTES if self._tls is None and not self._is_plain else 0
+        if not self._is_closing and (self._is_paused or len(self._unread) > unread_max):
             self._tcp.pause_reading()
         else:
             self._tcp.resume_reading()
