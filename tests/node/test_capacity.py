@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import contextlib
+from typing import Any
 
 import pytest
 
 from coterie import errors
 from coterie.api.batch import Batch
 from coterie.api.jobs import DeleteJob, PutJob
-from coterie.api.sessions import KeepAlive
+from coterie.api.locks import AcquireLock
+from coterie.api.schema.base import Command
+from coterie.api.sessions import KeepAlive, OpenSession
 from coterie.wire.frames import MembersRequest, Storage
 from tests.node.nodes import Ask, Make, Nodes
 
@@ -115,6 +118,22 @@ def test_a_repeat_gets_its_first_response_although_the_memory_is_full(
     assert put("c", "first") == first
     with pytest.raises(errors.MemoryFull):
         put("c", "second")
+
+
+def test_a_hold_can_be_fetched_although_the_memory_is_full(make: Make) -> None:
+    nodes = make(memory_max=10 * MB)
+    nodes.elect()
+
+    def send(command: Command) -> Any:
+        nodes["c"].submit(command, (ask := Ask("c")).take)
+        return nodes.answer(ask)
+
+    session = send(OpenSession("nonce", 3_600_000)).session
+    granted = send(AcquireLock(session, "a", hold=1))
+    fill(nodes, "b", errors.MemoryFull, 0.99)
+    assert send(AcquireLock(session, "a", hold=1)) == granted
+    with pytest.raises(errors.MemoryFull):
+        send(AcquireLock(session, "b", hold=2))
 
 
 def test_shares_shrink_with_the_free_memory_of_the_fullest_voter(make: Make) -> None:

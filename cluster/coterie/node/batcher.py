@@ -199,8 +199,9 @@ class Batcher:
             line.requests.append((origin, request, size))
             line.bytes += size
             queue.count += 1
-            queue.internal += request.internal
             queue.bytes += size
+            if request.internal:
+                queue.internal += 1
         if len(refused) < len(requests):
             known = self._acks.get(origin, (0, 0))
             self._acks[origin] = max(ack, known[0]), max(delivered, known[1])

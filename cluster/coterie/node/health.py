@@ -83,19 +83,22 @@ class Health:
 
     def check(self, command: Command, principal: str, key: str | None) -> None:
         """Raise ShuttingDown, NotReady, MemoryFull or DiskFull if this node must not accept a command."""
+        replica = self._replica
         if self.is_draining:
             raise shutting_down()
-        if self._replica.digests.is_diverged:
+        if replica.digests.is_diverged:
             raise errors.NotReady(DIVERGED)
-        if not self._replica.is_member:
+        if not replica.is_member:
             raise errors.NotReady(self._why_not_a_member(self._clock()))
-        if self._replica.machine.level < self._replica.first_level:
+        if (machine := replica.machine).level < replica.first_level:
             raise errors.NotReady(_STARTING)
-        machine = self._replica.machine
-        first = None if key is None else machine.requests.find_key(key, machine.index)
-        # A repeat needs no space, and the first request may have used the last of it.
-        if first is None or first[1] is None:
+        try:
             self._capacity.check(command, principal, machine)
+        except (errors.MemoryFull, errors.DiskFull):
+            # A repeat needs no space, and the first request may have used the last of it.
+            first = None if key is None else machine.requests.find_key(key, machine.index)
+            if (first is None or first[1] is None) and not machine.core.is_repeat(command):
+                raise
 
     def status(self) -> ClusterStatus:
         """Return the state of the cluster as known to this node.

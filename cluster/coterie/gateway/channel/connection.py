@@ -56,6 +56,9 @@ _CANCELLED_MAX: Final = 2_048
 
 _FLUSH_BYTES: Final = 64 * 1024
 
+_KEEPALIVE: Final = Lane.KEEPALIVE
+"""Python 3.11 is slow to look up the member of an enum."""
+
 _FULL: Final = overloaded(
     f"a channel can have {OPERATIONS_MAX} operations with {BODIES_BYTES_MAX} bytes in progress; "
     "wait for responses, or open another channel"
@@ -268,7 +271,7 @@ class Channel:
             path,
             names,
         )
-        if route.lane is Lane.KEEPALIVE:
+        if route.lane is _KEEPALIVE:
             self._urgent_bytes += _urgent_bytes(size)
         elif refusals := self._refusals_of(exchange):
             self._refuse(id, refusals[self.is_cbor])
@@ -331,7 +334,7 @@ class Channel:
         if exchange is None:
             return
         self._end(exchange, Response(ABANDONED_STATUS), self._context.node.applied_index)
-        if exchange.route.lane is Lane.KEEPALIVE:
+        if exchange.route.lane is _KEEPALIVE:
             return  # It continues, so that it counts until the node has replied.
         if self._queued.pop(exchange, None) is None:
             self._cancelled += 1
@@ -383,7 +386,7 @@ class Channel:
     def send(self, exchange: Exchange, response: Response, index: int) -> None:
         """Send the response of an operation, unless it was cancelled."""
         route = exchange.route
-        if route.lane is Lane.KEEPALIVE:
+        if route.lane is _KEEPALIVE:
             if self._urgent_bytes >= _URGENT_BYTES_MAX:
                 self._scheduler.urgent.run_later(self, self._read_ahead)
             self._urgent_bytes -= _urgent_bytes(exchange.size)

@@ -106,7 +106,7 @@ def _checking_hold(make: Make, members: tuple[str, ...]) -> Make:
                 if getattr(body, member, None) is not None:
                     problem = "cannot be used together with hold; leave one of them out"
                     raise bad_request(member, problem)
-            if is_acquire:
+            if is_acquire and body.poll is not None:
                 poll_ms(body)
         elif is_acquire and body.poll is not None:
             raise bad_request("poll", "needs hold; give each acquire of the session a new number")

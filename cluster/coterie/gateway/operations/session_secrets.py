@@ -14,7 +14,7 @@ import hashlib
 import re
 import secrets
 from functools import lru_cache
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -48,29 +48,29 @@ def with_ids(command: Command, request: ParsedRequest) -> Command:
     if secret is None:
         if (several := getattr(command, "sessions", None)) is None:
             return command
-        ids = (_id_of(one) or _refuse(f"sessions[{at}]") for at, one in enumerate(several))
+        ids = (_id_of(one, f"sessions[{at}]") for at, one in enumerate(several))
         return replace(command, sessions=tuple(ids))
     if not command.needs_secret or (not secret and command.opens_session):
         return command
-    id = _id_of(secret) or _refuse("session")
+    id = _known_id_of(secret)
     if request.path.get("id", id) != id:
         raise bad_request("session", f"is the secret of session {id}; use this id in the path")
     return replace(command, session=id)
 
 
-@lru_cache(maxsize=1_024)
-def _id_of(secret: str) -> str | None:
-    """Return the id in a valid secret. A busy client sends the same one with each request."""
-    match = _SECRET.fullmatch(secret)
-    return match["id"] if match is not None and _is_valid(match) else None
-
-
-def _refuse(field: str) -> NoReturn:
+def _id_of(secret: str, field: str = "session") -> str:
+    """Return the id in a secret, or raise a Problem."""
+    if (match := _SECRET.fullmatch(secret)) is not None and _is_valid(match):
+        return match["id"]
     raise bad_request(
         field,
         "is not the secret of a session; send `session` from the response that opened it. "
         "With its id, you can only read or revoke a session",
     )
+
+
+_known_id_of = lru_cache(maxsize=16_384)(_id_of)
+"""A client sends the same secret with each request. Invalid ones, which can be long, raise and are not kept."""
 
 
 def _is_valid(match: re.Match[str]) -> bool:

@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import re
 from collections import OrderedDict
+from functools import lru_cache
 from heapq import heapify, heappop, heappush, heapreplace
 from typing import Final
 
@@ -32,6 +33,7 @@ SLOT: Final = "~"
 _NUMBERED: Final = re.compile("(~[^ ]*):([0-9]{1,18})( .*)?")
 
 
+@lru_cache(maxsize=1)  # A request needs it several times.
 def split(key: str) -> tuple[str, int]:
     """Return the name under which a key is stored, and its number in the slot; 0 if it has none."""
     match = _NUMBERED.fullmatch(key)
