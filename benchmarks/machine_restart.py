@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from benchmarks import processes
 from coterie.api.sessions import id_of
 from coterie.launcher.cluster import LocalCluster, members_on_free_ports
 
@@ -70,7 +71,7 @@ async def _measure(folder: Path, say: Callable[[str], None], jobs: int) -> Resta
         filled_s = await asyncio.to_thread(client.fill, jobs)
         say(f"{jobs:,} jobs put in {filled_s:.1f} s")
         pid = cluster.pid_of(member.name)
-        resident_mb = _resident_mb(pid)
+        resident_mb = processes.resident_mb(pid)
         seen = await asyncio.to_thread(client.watch, folder / member.name, due)
         say(f"snapshot {seen}")
         await cluster.stop()
@@ -175,10 +176,3 @@ def report(restart: Restart) -> str:
 
 def _is_snapshot(path: Path) -> bool:
     return path.name.startswith("snapshot-") and path.suffix == ".snap"
-
-
-def _resident_mb(pid: int) -> float:
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
-            return int(line.split()[1]) / 1024
-    raise AssertionError("no VmRSS")

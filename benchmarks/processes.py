@@ -100,6 +100,12 @@ def cpu_s(pid: int) -> float:
     return time.clock_gettime(clock.value)
 
 
+def resident_mb(pid: int) -> float:
+    """Return the memory that a process uses."""
+    pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])
+    return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
+
+
 def machine_busy_s() -> float:
     """Return the CPU time of all processes and the kernel since boot."""
     user, nice, system, _, _, irq, softirq, *_ = map(

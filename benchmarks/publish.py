@@ -19,7 +19,7 @@ PAGES = ("benchmarks/README.md", "docs/pages/sizing.md")
 CHART = "docs/pages/assets/benchmarks.svg"
 CHARTED = ("locks", "network", "operations", "workers")
 COMPARED = (*CHARTED, "secure", "others")
-PUBLISHED = (*COMPARED, "learners", "overload", "holders")
+PUBLISHED = (*COMPARED, "learners", "overload", "holders", "endurance")
 
 _PLACE = re.compile(r"(<!-- figures: (\w+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
 
@@ -50,7 +50,7 @@ def _origin(result: Result) -> str:
     """Return when and where a result was measured."""
     facts = result.machine
     return (
-        f"{facts['date']}, commit {facts['commit']}, {result.rounds} rounds of {result.seconds:g} s; "
+        f"{facts['date']}, commit {facts['commit']}, --rounds {result.rounds} --seconds {result.seconds:g}; "
         f"all processes on {facts['processors']} cores of {facts['processor']}."
     )
 

@@ -15,6 +15,7 @@ from typing import Any, NoReturn
 
 from benchmarks import (
     comparisons,
+    endurance,
     failover,
     figures,
     learners,
@@ -49,6 +50,7 @@ SYSTEMS: dict[str, tuple[type[Contender], ...]] = {
     "handover": (Coterie, Etcd),
     "overload": (),
     "holders": (),
+    "endurance": (),
     "machine": (),
     "restart": (),
 }
@@ -188,7 +190,7 @@ def _run(options: argparse.Namespace, folder: Path, report: Report) -> None:
     if "learners" in names:
         rounds = runner.measure(learners.RUNS.values())
         report.add("learners", learners.report(rounds), _by_title(rounds))
-    _run_leases(names, options, runner, report)
+    _run_with_go_sdk(names, options, runner, report)
     with ExitStack() as stack:
         kinds = _usable((kind for name in names for kind in SYSTEMS[name]), options)
         systems = {kind: kind(folder, rng, added) for kind in kinds}
@@ -221,7 +223,7 @@ def _run(options: argparse.Namespace, folder: Path, report: Report) -> None:
         report.add("restart", machine_restart.report(restart), restart)
 
 
-def _run_leases(
+def _run_with_go_sdk(
     names: Sequence[str], options: argparse.Namespace, runner: comparisons.Runner, report: Report
 ) -> None:
     if "overload" in names:
@@ -233,6 +235,11 @@ def _run_leases(
         kinds = _usable([Coterie, SecureCoterie, Etcd], options)
         runs = runner.on_each(kinds, lambda cluster: leases.hold(cluster, options.clients))
         report.add("holders", leases.report_holders(runs), runs)
+    if "endurance" in names:
+        runs = runner.on_each(
+            [SecureCoterie], lambda cluster: endurance.measure(cluster, 600 * options.seconds)
+        )
+        report.add("endurance", "\n\n".join(map(endurance.report, runs)), runs)
 
 
 def _usable(kinds: Iterable[type[Contender]], options: argparse.Namespace) -> list[type[Contender]]:

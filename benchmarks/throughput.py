@@ -40,7 +40,7 @@ class Cell:
     """One measurement. CPU times are in microseconds per cycle of the whole cluster.
 
     Attributes:
-        p50_ms, p99_ms: latency of the first request of a cycle.
+        p50_ms, p99_ms, longest_ms: latency of the first request of a cycle.
         follower_us, learner_us: means; 0 if there are no such nodes.
         busiest_us: of the node that used the most.
         per_cpu_s: cycles per second of CPU time of all nodes.
@@ -51,6 +51,7 @@ class Cell:
     per_s: float
     p50_ms: float
     p99_ms: float
+    longest_ms: float
     leader_us: float
     follower_us: float
     learner_us: float
@@ -97,6 +98,7 @@ def measure(
         per_s=len(latencies) / seconds,
         p50_ms=figures.percentile(latencies, 0.5) / 1e6,
         p99_ms=figures.percentile(latencies, 0.99) / 1e6,
+        longest_ms=latencies[-1] / 1e6,
         leader_us=nodes_us[0],
         follower_us=fmean(nodes_us[1:NODES] or [0]),
         learner_us=fmean(nodes_us[NODES:] or [0]),

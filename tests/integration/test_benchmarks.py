@@ -12,7 +12,7 @@ import click
 import msgspec
 import pytest
 
-from benchmarks import comparisons, learners, leases, programs, publish, results, workers
+from benchmarks import comparisons, endurance, learners, leases, programs, publish, results, workers
 from benchmarks.comparisons import ROWS, Run, Runner
 from benchmarks.contenders import REPOSITORY, Conditions, SecureCoterie
 from benchmarks.throughput import Cell
@@ -82,6 +82,13 @@ def test_overload_and_holders_can_be_measured(tmp_path: Path, rng: random.Random
     assert "| 0 of 30 |" in leases.report_overload([overload])
     [holders] = runner.on_each([SecureCoterie], lambda cluster: leases.hold(cluster, 20, idle_s=5))
     assert "| 0 | 0 | 0 |" in leases.report_holders([holders])
+
+
+@pytest.mark.floods
+def test_endurance_can_be_measured(tmp_path: Path, rng: random.Random) -> None:
+    runner = Runner(tmp_path, rng, seconds=1, rounds=1)
+    [parts] = runner.on_each([SecureCoterie], lambda cluster: endurance.measure(cluster, 3, jobs=1))
+    assert "| 0.05 |" in endurance.report(parts)
 
 
 def test_another_checkout_replaces_the_other_systems() -> None:
