@@ -11,6 +11,7 @@ import pytest
 
 from coterie.api.channel import ITEMS_MAX, OPERATIONS_MAX
 from coterie.api.jobs import PutJob
+from coterie.gateway.channel import connection
 from coterie.gateway.operations import scheduler
 from coterie.net.time_share import TimeShare
 from coterie.testing.local_node import LocalNode
@@ -130,3 +131,14 @@ async def test_a_backlog_stays_before_the_log(
             assert (await channel.call("listLocks", {"consistency": "stale"})).status == 200
     api.node._seal()
     assert ((await channel.next(200))[0], bodies(api)) == (201, [*range(1, 201)])
+
+
+async def test_a_channel_reads_again_after_its_last_operation_has_filled_the_queue(
+    make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(connection, "_QUEUED_BYTES_MAX", 100)
+    monkeypatch.setattr(connection, "UNREAD_BYTES_MAX", 100)
+    channel = await ChannelClient.open(await make_api())
+    for put in puts(3, 200):
+        await channel.send(put)
+        assert (await channel.next(put[0]))[0] == 201

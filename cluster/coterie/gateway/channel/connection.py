@@ -114,6 +114,8 @@ class Channel:
         self._queued: OrderedDict[Exchange, tuple[bytes, str]] = OrderedDict()
         self._queued_bytes = 0
         self._queued_bytes_max = _QUEUED_BYTES_MAX
+        # It has stopped reading ahead because of a limit.
+        self._is_full = False
         # Its part of the pool of all queues.
         self._counted = EVERYBODY, 0
         self._bodies_bytes = 0
@@ -182,6 +184,7 @@ class Channel:
                     or self._queued_bytes >= self._queued_bytes_max
                     or self._is_closed
                 ):
+                    self._is_full = True
                     break
                 if items:
                     left -= self._accept(items.popleft(), now)
@@ -347,7 +350,8 @@ class Channel:
         left, queued, postponed = _TURN_BYTES, self._queued, self._postponed
         if self._is_closed or self.connection.writing_paused:
             return False
-        if self._items or self._frames.buffered:
+        if self._is_full:
+            self._is_full = False
             self._scheduler.urgent.run_later(self, self._read_ahead)
         while postponed and left > 0:
             left -= _OPERATION_BYTES
