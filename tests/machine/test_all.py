@@ -39,6 +39,8 @@ MEMORY = frozenset(
         "pending",
         "turn",
         "backlog",
+        "releases",
+        "blocked",
         "revocation waits",
         "end",
     )

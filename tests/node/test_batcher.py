@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coterie.api.batch import Batch
-from coterie.api.locks import AcquireLock
+from coterie.api.locks import AcquireLock, ReleaseLocks
 from coterie.api.sessions import KeepAlive
 from coterie.api.tasks import ReleaseTasks
 from coterie.machine.kernel.entry import LogEntry, Origin
@@ -187,6 +187,13 @@ def test_urgent_and_ordinary_requests_do_not_wait_for_large_ones() -> None:
     add(batcher, A, 1, ForwardedRequest(5, commands.encode(ReleaseTasks("s", "a", ()))))
     add(batcher, A, 1, ForwardedRequest(6, commands.encode(KeepAlive("s"))))
     assert numbers(sealed(batcher)[0]) == [("a", [5, 6, 4, 1])]
+
+
+def test_a_large_release_is_urgent() -> None:
+    batcher = Batcher()
+    batcher.held = {""}
+    add(batcher, A, 1, ForwardedRequest(1, commands.encode(ReleaseLocks("s", hold=1)), work=500))
+    assert batcher.seal(0, 0).requests == 1
 
 
 def test_large_requests_pause_only_while_there_are_ordinary_ones() -> None:

@@ -62,7 +62,7 @@ class RandomLog:
             for seq, (command, key, principal) in enumerate(requests, ack + 1)
         ]
         core = self._machine.core
-        if (core.backlog or core.releases) and rng.random() < 0.9:
+        if (core.backlog or core.releases or core.blocked) and rng.random() < 0.9:
             ack = 0  # Otherwise, the node has given these requests up.
         group = batch.EncodedGroup(Origin("n1", self._boot), ack, encoded, index)
         entry = batch.decode(

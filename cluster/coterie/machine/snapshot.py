@@ -6,7 +6,7 @@ again. Rows contain integers, booleans, text, bytes, None and lists; `wire/snaps
     ["machine", version, level, index, now_ms, last_token, arrivals, running digest, wall_ms]
     [kind, records] for "sessions", then the tables of each primitive, then
     "ending sessions", "waits", "asked", "origins", "answers", "keys", "receivers",
-    "pending", "turn", "backlog"
+    "pending", "turn", "backlog", "releases", "blocked"
     ["end", number of records]
 
 Fields that are newer than the level of the cluster are not written (see `api/schema/levels.py`).
@@ -33,6 +33,7 @@ from coterie.api.contract import COMMANDS, OUTCOMES
 from coterie.api.schema import converting, levels
 from coterie.api.schema.base import Command, Outcome, Queued, Void
 from coterie.api.schema.levels import LevelNotSupported
+from coterie.machine.kernel.backlog import Backlog
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import SESSION_ENDS, WAIT_ENDS
 from coterie.machine.kernel.entry import LogRequest, Origin, RequestId
@@ -143,6 +144,7 @@ class _TurnRecord(Record):
 
 
 class _BacklogRecord(Record):
+    line: str
     node: str
     boot: int
     seq: int
@@ -228,7 +230,9 @@ def _tables(core: Core, level: int) -> Iterator[tuple[str, type[Record], Weighte
     yield "receivers", _ReceiversRecord, _receivers(core)
     yield "pending", _PendingRecord, ((1, [*key]) for key in core.pending)
     yield "turn", _TurnRecord, iter([(1, [core.turn])] if core.turn else [])
-    yield "backlog", _BacklogRecord, _backlog(core, level)
+    yield "backlog", _BacklogRecord, _backlog(core.backlog, level)
+    yield "releases", _BacklogRecord, _backlog(core.releases, level)
+    yield "blocked", _BacklogRecord, _backlog(core.blocked, level)
 
 
 def _sessions(core: Core) -> WeightedRows:
@@ -296,11 +300,12 @@ def _receivers(core: Core) -> WeightedRows:
         yield 1, [token, further]
 
 
-def _backlog(core: Core, level: int) -> WeightedRows:
-    for (node, boot), request in chain(*core.backlog.values(), *core.releases.values()):
-        command = _plain(request.command, level)
-        weight = weight_of(len(msgspec.msgpack.encode(command)))
-        yield weight, _REQUEST.dump(request, node=node, boot=boot, command=command)
+def _backlog(backlog: Backlog, level: int) -> WeightedRows:
+    for line, requests in backlog.items():
+        for (node, boot), request in requests:
+            command = _plain(request.command, level)
+            weight = weight_of(len(msgspec.msgpack.encode(command)))
+            yield weight, _REQUEST.dump(request, line=line, node=node, boot=boot, command=command)
 
 
 def _without_newer(records: WeightedRows, record_type: type[Record], level: int) -> WeightedRows:
@@ -476,9 +481,10 @@ def _load_late_work(core: Core, reader: _Reader) -> None:
         core.pending[pending.kind, pending.name] = None
     for next_entry in reader.records("turn", _TurnRecord):
         core.turn = next_entry.turn
-    for record in reader.records("backlog", _BacklogRecord):
-        backlog = core.releases if record.command.is_urgent else core.backlog
-        backlog.add(Origin(record.node, record.boot), _REQUEST.load(record))
+    backlogs = {"backlog": core.backlog, "releases": core.releases, "blocked": core.blocked}
+    for kind, backlog in backlogs.items():
+        for record in reader.records(kind, _BacklogRecord):
+            backlog.add(record.line, Origin(record.node, record.boot), _REQUEST.load(record))
 
 
 def prepare_threads() -> None:

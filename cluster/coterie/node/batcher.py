@@ -181,12 +181,12 @@ class Batcher:
         for request in requests:
             body, principal = request.body, request.principal
             size = len(body) + len(request.key or "") + _OVERHEAD_BYTES
-            if request.work > _WORK_LARGE or size > _BYTES_LARGE:
-                queue = self._large
-            elif request.internal or body[1:2] in _URGENT or body[1:3] in _URGENT:
+            if body[1:2] in _URGENT or body[1:3] in _URGENT:
                 queue = self._urgent
+            elif request.work > _WORK_LARGE or size > _BYTES_LARGE:
+                queue = self._large
             else:
-                queue = self._ordinary
+                queue = self._urgent if request.internal else self._ordinary
             line = queue.lines.get(principal)
             # While half of a queue is free, no principal has its share.
             if (queue.count >= half or queue.bytes + size > half_bytes) and not self._fits(

@@ -236,6 +236,7 @@ def renew(
     # No client has received the outcome of these requests.
     machine.core.backlog.clear()
     machine.core.releases.clear()
+    machine.core.blocked.clear()
     origins = machine.requests.origins
     # The first group of a new start withdraws the waits of the previous one.
     groups = [Group(Origin(node, known.boot + 1), 1, ()) for node, known in origins.items()]

@@ -16,7 +16,7 @@ from coterie.api.locks import AcquireLock, AcquireLocks, ReleaseLock, ReleaseLoc
 from coterie.api.schema.base import Command, Queued, QueueFull, Refusal, TooMuchWork
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.sessions import KeepAlive
-from coterie.api.tasks import NewTask, PutTasks, RemovePool, Work
+from coterie.api.tasks import NewTask, PoolNotFound, PutTasks, RemovePool, Work
 from coterie.api.tickets import ClaimTicket, IssueTicket
 from coterie.client.rpc.batches import COMMANDS_MAX
 from tests.machine.drive import Drive, set_steps
@@ -109,6 +109,23 @@ def test_a_long_hand_over_delays_neither_timers_nor_other_objects(
         assert drive.one(ReserveJobs(("other",)), now_ms=now_ms) == Reserved(())
     assert drive.machine.core.pending
     assert not drive.machine.sessions
+
+
+def test_requests_that_wait_for_a_removal_do_not_delay_their_principal(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    drive = Drive()
+    workers = drive.open(*[HOUR] * 5)
+    drive.ask(PutTasks("p", tuple(NewTask(str(number)) for number in range(200))))
+    set_steps(monkeypatch, 30)
+    drive.ask(RemovePool("p"), *(Work(worker, "p") for worker in workers))
+    for _ in range(2):
+        drive.ask()
+    assert not drive.machine.core.backlog
+    assert [*map(type, drive.ask(TASKS, PUT))] == [JobPut]
+    _, *taken, put = catch_up(drive).values()
+    assert ([*map(type, taken)], put.pool) == ([PoolNotFound] * 5, "p")
+    assert drive.machine.counts().tasks == len(TASKS.tasks)
 
 
 def test_a_grant_after_the_deadline_of_its_wait_has_its_whole_ttl(

@@ -10,24 +10,24 @@ from coterie.machine.kernel.entry import LogRequest, Origin
 
 
 class Backlog(OrderedDict[str, deque[tuple[Origin, LogRequest]]]):
-    """The requests of each principal in the order of the log. The first principal has the next turn."""
+    """Lines of requests in the order of the log, by principal or by object. The first line has the next turn."""
 
-    def add(self, origin: Origin, request: LogRequest) -> None:
-        """Add a request after the others of its principal."""
-        if request.principal not in self:
-            self[request.principal] = deque()
-        self[request.principal].append((origin, request))
+    def add(self, line: str, origin: Origin, request: LogRequest) -> None:
+        """Add a request after the others of a line."""
+        if line not in self:
+            self[line] = deque()
+        self[line].append((origin, request))
 
     def serve(self, budget: Budget, execute: Callable[[Origin, LogRequest], bool]) -> None:
-        """Execute requests while steps are left. The principal that uses the last one moves to the end.
+        """Execute requests while steps are left. The line that uses the last one moves to the end.
 
         Args:
             execute: returns False if it has used the steps for work that must precede the request.
         """
         while self and budget.left > 0:
-            principal, line = self.popitem(last=False)
+            name, line = self.popitem(last=False)
             while line and budget.left > 0:
                 if execute(*line[0]):
                     line.popleft()
             if line:
-                self[principal] = line
+                self[name] = line

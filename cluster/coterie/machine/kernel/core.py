@@ -88,6 +88,7 @@ class Core:
             order of their turns.
         settlers: the functions that do this work, by kind; see `Primitive.settle`.
         backlog, releases: the ordinary and the urgent requests for which no steps were left.
+        blocked: the requests that wait for long pending work, by the kind and name of its object.
         turn: the source of due work with which the next entry begins; see `Machine._do_due_work`.
         names: sorted names of all objects, by collection, such as "rooms".
         is_in_atomic_batch: the current command belongs to an atomic batch.
@@ -108,7 +109,7 @@ class Core:
             ENDING: self._continue_end,
             RESTART: self._withdraw_former,
         }
-        self.backlog, self.releases = Backlog(), Backlog()
+        self.backlog, self.releases, self.blocked = Backlog(), Backlog(), Backlog()
         self.turn = 0
         self.tokens = Tokens()
         self.deadlines = Deadlines()
@@ -616,17 +617,21 @@ class Core:
         self.settle()
 
     def pending_for(self, command: Command) -> list[tuple[str, str]]:
-        """Return the objects with pending work that a command must not overtake.
+        """Return the objects with pending work that a command must not overtake."""
+        return [key for key in self.objects_of(command) if key in self.pending]
+
+    def objects_of(self, command: Command) -> list[tuple[str, str]]:
+        """Return the objects whose pending work a command would have to wait for.
 
         Renewals, releases and new jobs take nothing from a waiter.
         """
         if type(command) is Batch:
-            return [key for one in command.commands for key in self.pending_for(one)]
+            return [key for one in command.commands for key in self.objects_of(one)]
         if command.is_urgent or command.adds == "jobs":
             return []
         kind = getattr(command, "kind", None) or self._kinds.get(type(command), "")
         names = self.primitives[kind].names_in(command) if kind in self.primitives else ()
-        return [(kind, name) for name in names if (kind, name) in self.pending]
+        return [(kind, name) for name in names]
 
     def catch_up(self, command: Command) -> bool:
         """Do the pending work that must precede a command. Return whether it is done, and steps are left."""

@@ -26,7 +26,7 @@ from sortedcontainers import SortedDict
 
 from coterie.api import limits
 from coterie.api.schema import levels
-from coterie.api.schema.base import KeyReused, KeysFull, Outcome
+from coterie.api.schema.base import Command, KeyReused, KeysFull, Outcome
 from coterie.machine.kernel.budget import Budget
 from coterie.machine.kernel.entry import Group, Origin, RequestId
 from coterie.machine.kernel.keys import SLOT, Key, KeyTable, split
@@ -237,9 +237,9 @@ class RequestMemory:
         )
 
 
-def size_of(outcome: Outcome) -> int:
-    """Return the approximate size of an outcome in bytes."""
-    return len(_encode(levels.stable(outcome)))
+def size_of(value: Outcome | Command) -> int:
+    """Return the approximate size of an outcome or a command in bytes."""
+    return len(_encode(levels.stable(value)))
 
 
 def _acknowledge(answers: OriginOutcomes, ack: int, budget: Budget) -> None:

@@ -290,6 +290,7 @@ class JobStore:
             self.urgent += by
             job.tube.urgent += by
         if job.history is not None and job.history.came_from is not None:
+            self.core.budget.left -= ACTION // 2
             job.tube.dead += by
             if state != RESERVED:
                 change = self.dead.add if by > 0 else self.dead.remove
