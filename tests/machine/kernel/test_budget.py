@@ -128,6 +128,22 @@ def test_requests_that_wait_for_a_removal_do_not_delay_their_principal(
     assert drive.machine.counts().tasks == len(TASKS.tasks)
 
 
+def test_a_short_hand_over_does_not_wait_an_entry_for_each_long_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    drive = Drive()
+    [session] = drive.open(HOUR)
+    waiters = {f"long {number}": 100 for number in range(10)} | {"short": 1}
+    for name, count in waiters.items():
+        drive.ask(SetSemaphore(name, 0), *[AcquireSemaphore(session, name, wait_ms=HOUR)] * count)
+    core = drive.machine.core
+    for name, semaphore in drive.machine.semaphores._by_name.items():
+        semaphore.limit, core.pending["semaphore", name] = 100, None
+    set_steps(monkeypatch, 500)
+    drive.ask()
+    assert {name for _, name in core.pending} == waiters.keys() - {"short"}
+
+
 def test_a_grant_after_the_deadline_of_its_wait_has_its_whole_ttl(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
