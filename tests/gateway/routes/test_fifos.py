@@ -73,6 +73,7 @@ async def test_the_id_in_the_list_does_not_give_the_turn(any_api: Api) -> None:
     id = (await any_api.get("/v1/fifos/q")).body["tickets"][0]["ticket"]
     path = f"/v1/fifos/q/tickets/{id}"
     assert redact(f"/v1/fifos/q/tickets/{ticket}") == path
+    assert redact(f"/v1/%66ifos//tickets/{ticket}") == path.replace("/q/", "//")
     for refused in (
         await wait(any_api, id),
         await done(any_api, id, {"token": token}),

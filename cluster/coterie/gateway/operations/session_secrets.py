@@ -15,6 +15,7 @@ import re
 import secrets
 from functools import lru_cache
 from typing import Any, Final
+from urllib.parse import quote, unquote_to_bytes
 
 from msgspec.structs import replace
 
@@ -28,7 +29,8 @@ from coterie.gateway.replies import Response
 _SECRET: Final = re.compile(
     r"(?P<id>[0-9a-f]{1,16}-(?P<nonce>[0-9a-f]{16})(?:-[0-9a-f]{12})?)\.(?P<random>[0-9a-f]{32})"
 )
-_FIFO_TICKET: Final = re.compile(r"(/fifos/[^/]+/tickets/)([^/]+)")
+_FIFO_TICKET: Final = re.compile(r"(/fifos/[^/]*/tickets/)([^/]+)")
+_ESCAPE: Final = re.compile("%[0-9A-Fa-f]{2}")
 
 
 def nonce_of(random: str) -> str:
@@ -79,6 +81,9 @@ def _is_valid(match: re.Match[str]) -> bool:
 
 def redact(url: str) -> str:
     """Return a part of a URL with ids instead of the secrets of sessions and FIFO tickets."""
+    url = _ESCAPE.sub(
+        lambda match: quote(unquote_to_bytes(match[0]), ""), url
+    )  # Such as %66 for f.
     url = _FIFO_TICKET.sub(lambda match: match[1] + ticket_id(match[2]), url)
     return _SECRET.sub(lambda match: match["id"] if _is_valid(match) else match[0], url)
 
