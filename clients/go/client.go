@@ -27,8 +27,11 @@ type Client struct {
 	transport *transport
 	slots     slots
 	acquires  atomic.Int64 // first polls in progress
+	dequeued  atomic.Int64 // counts the releases that have waited for earlier ones
 	encoding  sync.Mutex
 	window    window
+	// Acquires have their own, so that they never wait for puts.
+	acquireWindow window
 
 	// closing is done when Close begins, and ctx when Close needs the cluster no longer.
 	closing, ctx      context.Context
@@ -50,7 +53,7 @@ func New(config Config) (*Client, error) {
 		return nil, fmt.Errorf("coterie: %w", err)
 	}
 	c := &Client{config: config, opening: make(chan struct{}, 1), sessions: map[string]*Session{}}
-	c.window.puts = map[string][]*place{}
+	c.window.puts, c.acquireWindow.puts = map[string][]*place{}, map[string][]*place{}
 	c.acquirer = acquirer{c.acquire}
 	c.ctx, c.close = context.WithCancelCause(context.Background())
 	c.closing, c.beginClose = context.WithCancelCause(c.ctx)
@@ -154,16 +157,21 @@ func (c *Client) pushed(name string, data api.WatchEvent) {
 }
 
 // finish runs f, and returns its result. If that takes longer than limit, it returns, and f
-// continues in the background.
+// continues in the background. The limit starts again while a queue of releases advances.
 func (c *Client) finish(limit time.Duration, f func() error) error {
 	result := make(chan error, 1)
 	if !c.background.start(func() { result <- f() }) {
 		return ErrClosed
 	}
-	select {
-	case err := <-result:
-		return err
-	case <-time.After(min(limit, c.config.Timeout)):
-		return &Error{Detail: "no response yet", Retryable: true, causes: []error{ErrUnavailable}}
+	for {
+		dequeued := c.dequeued.Load()
+		select {
+		case err := <-result:
+			return err
+		case <-time.After(min(limit, c.config.Timeout)):
+		}
+		if c.dequeued.Load() == dequeued {
+			return &Error{Detail: "no response yet", Retryable: true, causes: []error{ErrUnavailable}}
+		}
 	}
 }

@@ -178,7 +178,7 @@ func (s *Session) sendPoll(ctx context.Context, w want, grant *Grant, longest ti
 	return s.client.send(ctx, request, attemptTimeout)
 }
 
-// sendFirstPoll sends a burst of acquires through the window, with polls that return at once. Only
+// sendFirstPoll sends a burst of acquires through their window, with polls that return at once. Only
 // those that really have to wait continue outside of it.
 func (s *Session) sendFirstPoll(ctx context.Context, w want, grant *Grant, longest time.Duration) (_ *Response, err error) {
 	c := s.client
@@ -186,13 +186,13 @@ func (s *Session) sendFirstPoll(ctx context.Context, w want, grant *Grant, longe
 	if c.acquires.Add(1) <= acquiresMax {
 		return s.sendPoll(ctx, w, grant, longest)
 	}
-	p := c.window.add(message{})
-	defer func() { c.window.leave(p, wasServed(err)) }()
+	p := c.acquireWindow.add(message{})
+	defer func() { c.acquireWindow.leave(p, wasServed(err)) }()
 	// Half of the timeout is kept for the request. Under overload, all would otherwise be sent too late.
 	limit := min(w.left(), waitMax) + c.config.Timeout/2
 	queued, cancel := context.WithTimeoutCause(ctx, limit, ErrUnavailable)
 	defer cancel()
-	if _, err := c.window.wait(queued, p, limit); err != nil {
+	if _, err := c.acquireWindow.wait(queued, p, limit); err != nil {
 		return nil, err
 	}
 	return s.sendPoll(ctx, w, grant, 0)
@@ -222,7 +222,9 @@ func (s *Session) handOver(grant *Grant, details granted, giveBack func(after ti
 func (s *Session) giveBackAfter(grant *Grant, w want, after time.Duration) error {
 	var refusal error
 	for after > 0 && refusal == nil {
+		s.beginRelease()
 		response, err := s.client.send(s.unclosed, w.release(s.secret, &grant.number, after), attemptTimeout)
+		<-s.releases
 		if err == nil {
 			return s.released(grant, response, nil)
 		}
@@ -236,8 +238,20 @@ func (s *Session) giveBackAfter(grant *Grant, w want, after time.Duration) error
 
 // giveBack repeats a release until it has a response, or the session is closed.
 func (s *Session) giveBack(grant *Grant, request api.Request) error {
+	s.beginRelease()
 	response, err := s.client.repeat(s.unclosed, request)
+	<-s.releases
 	return s.released(grant, response, err)
+}
+
+// beginRelease takes a unit of the semaphore.
+func (s *Session) beginRelease() {
+	select {
+	case s.releases <- struct{}{}:
+	default:
+		s.releases <- struct{}{}
+		s.client.dequeued.Add(1)
+	}
 }
 
 // released forgets a grant whose release has ended, and returns the error for the application.

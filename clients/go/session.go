@@ -26,8 +26,9 @@ type Session struct {
 	// unclosed limits the requests that clean up. They continue when the lease has ended.
 	unclosed context.Context
 	unused   signal
-	numbers  atomic.Int64 // the last number of a hold
-	issued   sync.Map     // the names of its tickets, until their removal has a response
+	releases chan struct{} // a semaphore
+	numbers  atomic.Int64  // the last number of a hold
+	issued   sync.Map      // the names of its tickets, until their removal has a response
 
 	mu sync.Mutex
 	// grants has each hold by its number, from before its acquire until its release has a response.
@@ -61,6 +62,7 @@ func (c *Client) openSession(ctx context.Context, spec sessionSpec) (*Session, e
 	s := &Session{
 		client: c, id: opened.ID, secret: opened.Session, token: opened.Token,
 		isOfService: spec.isOfService, unused: newSignal(), grants: map[int64]*Grant{},
+		releases: make(chan struct{}, releasesMax),
 	}
 	first := term{response.sent, milliseconds(opened.ExpiresInMs)}
 	if first, err = c.renewBeforeUse(ctx, first, first.ttl/2, s.renew); err != nil {

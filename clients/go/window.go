@@ -13,6 +13,8 @@ const (
 	// A call takes one place, and another one for each placeBytes of its body, up to placesMax.
 	placeBytes = 2 << 10
 	placesMax  = 33
+	// Releases of one session in progress. They take no places, but a renewal could not overtake them.
+	releasesMax = 256
 )
 
 // A window limits the calls in progress. A burst waits before it in order of arrival, and not in the

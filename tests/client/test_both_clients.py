@@ -459,14 +459,17 @@ async def test_a_purge_takes_jobs_from_their_workers(
     assert await tube.purge() == 0
 
 
-async def test_many_tasks_are_put_in_parts_but_never_replaced_in_parts(client: Any) -> None:
+async def test_many_tasks_are_put_in_parts(client: Any) -> None:
     pool, ids = client.pool("p"), [str(number) for number in range(1_200)]
     assert (await pool.put(ids)).added == 1_200
     changed = [{"id": id, "data": "new"} for id in ids[:600]]
-    with pytest.raises(Refused, match="without `replace`"):
-        await pool.put(changed, replace=True)
-    assert (await pool.put(changed)).updated == 600
-    assert (await pool.show()).task_count == 1_200
+    replaced = await pool.put(changed, replace=True)
+    assert (replaced.updated, replaced.removed) == (600, 600)
+    for data in "x" * 4_000, [0] * 200:
+        assert (await pool.put([{"id": id, "data": data} for id in ids[:600]])).updated == 600
+    with pytest.raises(Refused, match="tasks"):
+        await pool.put(ids, replace=True)
+    assert (await pool.show()).task_count == 600
 
 
 async def test_a_worker_processes_all_jobs(client: Any) -> None:

@@ -4,6 +4,7 @@ import { hasEnded, Hold, Lease } from "./lease.js";
 import { type Operation, operation } from "./operations.js";
 import type { Connection } from "./rpc/connection.js";
 import type { Push } from "./rpc/transport.js";
+import { RELEASES_MAX } from "./rpc/window.js";
 import { onAbort, sleep } from "./signals.js";
 import { now, toDuration } from "./time.js";
 
@@ -30,6 +31,9 @@ export class SessionState {
   /** Work depends on these, so they keep a lost session open. */
   readonly #used = new Set<Hold>();
   readonly #closed = new AbortController();
+  /** The number of releases in progress or queued, and the starts of the queued ones. */
+  #releases = 0;
+  readonly #queued: (() => void)[] = [];
   #closing?: Promise<unknown>;
 
   static async open(connection: Connection, options: SessionOptions): Promise<SessionState> {
@@ -105,7 +109,7 @@ export class SessionState {
   /** Send a release until it has a response, or the session is closed. Then forget its number. */
   async release<Body>(release: Operation<Body>, number?: number): Promise<Body> {
     try {
-      return (await this.connection.persist(release, { signal: this.closed })).body;
+      return (await this.#inTurn(() => this.connection.persist(release, { signal: this.closed }))).body;
     } finally {
       if (number !== undefined) this.forget(number);
     }
@@ -115,7 +119,9 @@ export class SessionState {
   async releaseAfter(delayed: Operation<object>, plain: Operation<object>, number: number): Promise<object> {
     for (;;) {
       try {
-        const { body } = await this.connection.send(delayed, { signal: this.closed, timeoutMs: Infinity });
+        const { body } = await this.#inTurn(() =>
+          this.connection.send(delayed, { signal: this.closed, timeoutMs: Infinity }),
+        );
         this.forget(number);
         return body;
       } catch (refusal) {
@@ -124,6 +130,16 @@ export class SessionState {
           return { ...(await this.release(plain, number)), refusal };
       }
       await sleep(TOKEN_PAUSE_MS, this.closed);
+    }
+  }
+
+  async #inTurn<Result>(release: () => Promise<Result>): Promise<Result> {
+    if (++this.#releases > RELEASES_MAX) await new Promise<void>((start) => this.#queued.push(start));
+    try {
+      return await release();
+    } finally {
+      this.#releases--;
+      this.#queued.shift()?.();
     }
   }
 

@@ -277,9 +277,9 @@ export class Session implements AsyncDisposable {
           signal: scope.signal,
           onSent: () => (mayExist = true),
         };
-        // A burst passes the window, with polls that return at once. Only those that really wait continue outside of it.
+        // A burst passes a window, with polls that return at once. Only those that really wait continue outside of it.
         const sending = isInBurst
-          ? state.connection.call(poll, options)
+          ? state.connection.call(poll, options, state.connection.acquireWindow)
           : state.connection.send(poll, options);
         const { body } = await (hasWaited ? sending : state.connection.countAcquire(sending));
         if ("token" in body) {

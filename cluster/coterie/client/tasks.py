@@ -28,8 +28,9 @@ async def _in_parts(
         try:
             return await send(tasks)
         except Refused as error:
-            # The field is the whole list only if that is too long.
-            if len(tasks) < 2 or error.reason.get("field") != "tasks":
+            # The field is the whole list or body only if that is too long.
+            is_long = error.code == "too_large" or error.reason.get("field") in {"tasks", "body"}
+            if len(tasks) < 2 or not is_long:
                 raise
     first = await _in_parts(send, tasks[: len(tasks) // 2])
     second = await _in_parts(send, tasks[len(tasks) // 2 :])
@@ -61,7 +62,7 @@ class AsyncPool(BaseObject):
         """Add tasks, or change the given settings of tasks and of the pool. None removes a setting.
 
         Tasks that do not fit into one request are sent in several; after an error, repeat the call. With
-        `replace`, all must fit into one: at most 1,000.
+        `replace`, there can be at most 1,000 tasks, with the size of one request.
 
         Args:
             tasks: each is an id, or `{"id", "data"?, "schedule"?}` as in the HTTP API. The data may also
@@ -87,7 +88,7 @@ class AsyncPool(BaseObject):
             if (data := task.get("data")) is not None:
                 task["data"] = payload_of(data, default)
 
-        async def send(part: list[dict[str, object]]) -> TasksPut:
+        async def send(part: list[dict[str, object]], replace: bool = False) -> TasksPut:
             request = operations.put_tasks(
                 self.name,
                 tasks=None if tasks is KEEP else part,
@@ -97,7 +98,21 @@ class AsyncPool(BaseObject):
             )
             return await self._connection.send(request)
 
-        return await (send(listed) if replace else _in_parts(send, listed))
+        if not replace:
+            return await _in_parts(send, listed)
+        try:
+            return await send(listed, replace)
+        except Refused as error:
+            if error.code != "too_much_work":
+                raise
+        # Unchanged tasks are little work, so change them first.
+        changed = await _in_parts(send, listed)
+        return msgspec.structs.replace(
+            await send(listed, replace),
+            added=changed.added,
+            updated=changed.updated,
+            unchanged=changed.unchanged,
+        )
 
     async def show(self) -> PoolView:
         """Return the pool, its workers and the first page of its tasks.

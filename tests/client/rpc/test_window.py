@@ -82,10 +82,12 @@ async def blocked(
         await asyncio.gather(put, return_exceptions=True)
 
 
+@pytest.mark.parametrize("other_acquires", [0, window.ACQUIRES_MAX])
 async def test_locks_pass_the_queue_and_close_ends_it(
-    blocked: tuple[AsyncClient, ProxiedNode],
+    blocked: tuple[AsyncClient, ProxiedNode], other_acquires: int
 ) -> None:
     client, node = blocked
+    client._connection._transport().acquires = other_acquires
     queued = asyncio.create_task(client.tube("queued").put("x"))
     async with client.session() as session, session.lock("orders", wait=0):
         await client.keepalive(session.secret)

@@ -63,7 +63,9 @@ async def test_a_burst_of_acquires_and_releases_costs_no_lock(
 
     async def do_all(*commands: dict[str, Any]) -> list[int]:
         ids = [*map(driver.send, commands)]
-        assert {(await driver.reply(id))["code"] for id in ids} == {"ok"}
+        for _ in ids:
+            # In the order of arrival, because a search for each id would take minutes.
+            assert "ok" in (reply := await driver.take({"event": None})), reply
         return ids
 
     try:

@@ -59,6 +59,8 @@ export class Connection {
   readonly #closed = new AbortController();
   readonly #cleanUps = new Set<Promise<unknown>>();
   readonly #window = new Window(({ body }) => this.nodes.channelFor(body));
+  /** Acquires have their own, so that they never wait for puts. */
+  readonly acquireWindow = new Window(() => undefined);
   /** Calls at the same time share the token, so that they continue in their order. */
   #token?: Promise<string | undefined>;
   /** The number of calls that have succeeded. */
@@ -89,17 +91,22 @@ export class Connection {
   async call<Body>(
     operation: Operation<Body>,
     options: SendOptions & { signal: AbortSignal },
+    window = this.#window,
   ): Promise<Result<Body>> {
     if (!operation.name || operation.urgent || operation.waitMs > 0) return this.send(operation, options);
-    const place = await this.#window.enter(operation, options.timeoutMs ?? this.timeoutMs, options.signal);
+    const place = await window.enter(operation, options.timeoutMs ?? this.timeoutMs, options.signal);
     let wasServed = true;
     try {
-      return await this.send(operation, { ...options, timeoutMs: place.timeoutMs, isWindowed: true });
+      return await this.send(operation, {
+        ...options,
+        timeoutMs: place.timeoutMs,
+        isWindowed: window === this.#window,
+      });
     } catch (error) {
       wasServed = error instanceof ProblemError && (!isTemporary(error) || isProblem(error, "queue_full"));
       throw error;
     } finally {
-      this.#window.leave(place, wasServed);
+      window.leave(place, wasServed);
     }
   }
 

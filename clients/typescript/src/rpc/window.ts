@@ -6,6 +6,8 @@ import { after, now } from "../time.js";
 export const PLACES = 128;
 /** New acquires in progress, above which the first poll of each takes a place. */
 export const ACQUIRES_MAX = 64;
+/** Releases of one session in progress. They take no places, but a renewal could not overtake them. */
+export const RELEASES_MAX = 256;
 /** A call takes one place, and another one for so many characters of its body. */
 const PLACE_LENGTH = 2048;
 /** A call with this many places takes no further ones. A node may let later calls overtake it. */

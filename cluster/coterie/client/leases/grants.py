@@ -21,6 +21,7 @@ from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.polls import STILL_WAITING
 from coterie.client.rpc.requests import ApiRequest, Response, text_of
+from coterie.client.rpc.window import RELEASES_MAX
 from coterie.errors import (
     ClientClosed,
     CoterieError,
@@ -105,7 +106,8 @@ class NumberedHold(Hold):
         if len(session.holds[self.number]) > 1 or not session.may_release:
             session.forget(self.number, self)
             return None
-        return session.until_closed(self._send_release({"after_ms": after_ms} if after_ms else {}))
+        send = self._send_release if len(session.holds) <= RELEASES_MAX else self._queue_release
+        return session.until_closed(send({"after_ms": after_ms} if after_ms else {}))
 
     def cancel_wait(self) -> None:
         """End a hold whose grant has not been used, in the background."""
@@ -120,6 +122,10 @@ class NumberedHold(Hold):
             outcome = await self._send_release({})
             if isinstance(outcome, Refused) and outcome.code in SESSION_ENDED:
                 self.session.renewer.was_refused = True
+
+    async def _queue_release(self, fields: Mapping[str, object]) -> Response | Refused | None:
+        async with self.session.releases:
+            return await self._send_release(fields)
 
     async def _send_release(self, fields: Mapping[str, object]) -> Response | Refused | None:
         """Repeat the release, also after an outage: the cluster may still have a session that is lost."""

@@ -27,6 +27,7 @@ from coterie.client.rpc.channel import Push
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.responses import RevokedGrant, SessionOpened
+from coterie.client.rpc.window import RELEASES_MAX
 from coterie.errors import (
     ClientClosed,
     CoterieError,
@@ -83,6 +84,7 @@ class SessionLease:
         numbers: for new holds.
         holds: by number, even if the program has dropped their objects. Only nested readers have the same number.
         revoked: the numbers among these that are known to be revoked; each renewal names them.
+        releases: limits the releases in progress, if there are many holds.
         waiter_release: held during the release of a waiter, once the session is lost.
         offers: issued tickets by name. The program does not have to keep the objects.
     """
@@ -116,6 +118,7 @@ class SessionLease:
         self.numbers = itertools.count(1)
         self.holds: dict[int, list[Hold]] = {}
         self.revoked: set[int] = set()
+        self.releases = asyncio.Semaphore(RELEASES_MAX)
         self.waiter_release = asyncio.Lock()
         self.own_locks = OwnLocks()
         self.offers: dict[str, Hold] = {}

@@ -118,6 +118,7 @@ class Connection:
         until_ms = self.clock() + CLOSE_TIMEOUT_MS
         if self._own_transport is not None:
             self._own_transport.window.fail_queued()
+            self._own_transport.acquire_window.fail_queued()
         try:
             closing = [session.close() for session in list(self._sessions)]
             await asyncio.gather(*closing, return_exceptions=True)
@@ -160,7 +161,8 @@ class Connection:
             timeout_ms = self.timeout_ms
         if not request.is_windowed:
             return await self._call(transport, request, timeout_ms, policy, replacements)
-        window, place = transport.window, place_of(request)
+        window = transport.acquire_window if request.has_hold else transport.window
+        place = place_of(request)
         if not window.try_enter(place):
             timeout_ms = await window.wait(place, timeout_ms)
         was_served = False
@@ -276,12 +278,12 @@ class Connection:
             return cast("Response", end.value)
 
     async def _first_poll(self, poll: Request, timeout_ms: int | None) -> Response:
-        """Send a burst of acquires through the window, with polls that return at once.
+        """Send a burst of acquires through their window, with polls that return at once.
 
         Only those that really have to wait continue outside of it.
         """
-        window = self._transport().window
-        if window.acquires >= ACQUIRES_MAX:
+        transport = self._transport()
+        if transport.acquires >= ACQUIRES_MAX:
             timeout_ms = (
                 (self.timeout_ms if timeout_ms is None else timeout_ms)
                 + poll.wait_ms
@@ -289,11 +291,11 @@ class Connection:
             )
             body = {**(poll.body or {}), "poll": "0ms"}
             poll = msgspec.structs.replace(poll, body=body, wait_ms=0, later_ms=0, is_windowed=True)
-        window.acquires += 1
+        transport.acquires += 1
         try:
             return await self.call(poll, timeout_ms=timeout_ms)
         finally:
-            window.acquires -= 1
+            transport.acquires -= 1
 
     async def outcome(self, request: Request) -> Response | None:
         """Return the response to an abandoned request that could wait, or None if it was refused.

@@ -92,6 +92,9 @@ class Transport:
         self._alarms: dict[float, set[asyncio.Future[None]]] = {}
         self._is_closed = False
         self.window = Window(self._open_channel)
+        # The number of first polls in progress. They have their own window, so that they never wait for puts.
+        self.acquires = 0
+        self.acquire_window = Window(self._open_channel)
 
     async def close(self) -> None:
         """Close all connections."""
@@ -241,7 +244,7 @@ class Transport:
         for channel in channels:
             if (
                 channel.is_usable(now)
-                and (request.is_windowed or not channel.is_full)
+                and (not channel.is_full or (request.is_windowed and not request.has_hold))
                 and sent.cluster_id in (channel.cluster_id, None)
             ):
                 return channel

@@ -26,7 +26,9 @@ PLACE_BYTES: Final = 2 * 1024
 BODY_BYTES_MAX: Final = 64 * 1024
 """From this size on, a body takes no further places, and is not sent on a channel."""
 ACQUIRES_MAX: Final = 64
-"""New acquires in progress, above which the first poll of each takes a place."""
+"""New acquires in progress, above which the first poll of each takes a place in a window for acquires."""
+RELEASES_MAX: Final = 256
+"""Releases of one session in progress. They take no places, but a renewal could not overtake them."""
 _COUNT_MAX: Final = 1 + BODY_BYTES_MAX // PLACE_BYTES
 
 
@@ -48,17 +50,13 @@ class Place(msgspec.Struct, eq=False):
 
 
 class Window:
-    """The window of one client, and its queue.
+    """A window of one client, and its queue.
 
     Args:
         channel: returns the open channel that the next call would use, or None.
-
-    Attributes:
-        acquires: the number of first polls in progress.
     """
 
     def __init__(self, channel: Callable[[], object]) -> None:
-        self.acquires = 0
         self._channel = channel
         self._loop = asyncio.get_running_loop()
         self._free = PLACES
