@@ -321,10 +321,12 @@ func (t *transport) compareClusters(l *link) error {
 		time.AfterFunc(max(compareTimeout, time.Since(began)), cancel)
 	})
 	ids := make([]string, len(t.config.Endpoints))
+	var hasResponse atomic.Bool
 	var probes sync.WaitGroup
 	for i, base := range t.config.Endpoints {
 		probes.Go(func() {
 			if response, problem := t.open(ctx, base, message{method: http.MethodGet, path: livenessPath}); problem == nil {
+				hasResponse.Store(true)
 				ids[i] = response.Header.Get(clusterHeader)
 				response.Body.Close()
 			}
@@ -333,7 +335,7 @@ func (t *transport) compareClusters(l *link) error {
 	}
 	probes.Wait()
 	id := cmp.Or(ids...)
-	if id == "" {
+	if !hasResponse.Load() {
 		t.slowness.Store(0) // They are not slow, but unreachable.
 	}
 	if slices.ContainsFunc(ids, func(other string) bool { return other != "" && other != id }) {

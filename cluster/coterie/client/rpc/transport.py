@@ -7,6 +7,7 @@ on a channel has no task and no timer of its own, because they would cost more t
 from __future__ import annotations
 
 import asyncio
+import io
 import math
 import os
 import socket
@@ -319,7 +320,8 @@ class Transport:
                 # Encoded already: aiohttp would decode quoted slashes and dots in names.
                 URL(sent.endpoint + sent.request.path, encoded=True),
                 headers=authorization(self._token) | sent.headers,
-                data=sent.body,
+                # aiohttp warns of more than a megabyte in one piece.
+                data=io.BytesIO(sent.body) if sent.body and len(sent.body) > 2**20 else sent.body,
                 timeout=aiohttp.ClientTimeout(total=left_s, sock_connect=sent.connect_ms / 1_000),
                 allow_redirects=False,
                 proxy=proxy_for(sent.endpoint),
