@@ -39,9 +39,10 @@ def build(name: str) -> Path:
     return build_package(SOURCES / name, ".", f"foreign-{name}")
 
 
-def client_driver() -> list[str]:
+def client_driver(*, detects_races: bool = True) -> list[str]:
     """Build the conformance driver of the Go client, and return its command. A data race ends it."""
-    driver = build_package(CLIENT, "./internal/driver", "go-driver", detects_races=True)
+    name = "go-driver" if detects_races else "go-driver-fast"
+    driver = build_package(CLIENT, "./internal/driver", name, detects_races=detects_races)
     return ["env", "GORACE=halt_on_error=1 atexit_sleep_ms=0", str(driver)]
 
 

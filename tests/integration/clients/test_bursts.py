@@ -11,10 +11,14 @@ from typing import Any
 import pytest
 
 from conformance.driver import Driver
-from jepsen.workloads.libraries import DRIVERS
+from jepsen.tools import go_programs
+from jepsen.workloads import libraries
 from tests.integration.cluster import NAMES, Cluster
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.floods]
+
+# With so many goroutines, the race detector would take most of the time.
+DRIVERS = {**libraries.DRIVERS, "go": partial(go_programs.client_driver, detects_races=False)}
 
 
 async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
