@@ -7,11 +7,13 @@ import { CLEAN_UP_MS } from "./rpc/connection.js";
 import { LATE_MS, POLL_MS } from "./rpc/waits.js";
 import { ACQUIRES_MAX } from "./rpc/window.js";
 import type { SessionState } from "./session-state.js";
-import { abortable, ownError, Scope, settled } from "./signals.js";
+import { abortable, ownError, Scope, settled, sleep } from "./signals.js";
 import { now, toDuration } from "./time.js";
 
 /** The longest wait of one hold that the cluster allows. */
 const WAIT_MAX_MS = 365 * 86_400_000;
+/** After so many acquires, the event loop gets a turn. Starting thousands in one piece would delay the renewals. */
+const STARTS_PER_TURN = 500;
 /** The longest delay of a release that the cluster allows. */
 const AFTER_MAX_MS = 30 * 86_400_000;
 
@@ -116,6 +118,8 @@ export class Session implements AsyncDisposable {
   /** Its tickets, until their removal has a response. */
   readonly #issued = new Set<string>();
   #lastNumber = 0;
+  #starts = 0;
+  #turn = Promise.resolve();
 
   /** @internal */
   constructor(state: SessionState) {
@@ -237,6 +241,8 @@ export class Session implements AsyncDisposable {
     kind: Kind<Granted>,
   ): Promise<Acquired & { granted: Granted }> {
     const until = deadlineOf(options);
+    if (++this.#starts % STARTS_PER_TURN === 0) this.#turn = this.#turn.then(() => sleep(0));
+    await this.#turn;
     using scope = new Scope(options.signal, this.signal);
     for (;;) {
       scope.signal.throwIfAborted();

@@ -75,9 +75,16 @@ export async function sleep(ms: number, ...signals: AbortSignal[]): Promise<void
 }
 
 /** Wait until a promise is settled, but at most `ms`. Never throws. */
-export async function settled(promise: Promise<unknown>, ms: number): Promise<void> {
-  using scope = new Scope().abortAfter(ms);
-  await abortable(promise, scope.signal).catch(() => {});
+export function settled(promise: Promise<unknown>, ms: number): Promise<void> {
+  // Without a `Scope`, whose cost would delay the renewals in a burst of releases.
+  return new Promise((resolve) => {
+    const cancelTimer = after(ms, resolve);
+    const end = () => {
+      cancelTimer();
+      resolve();
+    };
+    promise.then(end, end);
+  });
 }
 
 /** Wakes a loop early. If the loop is not sleeping, its next sleep ends immediately. */
