@@ -200,13 +200,14 @@ func (c *Client) settle(ctx context.Context, request, withoutWait api.Request) (
 	// If the cluster has not seen the key, this binds it, so that a late copy has no effect.
 	withoutWait.IdempotencyKey = request.IdempotencyKey
 	for failures := int64(0); ; failures++ {
+		began := time.Now()
 		response, err := c.insist(ctx, withoutWait)
 		if !errors.Is(err, api.ErrIdempotencyKeyReused) {
 			return response, err
 		}
 		// The request has an outcome, which a repeat returns at once. Or it is still in the queue:
-		// then the timeout cancels the repeat, which frees the key.
-		short, cancel := context.WithTimeout(ctx, backoff(2*firstPause, c.config.Timeout, failures))
+		// then the timeout cancels the repeat, which frees the key. A slow node gets more time.
+		short, cancel := context.WithTimeout(ctx, min(2*time.Since(began), attemptTimeout)+backoff(2*firstPause, c.config.Timeout, failures))
 		response, err = c.insist(short, request)
 		cancel()
 		if problem, ok := errors.AsType[*Error](err); !ok || problem.isFinal() {
