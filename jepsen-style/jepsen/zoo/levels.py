@@ -59,7 +59,7 @@ PLANTS: Final = (
         "levels-first",
         "a new cluster serves clients before it has its level",
         "node",
-        lambda: edited(Health, "check", ("self._replica.first_level", "1")),
+        lambda: edited(Health, "check", ("replica.first_level", "1")),
         Simulated(frozenset({"a new cluster has the newest level"}), "operators"),
     ),
     Plant(
