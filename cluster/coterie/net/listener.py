@@ -24,7 +24,7 @@ from coterie.net.tls_transport import TlsServer, TlsTransport
 BACKLOG: Final = 4096
 ACCEPTS_PER_ITERATION: Final = 8
 BUSY_CONNECTIONS: Final = 100
-"""While so many connections wait for a turn, an iteration accepts only one."""
+"""The number of waiting connections at which an iteration accepts only one new connection."""
 RETRY_S: Final = 0.1
 """Pause after an error, such as a lack of file descriptors."""
 

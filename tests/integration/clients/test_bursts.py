@@ -17,7 +17,7 @@ from tests.integration.cluster import NAMES, Cluster
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.floods]
 
-# With so many goroutines, the race detector would take most of the time.
+# The race detector is too slow for 30,000 goroutines.
 DRIVERS = {**libraries.DRIVERS, "go": partial(go_programs.client_driver, detects_races=False)}
 
 
