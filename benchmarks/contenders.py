@@ -28,10 +28,10 @@ from typing import Any, NamedTuple
 import trustme
 
 from benchmarks import processes, programs
+from benchmarks.programs import REPOSITORY
 from coterie.gateway.credentials.principals import root_token
 from jepsen.tools import debian_programs
 
-REPOSITORY = Path(__file__).parents[1]
 NODES = 3
 START_TIMEOUT_S = 30.0
 ASK_TIMEOUT_S = 2.0

@@ -13,7 +13,6 @@ import argparse
 import gc
 import json
 import os
-import resource
 import subprocess
 import sys
 import time
@@ -21,6 +20,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from benchmarks import processes
 from coterie.api import limits
 from coterie.api.fifos import CreateFifo, JoinFifo, LeaveFifo
 from coterie.api.jobs import DeleteJob, PutJob, Reserved, ReserveJobs
@@ -391,8 +391,7 @@ def report(costs: Sequence[Cost]) -> str:
 
 def _resident_bytes() -> int:
     gc.collect()
-    pages = int(Path("/proc/self/statm").read_text().split()[1])
-    return pages * resource.getpagesize()
+    return int(processes.resident_mb(os.getpid()) * 2**20)
 
 
 def _main() -> None:

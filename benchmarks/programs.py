@@ -6,13 +6,13 @@ from pathlib import Path
 
 from jepsen.tools.go_programs import build_package
 
-_REPOSITORY = Path(__file__).resolve().parents[1]
-_MODULE = _REPOSITORY / "benchmarks" / "go"
+REPOSITORY = Path(__file__).resolve().parents[1]
+_MODULE = REPOSITORY / "benchmarks" / "go"
 
 
-def build(folder: str, checkout: Path = _REPOSITORY) -> Path:
+def build(folder: str, checkout: Path = REPOSITORY) -> Path:
     """Return the program of a folder in `go/`. Each checkout has its own, which speaks its protocol."""
-    name = f"bench-{folder}" if checkout == _REPOSITORY else f"bench-{folder}-of-{checkout.name}"
+    name = f"bench-{folder}" if checkout == REPOSITORY else f"bench-{folder}-of-{checkout.name}"
     module, client = checkout / "benchmarks" / "go", checkout / "clients" / "go"
     return build_package(module, f"./{folder}", name, uses=(client,))
 

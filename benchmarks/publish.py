@@ -12,7 +12,7 @@ from pathlib import Path
 import click
 
 from benchmarks import chart, results
-from benchmarks.contenders import REPOSITORY
+from benchmarks.programs import REPOSITORY
 from benchmarks.results import Result
 
 PAGES = ("benchmarks/README.md", "docs/pages/sizing.md")

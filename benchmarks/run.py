@@ -29,7 +29,6 @@ from benchmarks import (
     workers,
 )
 from benchmarks.contenders import (
-    REPOSITORY,
     Conditions,
     Contender,
     Coterie,
@@ -38,6 +37,7 @@ from benchmarks.contenders import (
     SecureCoterie,
     ZooKeeper,
 )
+from benchmarks.programs import REPOSITORY
 from benchmarks.results import Ratio, Result
 
 SYSTEMS: dict[str, tuple[type[Contender], ...]] = {

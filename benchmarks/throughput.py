@@ -12,7 +12,8 @@ from statistics import fmean
 from typing import NamedTuple
 
 from benchmarks import figures, load, processes, programs
-from benchmarks.contenders import NODES, REPOSITORY, Contender
+from benchmarks.contenders import NODES, Contender
+from benchmarks.programs import REPOSITORY
 
 IDLE_S = 5.0
 

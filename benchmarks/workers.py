@@ -24,7 +24,8 @@ from statistics import median
 from typing import NamedTuple
 
 from benchmarks import figures, processes
-from benchmarks.contenders import LOCAL, REPOSITORY, Conditions, Contender, Coterie, Redis
+from benchmarks.contenders import LOCAL, Conditions, Contender, Coterie, Redis
+from benchmarks.programs import REPOSITORY
 from benchmarks.results import Ratio
 
 # A measurement has this number of jobs for each of its seconds, and a fifth more for the warm-up.

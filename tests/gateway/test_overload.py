@@ -57,9 +57,10 @@ async def test_renewals_and_releases_pass_the_backlog_of_their_channel(make_api:
 @pytest.mark.parametrize(
     "call", ["takeTasks", "awaitTurn", "touchJob", "extendTurn", "closeSession"]
 )
-async def test_other_operations_on_which_a_lease_depends_need_no_turn(api: Api, call: str) -> None:
+async def test_other_urgent_operations_need_neither_a_turn_nor_room(api: Api, call: str) -> None:
     channel = await ChannelClient.open(api)
     with busy(api):
+        await channel.send(*puts(OPERATIONS_MAX))
         assert (await channel.call(call, {})).body["code"] == "bad_request"
 
 

@@ -14,7 +14,8 @@ import pytest
 
 from benchmarks import comparisons, endurance, learners, leases, programs, publish, results, workers
 from benchmarks.comparisons import ROWS, Run, Runner
-from benchmarks.contenders import REPOSITORY, Conditions, SecureCoterie
+from benchmarks.contenders import Conditions, SecureCoterie
+from benchmarks.programs import REPOSITORY
 from benchmarks.throughput import Cell
 from jepsen.tools import debian_programs
 from jepsen.tools.go_programs import CannotBuildError

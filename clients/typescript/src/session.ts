@@ -12,7 +12,7 @@ import { now, toDuration } from "./time.js";
 
 /** The longest wait of one hold that the cluster allows. */
 const WAIT_MAX_MS = 365 * 86_400_000;
-/** After so many acquires, the event loop gets a turn. Starting thousands in one piece would delay the renewals. */
+/** The number of acquires after which the event loop gets a turn. Starting thousands in one piece would delay the renewals. */
 const STARTS_PER_TURN = 500;
 /** The longest delay of a release that the cluster allows. */
 const AFTER_MAX_MS = 30 * 86_400_000;

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
 from typing import Any
+from uuid import uuid4
 
 import pytest
+import pytest_asyncio
 
 from conformance.driver import Driver
 from jepsen.tools import go_programs
@@ -33,15 +36,20 @@ async def proxy(url: str, reader: asyncio.StreamReader, writer: asyncio.StreamWr
     await asyncio.gather(copy(reader, to_node), copy(from_node, writer))
 
 
+@pytest_asyncio.fixture(loop_scope="module", params=["channel", "http"])
+async def endpoints(cluster: Cluster, request: pytest.FixtureRequest) -> AsyncIterator[list[str]]:
+    urls = [cluster.members[node].url for node in NAMES]
+    if request.param == "channel":
+        yield urls
+        return
+    with closing(await asyncio.start_server(partial(proxy, urls[0]), "127.0.0.1", 0)) as server:
+        yield ["{}:{}".format(*server.sockets[0].getsockname())]
+
+
 @pytest.mark.parametrize("library", DRIVERS)
-@pytest.mark.parametrize("transport", ["channel", "http"])
-async def test_a_burst_costs_no_lock(cluster: Cluster, library: str, transport: str) -> None:
-    endpoints, name = [cluster.members[node].url for node in NAMES], f"{library}-{transport}"
+async def test_a_burst_costs_no_lock(cluster: Cluster, library: str, endpoints: list[str]) -> None:
+    name = uuid4().hex
     async with AsyncExitStack() as stack:
-        if transport == "http":
-            server = await asyncio.start_server(partial(proxy, endpoints[0]), "127.0.0.1", 0)
-            stack.enter_context(closing(server))
-            endpoints = ["{}:{}".format(*server.sockets[0].getsockname())]
         driver = await Driver.start(DRIVERS[library](), print)
         stack.push_async_callback(driver.exit)
         stack.callback(driver.signal, signal.SIGKILL)
@@ -61,8 +69,9 @@ async def test_a_burst_costs_no_lock(cluster: Cluster, library: str, transport: 
 
 @pytest.mark.parametrize("library", DRIVERS)
 async def test_a_burst_of_acquires_and_releases_costs_no_lock(
-    cluster: Cluster, library: str
+    library: str, endpoints: list[str]
 ) -> None:
+    prefix = uuid4().hex
     driver = await Driver.start(DRIVERS[library](), lambda *_: None)
 
     async def do_all(*commands: dict[str, Any]) -> list[int]:
@@ -73,9 +82,9 @@ async def test_a_burst_of_acquires_and_releases_costs_no_lock(
         return ids
 
     try:
-        await do_all({"do": "connect", "endpoints": [cluster.members[node].url for node in NAMES]})
+        await do_all({"do": "connect", "endpoints": endpoints})
         locks = (
-            {"do": "lock", "name": f"{library}/{at}", "wait_ms": 120_000} for at in range(30_000)
+            {"do": "lock", "name": f"{prefix}/{at}", "wait_ms": 120_000} for at in range(30_000)
         )
         first, *others = await do_all(*locks)
         await do_all(*({"do": "release", "of": id} for id in others))

@@ -8,7 +8,7 @@ export const PLACES = 128;
 export const ACQUIRES_MAX = 64;
 /** Releases of one session in progress. They take no places, but a renewal could not overtake them. */
 export const RELEASES_MAX = 256;
-/** A call takes one place, and another one for so many characters of its body. */
+/** A call takes one place, plus the length of its body divided by this. */
 const PLACE_LENGTH = 2048;
 /** A call with this many places takes no further ones. A node may let later calls overtake it. */
 const COUNT_MAX = 33;

@@ -32,7 +32,7 @@ _ACTIVE: dict[int, weakref.ref[LeaseRenewer]] = {}
 
 OnState: TypeAlias = Callable[[LeaseState], object]
 Renew: TypeAlias = Callable[[int], Awaitable[Renewal]]
-"""Sends a renewal that may take so many milliseconds."""
+"""Sends a renewal with a timeout in milliseconds."""
 
 
 def check_callbacks(**callbacks: object) -> None:

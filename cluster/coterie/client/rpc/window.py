@@ -22,7 +22,7 @@ from coterie.errors import ClientClosed, Definite
 
 PLACES: Final = 128
 PLACE_BYTES: Final = 2 * 1024
-"""A call takes one place, and another one for so many bytes of its body."""
+"""A call takes one place, plus the size of its body divided by this."""
 BODY_BYTES_MAX: Final = 64 * 1024
 """From this size on, a body takes no further places, and is not sent on a channel."""
 ACQUIRES_MAX: Final = 64

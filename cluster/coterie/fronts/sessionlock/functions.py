@@ -51,7 +51,7 @@ _LIMIT_REACHED: Final = "53400"
 _NONCE: Final = "session-lock"
 _NUMBER_MAX: Final = 2**63 - 1
 
-_COMMAND_TASKS = 100  # So many always fit into the steps of a request.
+_COMMAND_TASKS = 100  # This number always fits into the steps of a request.
 _COMMAND_BYTES: Final = 512 * 1024
 """Maximum size of the tasks in one command: half of the limit for a command."""
 

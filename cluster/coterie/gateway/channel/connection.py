@@ -119,7 +119,7 @@ class Channel:
         # Its part of the pool of all queues.
         self._counted = EVERYBODY, 0
         self._bodies_bytes = 0
-        # At most so many of the node's commands in progress were cancelled here.
+        # An upper bound of the node's commands in progress that were cancelled here.
         self._cancelled = 0
         self._unsent: list[bytes] = []
         self._unsent_bytes = 0
@@ -310,10 +310,12 @@ class Channel:
         context, operations = self._context, self._operations
         if self._cancelled:
             self._cancelled = min(self._cancelled, context.node.in_progress)
+        # A take of tasks renews a lease, but can also wait. So it needs both a reserve and a limit.
+        factor = 2 if exchange.route.is_urgent else 1
         if (
-            len(operations) >= OPERATIONS_MAX
+            len(operations) >= factor * OPERATIONS_MAX
             or self._cancelled >= _CANCELLED_MAX
-            or self._bodies_bytes + exchange.size > BODIES_BYTES_MAX
+            or self._bodies_bytes + exchange.size > factor * BODIES_BYTES_MAX
         ):
             context.admission.refused += 1
             return _FULL

@@ -54,12 +54,14 @@ def with_ids(command: Command, request: ParsedRequest) -> Command:
         return replace(command, sessions=tuple(ids))
     if not command.needs_secret or (not secret and command.opens_session):
         return command
-    id = _known_id_of(secret)
+    id = _id_of(secret)
     if request.path.get("id", id) != id:
         raise bad_request("session", f"is the secret of session {id}; use this id in the path")
     return replace(command, session=id)
 
 
+# A client sends the same secret with each request. Invalid ones, which can be long, raise and are not kept.
+@lru_cache(maxsize=16_384)
 def _id_of(secret: str, field: str = "session") -> str:
     """Return the id in a secret, or raise a Problem."""
     if (match := _SECRET.fullmatch(secret)) is not None and _is_valid(match):
@@ -71,19 +73,14 @@ def _id_of(secret: str, field: str = "session") -> str:
     )
 
 
-_known_id_of = lru_cache(maxsize=16_384)(_id_of)
-"""A client sends the same secret with each request. Invalid ones, which can be long, raise and are not kept."""
-
-
 def _is_valid(match: re.Match[str]) -> bool:
     return match["nonce"] == nonce_of(match["random"])
 
 
 def redact(url: str) -> str:
     """Return a part of a URL with ids instead of the secrets of sessions and FIFO tickets."""
-    url = _ESCAPE.sub(
-        lambda match: quote(unquote_to_bytes(match[0]), ""), url
-    )  # Such as %66 for f.
+    # An unnecessary escape, such as %66 for f, must not hide a secret.
+    url = _ESCAPE.sub(lambda match: quote(unquote_to_bytes(match[0]), ""), url)
     url = _FIFO_TICKET.sub(lambda match: match[1] + ticket_id(match[2]), url)
     return _SECRET.sub(lambda match: match["id"] if _is_valid(match) else match[0], url)
 
