@@ -14,6 +14,7 @@ An owner is one of these texts:
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from heapq import heappop, heappush
 from ipaddress import IPv6Address
@@ -159,16 +160,16 @@ class Turns(Generic[K, V]):
         if owner in self._queues:
             self._queues[owner].pop(key, None)
 
-    def pop(self, newest: bool = False) -> tuple[str, K, V] | None:
+    def pop(self, in_order_max: float = math.inf) -> tuple[str, K, V] | None:
         """Remove and return the next item with its owner; None if no owner can have a turn.
 
         Args:
-            newest: take the last item of that owner instead of its first.
+            in_order_max: if that owner has more items, take its newest instead of its oldest.
         """
         while self._heap:
             self._now, _, owner = heappop(self._heap)
             if queue := self._queues[owner]:
-                return owner, *queue.popitem(newest)
+                return owner, *queue.popitem(len(queue) > in_order_max)
             del self._queues[owner]
         return None
 

@@ -188,8 +188,12 @@ async def test_incomplete_handshake_messages_are_limited(server: Server) -> None
     await until(lambda: not server.limits.received.pool.total)
 
 
-async def test_the_newest_handshake_of_an_address_is_first(server: Server) -> None:
-    """In a long queue, the oldest ones would reach their time limit just after their expensive step."""
+@pytest.mark.parametrize(("in_order_max", "overtakes"), [(5, True), (20, False)])
+async def test_the_newest_handshake_is_first_only_in_a_long_queue(
+    server: Server, in_order_max: int, overtakes: bool
+) -> None:
+    """There, the oldest ones would reach their time limit just after their expensive step."""
+    server._tls.handshakes._in_order_max = in_order_max
     clients = [await server.connect() for _ in range(20)]
     for client in clients[:-1]:
         client.shake_hands()
@@ -198,7 +202,7 @@ async def test_the_newest_handshake_of_an_address_is_first(server: Server) -> No
     clients[-1].shake_hands()
     while not clients[-1].has_response():
         await asyncio.sleep(0)
-    assert sum(client.has_response() for client in clients) < 10
+    assert (sum(client.has_response() for client in clients) < 10) == overtakes
 
 
 async def test_a_client_that_has_given_up_gets_no_handshake(server: Server) -> None:

@@ -7,6 +7,7 @@ gets a limited part of every iteration, and its steps wait for turns when that p
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from typing import Final, Protocol, TypeAlias
 
@@ -44,8 +45,9 @@ class TimeShare:
         rest: when the time is used up, all owners pause for this multiple of it.
         group: returns whose turns an owner uses. By default, all strangers count as one principal.
         is_congested: returns whether an owner must pause until the effects of its steps are processed.
-        newest_first: the steps of an owner run in reverse order. If steps have a time limit and arrive too fast,
-            some then succeed. In order of arrival, each would run when it is about to fail.
+        in_order_max: while an owner has more steps, its newest is first. If steps have a time limit and arrive too
+            fast, some then succeed. In order of arrival, each would run when it is about to fail.
+            Source: "adaptive LIFO" in Maurer, "Fail at scale" (2015).
     """
 
     def __init__(
@@ -58,14 +60,14 @@ class TimeShare:
         rest: float = 0.0,
         group: Callable[[str], str] = group_of,
         is_congested: Callable[[str], bool] | None = None,
-        newest_first: bool = False,
+        in_order_max: float = math.inf,
     ) -> None:
         self._loop = loop
         self._clock = clock
         self._iteration_s = self._left_s = iteration_s
         self._step_s_min = step_s_min
         self._rest = rest
-        self._newest_first = newest_first
+        self._in_order_max = in_order_max
         self._group = group
         self._is_congested = is_congested
         self._turns: Turns[Source, Step] = Turns()
@@ -92,7 +94,7 @@ class TimeShare:
     def _take_turns(self) -> None:
         turns, clock = self._turns, self._clock
         self._is_running, now = True, clock()
-        while self._left_s > 0 and (turn := turns.pop(self._newest_first)) is not None:
+        while self._left_s > 0 and (turn := turns.pop(self._in_order_max)) is not None:
             owner, source, step = turn
             try:
                 if step():

@@ -22,9 +22,11 @@ HANDSHAKE_S: Final = 10.0
 CLOSE_S: Final = 1.0
 """Time limit for the client to confirm that a connection is closed."""
 
-RECORDS_S: Final = 0.005
-HANDSHAKES_S: Final = 0.002
-"""The times in each loop iteration. Open connections come first, because their clients may hold leases."""
+ITERATION_S: Final = 0.005
+"""The time in each loop iteration for the handshakes of a server, and again for its received records."""
+
+HANDSHAKES_IN_ORDER_MAX: Final = 1_000
+"""A longer queue takes seconds, and clients give up in it."""
 
 STEP_BYTES: Final = 4 * 1024
 OVERHEAD_BYTES_MAX: Final = 32 * 1024
@@ -56,9 +58,13 @@ class TlsServer:
         self.make = make
         self.negotiates_tls = negotiates_tls
         loop = asyncio.get_running_loop()
-        self.records = TimeShare(loop, monotonic, RECORDS_S)
+        self.records = TimeShare(loop, monotonic, ITERATION_S)
         self.handshakes = TimeShare(
-            loop, monotonic, HANDSHAKES_S, group=lambda address: address, newest_first=True
+            loop,
+            monotonic,
+            ITERATION_S,
+            group=lambda address: address,
+            in_order_max=HANDSHAKES_IN_ORDER_MAX,
         )
         self.buffer = memoryview(bytearray(_READ_BYTES))
 

@@ -2295,7 +2295,8 @@ class Pool(Handle):
         """Add tasks, or change the given settings of tasks and of the pool. None removes a setting.
 
         Tasks that do not fit into one request are sent in several; after an error, repeat the call. With
-        `replace`, there can be at most 1,000 tasks, with the size of one request.
+        `replace`, there can be at most 1,000 tasks, with the size of one request. If hundreds of schedules change,
+        they change in parts, and the other tasks are removed last.
 
         Args:
             tasks: each is an id, or `{"id", "data"?, "schedule"?}` as in the HTTP API. The data may also
