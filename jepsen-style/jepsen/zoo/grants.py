@@ -64,7 +64,7 @@ def _released_before_the_work_stops() -> Off:
 
 
 def _an_id_is_enough() -> Off:
-    return replaced(session_secrets, _known_id_of=lambda secret, field="": secret.partition(".")[0])
+    return replaced(session_secrets, _id_of=lambda secret, field="": secret.partition(".")[0])
 
 
 def _release_ends_the_newest() -> Off:
