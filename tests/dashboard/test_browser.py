@@ -272,21 +272,26 @@ async def test_pause_and_purge_a_tube(shop: Shop, page: Page) -> None:
     await _act(main, "Purge", "Purged 2 jobs.")
     assert [(await tube())[state] for state in ("buried", "ready", "delayed")] == [0, 2, 1]
 
-    # This takes three requests. The response to the second one is lost.
+    # This takes several requests. The response to the second one is lost.
     for _ in range(4_000):
         api.node.carry_out(PutJob(tube="mail", body=b"", is_text=True))
 
+    counts: list[int] = []
+
     async def lose_second(route: Route) -> None:
         response = await route.fetch()
-        is_second = (await response.json())["left"] == 3
-        await (route.abort() if is_second else route.fulfill(response=response))
+        counts.append((await response.json())["purged"])
+        await (route.abort() if len(counts) == 2 else route.fulfill(response=response))
 
     await page.route("**/purge", lose_second, times=2)
     await main.get_by_role("button", name="Purge").click()
     await dialog.get_by_label("Jobs to delete").select_option("all jobs")
     await _check_accessibility(page)
     await dialog.get_by_role("button", name="Purge").click()
-    await expect(dialog.get_by_role("alert")).to_contain_text("Purged 2,000 jobs, with 2,003 left;")
+    await expect(alert := dialog.get_by_role("alert")).to_be_visible()
+    await expect(alert).to_contain_text(
+        f"Purged {counts[0]:,} jobs, with {4_003 - counts[0]:,} left;"
+    )
     await dialog.get_by_role("button", name="Purge").click()
     await expect(page.locator("#toast")).to_have_text("Purged 4,003 jobs.")
 
