@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import time
 from collections.abc import Sequence
@@ -26,6 +27,7 @@ class Overload:
     """One run with more lock cycles than the cluster can finish.
 
     Attributes:
+        shares_cores: the clients take CPU time from the nodes, so the real capacity falls during the run.
         capacity: cycles per second of workers that wait for their responses.
         started, finished, failed: cycles. The rest was still in progress at the end.
         refusals: responses with status 503, which the client repeats.
@@ -34,6 +36,7 @@ class Overload:
         lost: sessions.
     """
 
+    shares_cores: bool
     capacity: float
     seconds: float
     refusals: int
@@ -64,24 +67,55 @@ class Holders:
     leader_cpu: float
 
 
-def overload(cluster: Coterie, seconds: float) -> Overload:
-    """Measure the capacity of a cluster, and then start several times as many cycles."""
+def overload(cluster: Coterie, seconds: float, *, shares_cores: bool = True) -> Overload:
+    """Measure the capacity of a cluster, and then start several times as many cycles.
+
+    Args:
+        shares_cores: if False, the nodes get one half of the cores, and the clients the other.
+    """
+    cores = sorted(os.sched_getaffinity(0))
+    if not shares_cores:
+        for node in range(cluster.nodes):
+            os.sched_setaffinity(cluster.pid(node), cores[::2])
+        os.sched_setaffinity(0, cores[1::2] or cores)  # The clients inherit it.
+    try:
+        return _overload(cluster, seconds, shares_cores)
+    finally:
+        os.sched_setaffinity(0, cores)
+
+
+def _overload(cluster: Coterie, seconds: float, shares_cores: bool) -> Overload:
     case = throughput.Case(in_flight=512, at="all voters")
     capacity = throughput.measure(cluster, "sdk-go", case, seconds / 5, warmup_s=seconds / 20).per_s
     plan = load.Plan(
         client="sdk-go",
         work="overload",
         ports=cluster.ports,
-        in_flight=OVERLOAD_CLIENTS,
+        in_flight=1,
         pause_s=OVERLOAD_CLIENTS / (OVERLOAD_TIMES * capacity),
         seconds=seconds,
     )
-    with throughput.generator(plan, cluster) as clients:
-        counts = json.load(clients.stdout)
+    # Together in one process, the clients get too little CPU time, and send seconds too late.
+    with ExitStack() as stack:
+        clients = [
+            stack.enter_context(throughput.generator(plan, cluster))
+            for _ in range(OVERLOAD_CLIENTS)
+        ]
+        each = [json.load(client.stdout) for client in clients]
+    counts = {
+        name: (max if name.endswith("_ms") else sum)(one.get(name, 0) for one in each)
+        for name in set().union(*each)
+    }
     cluster.settled()
     metrics = b"".join(cluster.fetch(node, "GET", "/metrics") for node in range(cluster.nodes))
     refusals = sum(map(float, re.findall(rb'requests_total\{.*"503".*\} (\S+)', metrics)))
-    return Overload(capacity=capacity, seconds=seconds, refusals=int(refusals), **counts)
+    return Overload(
+        shares_cores=shares_cores,
+        capacity=capacity,
+        seconds=seconds,
+        refusals=int(refusals),
+        **counts,
+    )
 
 
 def hold(cluster: Contender, count: int, idle_s: float = TTL_S) -> Holders:
@@ -128,6 +162,7 @@ def hold(cluster: Contender, count: int, idle_s: float = TTL_S) -> Holders:
 def report_overload(runs: Sequence[Overload]) -> str:
     """Return a table with a row for each run."""
     head = (
+        "cores of nodes and clients",
         "capacity, cycles/s",
         "started",
         "finished",
@@ -139,6 +174,7 @@ def report_overload(runs: Sequence[Overload]) -> str:
     )
     rows = [
         (
+            "shared" if run.shares_cores else "separate",
             f"{run.capacity:,.0f}",
             *(
                 f"{cycles / run.seconds / run.capacity:.0%}"

@@ -10,6 +10,7 @@ import tempfile
 import time
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -227,9 +228,12 @@ def _run_with_go_sdk(
     names: Sequence[str], options: argparse.Namespace, runner: comparisons.Runner, report: Report
 ) -> None:
     if "overload" in names:
-        runs = runner.on_each(
-            [Coterie], lambda cluster: leases.overload(cluster, 10 * options.seconds)
-        )
+        runs = []
+        for shares_cores in False, True:
+            measure = partial(
+                leases.overload, seconds=10 * options.seconds, shares_cores=shares_cores
+            )
+            runs += runner.on_each([Coterie], measure)
         report.add("overload", leases.report_overload(runs), runs)
     if "holders" in names:
         kinds = _usable([Coterie, SecureCoterie, Etcd], options)
