@@ -190,10 +190,11 @@ async def test_incomplete_handshake_messages_are_limited(server: Server) -> None
 
 @pytest.mark.parametrize(("in_order_max", "overtakes"), [(5, True), (20, False)])
 async def test_the_newest_handshake_is_first_only_in_a_long_queue(
-    server: Server, in_order_max: int, overtakes: bool
+    server: Server, in_order_max: int, overtakes: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """There, the oldest ones would reach their time limit just after their expensive step."""
-    server._tls.handshakes._in_order_max = in_order_max
+    monkeypatch.setattr(tls_transport, "HANDSHAKES_IN_ORDER_MAX", in_order_max)
+    server._tls = TlsServer(server.limits, lambda: server)
     clients = [await server.connect() for _ in range(20)]
     for client in clients[:-1]:
         client.shake_hands()

@@ -31,28 +31,22 @@ func (f *figures) longest(name string, since time.Time) {
 	f.values[name] = max(f.values[name], ms)
 }
 
-// overload lets each client start lock cycles at fixed intervals, whether or not the earlier ones have ended.
+// overload lets one client start lock cycles at fixed intervals, whether or not the earlier ones have ended.
 func overload() {
 	f := &figures{values: map[string]int64{}}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Duration(load.Plan.Seconds*1e9))
 	defer cancel()
-	var probes sync.WaitGroup
-	for range load.Plan.InFlight {
-		probes.Go(func() {
-			client := newClient(load.Addresses()...)
-			session := load.Must(client.NewSession(context.Background(), 0))
-			context.AfterFunc(session.Context(), func() { f.count("lost") })
-			go func() {
-				for due := time.Now(); ctx.Err() == nil; due = due.Add(time.Duration(load.Plan.PauseS * 1e9)) {
-					time.Sleep(time.Until(due))
-					f.longest("late_ms", due)
-					go f.cycle(ctx, session)
-				}
-			}()
-			f.probe(ctx, client, session)
-		})
-	}
-	probes.Wait()
+	client := newClient(load.Addresses()...)
+	session := load.Must(client.NewSession(context.Background(), 0))
+	context.AfterFunc(session.Context(), func() { f.count("lost") })
+	go func() {
+		for due := time.Now(); ctx.Err() == nil; due = due.Add(time.Duration(load.Plan.PauseS * 1e9)) {
+			time.Sleep(time.Until(due))
+			f.longest("late_ms", due)
+			go f.cycle(ctx, session)
+		}
+	}()
+	f.probe(ctx, client, session)
 	f.mu.Lock()
 	load.Check(json.NewEncoder(os.Stdout).Encode(f.values))
 }
