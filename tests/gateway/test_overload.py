@@ -11,9 +11,10 @@ import pytest
 
 from coterie.api.channel import ITEMS_MAX, OPERATIONS_MAX
 from coterie.api.jobs import PutJob
+from coterie.api.locks import ReleaseLock
 from coterie.gateway.channel import connection
-from coterie.gateway.operations import scheduler
 from coterie.net.time_share import TimeShare
+from coterie.node.window import PLACES_MAX, PLACES_MIN
 from coterie.testing.local_node import LocalNode
 from tests.gateway.channels import ChannelClient
 from tests.gateway.conftest import Api, MakeApi
@@ -100,16 +101,19 @@ async def test_an_operation_that_is_cancelled_in_the_queue_does_not_happen(
 
 
 async def test_the_queues_of_all_channels_have_limited_memory(make_api: MakeApi) -> None:
-    """Beyond it, operations stay in their connections. They are neither lost nor reordered."""
+    """Beyond it, ordinary operations are refused. In their connections, they would block the renewals."""
     api = await make_api(clock=lambda: 0.0)
     channel, pool = await ChannelClient.open(api), api.gateway._context.admission.queued
-    pool.limit = 50_000
+    session = await channel.session()
+    pool.limit = 200_000
     with busy(api):
         await channel.send(*puts(100, 4_000))
-        await until(lambda: pool.total and not api.gateway._context.scheduler.urgent)
-        assert pool.total < 2 * pool.limit
-    assert (await channel.next(100))[0] == 201
-    assert (bodies(api), pool.total) == ([*range(1, 101)], 0)
+        renewed = await channel.call("renewSession", {"id": f"{session}", "session": session})
+        assert renewed.status == 200
+        assert pool.total < pool.limit
+    statuses = {id: (await channel.next(id))[0] for id in range(1, 101)}
+    assert {*statuses.values()} == {201, 503}
+    assert (bodies(api), pool.total) == ([id for id in statuses if statuses[id] == 201], 0)
 
 
 @pytest.mark.parametrize("is_stuck", [False, True])
@@ -117,16 +121,15 @@ async def test_a_backlog_stays_before_the_log(
     make_api: MakeApi, monkeypatch: pytest.MonkeyPatch, is_stuck: bool
 ) -> None:
     """There, it can still be refused. But a log that stands still must not block stale reads."""
-    monkeypatch.setattr(scheduler, "_WRITES_MAX", 20)
     now = [0.0]
     api = await make_api(clock=lambda: now[0])
     channel = await ChannelClient.open(api)
     with monkeypatch.context() as slow_log:
         slow_log.setattr(LocalNode, "_seal", lambda _: None)
         await channel.send(*puts(200))
-        await until(lambda: api.node.taken)
+        await until(lambda: len(api.node.taken) >= PLACES_MIN)
         await api.get("/livez")
-        assert 20 <= len(api.node.taken) < 40
+        assert len(api.node.taken) < PLACES_MIN + 20
         if is_stuck:
             now[0] = 0.9
             assert (await channel.call("listLocks", {"consistency": "stale"})).status == 200
@@ -143,3 +146,62 @@ async def test_a_channel_reads_again_after_its_last_operation_has_filled_the_que
     for put in puts(3, 200):
         await channel.send(put)
         assert (await channel.next(put[0]))[0] == 201
+
+
+def releases(session: str, count: int) -> list[Any]:
+    return [
+        [id, "releaseLock", {"name": "l", "session": session, "hold": id}]
+        for id in range(1, count + 1)
+    ]
+
+
+async def test_a_renewal_passes_a_flood_of_releases_and_none_is_refused(
+    make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = [0.0]
+    api = await make_api(clock=lambda: now[0], queue_timeout_ms=1_000)
+    channel = await ChannelClient.open(api)
+    session, taken = await channel.session(), api.node.taken
+    with monkeypatch.context() as slow_log:
+        slow_log.setattr(LocalNode, "_seal", lambda _: None)
+        renewal = [700, "renewSession", {"id": f"{session}", "session": session}]
+        await channel.send(*releases(session, 600), renewal)
+        await until(lambda: any(command.renews for command in taken))
+        now[0] = 5.0
+        await api.get("/v1/locks?consistency=stale")
+        assert len(taken) < PLACES_MIN + 10
+        await channel.send([701, "putJob", {"tube": "t", "body": "1"}], [600, "cancel"])
+        assert (await channel.next(600))[0] == 499
+    api.node._seal()
+    assert {(await channel.next(id))[0] for id in range(1, 600)} == {200}
+    assert (await channel.next(701))[0] == 201
+    assert [one.hold for one in taken if type(one) is ReleaseLock] == [*range(1, 600)]
+    assert type(taken[-1]) is PutJob
+    assert api.gateway._context.admission.queued.total == 0
+
+
+async def test_releases_advance_while_others_keep_the_window_full(make_api: MakeApi) -> None:
+    api = await make_api(clock=lambda: 0.0)
+    channel = await ChannelClient.open(api)
+    session = await channel.session()
+    api.node.window.enter("", PLACES_MAX)
+    with busy(api):
+        await channel.send(*releases(session, 50))
+        assert (await channel.next(50))[0] == 200
+
+
+async def test_an_election_does_not_move_the_whole_backlog_into_the_log(
+    make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    now = [0.0]
+    api = await make_api(clock=lambda: now[0])
+    channels = [await ChannelClient.open(api) for _ in range(3)]
+    with monkeypatch.context() as no_leader:
+        no_leader.setattr(LocalNode, "_seal", lambda _: None)
+        for channel in channels:
+            await channel.send(*puts(500))
+        for now[0], count in (0.0, PLACES_MIN), (1.5, PLACES_MAX), (2.5, 1_500):
+            await until(lambda count=count: len(api.node.taken) >= count)
+            await api.get("/livez")
+            assert len(api.node.taken) < count + 20
+    api.node._seal()

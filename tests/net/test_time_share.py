@@ -106,3 +106,19 @@ def test_an_error_closes_only_its_source(loop: Loop) -> None:
     share.run(failing, Mock(side_effect=RuntimeError))
     share.run(other, loop.step("other"))
     assert (failing.is_closed, other.is_closed, loop.done) == (True, False, ["other"])
+
+
+@pytest.mark.parametrize(
+    ("keeps_up", "others_s", "steps"),
+    [(False, 0.1, 2), (True, 0, 2), (True, 0.1, 46), (True, 60, 91)],
+)
+def test_reading_keeps_its_part_of_a_slow_loop(
+    loop: Loop, keeps_up: bool, others_s: float, steps: int
+) -> None:
+    share = loop.share(keeps_up=keeps_up)
+    for _ in range(200):
+        share.run(Source("shop"), loop.step(""))
+    loop.now += others_s
+    loop.done.clear()
+    loop.iterate()
+    assert len(loop.done) == steps

@@ -1114,11 +1114,14 @@ def test_a_long_log_is_applied_in_bounded_parts(make: Make) -> None:
     assert max(after - before for before, after in itertools.pairwise(steps)) == 10
 
 
+@pytest.mark.parametrize(("client_steps", "entries"), [(0, 3), (9, 7)])
 def test_a_log_of_slow_entries_is_applied_in_parts_of_limited_time(
-    make: Make, monkeypatch: pytest.MonkeyPatch
+    make: Make, monkeypatch: pytest.MonkeyPatch, client_steps: int, entries: int
 ) -> None:
-    """An entry of a few bytes takes long if many sessions expire in it."""
-    group = make(settings=EngineSettings(apply_s_max=2.5 * STEP_S))
+    """An entry of a few bytes takes long if many sessions expire in it. But clients must not get all the time."""
+    group = make(
+        settings=EngineSettings(apply_s_max=2.5 * STEP_S, apply_backlog_s_max=6.5 * STEP_S)
+    )
     group.elect("a")
     group.commit(*numbered(30))
     group.restart("b")
@@ -1130,12 +1133,13 @@ def test_a_log_of_slow_entries_is_applied_in_parts_of_limited_time(
         apply(index, payload)
 
     def watch() -> bool:
+        group.steps += client_steps
         steps.append(len(machine.applied))
         return group.is_level()
 
     monkeypatch.setattr(machine, "apply", apply_slowly)
     group.until(watch)
-    assert max(after - before for before, after in itertools.pairwise(steps)) == 3
+    assert max(after - before for before, after in itertools.pairwise(steps)) == entries
 
 
 def test_a_round_applies_a_limited_number_of_bytes(make: Make) -> None:

@@ -102,6 +102,7 @@ class HttpHandler:
         elif route.is_urgent or type(route) is Local:
             exchange.start(body)
         else:
+            exchange.is_windowed = True
             scheduler.ordinary.run(exchange, partial(exchange.start_in_time, body))
 
     def _route_of(self, head: RequestHead) -> tuple[Route, Mapping[str, str] | None]:

@@ -18,6 +18,8 @@ from coterie.shares import EVERYBODY, Turns, group_of
 SLOW_S: Final = 0.02
 """Duration of a slow step."""
 
+_ITERATION_S_MAX: Final = 0.1
+
 _PAUSE_S_MAX: Final = 1.0
 """A step may seem to take minutes because the process was stopped."""
 
@@ -41,6 +43,8 @@ class TimeShare:
 
     Args:
         iteration_s: the time in each loop iteration.
+        keeps_up: when the time is used up, the next iteration has at least half of what the rest of the loop has
+            taken. Renewals are among these steps, and on a slow machine, a fixed time would be too small a part.
         step_s_min: the least that a step counts for, if most of its work follows in other callbacks.
         rest: when the time is used up, all owners pause for this multiple of it.
         group: returns whose turns an owner uses. By default, all strangers count as one principal.
@@ -56,6 +60,7 @@ class TimeShare:
         clock: Callable[[], float],
         iteration_s: float,
         *,
+        keeps_up: bool = False,
         step_s_min: float = 0.0,
         rest: float = 0.0,
         group: Callable[[str], str] = group_of,
@@ -65,6 +70,9 @@ class TimeShare:
         self._loop = loop
         self._clock = clock
         self._iteration_s = self._left_s = iteration_s
+        self._keeps_up = keeps_up
+        self._slow_s = SLOW_S
+        self._used_up_at = 0.0
         self._step_s_min = step_s_min
         self._rest = rest
         self._in_order_max = in_order_max
@@ -93,6 +101,8 @@ class TimeShare:
 
     def _take_turns(self) -> None:
         turns, clock = self._turns, self._clock
+        if self._left_s <= 0:
+            return  # The next turns are scheduled.
         self._is_running, now = True, clock()
         while self._left_s > 0 and (turn := turns.pop(self._in_order_max)) is not None:
             owner, source, step = turn
@@ -105,7 +115,7 @@ class TimeShare:
             began, now = now, clock()
             seconds = max(now - began, self._step_s_min)
             self._left_s -= seconds
-            if seconds > SLOW_S and owner != EVERYBODY:
+            if seconds > self._slow_s and owner != EVERYBODY:
                 self._loop.call_later(min(seconds, _PAUSE_S_MAX), self._resume, owner)
             elif self._is_congested is not None and self._is_congested(owner):
                 self._loop.call_later(self._iteration_s, self._resume, owner)
@@ -113,6 +123,7 @@ class TimeShare:
                 turns.done(owner, seconds)
         self._is_running = False
         if self._left_s <= 0:
+            self._used_up_at = now
             self._schedule(min(self._rest * (self._iteration_s - self._left_s), _PAUSE_S_MAX))
 
     def _resume(self, owner: str) -> None:
@@ -131,7 +142,12 @@ class TimeShare:
                 loop.call_soon(self._continue)
 
     def _continue(self) -> None:
-        self._is_scheduled, self._left_s = False, self._iteration_s
+        left_s = self._iteration_s
+        if self._left_s <= 0 and self._keeps_up:
+            left_s = max(left_s, min((self._clock() - self._used_up_at) / 2, _ITERATION_S_MAX))
+        # On a slow machine, any step can seem slow.
+        self._slow_s = max(SLOW_S, 2 * left_s)
+        self._is_scheduled, self._left_s = False, left_s
         self._take_turns()
 
 

@@ -58,7 +58,7 @@ class TlsServer:
         self.make = make
         self.negotiates_tls = negotiates_tls
         loop = asyncio.get_running_loop()
-        self.records = TimeShare(loop, monotonic, ITERATION_S)
+        self.records = TimeShare(loop, monotonic, ITERATION_S, keeps_up=True)
         self.handshakes = TimeShare(
             loop,
             monotonic,

@@ -15,6 +15,7 @@ from coterie.node.peers import ClusterStatus
 from coterie.node.pending import OnReply
 from coterie.node.recovery import RestoreOptions
 from coterie.node.settings import Counters
+from coterie.node.window import WriteWindow
 from coterie.shares import FairPool
 from coterie.storage.backups import BackupStream
 from coterie.wire.frames import MembersRequest
@@ -47,6 +48,10 @@ class NodeApi(Protocol):
     def parked(self) -> int:
         """Number of requests that wait in a queue of the state machine."""
 
+    @property
+    def window(self) -> WriteWindow:
+        """The writes in progress that were submitted with `is_windowed`."""
+
     def pools(self) -> Mapping[str, FairPool]:
         """Return what the principals share in this node, by name; read-only."""
 
@@ -60,6 +65,7 @@ class NodeApi(Protocol):
         fingerprint: bytes | None = None,
         waits_for_leader: bool = False,
         principal: str = "",
+        is_windowed: bool = False,
     ) -> int:
         """Submit a command; return a handle for `abandon`.
 
@@ -71,6 +77,7 @@ class NodeApi(Protocol):
             key, fingerprint: the client's Idempotency-Key and the digest of the request.
             waits_for_leader: wait for a leader until the timeout; otherwise only for a few seconds.
             principal: name of the client, whose shares it uses; empty if access control is off.
+            is_windowed: the caller waits while `window` is full, so this command counts in it.
 
         Raises:
             Overloaded, ShuttingDown, Refused: the command was not accepted, and certainly does not

@@ -33,8 +33,8 @@ from coterie.wire.frames import ForwardedRequest
 _OVERHEAD_BYTES = 48
 
 # A request with more work or more bytes than this is large.
-_WORK_LARGE = 100
-_BYTES_LARGE = 256 << 10
+WORK_LARGE = 100
+BYTES_LARGE = 256 << 10
 
 # Large requests pause for this multiple of the time that the last ones took, within a limit.
 _PAUSE = 2
@@ -183,7 +183,7 @@ class Batcher:
             size = len(body) + len(request.key or "") + _OVERHEAD_BYTES
             if body[1:2] in _URGENT or body[1:3] in _URGENT:
                 queue = self._urgent
-            elif request.work > _WORK_LARGE or size > _BYTES_LARGE:
+            elif request.work > WORK_LARGE or size > BYTES_LARGE:
                 queue = self._large
             else:
                 queue = self._urgent if request.internal else self._ordinary

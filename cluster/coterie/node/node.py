@@ -33,6 +33,7 @@ from coterie.node.requests import Requests
 from coterie.node.settings import Counters, NodeSettings
 from coterie.node.transfer import Transfers
 from coterie.node.upgrade import Upgrades
+from coterie.node.window import DELAY_S, WriteWindow
 from coterie.peers.admission import Admission, PeerHello
 from coterie.peers.dialling import Addresses, addresses_to_dial
 from coterie.replication import positions
@@ -51,6 +52,9 @@ logger = logging.getLogger(__name__)
 
 _STORE_EVERY_S = 60.0
 """How often a node stores what its peers have acknowledged, for the case that all lose power at once."""
+
+_SYNCS_PER_WRITE = 5
+"""A write waits for the gap between entries, and for the disks of the leader and a follower."""
 
 
 class Node:
@@ -258,6 +262,10 @@ class Node:
     def parked(self) -> int:
         return self.requests.pending.parked
 
+    @property
+    def window(self) -> WriteWindow:
+        return self.requests.pending.window
+
     def pools(self) -> dict[str, FairPool]:
         pending, memory = (
             self.requests.pending,
@@ -275,10 +283,18 @@ class Node:
         fingerprint: bytes | None = None,
         waits_for_leader: bool = False,
         principal: str = "",
+        is_windowed: bool = False,
     ) -> int:
         self.health.check(command, principal, key)
         return self.requests.submit(
-            command, on_reply, timeout_ms, key, fingerprint, waits_for_leader, principal
+            command,
+            on_reply,
+            timeout_ms,
+            key,
+            fingerprint,
+            waits_for_leader,
+            principal,
+            is_windowed,
         )
 
     def issue(
@@ -517,6 +533,9 @@ class Node:
             self._store_at = now + _STORE_EVERY_S
             admission.store()
         sync_s = self._proposer.pace.sync_s = self._transfers.sync_times.mean_s
+        self.window.delay_s = self.settings.after(
+            DELAY_S + _SYNCS_PER_WRITE * sync_s, round_trips=2
+        )
         frame = frames.encode(self.health.message(now, wall_ms=self._wall_ms(), sync_s=sync_s))
         for peer in self._peers.connected:
             self._send_frame(peer, frame)

@@ -13,6 +13,7 @@ import msgspec
 
 from coterie.api.schema.base import Outcome
 from coterie.errors import CoterieError, NoLeader, ShuttingDown
+from coterie.node.window import WriteWindow
 from coterie.shares import FairPool
 from coterie.wire.frames import ForwardedRequest
 
@@ -67,6 +68,7 @@ class PendingRequest(msgspec.Struct, eq=False):
         is_leaving: its removal from its queue was requested, because this node shuts down.
         waits_for_leader: it waits for a leader until its deadline.
         pool: counts it for its principal, until it is applied.
+        places: its part of the window, until it is applied.
     """
 
     encoded: ForwardedRequest
@@ -76,6 +78,7 @@ class PendingRequest(msgspec.Struct, eq=False):
     parks_for: float
     waits_for_leader: bool = False
     pool: FairPool | None = None
+    places: int = 0
     attempts: int = 0
     sent_at: float = 0.0
     is_sent: bool = False
@@ -100,6 +103,7 @@ class Pending:
 
     def __init__(self, *, limit: int) -> None:
         self.ordinary, self.urgent = FairPool(limit - limit // 4), FairPool(limit // 4)
+        self.window = WriteWindow()
         self._limit = limit
         self._requests: dict[int, PendingRequest] = {}
         self._parked = 0
@@ -155,6 +159,8 @@ class Pending:
             self._mark_unsent(request)
             if request.pool is not None:
                 _leave_pool(request, request.pool)
+            if request.places:
+                self.window.leave(request.encoded.principal, request.places)
             self._internal -= request.encoded.internal
             if request.is_parked:
                 self._parked -= 1
@@ -185,10 +191,18 @@ class Pending:
             self._mark_unsent(request)
             if request.pool is not None:
                 _leave_pool(request, request.pool)
+            self.leave_window(seq)
             request.is_parked = True
             request.deadline += request.parks_for
             self._parked += 1
         return request
+
+    def leave_window(self, seq: int) -> None:
+        """Free the places of a request that is applied, and whose reply follows later."""
+        request = self._requests.get(seq)
+        if request is not None and request.places:
+            self.window.leave(request.encoded.principal, request.places)
+            request.places = 0
 
     @property
     def ack(self) -> int:

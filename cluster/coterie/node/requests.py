@@ -24,7 +24,7 @@ from coterie.api.sessions import KeepAlive, KeepAliveMany, SessionRenewed, Sessi
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.undo import undo
-from coterie.node.batcher import Batcher
+from coterie.node.batcher import BYTES_LARGE, WORK_LARGE, Batcher
 from coterie.node.peers import Send
 from coterie.node.pending import (
     OnReply,
@@ -48,6 +48,7 @@ from coterie.wire.frames import Forward, ForwardedRequest, ForwardRefused
 _FORWARD_BYTES_MAX = 1 << 20
 _FORWARD_REQUESTS_MAX = 1_000
 _RENEWALS_MAX = 100
+_BYTES_PER_PLACE = 2_048
 
 _ROUTINE_EVERY_S = 0.1
 """Routine renewals cause at most one log entry in this time. They also go with any other write of their node."""
@@ -178,6 +179,7 @@ class Requests:
         fingerprint: bytes | None,
         waits_for_leader: bool,
         principal: str,
+        is_windowed: bool,
     ) -> int:
         """Accept a command, and return its number; see `NodeApi.submit`."""
         if type(command) is KeepAlive and _can_combine(command):
@@ -187,7 +189,14 @@ class Requests:
                 self._renewals.add(command, on_reply, (timeout_ms, waits_for_leader, principal))
                 return 0
         return self._accept(
-            command, on_reply, timeout_ms, waits_for_leader, principal, key, fingerprint
+            command,
+            on_reply,
+            timeout_ms,
+            waits_for_leader,
+            principal,
+            key,
+            fingerprint,
+            is_windowed,
         )
 
     def _may_wait(self, command: KeepAlive) -> bool:
@@ -214,6 +223,7 @@ class Requests:
         principal: str,
         key: str | None = None,
         fingerprint: bytes | None = None,
+        is_windowed: bool = False,
     ) -> int:
         pending = self.pending
         if pending.is_full:
@@ -250,12 +260,17 @@ class Requests:
         seq, now = pending.next_seq(), self._clock()
         machine = self._replica.machine
         applied = 0 if key is None else machine.index
-        encoded = ForwardedRequest(
-            seq, body, key, fingerprint, applied, False, command.size, principal
-        )
+        work, size, places = command.size, len(body), 0
+        # Large requests wait in the batcher, where they delay no others.
+        if is_windowed and ((work <= WORK_LARGE and size <= BYTES_LARGE) or command.is_urgent):
+            places = (work or 1) + size // _BYTES_PER_PLACE
+            pending.window.enter(principal, places)
+        encoded = ForwardedRequest(seq, body, key, fingerprint, applied, False, work, principal)
         deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000
         pending.add(
-            PendingRequest(encoded, on_reply, now, deadline, parks_for, waits_for_leader, pool)
+            PendingRequest(
+                encoded, on_reply, now, deadline, parks_for, waits_for_leader, pool, places
+            )
         )
         if not self._new and (self._can_propose() or not self._engine.is_leader):
             self._wake()
@@ -524,6 +539,7 @@ class Requests:
         elif machine.core.pending and machine.is_closing(outcome):
             # After the response, the client expects that all these objects are free or gone.
             self._closing[seq] = outcome
+            self.pending.leave_window(seq)
         elif kind is not Void:
             # Void is the outcome of a late copy of a request that was already answered or
             # abandoned.

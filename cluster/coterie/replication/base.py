@@ -49,7 +49,8 @@ class EngineSettings:
     between two appends of a leader. `check_quorum`: a leader without responses from a majority for
     this time steps down. `window`: number of uncommitted entries that a leader allows; `node/proposer.py`
     has further limits. `payload_bytes_max`: the library would split an entry of `append_bytes_max`.
-    `apply_*`: limits of one round. `append_window_bytes`: size of unconfirmed entries
+    `apply_*`: limits of one round; with a backlog, its time can grow to `apply_backlog_s_max`.
+    `append_window_bytes`: size of unconfirmed entries
     for one follower; it must be less than the send buffer. `listen_first`: after a restart, the only voter
     waits for this time before it leads. If it is an old copy, the members of its cluster stop it meanwhile.
     """
@@ -66,6 +67,7 @@ class EngineSettings:
     apply_entries_max: int = 512
     apply_bytes_max: int = 256 << 10
     apply_s_max: float = 0.01
+    apply_backlog_s_max: float = 0.1
     snapshot_entries: int = 50_000
     snapshot_bytes: int = 64 << 20
     snapshot_chunk_bytes: int = 64 << 10

@@ -16,6 +16,7 @@ Source: Ongaro & Ousterhout (2014); Ongaro's thesis (2014). Guards G1 to G13 are
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Callable, Collection
 from operator import itemgetter
@@ -109,6 +110,8 @@ class Engine(Elections):
         self._notified: Collection[str] = ()
         self._answer_is_wanted = True
         self._answer_claim: int | None = None
+        # When a round has left committed entries to the next one.
+        self._behind_at = math.inf
         self._ahead: Callable[[], None] | None = None
         super().__init__(
             node=node,
@@ -604,6 +607,7 @@ class Engine(Elections):
         if commit_index > self._SyncObj__raftLastApplied + 1:
             self._apply_some(commit_index)
         else:
+            self._behind_at = math.inf
             super()._SyncObj__applyLogEntries()
         return False  # Nothing has to be sent.
 
@@ -611,9 +615,13 @@ class Engine(Elections):
         """Apply entries until one of the limits of a round is reached.
 
         The size of an entry does not show its work: hundreds of sessions may expire in an empty one.
+        A backlog gets as much time as the rest of the process has had. Otherwise, a node with many clients would
+        fall behind the others, and its renewals with it.
         """
-        settings, size = self.settings, 0
-        until = self._now() + settings.apply_s_max
+        settings, size, now = self.settings, 0, self._now()
+        until = now + max(
+            settings.apply_s_max, min(now - self._behind_at, settings.apply_backlog_s_max)
+        )
         position = self.applied_index + 1 - self.first_index
         count = min(commit_index - self.applied_index, settings.apply_entries_max)
         try:
@@ -626,6 +634,7 @@ class Engine(Elections):
                     break
         finally:
             self._SyncObj__raftCommitIndex = commit_index
+        self._behind_at = self._now() if self.applied_index < commit_index else math.inf
 
     def _SyncObj__doApplyCommand(self, command: bytes) -> None:
         """Pass the payload to the application instead of unpickling it."""

@@ -24,6 +24,7 @@ from coterie.node.peers import ClusterStatus, NodeStatus
 from coterie.node.pending import OnReply, RequestAnswered, RequestFailed
 from coterie.node.recovery import RestoreOptions
 from coterie.node.settings import Counters
+from coterie.node.window import WriteWindow
 from coterie.shares import FairPool
 from coterie.storage.backups import BackupInfo, BackupStream
 from coterie.wire import commands, snapshot
@@ -69,6 +70,7 @@ class LocalNode:
     def __init__(self, *, wall_ms: int | None = None) -> None:
         self.machine = Machine()
         self.counters = Counters()
+        self.window = WriteWindow()
         self.refuse_with: CoterieError | None = None
         self.fail_with: CoterieError | None = None
         self.is_silent = False
@@ -87,6 +89,8 @@ class LocalNode:
         self._next_seq = 1
         self._waiting: dict[int, _PendingRequest] = {}
         self._fresh: list[LogRequest] = []
+        # The principals of those among them that are in the window.
+        self._windowed: list[str] = []
         self._listeners: dict[Callable[[], None], None] = {}
 
     def pools(self) -> dict[str, FairPool]:
@@ -102,6 +106,7 @@ class LocalNode:
         fingerprint: bytes | None = None,
         waits_for_leader: bool = False,
         principal: str = "",
+        is_windowed: bool = False,
     ) -> int:
         if self.refuse_with is not None:
             raise self.refuse_with
@@ -110,7 +115,11 @@ class LocalNode:
             if self.fail_with is not None:
                 asyncio.get_running_loop().call_soon(on_reply, RequestFailed(self.fail_with))
             return self._number()
-        return self._take(command, on_reply, key, fingerprint, principal)
+        handle = self._take(command, on_reply, key, fingerprint, principal)
+        if is_windowed:
+            self.window.enter(principal, 1)
+            self._windowed.append(principal)
+        return handle
 
     def issue(
         self, command: Command, on_reply: OnReply = _ignore, /, *, principal: str = ""
@@ -295,6 +304,8 @@ class LocalNode:
         return seq
 
     def _seal(self) -> None:
+        while self._windowed:
+            self.window.leave(self._windowed.pop(), 1)
         fresh, self._fresh = self._fresh, []
         self._apply(tuple(fresh))
         self._catch_up()

@@ -1,7 +1,10 @@
 """One channel and its operations.
 
-A channel reads ahead: it starts renewals and releases as they arrive, and queues all other operations, which start in
-their order. So a lease does not depend on the backlog of its client, and the node knows how old that backlog is.
+A channel reads ahead: it starts renewals as they arrive, and queues ordinary operations, which start in their order.
+So a lease does not depend on the backlog of its client, and the node knows how old that backlog is.
+
+Releases are in between. They overtake ordinary operations, and are not refused for being late. But a client sends one
+for each acquire that it gives up, so they can overload a node too. While its window is full, only a few of them pass.
 """
 
 from __future__ import annotations
@@ -49,7 +52,10 @@ _QUEUED_BYTES_MAX: Final = 1024 * 1024
 """A channel with this much in its queue does not read ahead; with less, if the queues of its owner have their share."""
 
 _URGENT_BYTES_MAX: Final = 64 * 1024
-"""Nor does one with this much of renewals and releases in progress, because those of all clients wait in the same queue."""
+"""Nor does one with this much of renewals in progress, because those of all clients wait in the same queue."""
+
+_PASSING_BYTES_MAX: Final = 512
+"""With less than this in progress outside of the node's window, a release passes it: two or three at a time."""
 
 _CANCELLED_MAX: Final = 2_048
 """Limit of cancelled commands that are still on their way to the log. No other limit counts them."""
@@ -62,6 +68,9 @@ _KEEPALIVE: Final = Lane.KEEPALIVE
 _FULL: Final = overloaded(
     f"a channel can have {OPERATIONS_MAX} operations with {BODIES_BYTES_MAX} bytes in progress; "
     "wait for responses, or open another channel"
+)
+_QUEUES_FULL: Final = overloaded(
+    "too many operations wait for their turn at this node; send fewer, and try again in a second"
 )
 _TOO_MANY_WATCHES: Final = overloaded(
     f"a channel can have {WATCHES_MAX} watches; give one watch several paths"
@@ -97,11 +106,13 @@ class Channel:
         self.credentials: dict[str, Credentials] = {}
         self._context = context
         self._scheduler = context.scheduler
+        self._window = context.node.window
         self._on_closed = on_closed
         self._headers = Headers(authorization)
         self._content_type = replies.CBOR if is_cbor else replies.JSON
         # Steps for the next turn; there is none while the client does not read.
         self._postponed: deque[Callable[[], None]] = deque()
+        # Of the renewals and releases in progress outside of the window.
         self._urgent_bytes = 0
         self._watches: set[int] = set()
         self._watching = asyncio.Lock()
@@ -112,13 +123,18 @@ class Channel:
         # All operations without a response, and the messages of those that have not started.
         self._operations: dict[int, Exchange] = {}
         self._queued: OrderedDict[Exchange, tuple[bytes, str]] = OrderedDict()
+        self._releases: OrderedDict[Exchange, tuple[bytes, str]] = OrderedDict()
         self._queued_bytes = 0
         self._queued_bytes_max = _QUEUED_BYTES_MAX
+        # Ordinary operations are refused, so that it need not stop reading.
+        self._is_almost_full = False
         # It has stopped reading ahead because of a limit.
         self._is_full = False
         # Its part of the pool of all queues.
         self._counted = EVERYBODY, 0
         self._bodies_bytes = 0
+        # The operations that count for `OPERATIONS_MAX`: all but renewals and releases.
+        self._limited = 0
         # An upper bound of the node's commands in progress that were cancelled here.
         self._cancelled = 0
         self._unsent: list[bytes] = []
@@ -163,6 +179,7 @@ class Channel:
             operation.abandon()
         self._operations.clear()
         self._queued.clear()
+        self._releases.clear()
         self._queued_bytes = 0
         self._count_queued()
         self._scheduler.cancel(self)
@@ -197,7 +214,12 @@ class Channel:
                     break
         except websocket.BadMessage as error:
             self._close(error.code, str(error))
-        if self._queued:
+        while self._releases and self._urgent_bytes < _PASSING_BYTES_MAX and left > 0:
+            exchange, message = self._releases.popitem(last=False)
+            left -= _OPERATION_BYTES + exchange.size
+            self._queued_bytes -= _OPERATION_BYTES + exchange.size
+            self._start_urgent(exchange, message)
+        if self._queued or self._releases:
             self._scheduler.ordinary.run_later(self, self._start_queued)
         self._count_buffered()
         self._count_queued()
@@ -216,9 +238,9 @@ class Channel:
             pool, self._counted = self._context.admission.queued, (self.owner, size)
             pool.add(owner, -before)
             pool.add(self.owner, size)
-            self._queued_bytes_max = (
-                _QUEUED_BYTES_MAX if pool.has_room(self.owner) else 2 * UNCOUNTED_BYTES
-            )
+            used, limit = pool.used.get(self.owner, 0), pool.limit_of(self.owner)
+            self._is_almost_full = size > 0 and used > limit // 2
+            self._queued_bytes_max = _QUEUED_BYTES_MAX if used < limit else 2 * UNCOUNTED_BYTES
 
     def _receive(self, opcode: int, payload: bytes) -> None:
         if opcode in websocket.MESSAGES:
@@ -274,21 +296,33 @@ class Channel:
             path,
             names,
         )
-        if route.lane is _KEEPALIVE:
-            self._urgent_bytes += _urgent_bytes(size)
-        elif refusals := self._refusals_of(exchange):
-            self._refuse(id, refusals[self.is_cbor])
-            return _OPERATION_BYTES
+        if route.lane is not _KEEPALIVE:
+            if refusals := self._refusals_of(exchange):
+                self._refuse(id, refusals[self.is_cbor])
+                return _OPERATION_BYTES
+            self._limited += 1
         if not operations:
             self.connection.set_idle(False)
         operations[id] = exchange
         self._bodies_bytes += size
-        if route.is_urgent:
-            exchange.start((fields, query))
-        else:
+        if not route.is_urgent:
             self._queued[exchange] = fields, query
             self._queued_bytes += _OPERATION_BYTES + size
+        elif not route.is_release:
+            self._start_urgent(exchange, (fields, query))
+        elif self._releases or self._window.is_full(exchange.owner):
+            self._releases[exchange] = fields, query
+            self._queued_bytes += _OPERATION_BYTES + size
+        else:
+            exchange.is_windowed = True
+            exchange.start((fields, query))
         return _OPERATION_BYTES + size
+
+    def _start_urgent(self, exchange: Exchange, message: tuple[bytes, str]) -> None:
+        """Start an operation outside of the window."""
+        if exchange.route.lane is _KEEPALIVE:
+            self._urgent_bytes += _urgent_bytes(exchange.size)
+        exchange.start(message)
 
     def _parse_call(self, call: str) -> tuple[Route, str, str, Mapping[str, str] | None]:
         """Return route, path, query and perhaps the names of a call with method and path, or raise a Problem."""
@@ -307,18 +341,21 @@ class Channel:
 
     def _refusals_of(self, exchange: Exchange) -> tuple[Response, Response] | None:
         """Return the refusal in both formats if an operation exceeds a limit of the channel."""
-        context, operations = self._context, self._operations
+        context = self._context
         if self._cancelled:
             self._cancelled = min(self._cancelled, context.node.in_progress)
         # A take of tasks renews a lease, but can also wait. So it needs both a reserve and a limit.
         factor = 2 if exchange.route.is_urgent else 1
         if (
-            len(operations) >= factor * OPERATIONS_MAX
+            self._limited >= factor * OPERATIONS_MAX
             or self._cancelled >= _CANCELLED_MAX
             or self._bodies_bytes + exchange.size > factor * BODIES_BYTES_MAX
         ):
             context.admission.refused += 1
             return _FULL
+        if self._is_almost_full and not exchange.route.is_urgent:
+            context.admission.refused += 1
+            return _QUEUES_FULL
         if type(exchange.route) is Stream:
             if len(self._watches) >= WATCHES_MAX:
                 context.hub.pool.refused += 1
@@ -339,17 +376,22 @@ class Channel:
         if exchange is None:
             return
         self._end(exchange, Response(ABANDONED_STATUS), self._context.node.applied_index)
-        if exchange.route.lane is _KEEPALIVE:
-            return  # It continues, so that it counts until the node has replied.
-        if self._queued.pop(exchange, None) is None:
-            self._cancelled += 1
-        else:
+        if self._queued.pop(exchange, None) or self._releases.pop(exchange, None):
             self._queued_bytes -= _OPERATION_BYTES + exchange.size
+        elif exchange.route.lane is _KEEPALIVE:
+            return  # It continues, so that it counts until the node has replied.
+        else:
+            self._cancelled += 1
         exchange.abandon(is_cancelled=True)
 
     def _start_queued(self) -> bool:
         """Run some postponed steps, and start some operations; return whether there are more."""
-        left, queued, postponed = _TURN_BYTES, self._queued, self._postponed
+        left, queued, releases, postponed = (
+            _TURN_BYTES,
+            self._queued,
+            self._releases,
+            self._postponed,
+        )
         if self._is_closed or self.connection.writing_paused:
             return False
         if self._is_full:
@@ -358,14 +400,29 @@ class Channel:
         while postponed and left > 0:
             left -= _OPERATION_BYTES
             postponed.popleft()()
-        while queued and left > 0:
-            exchange, message = queued.popitem(last=False)
+        self._refuse_late()
+        if releases and self._window.is_full(self.owner):
+            # The log stands still. The response to one of the releases that have passed asks for the next turn.
+            self._count_queued()
+            return bool(postponed)
+        left = min(left, _OPERATION_BYTES * self._scheduler.operations_per_turn())
+        while left > 0 and (queue := releases or queued):
+            exchange, message = queue.popitem(last=False)
             size = _OPERATION_BYTES + exchange.size
             left -= size
             self._queued_bytes -= size
-            exchange.start_in_time(message)
+            exchange.is_windowed = True
+            exchange.start(message)
         self._count_queued()
-        return bool(queued or postponed)
+        return bool(releases or queued or postponed)
+
+    def _refuse_late(self) -> None:
+        """Refuse all operations that have waited too long, so that the turn is left for newer ones."""
+        queued, oldest = self._queued, self._context.clock() - self._context.queue_timeout_s
+        while queued and (exchange := next(iter(queued))).arrived_at < oldest:
+            del queued[exchange]
+            self._queued_bytes -= _OPERATION_BYTES + exchange.size
+            exchange.refuse_as_late()
 
     def decode(self, exchange: Exchange, message: tuple[bytes, str]) -> ParsedRequest:
         """Return the request of an operation, given its encoded fields and its query."""
@@ -392,8 +449,8 @@ class Channel:
     def send(self, exchange: Exchange, response: Response, index: int) -> None:
         """Send the response of an operation, unless it was cancelled."""
         route = exchange.route
-        if route.lane is _KEEPALIVE:
-            if self._urgent_bytes >= _URGENT_BYTES_MAX:
+        if not exchange.is_windowed and route.is_urgent and route.lane is _KEEPALIVE:
+            if self._releases or self._urgent_bytes >= _URGENT_BYTES_MAX:
                 self._scheduler.urgent.run_later(self, self._read_ahead)
             self._urgent_bytes -= _urgent_bytes(exchange.size)
         if self._operations.get(exchange.id) is exchange:
@@ -406,6 +463,8 @@ class Channel:
         del self._operations[id]
         self._watches.discard(id)
         self._bodies_bytes -= exchange.size
+        if exchange.route.lane is not _KEEPALIVE:
+            self._limited -= 1
         if not self._operations:
             self.connection.set_idle(True)
         self._send_item(messages.response_item(id, response, index, self.is_cbor))

@@ -70,6 +70,7 @@ class Exchange(msgspec.Struct, eq=False):
         path: as the client has sent it; empty if it has sent an operation id.
         names: those of the path, once they are decoded.
         secrets: of the sessions that it opens.
+        is_windowed: it has waited for room in the window of the node; see `node.window`.
         waits: the client accepts a delay of the response.
         is_abandoned: the client does not wait for the response any more.
     """
@@ -89,6 +90,7 @@ class Exchange(msgspec.Struct, eq=False):
     command: Command | None = None
     secrets: session_secrets.NewSecrets | None = None
     reply: Reply | None = None
+    is_windowed: bool = False
     waits: bool = False
     is_abandoned: bool = False
     # Its rights are checked.
@@ -117,9 +119,13 @@ class Exchange(msgspec.Struct, eq=False):
         if context.clock() - self.arrived_at <= context.queue_timeout_s or self.route.is_urgent:
             self.start(message)
         else:
-            context.admission.refused += 1
-            self._log(logging.WARNING, "request failed", "overloaded", code="overloaded")
-            self._finish(TOO_LATE[self.client.is_cbor])
+            self.refuse_as_late()
+
+    def refuse_as_late(self) -> None:
+        """Refuse a request that was not started, because the node is overloaded."""
+        self.context.admission.refused += 1
+        self._log(logging.WARNING, "request failed", "overloaded", code="overloaded")
+        self._finish(TOO_LATE[self.client.is_cbor])
 
     def start(self, message: object, is_current: bool = False) -> None:
         """Check the token, decode the request, and begin its work.

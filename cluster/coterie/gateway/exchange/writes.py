@@ -69,6 +69,7 @@ class WriteExchange(Exchange, eq=False):
             key=key,
             fingerprint=fingerprint,
             principal=self.owner,
+            is_windowed=self.is_windowed,
         )
 
     def _seal(self, command: Command, key: str | None) -> tuple[Command, str | None, bytes | None]:

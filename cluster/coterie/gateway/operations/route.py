@@ -94,6 +94,11 @@ class Route:
     verb: Verb = "read"
 
     @cached_property
+    def is_release(self) -> bool:
+        """Whether it is urgent because it ends a lease. Unlike a late renewal, a late release loses nothing."""
+        return isinstance(self, Write) and self.lane is Lane.KEEPALIVE and not self.renews
+
+    @cached_property
     def path_reader(self) -> PathReader:
         """The parser of the names in its paths."""
         return PathReader(self.path)

@@ -12,14 +12,17 @@ import structlog
 
 from coterie.net.time_share import SLOW_S, Source, TimeShare
 from coterie.node.api import NodeApi
+from coterie.node.window import PLACES_MAX
 
 _ITERATION_S: Final = 0.002
 """The time for one kind of work in each iteration of the event loop."""
 
-_WRITES_MAX: Final = 1_024
-"""Writes of a node on their way through the log. More would not make it faster, and could no longer be refused."""
+_TURN_OPERATIONS: Final = 16
 
 _STUCK_S: Final = 0.5
+_OUTAGE_S: Final = 2.0
+"""When the log has stood still for `_STUCK_S`, the window may be exceeded up to its largest size; after this
+time, by any amount. An election is usually over by then, and the new leader must not begin with a large backlog."""
 
 _SLOW_MAX: Final = 1_000
 _REST: Final = 5
@@ -43,14 +46,14 @@ class Scheduler:
     """
 
     def __init__(self, node: NodeApi, loop: asyncio.AbstractEventLoop, clock: Callable[[], float]):
-        self.urgent = TimeShare(loop, clock, 3 * _ITERATION_S)
+        self.urgent = TimeShare(loop, clock, 3 * _ITERATION_S, keeps_up=True)
         self.ordinary = TimeShare(loop, clock, _ITERATION_S, is_congested=self._is_congested)
         self.long = TimeShare(loop, clock, _ITERATION_S)
         self._slow_reads = TimeShare(loop, clock, _ITERATION_S, rest=_REST)
         # Owner and subject of the reads that were slow the last time.
         self._slow: set[tuple[str, object]] = set()
         self._node = node
-        self._writes = node.pools().get("writes")
+        self._window = node.window
         # The last log position that was seen in a congestion, and since when.
         self._progress = -1, 0.0
         self._loop = loop
@@ -59,17 +62,22 @@ class Scheduler:
         self._after: deque[Callable[[], None]] = deque()
         self._is_responding = False
 
+    def operations_per_turn(self) -> int:
+        """Return how many operations a channel may start, so that all channels get a turn within one window."""
+        return min(self._window.size // (len(self.ordinary) + 1) + 1, _TURN_OPERATIONS)
+
     def _is_congested(self, owner: str) -> bool:
-        """Return whether the node has enough writes in progress, and the owner a considerable part of them."""
-        node = self._node
-        if node.in_progress < _WRITES_MAX:
-            return False
-        if owner and (self._writes is None or self._writes.used.get(owner, 0) < _WRITES_MAX // 16):
+        """Return whether an owner has to wait for room in the window of the node."""
+        node, window = self._node, self._window
+        window.resize(self._clock())
+        if not window.is_full(owner):
             return False
         if node.applied_index != self._progress[0]:
             self._progress = node.applied_index, self._clock()
         # If the log stands still, load is not the cause. Requests then get the true error, or stale state.
-        return self._clock() - self._progress[1] < _STUCK_S
+        return self._clock() - self._progress[1] < (
+            _STUCK_S if window.total < PLACES_MAX else _OUTAGE_S
+        )
 
     def respond_later(self, exchange: Answered) -> None:
         """Respond after the round of the node.

@@ -1,0 +1,62 @@
+"""How many writes of its clients a node has on their way through the log.
+
+Nothing can overtake in the log, so each of these writes delays the renewals that follow. By Little's law, that delay
+is their number divided by the throughput. A fixed number is therefore too small for a fast cluster, or costs leases
+on a slow one. The window instead has room for as many writes as have recently ended within the acceptable delay.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+PLACES_MIN: Final = 128
+"""The size of an idle window. Under load, it doubles with each round trip."""
+
+PLACES_MAX: Final = 1_024
+"""More writes would not make a node faster."""
+
+DELAY_S: Final = 0.25
+"""The acceptable delay, with a fast network and disk."""
+
+
+class WriteWindow:
+    """The node counts the places; the gateway lets requests wait while `is_full`.
+
+    Attributes:
+        delay_s: the acceptable delay.
+        total: the places that are taken.
+        size: the number of places, as of the last `resize`.
+    """
+
+    def __init__(self) -> None:
+        self.delay_s = DELAY_S
+        self.size = PLACES_MIN
+        self.total = 0
+        self._used: dict[str, int] = {}
+        # The places that were left in about the last `delay_s`.
+        self._recent = 0.0
+        self._resized_at = 0.0
+
+    def enter(self, principal: str, places: int) -> None:
+        """Count a write, also if the window is full."""
+        self.total += places
+        self._used[principal] = self._used.get(principal, 0) + places
+
+    def leave(self, principal: str, places: int) -> None:
+        """Note that a write was applied, or has failed."""
+        self.total -= places
+        self._recent += places
+        if used := self._used.pop(principal) - places:
+            self._used[principal] = used
+
+    def is_full(self, principal: str) -> bool:
+        """Return whether all places are taken, and this principal has its equal part of them."""
+        return (
+            self.total >= self.size and self._used.get(principal, 0) * len(self._used) >= self.size
+        )
+
+    def resize(self, now: float) -> None:
+        """Adapt the size to the throughput. Call it at any intervals, with monotonic seconds."""
+        self._recent *= self.delay_s / (self.delay_s + now - self._resized_at)
+        self._resized_at = now
+        self.size = min(PLACES_MIN + int(self._recent), PLACES_MAX)
