@@ -139,6 +139,9 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 			before := served
 			served = c.transport.served.Load()
 			stays = served > before
+			if stays && isTooLate(ctx, time.Since(sent)) {
+				return nil, last.endedBy(ErrUnavailable, nil)
+			}
 		}
 		if !stays && isNodeFailure(problem) && ctx.Err() == nil {
 			c.transport.drop(l, fmt.Errorf("%s: %s", l.url, problem.Detail))
@@ -166,6 +169,13 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 		last.Detail += "; " + c.unreachableHint()
 	}
 	return nil, last.endedBy(cause, ctx.Err())
+}
+
+// isTooLate reports whether a repeat would still wait in the queue of a busy node at the deadline, given
+// the time until its last refusal. The repeat would only add load, and make the outcome unknown.
+func isTooLate(ctx context.Context, waited time.Duration) bool {
+	deadline, ok := ctx.Deadline()
+	return ok && waited >= longestPause/2 && time.Until(deadline) < longestPause+2*waited
 }
 
 // unreachableHint returns what to do if no node responds.
@@ -224,7 +234,7 @@ type message struct {
 	authorization     string
 	operation         string
 	params            map[string]string
-	isUrgent          bool
+	isUrgent, renews  bool
 }
 
 // encodeInTurn encodes one request at a time. Thousands of busy goroutines would delay the renewals.
@@ -237,7 +247,7 @@ func (c *Client) encodeInTurn(request api.Request) (message, error) {
 func (c *Client) encode(request api.Request) (m message, err error) {
 	m = message{method: request.Method, path: request.Path, key: request.IdempotencyKey,
 		wait: request.Wait, authorization: request.Authorization,
-		operation: request.Operation, params: request.Params, isUrgent: request.Urgent}
+		operation: request.Operation, params: request.Params, isUrgent: request.Urgent, renews: request.Renews}
 	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' }
 	if m.method == "" || !strings.HasPrefix(m.path, "/") || strings.ContainsFunc(m.method+m.path, isInvalid) {
 		return m, fmt.Errorf("coterie: invalid request %q %q; expected a method and a percent-encoded path", m.method, m.path)

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/coder/websocket"
@@ -38,6 +39,7 @@ type channel struct {
 	link      *link
 	conn      *websocket.Conn
 	queued    signal
+	limited   atomic.Int64 // the operations in progress that count for operationsMax
 
 	mu       sync.Mutex
 	lastID   int64
@@ -66,10 +68,11 @@ func (t *transport) dial(l *link) (*channel, error) {
 }
 
 func (ch *channel) hasRoomFor(m message) bool {
-	ch.mu.Lock()
-	defer ch.mu.Unlock()
-	return (m.isUrgent && m.wait == 0 || len(ch.pending) < operationsMax) && len(m.path)+len(m.body)+len(m.authorization) <= operationBytesMax
+	return (!m.isLimited() || ch.limited.Load() < operationsMax) && len(m.path)+len(m.body)+len(m.authorization) <= operationBytesMax
 }
+
+// isLimited reports whether a full channel would refuse the message.
+func (m message) isLimited() bool { return !m.isUrgent || m.wait > 0 }
 
 // onChannel returns the call and the fields of an item.
 func (m message) onChannel() (string, json.RawMessage) {
@@ -88,6 +91,10 @@ func (m message) onChannel() (string, json.RawMessage) {
 
 // exchange sends an operation and waits for its response. If ctx is done first, it cancels it.
 func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duration) (*reply, *Error) {
+	if m.isLimited() {
+		ch.limited.Add(1)
+		defer ch.limited.Add(-1)
+	}
 	var key, headers any
 	if m.key != "" {
 		key = m.key
@@ -116,7 +123,7 @@ func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duratio
 }
 
 // await returns a response, or nil if ctx is done. If the response is overdue, it has the link
-// replaced. A node whose log advances is only busy, and gets more time; for a lease, only once.
+// replaced. A node whose log advances is only busy, and gets more time; for a renewal, only once.
 func (ch *channel) await(ctx context.Context, result chan *reply, m message, timeout time.Duration) *reply {
 	waiting, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -131,7 +138,7 @@ func (ch *channel) await(ctx context.Context, result chan *reply, m message, tim
 		ch.mu.Lock()
 		left = timeout - time.Since(ch.advanced)
 		ch.mu.Unlock()
-		if left > 0 && (isFirst || !m.isUrgent) {
+		if left > 0 && (isFirst || !m.renews) {
 			continue
 		}
 		left = timeout

@@ -212,6 +212,7 @@ class Generator:
         members += ", Body: o" if body else ""
         members += ", Wait: o.Wait" if any(each.name == "Wait" for each in fields) else ""
         members += ", Urgent: true" if operation.get("x-coterie-urgent") else ""
+        members += ", Renews: true" if operation.get("x-coterie-renews") else ""
         details = body.get("description", "").partition("\n\n")[2]
         doc = f"{name} is the operation {method} {path}. {operation['summary']}\n\n{details}"
         yield struct(name, doc.strip(), fields)

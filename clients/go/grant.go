@@ -126,7 +126,7 @@ func (s *Session) acquireHold(ctx context.Context, w want) (*Grant, error) {
 	}
 	grant.cancel(ErrReleased)
 	released := make(chan struct{})
-	if !mayExist || !s.client.background.start(func() { defer close(released); giveBack(0) }) {
+	if !mayExist || !s.client.background.start(func() { defer close(released); s.client.cleanUp(giveBack) }) {
 		s.forget(grant)
 	} else if err == errHoldOver {
 		// The next hold must not wait for this one.
@@ -137,6 +137,21 @@ func (s *Session) acquireHold(ctx context.Context, w want) (*Grant, error) {
 		}
 	}
 	return nil, cmp.Or(sessionErr, err)
+}
+
+// cleanUp releases a hold that its caller has given up. Meanwhile, it still counts as an acquire in
+// progress. Otherwise, callers with short deadlines would cause releases faster than they are served.
+func (c *Client) cleanUp(giveBack func(after time.Duration) error) {
+	c.acquires.Add(1)
+	p := c.acquireWindow.force()
+	leave := sync.OnceFunc(func() {
+		c.acquires.Add(-1)
+		c.acquireWindow.leave(p, false)
+	})
+	defer leave()
+	// A release that is refused for ever must not block all acquires.
+	defer time.AfterFunc(c.config.Timeout, leave).Stop()
+	giveBack(0)
 }
 
 // poll repeats an acquire while its hold waits. It also reports whether the cluster may have the hold.

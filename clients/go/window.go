@@ -52,6 +52,14 @@ func (w *window) add(m message) *place {
 	return p
 }
 
+// force takes a place even if none is free.
+func (w *window) force() *place {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.taken++
+	return &place{count: 1, isInside: true}
+}
+
 // wait returns the rest of the timeout when the call has entered.
 // The timeout starts again whenever the cluster serves a call, so only an outage ends a long queue.
 func (w *window) wait(ctx context.Context, p *place, timeout time.Duration) (time.Duration, error) {

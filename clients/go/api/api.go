@@ -48,6 +48,8 @@ type Request struct {
 	Params    map[string]string
 	// Urgent means that it keeps or ends a lease, and does not wait behind other calls.
 	Urgent bool
+	// Renews means that it keeps a lease, so it cannot wait long for a slow node.
+	Renews bool
 }
 
 // A BatchCommand is a command of [RunBatch].

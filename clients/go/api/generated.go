@@ -68,7 +68,7 @@ type RenewSessions struct {
 
 // Request implements [Operation].
 func (o RenewSessions) Request() (Request, *SessionsRenewed) {
-	return Request{Method: "POST", Path: "/v1/sessions/keepalive", Operation: "renewSessions", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}, new(SessionsRenewed)
+	return Request{Method: "POST", Path: "/v1/sessions/keepalive", Operation: "renewSessions", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true, Renews: true}, new(SessionsRenewed)
 }
 
 // RenewSession is the operation POST /v1/sessions/{id}/keepalive. Renew a session for its whole TTL.
@@ -96,7 +96,7 @@ func (o RenewSession) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o RenewSession) Request() (Request, *SessionRenewed) {
-	return Request{Method: "POST", Path: "/v1/sessions/{id}/keepalive", Operation: "renewSession", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"id", o.ID}), new(SessionRenewed)
+	return Request{Method: "POST", Path: "/v1/sessions/{id}/keepalive", Operation: "renewSession", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true, Renews: true}.with(param{"id", o.ID}), new(SessionRenewed)
 }
 
 // RevokeSession is the operation POST /v1/sessions/{session}/revoke. End a session of another client,
@@ -1042,7 +1042,7 @@ type ExtendTurn struct {
 
 // Request implements [Operation].
 func (o ExtendTurn) Request() (Request, *TurnExtended) {
-	return Request{Method: "POST", Path: "/v1/fifos/{fifo}/tickets/{ticket}/extend", Operation: "extendTurn", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"fifo", o.Fifo}, param{"ticket", o.Ticket}), new(TurnExtended)
+	return Request{Method: "POST", Path: "/v1/fifos/{fifo}/tickets/{ticket}/extend", Operation: "extendTurn", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true, Renews: true}.with(param{"fifo", o.Fifo}, param{"ticket", o.Ticket}), new(TurnExtended)
 }
 
 // FinishTurn is the operation POST /v1/fifos/{fifo}/tickets/{ticket}/done. End the accepted turn; the
@@ -1478,7 +1478,7 @@ type TouchJob struct {
 
 // Request implements [Operation].
 func (o TouchJob) Request() (Request, *Touched) {
-	return Request{Method: "POST", Path: "/v1/jobs/{job}/touch", Operation: "touchJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(Touched)
+	return Request{Method: "POST", Path: "/v1/jobs/{job}/touch", Operation: "touchJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true, Renews: true}.with(param{"job", o.Job}), new(Touched)
 }
 
 // KickJob is the operation POST /v1/jobs/{job}/kick. Make a buried or delayed job ready.
@@ -1793,7 +1793,7 @@ func (o TakeTasks) MarshalJSON() ([]byte, error) {
 
 // Request implements [Operation].
 func (o TakeTasks) Request() (Request, *Worked) {
-	return Request{Method: "POST", Path: "/v1/pools/{pool}/work", Operation: "takeTasks", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait, Urgent: true}.with(param{"pool", o.Pool}), new(Worked)
+	return Request{Method: "POST", Path: "/v1/pools/{pool}/work", Operation: "takeTasks", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait, Urgent: true, Renews: true}.with(param{"pool", o.Pool}), new(Worked)
 }
 
 // FinishTasks is the operation POST /v1/pools/{pool}/finish. Report finished tasks; each is accepted

@@ -18,6 +18,8 @@ export interface Operation<Response = unknown> {
   params?: Record<string, string>;
   /** True if it keeps or ends a lease. */
   urgent?: boolean;
+  /** True if it keeps a lease, so it cannot wait long for a slow node. */
+  renews?: boolean;
   /** The body as JSON. */
   body?: string;
   /** How long the cluster may wait before it responds. */
@@ -59,7 +61,8 @@ export function operation<Name extends OperationName>(
   const encoded = rawOperation<ResponseOf<Name>>(query?.length ? `${path}?${query.join("&")}` : path, body);
   // The cluster ignores the keys of these requests.
   const needsNoKey = route.renews || members.has("hold") || name === "openSession";
-  return { ...encoded, name, params, urgent: route.urgent, repeatable: needsNoKey || encoded.repeatable };
+  const { urgent, renews } = route;
+  return { ...encoded, name, params, urgent, renews, repeatable: needsNoKey || encoded.repeatable };
 }
 
 /** Encode an operation that is given by method and path. */

@@ -13,7 +13,7 @@ import { now, toDuration } from "./time.js";
 /** The longest wait of one hold that the cluster allows. */
 const WAIT_MAX_MS = 365 * 86_400_000;
 /** The number of acquires after which the event loop gets a turn. Starting thousands in one piece would delay the renewals. */
-const STARTS_PER_TURN = 500;
+const STARTS_PER_TURN = 64;
 /** The longest delay of a release that the cluster allows. */
 const AFTER_MAX_MS = 30 * 86_400_000;
 
@@ -309,6 +309,7 @@ export class Session implements AsyncDisposable {
     state.drop(hold);
     if (!mayExist) state.forget(name.hold);
     const released = mayExist ? state.cleanUp(kind.subject, send()) : Promise.resolve();
+    if (mayExist) void state.connection.countAbandoned(released);
     if (failure) throw failure.error;
     // The next hold should not wait for this one.
     await abortable(settled(released, CLEAN_UP_MS), signal);

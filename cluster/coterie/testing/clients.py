@@ -140,11 +140,9 @@ class _VirtualConnection(Connection):
     def subscribe(self, id: str, session: Subscriber) -> None:
         """Ignore pushes: the test decides when a client notices a change."""
 
-    async def call(
-        self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
-    ) -> Response:
+    async def call(self, request: Request, **options: Any) -> Response:
         """Send a request."""
-        return await self._link.through(super().call(request, timeout_ms=timeout_ms, policy=policy))
+        return await self._link.through(super().call(request, **options))
 
     async def watch(
         self,

@@ -77,7 +77,12 @@ class SdkConnection(Connection):
         self._endpoints.reorder(self._endpoints)  # The order depends only on the seed.
 
     async def call(
-        self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
+        self,
+        request: Request,
+        *,
+        timeout_ms: int | None = None,
+        policy: Policy | None = None,
+        **_: object,
     ) -> Response:
         """Send a request like the production client."""
         if request.key is not None:

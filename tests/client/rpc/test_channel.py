@@ -17,6 +17,7 @@ from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
 from coterie.errors import ConnectionLost, LockLost, Refused, Timeout
 from coterie.gateway.channel.connection import Channel
+from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.credentials.principals import Principals, root_token
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.testing.local_node import LocalNode
@@ -268,3 +269,29 @@ async def test_a_client_can_be_closed_while_its_channel_connects(
     closing = asyncio.create_task(client.close())
     await until(closing.done)
     await asyncio.gather(call, return_exceptions=True)
+
+
+async def test_a_node_that_is_slow_to_open_a_channel_gets_no_further_connections(
+    proxy: Proxy, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a failover, all calls of all clients would otherwise connect to it."""
+    monkeypatch.setattr(channel, "BUSY_NODE_S", 3_600)
+    serve, has_time = ChannelHandler.serve, asyncio.Event()
+
+    async def serve_late(*arguments: Any) -> Any:
+        await has_time.wait()
+        return await serve(*arguments)
+
+    async with client_of(proxy.endpoint) as client:
+        await client.lock("l").show()
+        [channels] = client._connection._transport()._channels.values()
+        channels[0].retire()
+        await until(lambda: not channels)
+        monkeypatch.setattr(ChannelHandler, "serve", serve_late)
+        reads = asyncio.gather(*(client.lock("l").show() for _ in range(50)))
+        await until(lambda: proxy.opened == 2)
+        channels[0]._timer.cancel()
+        channels[0]._time_out()
+        has_time.set()
+        await reads
+    assert proxy.opened == 2

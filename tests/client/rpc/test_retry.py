@@ -642,3 +642,11 @@ def test_a_rushed_last_attempt_does_not_hide_a_rate_limit() -> None:
     call.resumed(90)
     error = error_in(call.failed("late", "no response", 100))
     assert (error.code, error.definite) == ("rate_limited", False)
+
+
+def test_a_call_is_not_repeated_if_it_would_still_wait_at_its_deadline() -> None:
+    endpoints = Endpoints(["a", "b"])
+    call = Call(WRITE, endpoints, POLICY, 3_000, ConstantBackoff())
+    step = call.answered(call.begin(0), 503, {}, problem("overloaded"), 1_200)
+    assert isinstance(step, Failed)
+    assert (step.error.code, step.error.definite, endpoints.current) == ("overloaded", True, "a")

@@ -14,9 +14,13 @@ import pytest
 import pytest_asyncio
 
 from conformance.driver import Driver
+from coterie.api.locks import ReleaseLock
+from coterie.testing.local_node import LocalNode
+from coterie.testing.served_node import running_node
 from jepsen.tools import go_programs
 from jepsen.workloads import libraries
 from tests.integration.cluster import NAMES, Cluster
+from tests.polling import until
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.floods]
 
@@ -92,3 +96,32 @@ async def test_a_burst_of_acquires_and_releases_costs_no_lock(
     finally:
         driver.signal(signal.SIGKILL)
         await driver.exit()
+
+
+@pytest.mark.parametrize("library", DRIVERS)
+async def test_callers_that_give_up_do_not_flood_a_slow_node(
+    library: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each needs a release. While a window of those has no response, further acquires are not sent."""
+    driver = await Driver.start(DRIVERS[library](), lambda *_: None)
+    async with AsyncExitStack() as stack:
+        served = await stack.enter_async_context(running_node())
+        stack.push_async_callback(driver.exit)
+        stack.callback(driver.signal, signal.SIGKILL)
+        connect = {"do": "connect", "endpoints": [served.endpoint], "timeout_ms": 600_000}
+        await driver.reply(driver.send(connect))
+        await driver.reply(session := driver.send({"do": "session", "ttl_ms": 600_000}))
+        lock = {"do": "lock", "session": session, "wait_ms": 0}
+        with monkeypatch.context() as slow_log:
+            slow_log.setattr(LocalNode, "_seal", lambda _: None)
+            for _ in range(20):
+                ids = [driver.send(lock | {"name": uuid4().hex}) for _ in range(50)]
+                await asyncio.sleep(0.05)  # The patience of the callers.
+                for id in [*(driver.send({"do": "cancel", "of": id}) for id in ids), *ids]:
+                    await driver.reply(id)
+        served.node._seal()
+        assert (await driver.reply(driver.send(lock | {"name": "last"})))["code"] == "ok"
+        await until(lambda: len(served.node.machine.locks) == 1)
+        await driver.reply(driver.send(lock | {"name": "last"}))
+        released = {one.hold for one in served.node.taken if type(one) is ReleaseLock}
+        assert 0 < len(released) < 256

@@ -87,6 +87,17 @@ export class Connection {
     return poll.finally(() => this.acquires--);
   }
 
+  /**
+   * Count an acquire that its caller has given up until its release has ended. Otherwise, callers with short deadlines
+   * would cause releases faster than they are served.
+   */
+  async countAbandoned(release: Promise<unknown>): Promise<void> {
+    const place = this.acquireWindow.force();
+    // A release that is refused for ever must not block all acquires.
+    await this.countAcquire(settled(release, this.timeoutMs));
+    this.acquireWindow.leave(place, false);
+  }
+
   /** Send a call of the application, after earlier ones if the window is full. */
   async call<Body>(
     operation: Operation<Body>,
@@ -137,6 +148,7 @@ export class Connection {
       sentAts.push(now());
       options.onSent?.();
     };
+    const deadline = now() + timeoutMs + waitMs;
     using scope = new Scope(options.signal, this.closed).abortAfter(timeoutMs + waitMs, unavailable);
 
     for (let attempts = 1; ; attempts++) {
@@ -150,7 +162,7 @@ export class Connection {
           link,
           { call, name, params, body, key, authorization },
           attemptMs,
-          waitMs,
+          operation,
           scope.signal,
           onSent,
         );
@@ -176,6 +188,10 @@ export class Connection {
         (isProblem(failure, "overloaded") && !operation.urgent && this.#served > servedAtRefusal)
       ) {
         servedAtRefusal = this.#served;
+        // A repeat that still waits at the deadline would only add load, and make the outcome unknown.
+        const waitedMs = now() - sentAts.at(-1)!;
+        if (waitedMs >= PAUSE_MAX_MS / 2 && now() + PAUSE_MAX_MS + 2 * waitedMs > deadline)
+          throw unavailable();
         await this.pause(attempts * this.nodes.count, scope.signal, reply?.retryAfterS);
         continue;
       }
@@ -266,11 +282,18 @@ export class Connection {
     link: Link,
     attempt: Attempt,
     attemptMs: number,
-    waitMs: number,
+    { waitMs, renews }: Operation,
     signal: AbortSignal,
     onSent: () => void,
   ): Promise<Reply> {
-    const giveUp = () => this.nodes.fail(link, new AttemptTimeout(`${link.endpoint} does not respond`));
+    // A node whose log advances is only busy, and gets more time; for a renewal, only once.
+    let extensions = renews ? 1 : Infinity;
+    const giveUp = () => {
+      const leftMs = link.advancedAt + attemptMs - now();
+      if (leftMs > 0 && extensions-- > 0 && link.hasChannelFor(attempt.body))
+        cancelTimer = after(leftMs, giveUp);
+      else this.nodes.fail(link, new AttemptTimeout(`${link.endpoint} does not respond`));
+    };
     let cancelTimer = after(attemptMs, giveUp);
     const restartTimer = () => {
       cancelTimer();

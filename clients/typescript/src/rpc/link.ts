@@ -1,5 +1,6 @@
 import type { Platform } from "../platform/types.js";
 import { abortable, Scope } from "../signals.js";
+import { now } from "../time.js";
 import { Channel, mayCloseChannel } from "./channel.js";
 import type { KnownCluster } from "./cluster.js";
 import { Http } from "./http.js";
@@ -26,6 +27,8 @@ export class Link {
   readonly #http: Http;
   readonly #transport: Promise<Transport>;
   #hasChannel = false;
+  #index = 0;
+  #advancedAt = -Infinity;
   #load = 0;
   #retired = false;
 
@@ -53,6 +56,11 @@ export class Link {
     return this.#hasChannel && !mayCloseChannel(body);
   }
 
+  /** When a response on its channel has last had a new log position. */
+  get advancedAt(): number {
+    return this.#advancedAt;
+  }
+
   /** True if it has room only for the calls of the window. */
   get isFull(): boolean {
     return this.#load >= LOAD_MAX;
@@ -67,7 +75,15 @@ export class Link {
     try {
       const transport = await abortable(this.#transport, scope.signal);
       scope.signal.throwIfAborted();
-      return await (mayCloseChannel(attempt.body) ? this.#http : transport).send(attempt, scope.signal);
+      const reply = await (mayCloseChannel(attempt.body) ? this.#http : transport).send(
+        attempt,
+        scope.signal,
+      );
+      if (this.#hasChannel && reply.index && reply.index > this.#index) {
+        this.#index = reply.index;
+        this.#advancedAt = now();
+      }
+      return reply;
     } catch (error) {
       throw scope.signal.aborted ? scope.signal.reason : error;
     } finally {

@@ -87,6 +87,12 @@ export class Window {
     return place;
   }
 
+  /** Take a place even if none is free. */
+  force(): Place {
+    this.#free--;
+    return { count: 1, timeoutMs: 0 };
+  }
+
   leave(place: Place, wasServed: boolean): void {
     place.hasEnded = true;
     if (wasServed) this.#servedAt = now();

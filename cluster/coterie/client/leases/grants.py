@@ -49,6 +49,8 @@ class NumberedHold(Hold):
         kept_until_ms: the latest time that a nested reader has asked for with `after`.
     """
 
+    _may_exist = True
+
     def __init__(
         self,
         kind: str,
@@ -109,12 +111,19 @@ class NumberedHold(Hold):
         send = self._send_release if len(session.holds) <= RELEASES_MAX else self._queue_release
         return session.until_closed(send({"after_ms": after_ms} if after_ms else {}))
 
+    def mark_unsent(self) -> None:
+        """Note that the cluster certainly does not have it, so it needs no release."""
+        self._may_exist = False
+
     def cancel_wait(self) -> None:
         """End a hold whose grant has not been used, in the background."""
-        if self.session.state == "lost" and self.session.may_release:
-            self.session.until_closed(self._release_in_turn())
-        else:
-            self.start_release()
+        session = self.session
+        if not self._may_exist:
+            session.forget(self.number, self)
+        elif session.state == "lost" and session.may_release:
+            session.until_closed(self._release_in_turn())
+        elif (release := self.start_release()) is not None:
+            session.connection.until_closed(session.connection.count_abandoned(release))
 
     async def _release_in_turn(self) -> None:
         """Release one waiter of a lost session at a time. Its end or close makes the rest unnecessary."""
@@ -295,7 +304,7 @@ class HeldBySession(Acquirable):
             self.kind, self.name, session, number, partial(self._release_request, **names)
         )
         try:
-            response = await self._connection.long_poll(request)
+            response = await self._connection.long_poll(request, on_no_hold=hold.mark_unsent)
             if response.status != STILL_WAITING:
                 grant = self._grant_in(request.decode(response))
                 # Renewals may have failed during the wait: do not start work in the grace time.

@@ -36,6 +36,9 @@ ITEMS_PER_MESSAGE: Final = 32
 IDLE_S: Final = 15.0
 # A node confirms a cancellation immediately. Otherwise, the connection may be dead.
 CONFIRMATION_S: Final = 1.0
+# If other channels have worked, a silent new one probably has a busy node, and not a proxy that blocks it. It gets
+# this time before the client uses HTTP, whose many connections would make that node even slower.
+BUSY_NODE_S: Final = 5.0
 HEAD_BYTES_MAX: Final = 16 * 1024
 _CLUSTER_LINE: Final = re.compile(rf"\r\n{CLUSTER}: *([!-~]+)".encode(), re.IGNORECASE)
 
@@ -72,6 +75,10 @@ class ChannelCallbacks(NamedTuple):
 class Channel(asyncio.Protocol):
     """A channel. It accepts requests before it is open, and passes those that it cannot send to HTTP.
 
+    Args:
+        open_s: how long requests wait for the handshake.
+        should_work: another channel of the client has worked.
+
     Attributes:
         cluster_id: the cluster of its node; before the handshake, the required one, or None.
         received_at: loop time of the last message; 0 if there was none.
@@ -88,6 +95,7 @@ class Channel(asyncio.Protocol):
         *,
         tls: ssl.SSLContext | None,
         token: str | Path | None,
+        should_work: bool,
     ) -> None:
         self.endpoint = endpoint
         self.cluster_id = cluster_id
@@ -108,6 +116,7 @@ class Channel(asyncio.Protocol):
         self._used_at = loop.time()
         self._confirm_by = math.inf
         self._is_open = self._is_suspect = self._is_retired = self._is_closed = False
+        self._patient_until = self._used_at + BUSY_NODE_S * should_work
         self._timer = loop.call_later(open_s, self._time_out)
         self.closed: asyncio.Future[None] = loop.create_future()
         # Not with the loop's task factory: an eager task could fail before the first request is added.
@@ -117,7 +126,7 @@ class Channel(asyncio.Protocol):
 
     def is_usable(self, now: float) -> bool:
         """Return whether it accepts requests."""
-        if now > self._confirm_by:
+        if now > self._confirm_by and (self.received_at or now > self._patient_until):
             self._confirm_by = math.inf
             if not self.received_at:
                 self._callbacks.on_unsupported(self.endpoint)
@@ -237,7 +246,15 @@ class Channel(asyncio.Protocol):
             self.closed.set_result(None)
 
     def _time_out(self) -> None:
-        self._fail("no handshake in time")
+        why = "no handshake in time"
+        if self._loop.time() >= self._patient_until:
+            self._fail(why)
+            return
+        # The requests try the next node, and the handshake continues.
+        self._timer = self._loop.call_later(CONFIRMATION_S, self._time_out)
+        attempts, self._attempts, self._unsent = self._attempts, {}, {}
+        for running in attempts.values():
+            running.end(AttemptFailed("unsent", why))
 
     def _fail(self, why: str) -> None:
         """Close. If the channel has never worked, the node or a proxy may not support it."""

@@ -153,9 +153,18 @@ class Connection:
         return request.decode(await call(request, timeout_ms=timeout_ms))
 
     async def call(
-        self, request: Request, *, timeout_ms: int | None = None, policy: Policy | None = None
+        self,
+        request: Request,
+        *,
+        timeout_ms: int | None = None,
+        policy: Policy | None = None,
+        on_unsent: Callable[[], None] | None = None,
     ) -> Response:
-        """Send a request, and repeat it after failures if that is safe; see `AsyncClient.call`."""
+        """Send a request, and repeat it after failures if that is safe; see `AsyncClient.call`.
+
+        Args:
+            on_unsent: called if it is cancelled before it has entered its window.
+        """
         transport, replacements = self._transport(), self._endpoints.cluster.replacements
         if timeout_ms is None:
             timeout_ms = self.timeout_ms
@@ -164,7 +173,12 @@ class Connection:
         window = transport.acquire_window if request.has_hold else transport.window
         place = place_of(request)
         if not window.try_enter(place):
-            timeout_ms = await window.wait(place, timeout_ms)
+            try:
+                timeout_ms = await window.wait(place, timeout_ms)
+            except asyncio.CancelledError:
+                if on_unsent is not None:
+                    on_unsent()
+                raise
         was_served = False
         try:
             # At a second node, a put could overtake the earlier ones.
@@ -250,12 +264,14 @@ class Connection:
         *,
         timeout_ms: int | None = None,
         undo: Callable[[ApiRequest[R]], Coroutine[Any, Any, None]] | None = None,
+        on_no_hold: Callable[[], None] | None = None,
     ) -> Response:
         """Send a request with a wait of any length; see `polls.py`.
 
         Args:
             timeout_ms: time limit, without the wait.
             undo: see `call_or_undo`.
+            on_no_hold: called if an acquire ends before it can have created its hold.
         """
         polls = polls_of(request, self.clock)
         try:
@@ -263,7 +279,7 @@ class Connection:
             while True:
                 try:
                     if poll is first and request.has_hold:
-                        response = await self._first_poll(poll, timeout_ms)
+                        response = await self._first_poll(poll, timeout_ms, on_no_hold)
                     elif undo is None:
                         response = await self.call(poll, timeout_ms=timeout_ms)
                     else:
@@ -277,7 +293,9 @@ class Connection:
         except StopIteration as end:
             return cast("Response", end.value)
 
-    async def _first_poll(self, poll: Request, timeout_ms: int | None) -> Response:
+    async def _first_poll(
+        self, poll: Request, timeout_ms: int | None, on_no_hold: Callable[[], None] | None
+    ) -> Response:
         """Send a burst of acquires through their window, with polls that return at once.
 
         Only those that really have to wait continue outside of it.
@@ -293,9 +311,30 @@ class Connection:
             poll = msgspec.structs.replace(poll, body=body, wait_ms=0, later_ms=0, is_windowed=True)
         transport.acquires += 1
         try:
-            return await self.call(poll, timeout_ms=timeout_ms)
+            return await self.call(poll, timeout_ms=timeout_ms, on_unsent=on_no_hold)
+        except CoterieError as error:
+            if error.definite and not isinstance(error, Refused) and on_no_hold is not None:
+                on_no_hold()
+            raise
         finally:
             transport.acquires -= 1
+
+    async def count_abandoned(self, release: asyncio.Task[Any]) -> None:
+        """Count an acquire that its caller has given up until its release has ended.
+
+        Otherwise, callers with short deadlines would cause releases faster than they are served.
+        """
+        if self._is_closed:
+            return
+        transport = self._transport()
+        place = transport.acquire_window.force()
+        transport.acquires += 1
+        try:
+            # A release that is refused for ever must not block all acquires.
+            await transport.wait(release, self.timeout_ms / 1_000)
+        finally:
+            transport.acquires -= 1
+            transport.acquire_window.leave(place, was_served=False)
 
     async def outcome(self, request: Request) -> Response | None:
         """Return the response to an abandoned request that could wait, or None if it was refused.

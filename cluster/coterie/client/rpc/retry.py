@@ -517,6 +517,13 @@ class Call(msgspec.Struct, eq=False):
         self._error = error
         if self._is_only_busy(error):
             pause_ms = self._pause_ms(retry_after_ms)
+            waited_ms = now_ms - sent.sent_ms
+            if (
+                waited_ms >= ATTEMPT_MS_MIN
+                and now_ms + pause_ms + 2 * waited_ms > self._deadline_ms
+            ):
+                # A repeat that still waits at the deadline would only add load, and make the outcome unknown.
+                return self._give_up()
             if now_ms + pause_ms + ATTEMPT_MS_MIN < self._deadline_ms:
                 return Pause(pause_ms)
         self._endpoints.failed(sent.endpoint)

@@ -87,6 +87,8 @@ class Transport:
         self._http: aiohttp.ClientSession | None = None
         self._channels: defaultdict[str, list[Channel]] = defaultdict(list)
         self._uses_channels = not os.environ.get("COTERIE_NO_CHANNEL")
+        # A channel that is closed now has worked.
+        self._has_had_channel = False
         # Loop time, by endpoint.
         self._http_until: dict[str, float] = {}
         # Futures of callers, by the tick in which to wake them.
@@ -262,12 +264,23 @@ class Transport:
         callbacks = ChannelCallbacks(
             self._use_http, self._send_http, self._deliver, self._endpoints.failed
         )
+        others = (each for some in self._channels.values() for each in some)
         new = Channel(
-            sent.endpoint, sent.cluster_id, open_s, callbacks, tls=self._tls, token=self._token
+            sent.endpoint,
+            sent.cluster_id,
+            open_s,
+            callbacks,
+            tls=self._tls,
+            token=self._token,
+            should_work=self._has_had_channel or any(each.received_at for each in others),
         )
         channels.append(new)
-        new.closed.add_done_callback(lambda _: channels.remove(new))
+        new.closed.add_done_callback(lambda _: self._forget(new))
         return new
+
+    def _forget(self, channel: Channel) -> None:
+        self._channels[channel.endpoint].remove(channel)
+        self._has_had_channel |= bool(channel.received_at)
 
     def _open_channel(self) -> Channel | None:
         """Return the channel on which the next call of the window is sent immediately, if there is one."""

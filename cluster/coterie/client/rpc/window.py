@@ -70,6 +70,11 @@ class Window:
         """Enter the window, unless the call has to `wait`."""
         return not self._waiting and self._take(place)
 
+    def force(self) -> Place:
+        """Take a place even if none is free."""
+        self._free -= 1
+        return Place(1, None)
+
     async def wait(self, place: Place, timeout_ms: int) -> int:
         """Enter the window after all earlier calls, and return the rest of the timeout.
 
