@@ -5,10 +5,13 @@ from __future__ import annotations
 import json
 import os
 import re
+import subprocess
+import sys
 import time
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
+from typing import Literal
 
 from benchmarks import figures, load, processes, throughput
 from benchmarks.contenders import Contender, Coterie
@@ -21,13 +24,26 @@ CLIENTS_PER_PROCESS = 2_500
 OVERLOAD_TIMES = 3
 OVERLOAD_CLIENTS = 30
 
+Cores = Literal["separate", "slow nodes", "shared"]
+"""`separate`: the nodes have one half of the cores, and the clients the other. `slow nodes`: busy loops also take half
+of the nodes' time, so that the clients have enough for three times the capacity. `shared`: the clients take CPU time
+from the nodes, so the real capacity falls during the run."""
+
+OVERLOADS: list[tuple[Cores, float]] = [
+    ("slow nodes", 0),
+    ("separate", 0),
+    ("shared", 0),
+    ("shared", 0.5),
+]
+"""With the patience of the callers."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Overload:
     """One run with more lock cycles than the cluster can finish.
 
     Attributes:
-        shares_cores: the clients take CPU time from the nodes, so the real capacity falls during the run.
+        patience_s: see `load.Plan`.
         capacity: cycles per second of workers that wait for their responses.
         started, finished, failed: cycles. The rest was still in progress at the end.
         refusals: responses with status 503, which the client repeats.
@@ -36,7 +52,8 @@ class Overload:
         lost: sessions.
     """
 
-    shares_cores: bool
+    cores: Cores
+    patience_s: float
     capacity: float
     seconds: float
     refusals: int
@@ -67,24 +84,33 @@ class Holders:
     leader_cpu: float
 
 
-def overload(cluster: Coterie, seconds: float, *, shares_cores: bool = True) -> Overload:
+def overload(
+    cluster: Coterie, seconds: float, *, cores: Cores = "shared", patience_s: float = 0
+) -> Overload:
     """Measure the capacity of a cluster, and then start several times as many cycles.
 
     Args:
-        shares_cores: if False, the nodes get one half of the cores, and the clients the other.
+        patience_s: see `load.Plan`.
     """
-    cores = sorted(os.sched_getaffinity(0))
-    if not shares_cores:
-        for node in range(cluster.nodes):
-            os.sched_setaffinity(cluster.pid(node), cores[::2])
-        os.sched_setaffinity(0, cores[1::2] or cores)  # The clients inherit it.
-    try:
-        return _overload(cluster, seconds, shares_cores)
-    finally:
-        os.sched_setaffinity(0, cores)
+    numbers = sorted(os.sched_getaffinity(0))
+    with ExitStack() as stack:
+        stack.callback(os.sched_setaffinity, 0, numbers)
+        pids = [*map(cluster.pid, range(cluster.nodes))]
+        for _ in range(cluster.nodes if cores == "slow nodes" else 0):
+            busy = subprocess.Popen(
+                [sys.executable, "-c", "while True: pass"],
+                preexec_fn=processes.dies_with_us(),  # noqa: PLW1509 - we have one thread
+            )
+            stack.callback(stack.enter_context(busy).kill)
+            pids.append(busy.pid)
+        if cores != "shared":
+            for pid in pids:
+                os.sched_setaffinity(pid, numbers[::2])
+            os.sched_setaffinity(0, numbers[1::2] or numbers)  # The clients inherit it.
+        return _overload(cluster, seconds, cores, patience_s)
 
 
-def _overload(cluster: Coterie, seconds: float, shares_cores: bool) -> Overload:
+def _overload(cluster: Coterie, seconds: float, cores: Cores, patience_s: float) -> Overload:
     case = throughput.Case(in_flight=512, at="all voters")
     capacity = throughput.measure(cluster, "sdk-go", case, seconds / 5, warmup_s=seconds / 20).per_s
     plan = load.Plan(
@@ -93,6 +119,7 @@ def _overload(cluster: Coterie, seconds: float, shares_cores: bool) -> Overload:
         ports=cluster.ports,
         in_flight=1,
         pause_s=OVERLOAD_CLIENTS / (OVERLOAD_TIMES * capacity),
+        patience_s=patience_s,
         seconds=seconds,
     )
     # Together in one process, the clients get too little CPU time, and send seconds too late.
@@ -110,7 +137,8 @@ def _overload(cluster: Coterie, seconds: float, shares_cores: bool) -> Overload:
     metrics = b"".join(cluster.fetch(node, "GET", "/metrics") for node in range(cluster.nodes))
     refusals = sum(map(float, re.findall(rb'requests_total\{.*"503".*\} (\S+)', metrics)))
     return Overload(
-        shares_cores=shares_cores,
+        cores=cores,
+        patience_s=patience_s,
         capacity=capacity,
         seconds=seconds,
         refusals=int(refusals),
@@ -163,6 +191,7 @@ def report_overload(runs: Sequence[Overload]) -> str:
     """Return a table with a row for each run."""
     head = (
         "cores of nodes and clients",
+        "callers give up",
         "capacity, cycles/s",
         "started",
         "finished",
@@ -174,7 +203,8 @@ def report_overload(runs: Sequence[Overload]) -> str:
     )
     rows = [
         (
-            "shared" if run.shares_cores else "separate",
+            run.cores,
+            f"after {run.patience_s:g} s" if run.patience_s else "no",
             f"{run.capacity:,.0f}",
             *(
                 f"{cycles / run.seconds / run.capacity:.0%}"

@@ -43,6 +43,7 @@ class Plan:
         in_flight: number of workers.
         pause_s: mean of the random pauses of a worker between its cycles.
         same_names: each worker repeats one lock name, and clients in Go send no idempotency keys.
+        patience_s: under "overload", a caller gives up its acquire after this time; 0 means never.
         warmup_s: time under load before the measurement of `seconds`.
     """
 
@@ -52,6 +53,7 @@ class Plan:
     in_flight: int
     pause_s: float = 0
     same_names: bool = False
+    patience_s: float = 0
     seconds: float
     warmup_s: float = 0
 

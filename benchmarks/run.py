@@ -229,9 +229,9 @@ def _run_with_go_sdk(
 ) -> None:
     if "overload" in names:
         runs = []
-        for shares_cores in False, True:
+        for cores, patience_s in leases.OVERLOADS:
             measure = partial(
-                leases.overload, seconds=10 * options.seconds, shares_cores=shares_cores
+                leases.overload, seconds=10 * options.seconds, cores=cores, patience_s=patience_s
             )
             runs += runner.on_each([Coterie], measure)
         report.add("overload", leases.report_overload(runs), runs)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 from dataclasses import fields
+from functools import partial
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
@@ -76,11 +77,18 @@ def test_the_workers_of_the_benchmark_empty_their_queues(tmp_path: Path) -> None
 
 
 @pytest.mark.floods
-def test_overload_and_holders_can_be_measured(tmp_path: Path, rng: random.Random) -> None:
-    runner = Runner(tmp_path, rng, seconds=1, rounds=1)
-    [overload] = runner.on_each([SecureCoterie], lambda cluster: leases.overload(cluster, 2))
+@pytest.mark.parametrize("patience_s", [0, 0.5])
+def test_overload_costs_no_lease(tmp_path: Path, rng: random.Random, patience_s: float) -> None:
+    """It lasts for two TTLs, and the clients also take most of the nodes' CPU time."""
+    measure = partial(leases.overload, seconds=2 * leases.TTL_S, patience_s=patience_s)
+    [overload] = Runner(tmp_path, rng, seconds=1, rounds=1).on_each([SecureCoterie], measure)
     assert overload.started >= overload.finished + overload.failed
     assert "| 0 of 30 |" in leases.report_overload([overload])
+
+
+@pytest.mark.floods
+def test_holders_can_be_measured(tmp_path: Path, rng: random.Random) -> None:
+    runner = Runner(tmp_path, rng, seconds=1, rounds=1)
     [holders] = runner.on_each([SecureCoterie], lambda cluster: leases.hold(cluster, 20, idle_s=5))
     assert "| 0 | 0 | 0 |" in leases.report_holders([holders])
 

@@ -25,6 +25,7 @@ var Plan struct {
 	InFlight  int     `json:"in_flight"`
 	PauseS    float64 `json:"pause_s"`
 	SameNames bool    `json:"same_names"`
+	PatienceS float64 `json:"patience_s"`
 	Seconds   float64 `json:"seconds"`
 	WarmupS   float64 `json:"warmup_s"`
 }

@@ -54,7 +54,13 @@ func overload() {
 // cycle counts a lock cycle if it ends within the measurement.
 func (f *figures) cycle(measurement context.Context, session *coterie.Session) {
 	f.count("started")
-	lock, err := session.Lock(context.Background(), load.LockName(""), coterie.MaxWait(0))
+	ctx := context.Background()
+	if load.Plan.PatienceS > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Duration(load.Plan.PatienceS*1e9))
+		defer cancel()
+	}
+	lock, err := session.Lock(ctx, load.LockName(""), coterie.MaxWait(0))
 	if err == nil {
 		err = lock.Release()
 	}
