@@ -205,3 +205,14 @@ async def test_an_election_does_not_move_the_whole_backlog_into_the_log(
             await api.get("/livez")
             assert len(api.node.taken) < count + 20
     api.node._seal()
+
+
+async def test_only_releases_that_a_session_protects_can_wait(api: Api) -> None:
+    """A worker does not touch a job while it deletes it, so a late delete would let the job run twice."""
+    routes = api.gateway._context.operations
+    assert {name for name, route in routes.items() if route.releases_hold} == {
+        "releaseLock",
+        "releaseLocks",
+        "releaseSemaphore",
+        "releaseTicket",
+    }

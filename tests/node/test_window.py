@@ -20,6 +20,13 @@ def test_the_size_follows_the_throughput(step_s: float) -> None:
         assert window.size == pytest.approx(min(PLACES_MIN + per_s * DELAY_S, PLACES_MAX), abs=2)
 
 
+def test_a_burst_between_regions_need_not_wait_for_it_to_grow() -> None:
+    window = WriteWindow(round_trip=0.15)
+    window.resize(60.0)
+    window.enter("", 800)
+    assert not window.is_full("")
+
+
 def test_a_principal_cannot_fill_it_for_others() -> None:
     window = WriteWindow()
     window.enter("flood", PLACES_MAX)
@@ -40,7 +47,7 @@ def test_a_write_counts_by_its_size_until_it_is_applied(make: Make, node: str) -
     )
     nodes.submit(node, PutJob("t", b"of a front, which does not wait for the window"))
     put = nodes.submit(node, PutJob("t", bytes(21_000)), is_windowed=True)
-    assert window.total == 1 + 11
+    assert window.total == 1 + 3
     nodes.answer(put)
     assert (wait.is_over, window.total) == (False, 0)
 

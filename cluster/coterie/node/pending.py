@@ -101,9 +101,9 @@ class Pending:
             count if their clients have disconnected. A principal's own flood does not block its keepalives.
     """
 
-    def __init__(self, *, limit: int) -> None:
+    def __init__(self, *, limit: int, round_trip: float = 0.0) -> None:
         self.ordinary, self.urgent = FairPool(limit - limit // 4), FairPool(limit // 4)
-        self.window = WriteWindow()
+        self.window = WriteWindow(round_trip)
         self._limit = limit
         self._requests: dict[int, PendingRequest] = {}
         self._parked = 0

@@ -48,7 +48,10 @@ from coterie.wire.frames import Forward, ForwardedRequest, ForwardRefused
 _FORWARD_BYTES_MAX = 1 << 20
 _FORWARD_REQUESTS_MAX = 1_000
 _RENEWALS_MAX = 100
-_BYTES_PER_PLACE = 2_048
+
+# These cost about as much as one small request.
+_WORK_PER_PLACE = 4
+_BYTES_PER_PLACE = 8_192
 
 _ROUTINE_EVERY_S = 0.1
 """Routine renewals cause at most one log entry in this time. They also go with any other write of their node."""
@@ -147,7 +150,7 @@ class Requests:
         clock: Callable[[], float],
         wake: Callable[[], None],
     ) -> None:
-        self.pending = Pending(limit=settings.pending_max)
+        self.pending = Pending(limit=settings.pending_max, round_trip=settings.round_trip)
         self._is_draining = False
         self._settings = settings
         self._engine = engine
@@ -263,7 +266,7 @@ class Requests:
         work, size, places = command.size, len(body), 0
         # Large requests wait in the batcher, where they delay no others.
         if is_windowed and ((work <= WORK_LARGE and size <= BYTES_LARGE) or command.is_urgent):
-            places = (work or 1) + size // _BYTES_PER_PLACE
+            places = 1 + work // _WORK_PER_PLACE + size // _BYTES_PER_PLACE
             pending.window.enter(principal, places)
         encoded = ForwardedRequest(seq, body, key, fingerprint, applied, False, work, principal)
         deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000

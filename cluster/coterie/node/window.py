@@ -12,6 +12,9 @@ from typing import Final
 PLACES_MIN: Final = 128
 """The size of an idle window. Under load, it doubles with each round trip."""
 
+_PLACES_PER_S: Final = 5_000
+"""Times the round trip between the nodes, added to the idle size. On a slow network, it would grow too late for a burst."""
+
 PLACES_MAX: Final = 1_024
 """More writes would not make a node faster."""
 
@@ -22,15 +25,18 @@ DELAY_S: Final = 0.25
 class WriteWindow:
     """The node counts the places; the gateway lets requests wait while `is_full`.
 
+    Args:
+        round_trip: between the nodes, in seconds.
+
     Attributes:
         delay_s: the acceptable delay.
         total: the places that are taken.
         size: the number of places, as of the last `resize`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, round_trip: float = 0.0) -> None:
         self.delay_s = DELAY_S
-        self.size = PLACES_MIN
+        self.size = self._size_min = min(PLACES_MIN + int(round_trip * _PLACES_PER_S), PLACES_MAX)
         self.total = 0
         self._used: dict[str, int] = {}
         # The places that were left in about the last `delay_s`.
@@ -59,4 +65,4 @@ class WriteWindow:
         """Adapt the size to the throughput. Call it at any intervals, with monotonic seconds."""
         self._recent *= self.delay_s / (self.delay_s + now - self._resized_at)
         self._resized_at = now
-        self.size = min(PLACES_MIN + int(self._recent), PLACES_MAX)
+        self.size = min(self._size_min + int(self._recent), PLACES_MAX)

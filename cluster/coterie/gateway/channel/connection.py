@@ -1,10 +1,10 @@
 """One channel and its operations.
 
-A channel reads ahead: it starts renewals as they arrive, and queues ordinary operations, which start in their order.
-So a lease does not depend on the backlog of its client, and the node knows how old that backlog is.
+A channel reads ahead: it starts renewals and the ends of jobs as they arrive, and queues ordinary operations, which
+start in their order. So a lease does not depend on the backlog of its client, and the node knows how old that is.
 
-Releases are in between. They overtake ordinary operations, and are not refused for being late. But a client sends one
-for each acquire that it gives up, so they can overload a node too. While its window is full, only a few of them pass.
+Releases of holds are in between. They overtake ordinary operations, and are not refused for being late. But a client
+sends one for each acquire that it gives up, so they can overload a node too. While its window is full, only a few pass.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ _QUEUED_BYTES_MAX: Final = 1024 * 1024
 """A channel with this much in its queue does not read ahead; with less, if the queues of its owner have their share."""
 
 _URGENT_BYTES_MAX: Final = 64 * 1024
-"""Nor does one with this much of renewals in progress, because those of all clients wait in the same queue."""
+"""Nor does one with this much in progress outside of the window, because all clients share one urgent queue."""
 
 _PASSING_BYTES_MAX: Final = 512
 """With less than this in progress outside of the node's window, a release passes it: two or three at a time."""
@@ -308,7 +308,7 @@ class Channel:
         if not route.is_urgent:
             self._queued[exchange] = fields, query
             self._queued_bytes += _OPERATION_BYTES + size
-        elif not route.is_release:
+        elif not route.releases_hold:
             self._start_urgent(exchange, (fields, query))
         elif self._releases or self._window.is_full(exchange.owner):
             self._releases[exchange] = fields, query

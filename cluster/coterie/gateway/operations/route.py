@@ -94,9 +94,9 @@ class Route:
     verb: Verb = "read"
 
     @cached_property
-    def is_release(self) -> bool:
-        """Whether it is urgent because it ends a lease. Unlike a late renewal, a late release loses nothing."""
-        return isinstance(self, Write) and self.lane is Lane.KEEPALIVE and not self.renews
+    def releases_hold(self) -> bool:
+        """Whether it ends a hold. Its session keeps that meanwhile, whereas a job runs again if its end is late."""
+        return self.is_urgent and "hold" in self.body.__struct_fields__
 
     @cached_property
     def path_reader(self) -> PathReader:
