@@ -28,6 +28,8 @@ const (
 	// connectTimeout is long, because the node does the work of a handshake even if the client gives up.
 	// Calls have their own time limits.
 	connectTimeout = time.Minute
+	// crowdPause is the first pause of a new client for which no node has had time.
+	crowdPause = 5 * time.Second
 	// redialPause is how long a link uses HTTP before it asks for a channel again.
 	redialPause = 30 * time.Second
 	// responseBytesMax is far above the few megabytes that a node can send.
@@ -35,6 +37,9 @@ const (
 )
 
 var errTimeout = errors.New("no response in time")
+
+// errNoTime means that all nodes have let a new connection wait, and then closed it.
+var errNoTime = errors.New("no node has time for a new client")
 
 // A listener gets the news of a transport. Its methods must not block.
 type listener interface {
@@ -278,8 +283,13 @@ func (t *transport) replace(ctx context.Context, old *link, timeout time.Duratio
 
 // serve runs the channel of a link until it fails. Without a channel, the link uses HTTP.
 func (t *transport) serve(l *link) error {
-	if t.learn("") == "" && len(t.config.Endpoints) > 1 {
-		if err := t.compareClusters(l); err != nil {
+	// Without pauses, a crowd of new clients would use up the nodes with handshakes that never end.
+	for failures := int64(0); t.learn("") == "" && len(t.config.Endpoints) > 1; failures++ {
+		err := t.compareClusters(l)
+		if err == nil {
+			break
+		}
+		if err != errNoTime || !sleep(l.ctx, backoff(crowdPause, 2*crowdPause, failures)) {
 			return err
 		}
 	}
@@ -311,14 +321,17 @@ const livenessPath = "/livez"
 // compareClusters asks all endpoints for their cluster. If there were several, two clients with
 // these endpoints could hold the same lock.
 //
-// While none responds, they may be busy with a crowd of new clients, so it does not start again.
+// While none responds, they may be busy with a crowd of new clients, so it waits. If all attempts fail
+// only after such a wait, it returns errNoTime.
 func (t *transport) compareClusters(l *link) error {
 	ctx, cancel := context.WithTimeout(l.ctx, connectTimeout)
 	defer cancel()
 	began := time.Now()
+	var firstEnded time.Duration
 	limitTheOthers := sync.OnceFunc(func() {
-		t.slowness.Store(int64(time.Since(began)))
-		time.AfterFunc(max(compareTimeout, time.Since(began)), cancel)
+		firstEnded = time.Since(began)
+		t.slowness.Store(max(t.slowness.Load(), int64(firstEnded)))
+		time.AfterFunc(max(compareTimeout, firstEnded), cancel)
 	})
 	ids := make([]string, len(t.config.Endpoints))
 	var hasResponse atomic.Bool
@@ -335,7 +348,11 @@ func (t *transport) compareClusters(l *link) error {
 	}
 	probes.Wait()
 	id := cmp.Or(ids...)
-	if !hasResponse.Load() {
+	switch {
+	case hasResponse.Load():
+	case firstEnded > attemptTimeout:
+		return errNoTime
+	default:
 		t.slowness.Store(0) // They are not slow, but unreachable.
 	}
 	if slices.ContainsFunc(ids, func(other string) bool { return other != "" && other != id }) {

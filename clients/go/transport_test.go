@@ -1,6 +1,7 @@
 package coterie
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"net/http"
@@ -29,6 +30,34 @@ func TestANewClientDoesNotRepeatSlowHandshakes(t *testing.T) {
 		// Three probes, the handshake, and the read.
 		if _, err := Call(t.Context(), c, api.GetLock{Name: "a"}); err != nil || requests.Load() != 5 {
 			t.Errorf("%d requests, %v", requests.Load(), err)
+		}
+	})
+}
+
+// busyNodes close each connection after it has waited for the time limit of a handshake.
+type busyNodes struct{ connections atomic.Int64 }
+
+func (n *busyNodes) RoundTrip(request *http.Request) (*http.Response, error) {
+	n.connections.Add(1)
+	if !sleep(request.Context(), 10*time.Second) {
+		return nil, request.Context().Err()
+	}
+	return nil, io.EOF
+}
+
+func TestANewClientPausesWhileNoNodeHasTimeForIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, nodes := clientOf(t, nil), &busyNodes{}
+		c.transport.http.Transport = nodes
+		c.transport.config.Endpoints = []string{"http://a:1", "http://b:1", "http://c:1"}
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		if _, err := Call(ctx, c, api.GetLock{Name: "a"}); !isDefinite(err) {
+			t.Errorf("got %v", err)
+		}
+		// Five rounds of probes, with the shortest pauses.
+		if got := nodes.connections.Load(); got > 15 {
+			t.Errorf("%d connections", got)
 		}
 	})
 }
