@@ -463,8 +463,10 @@ async def test_many_tasks_are_put_in_parts(client: Any) -> None:
     pool, ids = client.pool("p"), [str(number) for number in range(1_200)]
     assert (await pool.put(ids)).added == 1_200
     changed = [{"id": id, "data": "new"} for id in ids[:600]]
-    replaced = await pool.put(changed, replace=True)
-    assert (replaced.updated, replaced.removed) == (600, 600)
+    with pytest.raises(Refused, match="too much work"):
+        await pool.put(changed, replace=True)
+    assert (await pool.put(changed)).updated == 600, "the refused replace has changed nothing"
+    assert (await pool.put(changed, replace=True)).removed == 600
     for data in "x" * 4_000, [0] * 200:
         assert (await pool.put([{"id": id, "data": data} for id in ids[:600]])).updated == 600
     with pytest.raises(Refused, match="tasks"):

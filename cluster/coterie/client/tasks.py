@@ -61,9 +61,8 @@ class AsyncPool(BaseObject):
     ) -> TasksPut:
         """Add tasks, or change the given settings of tasks and of the pool. None removes a setting.
 
-        Tasks that do not fit into one request are sent in several; after an error, repeat the call. With
-        `replace`, there can be at most 1,000 tasks, with the size of one request. If hundreds of schedules change,
-        they change in parts, and the other tasks are removed last.
+        Tasks that do not fit into one request are sent in several; after an error, repeat the call. A
+        `replace` is always one request, with at most 1,000 tasks: it takes effect completely, or not at all.
 
         Args:
             tasks: each is an id, or `{"id", "data"?, "schedule"?}` as in the HTTP API. The data may also
@@ -73,6 +72,9 @@ class AsyncPool(BaseObject):
             give_back: whether a worker with more than its share loses the tasks that it started last.
             default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
                 `default=str`. Readers get the converted value.
+
+        Raises:
+            TooMuchWork: a `replace` would change too many tasks. Put them without it first.
 
         Examples:
             >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
@@ -89,7 +91,7 @@ class AsyncPool(BaseObject):
             if (data := task.get("data")) is not None:
                 task["data"] = payload_of(data, default)
 
-        async def send(part: list[dict[str, object]], replace: bool = False) -> TasksPut:
+        async def send(part: list[dict[str, object]]) -> TasksPut:
             request = operations.put_tasks(
                 self.name,
                 tasks=None if tasks is KEEP else part,
@@ -99,21 +101,7 @@ class AsyncPool(BaseObject):
             )
             return await self._connection.send(request)
 
-        if not replace:
-            return await _in_parts(send, listed)
-        try:
-            return await send(listed, replace)
-        except Refused as error:
-            if error.code != "too_much_work":
-                raise
-        # Unchanged tasks are little work, so change them first.
-        changed = await _in_parts(send, listed)
-        return msgspec.structs.replace(
-            await send(listed, replace),
-            added=changed.added,
-            updated=changed.updated,
-            unchanged=changed.unchanged,
-        )
+        return await (send(listed) if replace else _in_parts(send, listed))
 
     async def show(self) -> PoolView:
         """Return the pool, its workers and the first page of its tasks.

@@ -2294,9 +2294,8 @@ class Pool(Handle):
     ) -> TasksPut:
         """Add tasks, or change the given settings of tasks and of the pool. None removes a setting.
 
-        Tasks that do not fit into one request are sent in several; after an error, repeat the call. With
-        `replace`, there can be at most 1,000 tasks, with the size of one request. If hundreds of schedules change,
-        they change in parts, and the other tasks are removed last.
+        Tasks that do not fit into one request are sent in several; after an error, repeat the call. A
+        `replace` is always one request, with at most 1,000 tasks: it takes effect completely, or not at all.
 
         Args:
             tasks: each is an id, or `{"id", "data"?, "schedule"?}` as in the HTTP API. The data may also
@@ -2306,6 +2305,9 @@ class Pool(Handle):
             give_back: whether a worker with more than its share loses the tasks that it started last.
             default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
                 `default=str`. Readers get the converted value.
+
+        Raises:
+            TooMuchWork: a `replace` would change too many tasks. Put them without it first.
 
         Examples:
             >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
