@@ -321,7 +321,7 @@ class Channel:
     def _start_urgent(self, exchange: Exchange, message: tuple[bytes, str]) -> None:
         """Start an operation outside of the window."""
         if exchange.route.lane is _KEEPALIVE:
-            self._urgent_bytes += _urgent_bytes(exchange.size)
+            self._urgent_bytes += _urgent_bytes(exchange)
         exchange.start(message)
 
     def _parse_call(self, call: str) -> tuple[Route, str, str, Mapping[str, str] | None]:
@@ -452,7 +452,7 @@ class Channel:
         if not exchange.is_windowed and route.is_urgent and route.lane is _KEEPALIVE:
             if self._releases or self._urgent_bytes >= _URGENT_BYTES_MAX:
                 self._scheduler.urgent.run_later(self, self._read_ahead)
-            self._urgent_bytes -= _urgent_bytes(exchange.size)
+            self._urgent_bytes -= _urgent_bytes(exchange)
         if self._operations.get(exchange.id) is exchange:
             self._end(exchange, response, index)
             if route.tag == "sessions" or exchange.secrets is not None:
@@ -526,6 +526,8 @@ class Channel:
         self._closed.set()
 
 
-def _urgent_bytes(size: int) -> int:
+def _urgent_bytes(exchange: Exchange) -> int:
     """Return how much a renewal or a release counts for. A large one leaves room for others."""
+    # A list is work for each of its items. A result or a traceback is only copied.
+    size = exchange.size // 32 if exchange.route.is_for_job else exchange.size
     return min(128 + size, _URGENT_BYTES_MAX // 2)

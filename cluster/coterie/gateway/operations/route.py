@@ -99,6 +99,11 @@ class Route:
         return self.is_urgent and "hold" in self.body.__struct_fields__
 
     @cached_property
+    def is_for_job(self) -> bool:
+        """Whether its path names a single job."""
+        return "{job}" in self.path
+
+    @cached_property
     def path_reader(self) -> PathReader:
         """The parser of the names in its paths."""
         return PathReader(self.path)
