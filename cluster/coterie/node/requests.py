@@ -41,6 +41,7 @@ from coterie.node.pending import (
 from coterie.node.reads import Reads
 from coterie.node.replica import Replica
 from coterie.node.settings import Counters, NodeSettings
+from coterie.node.window import BYTES_PER_PLACE, WORK_PER_PLACE
 from coterie.replication.engine import Engine
 from coterie.wire.commands import COMMAND_BYTES_MAX, NewerThanLevel
 from coterie.wire.frames import Forward, ForwardedRequest, ForwardRefused
@@ -48,10 +49,6 @@ from coterie.wire.frames import Forward, ForwardedRequest, ForwardRefused
 _FORWARD_BYTES_MAX = 1 << 20
 _FORWARD_REQUESTS_MAX = 1_000
 _RENEWALS_MAX = 100
-
-# These cost about as much as one small request.
-_WORK_PER_PLACE = 4
-_BYTES_PER_PLACE = 8_192
 
 _ROUTINE_EVERY_S = 0.1
 """Routine renewals cause at most one log entry in this time. They also go with any other write of their node."""
@@ -266,7 +263,7 @@ class Requests:
         work, size, places = command.size, len(body), 0
         # Large requests wait in the batcher, where they delay no others.
         if is_windowed and ((work <= WORK_LARGE and size <= BYTES_LARGE) or command.is_urgent):
-            places = 1 + work // _WORK_PER_PLACE + size // _BYTES_PER_PLACE
+            places = 1 + work // WORK_PER_PLACE + size // BYTES_PER_PLACE
             pending.window.enter(principal, places)
         encoded = ForwardedRequest(seq, body, key, fingerprint, applied, False, work, principal)
         deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000

@@ -18,6 +18,10 @@ _PLACES_PER_S: Final = 5_000
 PLACES_MAX: Final = 1_024
 """More writes would not make a node faster."""
 
+WORK_PER_PLACE: Final = 4
+BYTES_PER_PLACE: Final = 8_192
+"""These cost about as much as one small request. Work is `Command.size`."""
+
 DELAY_S: Final = 0.25
 """The acceptable delay, with a fast network and disk."""
 

@@ -6,11 +6,12 @@ import asyncio
 
 import pytest
 
-from coterie.api.jobs import JobPut, PutJob, ReserveJobs, ReturnJob
+from coterie.api.jobs import DeleteJob, JobPut, PutJob, ReserveJobs, ReturnJob
 from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.sessions import OpenSession, SessionOpened
 from coterie.errors import ConnectionLost, NoLeader, Overloaded, Refused, ShuttingDown, Timeout
 from coterie.fronts.shared.node_client import NodeClient
+from coterie.fronts.shared.window import PLACES
 from coterie.testing.local_node import LocalNode
 
 
@@ -59,6 +60,22 @@ async def test_other_errors_are_not_retried(error: Exception) -> None:
     with pytest.raises(type(error)):
         await NodeClient(node).execute(OpenSession("s", 1_000))
     assert len(node.taken) == 1
+
+
+async def test_a_backlog_stays_before_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In the log, it would delay the clients of the API. Releases and waits pass it."""
+    node = LocalNode()
+    client, puts = NodeClient(node), [PutJob("t", b"%d" % number) for number in range(600)]
+    with monkeypatch.context() as slow_log:
+        slow_log.setattr(LocalNode, "_seal", lambda _: None)
+        others = [DeleteJob(1_000), ReserveJobs(("t",), None, 1, 60_000)]
+        calls = [asyncio.create_task(client.of("jobs").execute(one)) for one in (*puts, *others)]
+        await _until(lambda: others[-1] in node.taken)
+        assert node.taken == [*puts[:PLACES], *others]
+        calls[300].cancel()
+    node._seal()
+    await asyncio.wait(calls)
+    assert [one for one in node.taken if type(one) is PutJob] == [*puts[:300], *puts[301:]]
 
 
 async def test_the_timeout() -> None:

@@ -25,6 +25,7 @@ from coterie.errors import (
     ShuttingDown,
     Timeout,
 )
+from coterie.fronts.shared.window import FrontWindow
 from coterie.host.clock import monotonic
 from coterie.machine.machine import Machine
 from coterie.machine.undo import undo
@@ -78,6 +79,7 @@ class NodeClient:
         kind: of the objects that clients read.
         timeout_s: how long a request may wait for a leader, or for space in a full queue.
         clock: monotonic time in seconds.
+        window: to share with other clients.
     """
 
     def __init__(
@@ -88,17 +90,24 @@ class NodeClient:
         kind: str = "",
         timeout_s: float = TIMEOUT_S,
         clock: Callable[[], float] = monotonic,
+        window: FrontWindow | None = None,
     ):
         self._node = node
         self._guard = guard
         self._kind = kind
         self._timeout_s = timeout_s
         self._clock = clock
+        self._window = window or FrontWindow()
 
     def of(self, kind: str) -> NodeClient:
         """Return a client for a front that serves this kind of objects."""
         return NodeClient(
-            self._node, guard=self._guard, kind=kind, timeout_s=self._timeout_s, clock=self._clock
+            self._node,
+            guard=self._guard,
+            kind=kind,
+            timeout_s=self._timeout_s,
+            clock=self._clock,
+            window=self._window,
         )
 
     @property
@@ -122,7 +131,8 @@ class NodeClient:
         until_s, is_current = self._clock() + self._timeout_s, False
         while True:
             try:
-                return await self._attempt(command, key, until_s)
+                async with self._window.places_for(command):
+                    return await self._attempt(command, key, until_s)
             except CoterieError as error:
                 if isinstance(error, Refused) and error.code == JobNotFound.code:
                     # Rights depend on the tube of the job, which this node may not know yet.
