@@ -7,14 +7,17 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
+import aiohttp
 import pytest
 
 from coterie.api.channel import OPERATIONS_MAX
+from coterie.api.jobs import PutJob
 from coterie.client.aio import AsyncClient
 from coterie.client.leases import lease
 from coterie.client.rpc import channel, retry
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
+from coterie.client.rpc.transport import Transport
 from coterie.errors import ConnectionLost, LockLost, Refused, Timeout
 from coterie.gateway.channel.connection import Channel
 from coterie.gateway.channel.handler import ChannelHandler
@@ -249,6 +252,44 @@ async def test_a_replaced_token_is_used_immediately(proxy: Proxy, tmp_path: Path
             file.write_text(token)
             for _ in range(2):
                 assert (await client.call(Request("GET", "/v1/whoami"))).body["principal"] == name
+
+
+async def test_a_replaced_token_keeps_the_order_of_puts(
+    node: LocalNode, proxy: Proxy, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Over HTTP, the puts that are not sent yet would overtake each other."""
+    file = tmp_path / "token"
+    file.write_text("unknown")
+    async with client_of(proxy.endpoint, token=file) as client:
+        await client.call(Request("GET", "/v1/whoami"))
+        file.write_text(root_token(SECRET))
+        monkeypatch.delattr(Transport, "_request")
+        await asyncio.gather(*(client.tube("t").put(str(number)) for number in range(20)))
+    assert [int(one.body) for one in node.taken if type(one) is PutJob] == [*range(20)]
+
+
+async def test_polls_over_http_open_their_connections_a_few_at_a_time(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With TLS, thousands at once take so long that all time out, and begin again."""
+    monkeypatch.setenv("COTERIE_NO_CHANNEL", "1")
+    job = await client.tube("t").put("x", keep="1h")
+    connect, connecting, counts = aiohttp.TCPConnector.connect, set(), []
+
+    async def counted(*arguments: Any, **options: Any) -> Any:
+        connecting.add(asyncio.current_task())
+        counts.append(len(connecting))
+        try:
+            return await connect(*arguments, **options)
+        finally:
+            connecting.remove(asyncio.current_task())
+
+    monkeypatch.setattr(aiohttp.TCPConnector, "connect", counted)
+    polls = asyncio.gather(*(client.tube("t").job(job.job, wait="1h") for _ in range(50)))
+    await until(lambda: len(counts) == 50 and not connecting)
+    await (await client.tube("t").reserve())[0].done()
+    await polls
+    assert max(counts[:50]) <= 8
 
 
 async def test_responses_have_the_headers_of_http(node: LocalNode, client: AsyncClient) -> None:

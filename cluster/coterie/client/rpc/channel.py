@@ -143,16 +143,8 @@ class Channel(asyncio.Protocol):
     def send(self, running: RunningAttempt) -> bool:
         """Send a request soon; return False if it is too large."""
         sent = running.sent
-        request = sent.request
         self._last_id = id = self._last_id + 1
-        headers = None
-        if request.bearer is not None or request.traceparent is not None:
-            headers = {name.lower(): value for name, value in sent.headers.items()}
-        if (call := request.operation) is None:
-            call, fields = f"{request.method} {request.path}", request.body
-        else:
-            fields = {**request.names, **(request.body or {})}
-        item = _encode((id, call, fields, request.key, headers))
+        item = _item(id, sent)
         if len(item) > ITEM_BYTES_MAX and not _fits_window(sent, len(item)):
             return False
         running.withdraw, running.id = self.cancel, id
@@ -286,9 +278,14 @@ class Channel(asyncio.Protocol):
     def _flush(self) -> None:
         if not self._is_open:
             return
-        if self._has_old_token():
+        if (token := self._current_token()) != self._authorization:
             self._is_retired = True
-            self._pass_to_http(list(self._unsent))
+            if token:
+                # They stay on this channel, so that puts keep their order.
+                for id in self._unsent.keys() & self._attempts.keys():
+                    self._unsent[id] = _item(id, self._attempts[id].sent, token)
+            else:
+                self._pass_to_http(list(self._unsent))
         items = list(self._unsent.values())
         self._unsent.clear()
         for at in range(0, len(items), ITEMS_PER_MESSAGE):
@@ -296,11 +293,12 @@ class Channel(asyncio.Protocol):
         if self._is_retired:
             self.retire()
 
-    def _has_old_token(self) -> bool:
+    def _current_token(self) -> dict[str, str] | None:
+        """Return the header with the access token; None if its file is invalid, which HTTP then reports."""
         try:
-            return authorization(self._token) != self._authorization
+            return authorization(self._token)
         except (OSError, ValueError):
-            return True
+            return None
 
     def _write(self, opcode: int, payload: bytes) -> None:
         if self._stream is not None and not self._stream.is_closing():
@@ -356,6 +354,18 @@ class Channel(asyncio.Protocol):
             self._loop.call_soon(self._callbacks.on_pushes, pushes)
         if self._is_retired:
             self.retire()
+
+
+def _item(id: int, sent: Send, token: dict[str, str] | None = None) -> bytes:
+    """Encode an operation. `token` replaces the header of the handshake."""
+    request, headers = sent.request, None
+    if token or request.bearer is not None or request.traceparent is not None:
+        headers = {name.lower(): value for name, value in ((token or {}) | sent.headers).items()}
+    if (call := request.operation) is None:
+        call, fields = f"{request.method} {request.path}", request.body
+    else:
+        fields = {**request.names, **(request.body or {})}
+    return _encode((id, call, fields, request.key, headers))
 
 
 def _fits_window(sent: Send, item_bytes: int) -> bool:

@@ -15,6 +15,7 @@ import ssl
 import weakref
 from collections import defaultdict
 from collections.abc import Callable
+from contextlib import nullcontext
 from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final, Protocol
@@ -48,6 +49,8 @@ from coterie.net.keepalive import keep_alive
 HTTP_ONLY_S: Final = 30.0
 # Calls whose time limits end within the same tick share a timer.
 TICK_S: Final = 0.01
+# Over HTTP, each poll needs a connection. If thousands of TLS handshakes ran at once, all would time out.
+CONNECTING_POLLS_MAX: Final = 8
 _CHANNEL_PATHS: Final = ("/v1/", operations.get_liveness.path)
 # The attempt that the current task sends over HTTP.
 _ATTEMPT: Final[ContextVar[RunningAttempt]] = ContextVar("attempt")
@@ -373,9 +376,18 @@ class Transport:
 class _Connector(aiohttp.TCPConnector):
     """Notes when an attempt gets its connection. A timeout or a cancellation does not show that."""
 
+    def __init__(self, **options: Any) -> None:
+        super().__init__(**options)
+        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(CONNECTING_POLLS_MAX)
+        )
+
     async def connect(self, *args: Any, **options: Any) -> aiohttp.connector.Connection:
-        connection = await super().connect(*args, **options)
-        if (running := _ATTEMPT.get(None)) is not None:
+        running = _ATTEMPT.get(None)
+        is_poll = running is not None and running.sent.request.wait_ms
+        async with self._turns[running.sent.endpoint] if running and is_poll else nullcontext():
+            connection = await super().connect(*args, **options)
+        if running is not None:
             running.has_connected = True
         return connection
 
