@@ -979,6 +979,15 @@ async def test_an_exception_in_on_error_is_logged(
     assert (await tube.show()).delayed == 1
 
 
+async def test_a_worker_can_have_more_slots_than_one_reserve_has_jobs(client: AsyncClient) -> None:
+    async def handle(job: object) -> None:
+        worker.stop()
+
+    worker = client.worker("t", handle=handle, concurrency=2_000)
+    await client.tube("t").put("x")
+    await worker.run(signals=False)
+
+
 async def test_an_invalid_candidacy_raises_an_error(client: AsyncClient) -> None:
     """Repeating it would not help."""
 

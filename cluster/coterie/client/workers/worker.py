@@ -18,6 +18,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, TypeAlias
 
+from coterie.api.limits import JOBS_PER_RESERVE_MAX
 from coterie.api.schema.durations import Length, roughly
 from coterie.client.jobs import AsyncJob, release_all, reserve
 from coterie.client.leases.renewer import call_safely, check_callbacks
@@ -112,7 +113,8 @@ class AsyncWorker(AttemptService):
                 await first_of(self._suspicions)
             elif (free := self._free_slots()) > 0:
                 # The next job is probably a suspect too.
-                limit, self._alone = free if self._alone is None else 1, None
+                limit = min(free, JOBS_PER_RESERVE_MAX) if self._alone is None else 1
+                self._alone = None
                 await self._reserve(limit)
             else:
                 await self._until_slots_change()
