@@ -20,6 +20,7 @@ from coterie.errors import (
     BadRequest,
     BatchRefused,
     DuplicateKey,
+    Indefinite,
     LockHeld,
     LockLost,
     NoTicketFree,
@@ -472,6 +473,13 @@ async def test_many_tasks_are_put_in_parts(client: Any) -> None:
     with pytest.raises(Refused, match="tasks"):
         await pool.put(ids, replace=True)
     assert (await pool.show()).task_count == 600
+
+
+async def test_an_error_after_the_first_part_of_the_tasks_is_not_definite(client: Any) -> None:
+    pool, ids = client.pool("p"), [str(number) for number in range(1_200)]
+    with pytest.raises(Indefinite, match="first 600 tasks were put") as caught:
+        await pool.put([*ids, {"id": "last", "schedule": "never"}])
+    assert (caught.value.code, (await pool.show()).task_count) == ("bad_request", 600)
 
 
 async def test_a_worker_processes_all_jobs(client: Any) -> None:

@@ -17,23 +17,37 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.payloads import Default, payload_of
 from coterie.client.rpc.requests import setting
 from coterie.client.rpc.responses import PoolView, TaskRan, TasksPut, TaskView
-from coterie.errors import Refused
+from coterie.errors import CoterieError, Indefinite, Refused
 
 
 async def _in_parts(
-    send: Callable[[list[dict[str, object]]], Awaitable[TasksPut]], tasks: list[dict[str, object]]
+    send: Callable[[list[dict[str, object]]], Awaitable[TasksPut]],
+    tasks: list[dict[str, object]],
+    done: int = 0,
 ) -> TasksPut:
-    """Put tasks; if they are too many for one request, put each half in this way."""
+    """Put tasks; if they are too many for one request, put each half in this way.
+
+    Args:
+        done: number of tasks that earlier requests of the call have put.
+    """
     if len(tasks) <= TASKS_PER_COMMAND_MAX:
         try:
             return await send(tasks)
-        except Refused as error:
+        except CoterieError as error:
             # The field is the whole list or body only if that is too long.
-            is_long = error.code == "too_large" or error.reason.get("field") in {"tasks", "body"}
+            is_long = isinstance(error, Refused) and (
+                error.code == "too_large" or error.reason.get("field") in {"tasks", "body"}
+            )
             if len(tasks) < 2 or not is_long:
-                raise
-    first = await _in_parts(send, tasks[: len(tasks) // 2])
-    second = await _in_parts(send, tasks[len(tasks) // 2 :])
+                if not done:
+                    raise
+                detail = f"the first {done} tasks were put; the request for the next ones failed: {error}"
+                partial = Indefinite(detail, code=error.code)
+                partial.retryable = error.retryable
+                raise partial from error
+    half = len(tasks) // 2
+    first = await _in_parts(send, tasks[:half], done)
+    second = await _in_parts(send, tasks[half:], done + half)
     return msgspec.structs.replace(
         second,
         added=first.added + second.added,
@@ -74,7 +88,9 @@ class AsyncPool(BaseObject):
                 `default=str`. Readers get the converted value.
 
         Raises:
-            TooMuchWork: a `replace` would change too many tasks. Put them without it first.
+            TooMuchWork: a `replace` would change too many tasks. Put them without it first, with None for the
+                settings that it would remove.
+            Indefinite: a request has failed after others have succeeded; the message says how many tasks were put.
 
         Examples:
             >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}

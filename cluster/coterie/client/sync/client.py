@@ -2307,7 +2307,9 @@ class Pool(Handle):
                 `default=str`. Readers get the converted value.
 
         Raises:
-            TooMuchWork: a `replace` would change too many tasks. Put them without it first.
+            TooMuchWork: a `replace` would change too many tasks. Put them without it first, with None for the
+                settings that it would remove.
+            Indefinite: a request has failed after others have succeeded; the message says how many tasks were put.
 
         Examples:
             >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}

@@ -100,7 +100,8 @@ def check_cron_length(crons: set[str], field: str) -> None:
     if sum(map(len, crons)) > CRON_LENGTH_MAX:
         raise bad_request(
             field,
-            f"have more than {CRON_LENGTH_MAX:,} characters of cron; divide them into several requests",
+            f"have more than {CRON_LENGTH_MAX:,} characters of cron; divide them into several requests, "
+            "without `replace`: each part would remove the others",
         )
 
 
