@@ -28,8 +28,9 @@ const (
 	// connectTimeout is long, because the node does the work of a handshake even if the client gives up.
 	// Calls have their own time limits.
 	connectTimeout = time.Minute
-	// crowdPause is the first pause of a new client for which no node has had time.
-	crowdPause = 5 * time.Second
+	// A node closes a TLS handshake for which it has had no time for 10 s. If all attempts of a new
+	// client fail later than crowdWait, it pauses for up to crowdPause.
+	crowdWait, crowdPause = 9 * time.Second, 5 * time.Second
 	// redialPause is how long a link uses HTTP before it asks for a channel again.
 	redialPause = 30 * time.Second
 	// responseBytesMax is far above the few megabytes that a node can send.
@@ -284,12 +285,14 @@ func (t *transport) replace(ctx context.Context, old *link, timeout time.Duratio
 // serve runs the channel of a link until it fails. Without a channel, the link uses HTTP.
 func (t *transport) serve(l *link) error {
 	// Without pauses, a crowd of new clients would use up the nodes with handshakes that never end.
-	for failures := int64(0); t.learn("") == "" && len(t.config.Endpoints) > 1; failures++ {
+	// The pause leaves the next call half of its time.
+	pause := min(crowdPause, t.config.Timeout/2)
+	for t.learn("") == "" && len(t.config.Endpoints) > 1 {
 		err := t.compareClusters(l)
 		if err == nil {
 			break
 		}
-		if err != errNoTime || !sleep(l.ctx, backoff(crowdPause, 2*crowdPause, failures)) {
+		if err != errNoTime || !sleep(l.ctx, backoff(pause, pause, 0)) {
 			return err
 		}
 	}
@@ -350,7 +353,7 @@ func (t *transport) compareClusters(l *link) error {
 	id := cmp.Or(ids...)
 	switch {
 	case hasResponse.Load():
-	case firstEnded > attemptTimeout:
+	case firstEnded > crowdWait:
 		return errNoTime
 	default:
 		t.slowness.Store(0) // They are not slow, but unreachable.

@@ -34,12 +34,15 @@ func TestANewClientDoesNotRepeatSlowHandshakes(t *testing.T) {
 	})
 }
 
-// busyNodes close each connection after it has waited for the time limit of a handshake.
-type busyNodes struct{ connections atomic.Int64 }
+// busyNodes close each connection after a wait.
+type busyNodes struct {
+	wait        time.Duration
+	connections atomic.Int64
+}
 
 func (n *busyNodes) RoundTrip(request *http.Request) (*http.Response, error) {
 	n.connections.Add(1)
-	if !sleep(request.Context(), 10*time.Second) {
+	if !sleep(request.Context(), n.wait) {
 		return nil, request.Context().Err()
 	}
 	return nil, io.EOF
@@ -47,7 +50,7 @@ func (n *busyNodes) RoundTrip(request *http.Request) (*http.Response, error) {
 
 func TestANewClientPausesWhileNoNodeHasTimeForIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, nodes := clientOf(t, nil), &busyNodes{}
+		c, nodes := clientOf(t, nil), &busyNodes{wait: 10 * time.Second}
 		c.transport.http.Transport = nodes
 		c.transport.config.Endpoints = []string{"http://a:1", "http://b:1", "http://c:1"}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -58,6 +61,20 @@ func TestANewClientPausesWhileNoNodeHasTimeForIt(t *testing.T) {
 		// Five rounds of probes, with the shortest pauses.
 		if got := nodes.connections.Load(); got > 15 {
 			t.Errorf("%d connections", got)
+		}
+	})
+}
+
+func TestANewClientDoesNotPauseAfterAShortOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, nodes := clientOf(t, nil), &busyNodes{wait: 6 * time.Second}
+		c.transport.http.Transport = nodes
+		c.transport.config.Endpoints = []string{"http://a:1", "http://b:1", "http://c:1"}
+		ctx, cancel := context.WithTimeout(t.Context(), 7*time.Second)
+		defer cancel()
+		Call(ctx, c, api.GetLock{Name: "a"})
+		if got := nodes.connections.Load(); got <= 3 {
+			t.Errorf("no connection after the %d probes", got)
 		}
 	})
 }
