@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from coterie.machine.kernel.deadlines import Deadlines
+from coterie.api.schema.base import Outcome
+from coterie.machine.kernel.core import Core
+from coterie.machine.kernel.deadlines import SESSION_ENDS, Deadlines
+from coterie.machine.kernel.waits import QueueEntry
 from coterie.machine.temporary import TemporarySessions
 from tests.simulation.planted import Plant, assert_detected
 
@@ -12,8 +15,14 @@ pytestmark = [pytest.mark.usefixtures("quiet"), pytest.mark.long]
 
 
 def a_grant_gets_less_than_its_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
-    advance = Deadlines.advance
-    monkeypatch.setattr(Deadlines, "advance", lambda *args: advance(*args[:-1], args[-1] - 900))
+    grant = Core.grant
+
+    def too_short(core: Core, entry: QueueEntry, outcome: Outcome) -> None:
+        grant(core, entry, outcome)
+        if (session := core.sessions.get(entry.session or "")) and session.is_temporary:
+            core.expiries.advance(SESSION_ENDS, session.token, session, session.deadline_ms - 900)
+
+    monkeypatch.setattr(Core, "grant", too_short)
 
 
 def the_deadline_of_the_wait_stays(monkeypatch: pytest.MonkeyPatch) -> None:
