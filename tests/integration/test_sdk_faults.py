@@ -55,10 +55,15 @@ async def test_a_leadership_transfer(cluster: Cluster, shell: str) -> None:
 
 
 async def test_a_disconnected_client(cluster: Cluster, shell: str) -> None:
-    """Grace, then the loss of the lock. Calls end at their deadlines, indefinite."""
+    """Grace, then the loss of the lock. The call on the silent channel is indefinite.
+
+    Later calls may end while they wait for the handshake of a new channel, so they were never sent.
+    """
     observed = await sdk_faults.partitioned(cluster, shell)
     assert_lost(observed, "grace", "lost")
-    assert set(observed.errors()) <= {"indefinite Timeout (timeout)"}
+    first, *later = (call[2] for call in observed.seen.calls if call[2] != "ok")
+    assert first == "indefinite Timeout (timeout)"
+    assert set(later) <= {first, "definite Definite (unreachable)"}
 
 
 async def test_a_paused_client(cluster: Cluster, shell: str) -> None:
