@@ -61,7 +61,7 @@ async def test_a_disconnected_client(cluster: Cluster, shell: str) -> None:
     """
     observed = await sdk_faults.partitioned(cluster, shell)
     assert_lost(observed, "grace", "lost")
-    first, *later = (call[2] for call in observed.seen.calls if call[2] != "ok")
+    first, *later = observed.errors()
     assert first == "indefinite Timeout (timeout)"
     assert set(later) <= {first, "definite Definite (unreachable)"}
 
