@@ -55,15 +55,15 @@ async def test_a_leadership_transfer(cluster: Cluster, shell: str) -> None:
 
 
 async def test_a_disconnected_client(cluster: Cluster, shell: str) -> None:
-    """Grace, then the loss of the lock. The call on the silent channel is indefinite.
-
-    Later calls may end while they wait for the handshake of a new channel, so they were never sent.
-    """
+    """Grace, then the loss of the lock. Calls end at their deadlines, and only a read can be definite."""
     observed = await sdk_faults.partitioned(cluster, shell)
     assert_lost(observed, "grace", "lost")
-    first, *later = observed.errors()
-    assert first == "indefinite Timeout (timeout)"
-    assert set(later) <= {first, "definite Definite (unreachable)"}
+    assert set(observed.errors()) <= {
+        "indefinite Timeout (timeout)",
+        "definite Definite (unreachable)",
+    }
+    # Writes and reads alternate.
+    assert "definite" not in {family for _, _, family, _ in observed.seen.calls[::2]}
 
 
 async def test_a_paused_client(cluster: Cluster, shell: str) -> None:
