@@ -131,8 +131,11 @@ class NodeClient:
         until_s, is_current = self._clock() + self._timeout_s, False
         while True:
             try:
-                async with self._window.places_for(command):
+                places = await self._window.enter(command)
+                try:
                     return await self._attempt(command, key, until_s)
+                finally:
+                    self._window.leave(places)
             except CoterieError as error:
                 if isinstance(error, Refused) and error.code == JobNotFound.code:
                     # Rights depend on the tube of the job, which this node may not know yet.

@@ -8,8 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import Final
 
 from coterie.api.schema.base import Command
@@ -25,25 +23,27 @@ class FrontWindow:
         self._free = PLACES
         self._queue: deque[tuple[asyncio.Future[None], int]] = deque()
 
-    @asynccontextmanager
-    async def places_for(self, command: Command) -> AsyncIterator[None]:
-        """Wait for room, and keep it for a block. Renewals, releases and waits need none."""
+    async def enter(self, command: Command) -> int:
+        """Wait for room, and return the places to `leave`. Renewals, releases and waits need none."""
         if command.is_urgent or command.renews or getattr(command, "wait_ms", 0) > 0:
-            yield
-            return
+            return 0
         places = 1 + command.size // WORK_PER_PLACE
+        if self._free > 0:  # Then the queue is empty.
+            self._free -= places
+            return places
         entered = asyncio.get_running_loop().create_future()
         self._queue.append((entered, places))
-        self._admit()
         try:
             await entered
-            yield
-        finally:
+        except asyncio.CancelledError:
             if not entered.cancelled():
-                self._free += places
-                self._admit()
+                self.leave(places)
+            raise
+        return places
 
-    def _admit(self) -> None:
+    def leave(self, places: int) -> None:
+        """Free places, and admit the next writes."""
+        self._free += places
         while self._queue and self._free > 0:
             entered, places = self._queue.popleft()
             if not entered.cancelled():
