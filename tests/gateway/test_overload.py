@@ -218,15 +218,21 @@ async def test_only_releases_that_a_session_protects_can_wait(api: Api) -> None:
     }
 
 
+@pytest.mark.parametrize(
+    ("call", "fields"),
+    [
+        ("deleteJob", {"result": "x" * 7_800}),
+        ("releaseJob", {"error": {"type": "E", "message": "x"}, "traceback": "x" * 4_000}),
+        ("buryJob", {"error": {"type": "E", "message": "x"}, "traceback": "x" * 4_000}),
+    ],
+)
 async def test_a_renewal_passes_the_ends_of_many_jobs_with_results(
-    make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
+    make_api: MakeApi, monkeypatch: pytest.MonkeyPatch, call: str, fields: dict[str, str]
 ) -> None:
     api = await make_api(clock=lambda: 0.0)
     channel = await ChannelClient.open(api)
     session = await channel.session()
-    ends = [
-        [id, "deleteJob", {"job": id, "token": 1, "result": "x" * 7_800}] for id in range(1, 101)
-    ]
+    ends = [[id, call, {"job": id, "token": 1, **fields}] for id in range(1, 101)]
     with monkeypatch.context() as slow_log:
         slow_log.setattr(LocalNode, "_seal", lambda _: None)
         await channel.send(*ends, [700, "renewSession", {"id": f"{session}", "session": session}])
