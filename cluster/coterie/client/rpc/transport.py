@@ -374,7 +374,10 @@ class Transport:
 
 
 class _Connector(aiohttp.TCPConnector):
-    """Notes when an attempt gets its connection. A timeout or a cancellation does not show that."""
+    """Lets polls connect in turns, and notes when an attempt gets its connection.
+
+    A timeout or a cancellation does not show whether it had one.
+    """
 
     def __init__(self, **options: Any) -> None:
         super().__init__(**options)
@@ -383,12 +386,12 @@ class _Connector(aiohttp.TCPConnector):
         )
 
     async def connect(self, *args: Any, **options: Any) -> aiohttp.connector.Connection:
-        running = _ATTEMPT.get(None)
-        is_poll = running is not None and running.sent.request.wait_ms
-        async with self._turns[running.sent.endpoint] if running and is_poll else nullcontext():
+        if (running := _ATTEMPT.get(None)) is None:
+            return await super().connect(*args, **options)
+        sent = running.sent
+        async with self._turns[sent.endpoint] if sent.request.wait_ms else nullcontext():
             connection = await super().connect(*args, **options)
-        if running is not None:
-            running.has_connected = True
+        running.has_connected = True
         return connection
 
 
