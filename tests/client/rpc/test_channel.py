@@ -271,7 +271,7 @@ async def test_a_replaced_token_keeps_the_order_of_puts(
 async def test_polls_over_http_open_their_connections_a_few_at_a_time(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """With TLS, thousands at once take so long that all time out, and begin again."""
+    """Thousands of TLS handshakes at once would all time out, and then begin again."""
     monkeypatch.setenv("COTERIE_NO_CHANNEL", "1")
     job = await client.tube("t").put("x", keep="1h")
     connect, connecting, counts = aiohttp.TCPConnector.connect, set(), []

@@ -2309,7 +2309,7 @@ class Pool(Handle):
         Raises:
             TooMuchWork: a `replace` would change too many tasks. Put them without it first, with None for the
                 settings that it would remove.
-            Indefinite: a request has failed after others have succeeded; the message says how many tasks were put.
+            Indefinite: only the first tasks were put, because a later request has failed. Their number is in the message.
 
         Examples:
             >>> schedule = {"cron": "0 6 * * MON", "timezone": "Europe/Berlin"}
