@@ -2,7 +2,7 @@
 
 __version__ = "0.4.0.dev0"
 
-FORMAT = 8
+FORMAT = 9
 """The version of data folders, backups and the peer protocol. A node refuses all others.
 
 Raising it is a break without an upgrade. After the first release, changes get a feature level instead
@@ -16,6 +16,7 @@ LAST_COMMITS = {
     5: "e7ca0000",
     6: "a537ad65",
     7: "7d944a49",
+    8: "fc320c80",
 }
 """For earlier formats, the last commit that reads them."""
 

@@ -287,6 +287,7 @@ _JOBS: Final = (
         {
             "token": "<held>",
             "priority": 10,
+            "delay": "0s",
             "error": {"type": "SMTPServerDisconnected", "message": "connection closed"},
         },
     ),

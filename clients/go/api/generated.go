@@ -1245,6 +1245,9 @@ type PutJob struct {
 	Keep *time.Duration `json:"keep,omitzero"`
 	// cancel the job that has the key; if it is reserved, it continues without the key
 	Replace bool `json:"replace,omitzero"`
+	// what the job does, such as a function; lists show it and filter by it
+	Name  string     `json:"name,omitzero"`
+	Retry *RetryRule `json:"retry,omitzero"`
 }
 
 // MarshalJSON implements [json.Marshaler].
@@ -1287,6 +1290,8 @@ type ListJobs struct {
 	State string `json:"-"`
 	// key of the job
 	Key string `json:"-"`
+	// only jobs with this name
+	Name string `json:"-"`
 	// start after this entry: `next` of the previous page
 	After string `json:"-"`
 	// maximum number of results
@@ -1297,7 +1302,7 @@ type ListJobs struct {
 
 // Request implements [Operation].
 func (o ListJobs) Request() (Request, *JobPage) {
-	return Request{Method: "GET", Path: "/v1/tubes/{tube}/jobs", Operation: "listJobs"}.with(param{"tube", o.Tube}, param{"state", o.State}, param{"key", o.Key}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(JobPage)
+	return Request{Method: "GET", Path: "/v1/tubes/{tube}/jobs", Operation: "listJobs"}.with(param{"tube", o.Tube}, param{"state", o.State}, param{"key", o.Key}, param{"name", o.Name}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(JobPage)
 }
 
 // ReserveJobs is the operation POST /v1/tubes/{tube}/reserve. Reserve ready jobs of a tube, or wait
@@ -1314,7 +1319,7 @@ type ReserveJobs struct {
 	Limit int64 `json:"limit,omitzero"`
 	// maximum time to wait; default: do not wait
 	Wait time.Duration `json:"wait,omitzero"`
-	// name of the worker, shown with its reserved jobs
+	// name of the worker, unique for its process; shown with its jobs
 	Worker string `json:"worker,omitzero"`
 }
 
@@ -1332,8 +1337,8 @@ func (o ReserveJobs) Request() (Request, *Reserved) {
 	return Request{Method: "POST", Path: "/v1/tubes/{tube}/reserve", Operation: "reserveJobs", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}.with(param{"tube", o.Tube}), new(Reserved)
 }
 
-// ReserveFromTubes is the operation POST /v1/reserve. Reserve ready jobs from several tubes, ordered
-// as if they were one.
+// ReserveFromTubes is the operation POST /v1/reserve. Reserve ready jobs from several tubes, which
+// take turns.
 type ReserveFromTubes struct {
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
@@ -1343,7 +1348,7 @@ type ReserveFromTubes struct {
 	Limit int64 `json:"limit,omitzero"`
 	// maximum time to wait; default: do not wait
 	Wait time.Duration `json:"wait,omitzero"`
-	// name of the worker, shown with its reserved jobs
+	// name of the worker, unique for its process; shown with its jobs
 	Worker string   `json:"worker,omitzero"`
 	Tubes  []string `json:"tubes"`
 }
@@ -1412,7 +1417,8 @@ func (o DeleteJob) Request() (Request, *JobDeleted) {
 // ReleaseJob is the operation POST /v1/jobs/{job}/release. Return a reserved job to its tube, ready
 // immediately or later.
 //
-// The attempt counts as failed only if there is an `error`.
+// The attempt counts as failed only if there is an `error`. Then the job is given up if too many have
+// failed.
 type ReleaseJob struct {
 	Job int64 `json:"-"`
 	// optional; see [Request]
@@ -1421,7 +1427,7 @@ type ReleaseJob struct {
 	Token int64 `json:"token"`
 	// new priority; smaller numbers are served first; default: as before
 	Priority *int64 `json:"priority,omitzero"`
-	// time until the job is ready; default: 0s
+	// time until the job is ready; default: the back-off after an error, else 0s
 	Delay time.Duration `json:"delay,omitzero"`
 	Error *AttemptError `json:"error,omitzero"`
 	// time at which the job is ready, with its zone: "2026-03-01T08:00:00Z"
@@ -1444,7 +1450,10 @@ func (o ReleaseJob) Request() (Request, *JobMoved) {
 	return Request{Method: "POST", Path: "/v1/jobs/{job}/release", Operation: "releaseJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(JobMoved)
 }
 
-// BuryJob is the operation POST /v1/jobs/{job}/bury. Bury a reserved job until it is kicked.
+// BuryJob is the operation POST /v1/jobs/{job}/bury. Give up a reserved job: move it to its dead
+// letter tube, or else bury it until it is kicked.
+//
+// The attempt counts as failed only if there is an `error`.
 type BuryJob struct {
 	Job int64 `json:"-"`
 	// optional; see [Request]
@@ -1596,8 +1605,9 @@ type SetTube struct {
 	GroupLimit *int64    `json:"group_limit,omitzero"`
 	Rate       *RateRule `json:"rate,omitzero"`
 	// how long new jobs stay after they are done or cancelled; default: 0s
-	Keep *time.Duration `json:"keep,omitzero"`
-	// settings to remove, or to give their defaults: "group_limit", "rate", "keep"
+	Keep  *time.Duration `json:"keep,omitzero"`
+	Retry *RetryRule     `json:"retry,omitzero"`
+	// settings to remove, or to give their defaults: "group_limit", "rate", "keep", "retry"
 	Unset []string `json:"-"`
 }
 
@@ -2528,22 +2538,22 @@ type ClusterView struct {
 	Nodes              []NodeView        `json:"nodes"`
 }
 
-// DeadLetter is a schema of the API. The tube that the job is moved to after `after` failed attempts.
+// DeadLetter is a schema of the API. The tube that the job is moved to when it is given up; with
+// `after`, after this many failed attempts.
 type DeadLetter struct {
 	// 1..200 bytes of UTF-8 without control characters
 	Tube  string `json:"tube"`
-	After int64  `json:"after"`
+	After *int64 `json:"after"`
 }
 
-// DeadLetterRule is a schema of the API. Move the job to `tube`, with its history, after `after`
-// failed attempts.
+// DeadLetterRule is a schema of the API. Move the job to `tube`, with its history, when it is given
+// up.
 //
-// An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if
-// the session of its worker expires.
+// `after` means the same as `retry.max_failures` of the job.
 type DeadLetterRule struct {
 	// 1..200 bytes of UTF-8 without control characters
 	Tube  string `json:"tube"`
-	After int64  `json:"after"`
+	After *int64 `json:"after,omitzero"`
 }
 
 // Deadlock is a schema of the API. Sessions that wait for each other.
@@ -2881,13 +2891,17 @@ type JobKicked struct {
 	State  string `json:"state"`
 }
 
-// JobMoved is a schema of the API. The job's tube and state. The tube is its dead letter tube after
-// too many failed attempts.
+// JobMoved is a schema of the API. The job's tube and state. A delayed job is ready after
+// `ready_in_ms`.
+//
+// If the job was given up, it is buried, or the tube is its dead letter tube.
 type JobMoved struct {
 	// id of the job
 	Job   int64  `json:"job"`
 	Tube  string `json:"tube"`
 	State string `json:"state"`
+	// milliseconds
+	ReadyInMs int64 `json:"ready_in_ms"`
 }
 
 // JobNotFound is a schema of the API. No such job.
@@ -2898,6 +2912,9 @@ type JobNotFound struct {
 
 // JobPage is a schema of the API. Jobs of a tube in one state, in order; pass `next` as `after` to get
 // the next page.
+//
+// Done and cancelled jobs are newest first. With `name`, a page can be short or empty, and have a
+// `next`.
 type JobPage struct {
 	Jobs []JobView `json:"jobs"`
 	Next string    `json:"next,omitzero"`
@@ -2938,6 +2955,9 @@ type JobTemplate struct {
 	Group      string      `json:"group"`
 	KeepMs     *int64      `json:"keep_ms"`
 	DeadLetter *DeadLetter `json:"dead_letter"`
+	// 1..200 bytes of UTF-8 without control characters
+	Name  string `json:"name"`
+	Retry *Retry `json:"retry"`
 }
 
 // JobTotals is a schema of the API. Sums over all tubes; `put` and `timeouts` count since the cluster
@@ -2963,7 +2983,8 @@ type JobTotals struct {
 // and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `session`,
 // `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is
 // ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with
-// its `result`, or `cancelled`.
+// its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds since
+// 1970. `blocked_by`: the job of its group that a ready job waits for.
 type JobView struct {
 	// id of the job
 	Job   int64  `json:"job"`
@@ -3002,6 +3023,13 @@ type JobView struct {
 	Traceback string `json:"traceback"`
 	// as a payload, or null
 	Result Payload `json:"result"`
+	Name   string  `json:"name"`
+	Retry  *Retry  `json:"retry"`
+	// milliseconds
+	StartedAtMs *int64 `json:"started_at_ms"`
+	// id of the job
+	BlockedBy *int64       `json:"blocked_by"`
+	Schedule  *ScheduledBy `json:"schedule"`
 }
 
 // JobsRetried is a schema of the API. `retried` jobs are ready again; repeat the request if some are
@@ -3304,7 +3332,9 @@ type OneReserved struct {
 	DeadLetter *DeadLetter `json:"dead_letter"`
 	Group      string      `json:"group"`
 	// milliseconds
-	KeepMs int64 `json:"keep_ms"`
+	KeepMs      int64  `json:"keep_ms"`
+	Name        string `json:"name"`
+	MaxFailures int64  `json:"max_failures"`
 }
 
 // OverridesNotAllowed is a schema of the API. The FIFO queue does not allow overrides.
@@ -3452,7 +3482,7 @@ type RefusedTask struct {
 // `attempt` counts the reservations of the job, including this one. `failures` counts its failed
 // attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
 // stays with its result after it is done. With a session, `ttr_ms` is at most the time until it
-// expires.
+// expires. The job is given up after `max_failures` failures; 0: no limit.
 type Reservation struct {
 	// id of the job
 	Job  int64  `json:"job"`
@@ -3470,7 +3500,9 @@ type Reservation struct {
 	DeadLetter *DeadLetter `json:"dead_letter"`
 	Group      string      `json:"group"`
 	// milliseconds
-	KeepMs int64 `json:"keep_ms"`
+	KeepMs      int64  `json:"keep_ms"`
+	Name        string `json:"name"`
+	MaxFailures int64  `json:"max_failures"`
 }
 
 // Reserved is a schema of the API. The reserved jobs, in order; none if no job became ready in time.
@@ -3501,6 +3533,42 @@ type ResourceView struct {
 	TicketCount int64         `json:"ticket_count"`
 	FreeCount   int64         `json:"free_count"`
 	QueueLength int64         `json:"queue_length"`
+}
+
+// Retry is a schema of the API. The limit of failed attempts, and the back-off between them. Null: as
+// the tube, or the default.
+type Retry struct {
+	// failed attempts after which a job is given up; 0: no limit; default: 25
+	MaxFailures *int64 `json:"max_failures"`
+	DelayMs     *int64 `json:"delay_ms"`
+	DelayMaxMs  *int64 `json:"delay_max_ms"`
+}
+
+// RetryRule is a schema of the API. What happens after a failed attempt. The members that a job leaves
+// out are those of its tube.
+//
+// An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if
+// the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or
+// else buried.
+type RetryRule struct {
+	// failed attempts after which a job is given up; 0: no limit; default: 25
+	MaxFailures *int64 `json:"max_failures,omitzero"`
+	// back-off after the first error; it doubles with each one; default: 1s
+	Delay time.Duration `json:"delay,omitzero"`
+	// longest back-off, unless `delay` is longer; default: 1h
+	DelayMax time.Duration `json:"delay_max,omitzero"`
+	// settings to remove, or to give their defaults: "max_failures", "delay", "delay_max"
+	Unset []string `json:"-"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o RetryRule) MarshalJSON() ([]byte, error) {
+	type plain RetryRule
+	return withNulls(o.Unset, struct {
+		plain
+		Delay    duration `json:"delay,omitzero"`
+		DelayMax duration `json:"delay_max,omitzero"`
+	}{plain(o), duration(o.Delay), duration(o.DelayMax)})
 }
 
 // RevokeStatus is a schema of the API. The grants of `holders` are revoked; it is empty if nothing was
@@ -3646,7 +3714,7 @@ type RoomView struct {
 //
 // A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the
 // schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts`
-// counts the grants, `failures` those that failed.
+// counts the grants, `failures` those that failed. `job`: the run is this job, and has no token.
 type RunView struct {
 	State  string `json:"state"`
 	SlotMs *int64 `json:"slot_ms"`
@@ -3659,6 +3727,7 @@ type RunView struct {
 	DelayedForMs *int64 `json:"delayed_for_ms"`
 	Attempts     int64  `json:"attempts"`
 	Failures     int64  `json:"failures"`
+	Job          *int64 `json:"job,omitzero"`
 }
 
 // ScheduleView is a schema of the API. A schedule, with durations in milliseconds.
@@ -3676,6 +3745,14 @@ type ScheduleView struct {
 	// milliseconds
 	JitterMs int64 `json:"jitter_ms"`
 	Paused   bool  `json:"paused"`
+}
+
+// ScheduledBy is a schema of the API. The task whose schedule has put the job, for the time `slot_ms`,
+// in milliseconds since 1970.
+type ScheduledBy struct {
+	Pool   string `json:"pool"`
+	Task   string `json:"task"`
+	SlotMs int64  `json:"slot_ms"`
 }
 
 // SemaphoreDeleted is a schema of the API. The semaphore was deleted.
@@ -3958,12 +4035,13 @@ type TaskHistory struct {
 	Runs []LastRun `json:"runs"`
 }
 
-// TaskJob is a schema of the API. Each slot puts one job into `tube` instead of starting a run;
-// `overlap` does not apply.
+// TaskJob is a schema of the API. Each slot puts one job into `tube`. The run lasts until this job is
+// done, given up or deleted.
 //
-// The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while
-// the previous job exists. A slot is also skipped if a limit refuses its job. A task that has no job
-// yet requires `tube`.
+// The body of the job is the `data` of the task, or else its id. By default, its `name` is that id,
+// and its `retry.max_failures` is `max_failures` of the task, or else that of the tube. A slot is
+// skipped if its job is refused, because of its `key` or a limit. A task that has no job yet requires
+// `tube`.
 type TaskJob struct {
 	// 1..200 bytes of UTF-8 without control characters
 	Tube string `json:"tube,omitzero"`
@@ -3978,8 +4056,11 @@ type TaskJob struct {
 	// how long the job stays after it is done or cancelled; default: as its tube
 	Keep       *time.Duration  `json:"keep,omitzero"`
 	DeadLetter *DeadLetterRule `json:"dead_letter,omitzero"`
+	// what the job does, such as a function; lists show it and filter by it
+	Name  string     `json:"name,omitzero"`
+	Retry *RetryRule `json:"retry,omitzero"`
 	// settings to remove, or to give their defaults: "priority", "ttr", "key", "group", "keep",
-	// "dead_letter"
+	// "dead_letter", "name", "retry"
 	Unset []string `json:"-"`
 }
 
@@ -4103,7 +4184,7 @@ type TaskToken struct {
 // `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is
 // no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits
 // for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in
-// the pool that can do the task. `job`: each slot puts this job instead of starting a run.
+// the pool that can do the task. `job`: each run is such a job.
 type TaskView struct {
 	ID    string `json:"id"`
 	State string `json:"state"`
@@ -4359,7 +4440,8 @@ type TubeSet struct {
 	GroupLimit *int64 `json:"group_limit"`
 	Rate       *Rate  `json:"rate"`
 	// milliseconds
-	KeepMs int64 `json:"keep_ms"`
+	KeepMs int64  `json:"keep_ms"`
+	Retry  *Retry `json:"retry"`
 }
 
 // TubeView is a schema of the API. One tube. A tube without jobs, waiters, pause and settings loses
@@ -4396,8 +4478,9 @@ type TubeView struct {
 	KeepMs int64 `json:"keep_ms"`
 	Groups int64 `json:"groups"`
 	// milliseconds
-	ThrottledForMs int64 `json:"throttled_for_ms"`
-	Paused         bool  `json:"paused"`
+	ThrottledForMs int64  `json:"throttled_for_ms"`
+	Retry          *Retry `json:"retry"`
+	Paused         bool   `json:"paused"`
 }
 
 // TurnAccepted is a schema of the API. It is the ticket's turn; `token` is its fencing token.

@@ -1255,12 +1255,24 @@ export type PutJobBody = {
   keep?: string | null;
   /** cancel the job that has the key; if it is reserved, it continues without the key */
   replace?: boolean;
+  /** what the job does, such as a function; lists show it and filter by it */
+  name?: string | null;
+  retry?: RetryRule | null;
 };
-/** Move the job to `tube`, with its history, after `after` failed attempts. An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if the session of its worker expires. */
+/** Move the job to `tube`, with its history, when it is given up. `after` means the same as `retry.max_failures` of the job. */
 export type DeadLetterRule = {
   /** 1..200 bytes of UTF-8 without control characters */
   tube: string;
-  after: number;
+  after?: number | null;
+};
+/** What happens after a failed attempt. The members that a job leaves out are those of its tube. An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or else buried. */
+export type RetryRule = {
+  /** failed attempts after which a job is given up; 0: no limit; default: 25 */
+  max_failures?: number | null;
+  /** back-off after the first error; it doubles with each one; default: 1s */
+  delay?: string | null;
+  /** longest back-off, unless `delay` is longer; default: 1h */
+  delay_max?: string | null;
 };
 /** The job is in its tube, or already reserved by a waiting worker. */
 export type JobPut = {
@@ -1277,14 +1289,14 @@ export type ReserveJobsBody = {
   limit?: number;
   /** maximum time to wait; default: do not wait */
   wait?: string | null;
-  /** name of the worker, shown with its reserved jobs */
+  /** name of the worker, unique for its process; shown with its jobs */
   worker?: string | null;
 };
 /** The reserved jobs, in order; none if no job became ready in time. */
 export type Reserved = {
   jobs: Array<Reservation>;
 };
-/** A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched. `attempt` counts the reservations of the job, including this one. `failures` counts its failed attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires. */
+/** A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched. `attempt` counts the reservations of the job, including this one. `failures` counts its failed attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires. The job is given up after `max_failures` failures; 0: no limit. */
 export type Reservation = {
   /** id of the job */
   job: number;
@@ -1303,14 +1315,16 @@ export type Reservation = {
   group: string | null;
   /** milliseconds */
   keep_ms: number;
+  name: string | null;
+  max_failures: number;
 };
-/** The tube that the job is moved to after `after` failed attempts. */
+/** The tube that the job is moved to when it is given up; with `after`, after this many failed attempts. */
 export type DeadLetter = {
   /** 1..200 bytes of UTF-8 without control characters */
   tube: string;
-  after: number;
+  after: number | null;
 };
-/** Reserve jobs of several tubes, in order of priority and id over all of them. */
+/** Reserve jobs of several tubes, in order of priority. At the same priority, the tubes take turns. */
 export type ReserveFromTubesBody = {
   /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
@@ -1318,7 +1332,7 @@ export type ReserveFromTubesBody = {
   limit?: number;
   /** maximum time to wait; default: do not wait */
   wait?: string | null;
-  /** name of the worker, shown with its reserved jobs */
+  /** name of the worker, unique for its process; shown with its jobs */
   worker?: string | null;
   tubes: Array<string>;
 };
@@ -1346,6 +1360,8 @@ export type OneReserved = {
   group: string | null;
   /** milliseconds */
   keep_ms: number;
+  name: string | null;
+  max_failures: number;
 };
 /** Delete a job, usually after processing it. If the job is reserved, `token` must be that of the reservation; otherwise, leave it out. A job with `keep` is then `done`, or `cancelled` without a token. `result`, of at most 16 KiB, is stored only with such a job. */
 export type DeleteJobBody = {
@@ -1361,14 +1377,14 @@ export type JobDeleted = {
   tube: string;
   state: "deleted";
 };
-/** Return the job to its tube, ready immediately, after a `delay`, or `at` a time. The attempt counts as failed only if there is an `error`. */
+/** Return the job to its tube, ready immediately, after a `delay`, or `at` a time. The attempt counts as failed only if there is an `error`. Then the job is given up if too many have failed. */
 export type ReleaseJobBody = {
   /** fencing token of the grant */
   token: number;
   /** new priority; smaller numbers are served first; default: as before */
   priority?: number | null;
-  /** time until the job is ready; default: 0s */
-  delay?: string;
+  /** time until the job is ready; default: the back-off after an error, else 0s */
+  delay?: string | null;
   error?: AttemptError | null;
   /** time at which the job is ready, with its zone: "2026-03-01T08:00:00Z" */
   at?: string | null;
@@ -1383,14 +1399,16 @@ export type AttemptError = {
   /** default: the name or id of the session */
   worker?: string | null;
 };
-/** The job's tube and state. The tube is its dead letter tube after too many failed attempts. */
+/** The job's tube and state. A delayed job is ready after `ready_in_ms`. If the job was given up, it is buried, or the tube is its dead letter tube. */
 export type JobMoved = {
   /** id of the job */
   job: number;
   tube: string;
   state: "buried" | "delayed" | "ready" | "reserved";
+  /** milliseconds */
+  ready_in_ms: number;
 };
-/** Bury the job until it is kicked. The attempt counts as failed only if there is an `error`. */
+/** Give the job up: move it to its dead letter tube, or else bury it until it is kicked. The attempt counts as failed only if there is an `error`. */
 export type BuryJobBody = {
   /** fencing token of the grant */
   token?: number | null;
@@ -1438,7 +1456,7 @@ export type Cancelled = {
   /** milliseconds */
   expires_in_ms: number | null;
 };
-/** One job. `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. */
+/** One job. `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds since 1970. `blocked_by`: the job of its group that a ready job waits for. */
 export type JobView = {
   /** id of the job */
   job: number;
@@ -1477,6 +1495,13 @@ export type JobView = {
   traceback: string | null;
   /** as a payload, or null */
   result: unknown;
+  name: string | null;
+  retry: Retry | null;
+  /** milliseconds */
+  started_at_ms: number | null;
+  /** id of the job */
+  blocked_by: number | null;
+  schedule: ScheduledBy | null;
 };
 /** The last failed attempt. `type`: class of the error, or `time_to_run_exceeded` or `session_expired`; `released` or `buried` by a client of beanstalkd's protocol. `worker`: null for a worker without a name or a session. `at_ms`: when, in milliseconds since 1970. */
 export type LastError = {
@@ -1486,7 +1511,20 @@ export type LastError = {
   /** milliseconds */
   at_ms: number;
 };
-/** Jobs of a tube in one state, in order; pass `next` as `after` to get the next page. */
+/** The limit of failed attempts, and the back-off between them. Null: as the tube, or the default. */
+export type Retry = {
+  /** failed attempts after which a job is given up; 0: no limit; default: 25 */
+  max_failures: number | null;
+  delay_ms: number | null;
+  delay_max_ms: number | null;
+};
+/** The task whose schedule has put the job, for the time `slot_ms`, in milliseconds since 1970. */
+export type ScheduledBy = {
+  pool: string;
+  task: string;
+  slot_ms: number;
+};
+/** Jobs of a tube in one state, in order; pass `next` as `after` to get the next page. Done and cancelled jobs are newest first. With `name`, a page can be short or empty, and have a `next`. */
 export type JobPage = {
   jobs: Array<JobView>;
   next?: string | null;
@@ -1537,6 +1575,7 @@ export type SetTubeBody = {
   rate?: RateRule | null;
   /** how long new jobs stay after they are done or cancelled; default: 0s */
   keep?: string | null;
+  retry?: RetryRule | null;
 };
 /** At most `limit` jobs are reserved in any period of the length `per`, by all workers together. A new rate requires `limit`. */
 export type RateRule = {
@@ -1551,6 +1590,7 @@ export type TubeSet = {
   rate: Rate | null;
   /** milliseconds */
   keep_ms: number;
+  retry: Retry | null;
 };
 /** At most `limit` jobs are reserved in any period of `per_ms`. */
 export type Rate = {
@@ -1597,6 +1637,7 @@ export type TubeView = {
   groups: number;
   /** milliseconds */
   throttled_for_ms: number;
+  retry: Retry | null;
   paused: boolean;
 };
 /** Tubes by name; pass `next` as `after` to get the next page. `totals` are those of all tubes, and missing unless the client may read all of them. */
@@ -1655,7 +1696,7 @@ export type TaskSchedule = {
   jitter?: string | null;
   paused?: boolean | null;
 };
-/** Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply. The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while the previous job exists. A slot is also skipped if a limit refuses its job. A task that has no job yet requires `tube`. */
+/** Each slot puts one job into `tube`. The run lasts until this job is done, given up or deleted. The body of the job is the `data` of the task, or else its id. By default, its `name` is that id, and its `retry.max_failures` is `max_failures` of the task, or else that of the tube. A slot is skipped if its job is refused, because of its `key` or a limit. A task that has no job yet requires `tube`. */
 export type TaskJob = {
   /** 1..200 bytes of UTF-8 without control characters */
   tube?: string;
@@ -1670,6 +1711,9 @@ export type TaskJob = {
   /** how long the job stays after it is done or cancelled; default: as its tube */
   keep?: string | null;
   dead_letter?: DeadLetterRule | null;
+  /** what the job does, such as a function; lists show it and filter by it */
+  name?: string | null;
+  retry?: RetryRule | null;
 };
 /** The number of tasks by what changed; `total` is the number of tasks in the pool now. */
 export type TasksPut = {
@@ -1800,7 +1844,7 @@ export type TaskPaused = {
 export type TaskRan = {
   run: "buffered" | "skipped" | "started";
 };
-/** One task with its runs, oldest first. `holder`, `token` and `held_for_ms` are those of the oldest run that is held, `attempts` and `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in the pool that can do the task. `job`: each slot puts this job instead of starting a run. */
+/** One task with its runs, oldest first. `holder`, `token` and `held_for_ms` are those of the oldest run that is held, `attempts` and `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in the pool that can do the task. `job`: each run is such a job. */
 export type TaskView = {
   id: string;
   state: "blocked" | "delayed" | "failed" | "free" | "held" | "over" | "paused" | "scheduled";
@@ -1827,7 +1871,7 @@ export type TaskView = {
   last_run: LastRun | null;
   job: JobTemplate | null;
 };
-/** One run of a task, scheduled for `slot_ms`. A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts` counts the grants, `failures` those that failed. */
+/** One run of a task, scheduled for `slot_ms`. A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts` counts the grants, `failures` those that failed. `job`: the run is this job, and has no token. */
 export type RunView = {
   state: "blocked" | "delayed" | "failed" | "free" | "held";
   slot_ms: number | null;
@@ -1840,6 +1884,7 @@ export type RunView = {
   delayed_for_ms: number | null;
   attempts: number;
   failures: number;
+  job?: number | null;
 };
 /** A schedule, with durations in milliseconds. The default `catchup_window_ms` of a cron expression is that of its next slot, or 0 without one. */
 export type ScheduleView = {
@@ -1876,6 +1921,9 @@ export type JobTemplate = {
   group: string | null;
   keep_ms: number | null;
   dead_letter: DeadLetter | null;
+  /** 1..200 bytes of UTF-8 without control characters */
+  name: string | null;
+  retry: Retry | null;
 };
 /** The last attempts of a scheduled task, newest first. A node keeps 20 for each of the 1,000 tasks that ran last, in its memory. After a restart, it has those since its last snapshot, and at least the last one. */
 export type TaskHistory = {
@@ -2595,6 +2643,9 @@ export type PutJobCommand = {
   keep?: string | null;
   /** cancel the job that has the key; if it is reserved, it continues without the key */
   replace?: boolean;
+  /** what the job does, such as a function; lists show it and filter by it */
+  name?: string | null;
+  retry?: RetryRule | null;
 };
 /** Reserve ready jobs of a tube, or wait for one; the list is empty if there is none. */
 export type ReserveJobsCommand = {
@@ -2604,17 +2655,17 @@ export type ReserveJobsCommand = {
   session?: string | null;
   /** maximum number of jobs; default: 1 */
   limit?: number;
-  /** name of the worker, shown with its reserved jobs */
+  /** name of the worker, unique for its process; shown with its jobs */
   worker?: string | null;
 };
-/** Reserve ready jobs from several tubes, ordered as if they were one. */
+/** Reserve ready jobs from several tubes, which take turns. */
 export type ReserveFromTubesCommand = {
   call: "reserveFromTubes";
   /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
   /** maximum number of jobs; default: 1 */
   limit?: number;
-  /** name of the worker, shown with its reserved jobs */
+  /** name of the worker, unique for its process; shown with its jobs */
   worker?: string | null;
   tubes: Array<string>;
 };
@@ -2642,15 +2693,15 @@ export type ReleaseJobCommand = {
   token: number;
   /** new priority; smaller numbers are served first; default: as before */
   priority?: number | null;
-  /** time until the job is ready; default: 0s */
-  delay?: string;
+  /** time until the job is ready; default: the back-off after an error, else 0s */
+  delay?: string | null;
   error?: AttemptError | null;
   /** time at which the job is ready, with its zone: "2026-03-01T08:00:00Z" */
   at?: string | null;
   /** where the error occurred; the last 4,000 characters are stored */
   traceback?: string | null;
 };
-/** Bury a reserved job until it is kicked. */
+/** Give up a reserved job: move it to its dead letter tube, or else bury it until it is kicked. */
 export type BuryJobCommand = {
   call: "buryJob";
   job: number;
@@ -2721,6 +2772,7 @@ export type SetTubeCommand = {
   rate?: RateRule | null;
   /** how long new jobs stay after they are done or cancelled; default: 0s */
   keep?: string | null;
+  retry?: RetryRule | null;
 };
 /** Pause a tube for a time; 0 ends the pause. */
 export type PauseTubeCommand = {
@@ -3851,9 +3903,11 @@ export interface Operations {
       /** 1..200 bytes of UTF-8, percent-encoded */
       tube: string;
       /** state of the jobs */
-      state?: "ready" | "delayed" | "reserved" | "buried";
+      state?: "ready" | "delayed" | "reserved" | "buried" | "done" | "cancelled";
       /** key of the job */
       key?: string;
+      /** only jobs with this name */
+      name?: string;
       /** start after this entry: `next` of the previous page */
       after?: string;
       /** maximum number of results */
@@ -3872,7 +3926,7 @@ export interface Operations {
     } & ReserveJobsBody;
     response: Reserved;
   };
-  /** Reserve ready jobs from several tubes, ordered as if they were one. */
+  /** Reserve ready jobs from several tubes, which take turns. */
   reserveFromTubes: {
     call: "POST /v1/reserve";
     request: {} & ReserveFromTubesBody;
@@ -3905,7 +3959,7 @@ export interface Operations {
     }) & ReleaseJobBody;
     response: JobMoved;
   };
-  /** Bury a reserved job until it is kicked. */
+  /** Give up a reserved job: move it to its dead letter tube, or else bury it until it is kicked. */
   buryJob: {
     call: "POST /v1/jobs/{job}/bury";
     request: ({
@@ -4516,7 +4570,7 @@ export const routes = {
   listRooms: {"call": "GET /v1/rooms", "query": ["prefix", "after", "limit", "consistency"]},
   putJob: {"call": "POST /v1/tubes/{tube}/jobs", "body": true},
   cancelJobByKey: {"call": "DELETE /v1/tubes/{tube}/jobs", "query": ["key"]},
-  listJobs: {"call": "GET /v1/tubes/{tube}/jobs", "query": ["state", "key", "after", "limit", "consistency"]},
+  listJobs: {"call": "GET /v1/tubes/{tube}/jobs", "query": ["state", "key", "name", "after", "limit", "consistency"]},
   reserveJobs: {"call": "POST /v1/tubes/{tube}/reserve", "body": true},
   reserveFromTubes: {"call": "POST /v1/reserve", "body": true},
   reserveJob: {"call": "POST /v1/jobs/{job}/reserve", "body": true},

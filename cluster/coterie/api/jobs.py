@@ -75,12 +75,26 @@ HoldMs = Annotated[int, Meta(ge=1, le=limits.JOB_LENGTH_MS_MAX)]
 JobId = Annotated[int, Meta(ge=1, le=2**62, description="id of the job")]
 JobKey = Annotated[str, Meta(min_length=1, max_length=limits.JOB_KEY_LENGTH_MAX)]
 JobBody = Annotated[bytes, Meta(max_length=limits.JOB_BODY_BYTES_MAX)]
-WorkerName = Annotated[Name, Meta(description="name of the worker, shown with its reserved jobs")]
+WorkerName = Annotated[
+    Name, Meta(description="name of the worker, unique for its process; shown with its jobs")
+]
 TubeNames = Annotated[tuple[Name, ...], Meta(min_length=1, max_length=limits.TUBES_PER_RESERVE_MAX)]
 TubeList = Annotated[tuple[Name, ...], Meta(max_length=limits.TUBES_PER_KEEP_MAX)]
 JobState: TypeAlias = Literal["ready", "delayed", "reserved", "buried"]
 STATES: Final[tuple[JobState, ...]] = get_args(JobState)
 FinishedState: TypeAlias = Literal["done", "cancelled"]
+FINISHED_STATES: Final[tuple[FinishedState, ...]] = get_args(FinishedState)
+JobName = Annotated[
+    Name, Meta(description="what the job does, such as a function; lists show it and filter by it")
+]
+MaxFailures = Annotated[
+    int,
+    Meta(
+        ge=0,
+        le=2**32,
+        description="failed attempts after which a job is given up; 0: no limit; default: 25",
+    ),
+]
 JobResult = Annotated[bytes, Meta(max_length=limits.JOB_RESULT_BYTES_MAX)]
 Traceback = Annotated[str, Meta(max_length=limits.TRACEBACK_LENGTH_MAX)]
 TracebackText = Annotated[
@@ -125,10 +139,29 @@ ReadyAt = Annotated[
 
 
 class DeadLetter(NamedTuple):
-    """The tube that the job is moved to after `after` failed attempts."""
+    """The tube that the job is moved to when it is given up; with `after`, after this many failed attempts."""
 
     tube: Name
-    after: Annotated[int, Meta(ge=1, le=2**32)]
+    after: Annotated[int, Meta(ge=1, le=2**32)] | None = None
+
+
+class Retry(NamedTuple):
+    """The limit of failed attempts, and the back-off between them. Null: as the tube, or the default."""
+
+    max_failures: MaxFailures | None = None
+    delay_ms: JobLengthMs | None = None
+    delay_max_ms: JobLengthMs | None = None
+
+
+DEFAULT_RETRY: Final = Retry(25, 1_000, 3_600_000)
+
+
+class ScheduledBy(NamedTuple):
+    """The task whose schedule has put the job, for the time `slot_ms`, in milliseconds since 1970."""
+
+    pool: str
+    task: str
+    slot_ms: int
 
 
 class Rate(NamedTuple):
@@ -149,6 +182,7 @@ class PutJob(Command, frozen=True, tag=80):
         at_ms: the job is ready at this wall time, in ms since 1970, instead of after `delay_ms`.
         replace: a job with the same key is cancelled; if it is reserved, it only loses its key.
         keep_ms: how long the job stays after it is done or cancelled; None: as its tube.
+        retry: overrides the settings of the tube.
     """
 
     adds: ClassVar[str] = "jobs"
@@ -174,6 +208,8 @@ class PutJob(Command, frozen=True, tag=80):
     group: Name | None = None
     keep_ms: JobLengthMs | None = None
     replace: bool | None = None
+    name: Name | None = None
+    retry: Retry | None = None
 
     def texts_inside(self) -> Iterable[str]:
         return () if self.dead_letter is None else (self.dead_letter.tube,)
@@ -185,10 +221,12 @@ class ReserveJobs(Command, frozen=True, tag=81):
     Attributes:
         session: the reservations end with this session at the latest.
         hold_ms: how long the reservations last, instead of the TTR of each job, until touched.
+        is_front: for a client of beanstalkd or goyaad. Tubes do not take turns, and their `retry` does
+            not apply.
     """
 
     adds: ClassVar[str] = "reservations"
-    internal: ClassVar[tuple[str, ...]] = ("hold_ms",)
+    internal: ClassVar[tuple[str, ...]] = ("hold_ms", "is_front")
 
     tubes: TubeNames
     session: SessionId | None = None
@@ -196,6 +234,7 @@ class ReserveJobs(Command, frozen=True, tag=81):
     wait_ms: LengthMs = 0
     hold_ms: HoldMs | None = None
     worker: WorkerName | None = None
+    is_front: bool = False
 
     def texts_inside(self) -> Iterable[str]:
         return self.tubes
@@ -212,9 +251,11 @@ class ReserveJob(Command, frozen=True, tag=82):
     """
 
     adds: ClassVar[str] = "reservations"
+    internal: ClassVar[tuple[str, ...]] = ("is_front",)
 
     job: JobId
     session: SessionId | None = None
+    is_front: bool = False
 
 
 class DeleteJob(Command, frozen=True, tag=83):
@@ -236,6 +277,9 @@ class ReleaseJob(Command, frozen=True, tag=84):
     """Return a reserved job to its tube, ready immediately or later.
 
     `at_ms` and `counts_downtime` are as in PutJob.
+
+    Attributes:
+        delay_ms: None: the back-off if there is an `error`, else 0.
     """
 
     is_urgent: ClassVar[bool] = True
@@ -245,7 +289,7 @@ class ReleaseJob(Command, frozen=True, tag=84):
     job: JobId
     token: Token
     priority: NewPriority | None = None
-    delay_ms: JobLengthMs = 0
+    delay_ms: JobLengthMs | None = None
     error: Failure | None = None
     at_ms: WallMs | None = None
     counts_downtime: bool = False
@@ -253,10 +297,10 @@ class ReleaseJob(Command, frozen=True, tag=84):
 
 
 class BuryJob(Command, frozen=True, tag=85):
-    """Bury a reserved job until it is kicked.
+    """Give up a reserved job: move it to its dead letter tube, or else bury it until it is kicked.
 
     Attributes:
-        force: bury it in any state, and ignore the token.
+        force: bury it in any state, even if it has a dead letter tube, and ignore the token.
     """
 
     is_urgent: ClassVar[bool] = True
@@ -358,7 +402,13 @@ class SetTube(Command, frozen=True, tag=95):
 
     verb: ClassVar[Verb] = "admin"
     settings: ClassVar[Settings] = Settings(
-        "group_limit", "rate", "rate.per_ms", "keep_ms", "rate.limit"
+        "group_limit",
+        "rate",
+        "rate.per_ms",
+        "keep_ms",
+        "rate.limit",
+        "retry",
+        *(f"retry.{name}" for name in Retry._fields),
     )
 
     tube: Name
@@ -366,6 +416,7 @@ class SetTube(Command, frozen=True, tag=95):
     rate: Rate | None = None
     keep_ms: JobLengthMs = 0
     kept: Count = 0
+    retry: Retry | None = None
 
 
 class RetryJobs(Command, frozen=True, tag=96):
@@ -393,14 +444,33 @@ class RetryJobs(Command, frozen=True, tag=96):
 
 
 class DeadLetterRule(Body, frozen=True):
-    """Move the job to `tube`, with its history, after `after` failed attempts.
+    """Move the job to `tube`, with its history, when it is given up.
 
-    An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if
-    the session of its worker expires.
+    `after` means the same as `retry.max_failures` of the job.
     """
 
     tube: Name
-    after: Annotated[int, Meta(ge=1, le=2**32)]
+    after: Annotated[int, Meta(ge=1, le=2**32)] | None = None
+
+
+class RetryRule(Body, frozen=True):
+    """What happens after a failed attempt. The members that a job leaves out are those of its tube.
+
+    An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if
+    the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or else
+    buried.
+    """
+
+    max_failures: MaxFailures | None = KEEP
+    delay: (
+        Annotated[
+            Any, length_of("back-off after the first error; it doubles with each one; default: 1s")
+        ]
+        | None
+    ) = KEEP
+    delay_max: (
+        Annotated[Any, length_of("longest back-off, unless `delay` is longer; default: 1h")] | None
+    ) = KEEP
 
 
 class PutJobBody(Body, frozen=True):
@@ -426,6 +496,8 @@ class PutJobBody(Body, frozen=True):
             "the key"
         ),
     ] = False
+    name: JobName | None = None
+    retry: RetryRule | None = None
 
 
 class RateRule(Body, frozen=True):
@@ -452,6 +524,7 @@ class SetTubeBody(Body, frozen=True):
         ]
         | None
     ) = KEEP
+    retry: RetryRule | None = KEEP
 
 
 class DeleteJobBody(Body, frozen=True):
@@ -479,7 +552,7 @@ class ReserveJobsBody(Body, frozen=True, kw_only=True):
 
 
 class ReserveFromTubesBody(ReserveJobsBody, frozen=True, kw_only=True):
-    """Reserve jobs of several tubes, in order of priority and id over all of them."""
+    """Reserve jobs of several tubes, in order of priority. At the same priority, the tubes take turns."""
 
     tubes: Annotated[list[Name], Meta(min_length=1, max_length=100)]
 
@@ -487,19 +560,29 @@ class ReserveFromTubesBody(ReserveJobsBody, frozen=True, kw_only=True):
 class ReleaseJobBody(Body, frozen=True):
     """Return the job to its tube, ready immediately, after a `delay`, or `at` a time.
 
-    The attempt counts as failed only if there is an `error`.
+    The attempt counts as failed only if there is an `error`. Then the job is given up if too many have
+    failed.
     """
 
     token: Token
     priority: NewPriority | None = None
-    delay: Delay = "0s"
+    delay: (
+        Annotated[
+            Any,
+            length_of("time until the job is ready; default: the back-off after an error, else 0s"),
+        ]
+        | None
+    ) = None
     error: AttemptError | None = None
     at: ReadyAt | None = None
     traceback: TracebackText | None = None
 
 
 class BuryJobBody(Body, frozen=True):
-    """Bury the job until it is kicked. The attempt counts as failed only if there is an `error`."""
+    """Give the job up: move it to its dead letter tube, or else bury it until it is kicked.
+
+    The attempt counts as failed only if there is an `error`.
+    """
 
     token: Token | None = None
     priority: NewPriority | None = None
@@ -552,6 +635,7 @@ class Reservation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     `attempt` counts the reservations of the job, including this one. `failures` counts its failed
     attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
     stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires.
+    The job is given up after `max_failures` failures; 0: no limit.
     """
 
     job: JobId
@@ -567,6 +651,8 @@ class Reservation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_f
     dead_letter: DeadLetter | None = None
     group: str | None = None
     keep_ms: Ms = 0
+    name: str | None = None
+    max_failures: int = 0
 
 
 class Reserved(Outcome, frozen=True, tag=81):
@@ -600,11 +686,17 @@ class OneReserved(Outcome, frozen=True, tag=82):
 
 
 class JobMoved(Outcome, frozen=True, tag=83):
-    """The job's tube and state. The tube is its dead letter tube after too many failed attempts."""
+    """The job's tube and state. A delayed job is ready after `ready_in_ms`.
+
+    If the job was given up, it is buried, or the tube is its dead letter tube.
+    """
+
+    countdowns: ClassVar[tuple[str, ...]] = ("ready_in_ms",)
 
     job: JobId
     tube: str
     state: JobState
+    ready_in_ms: Ms = 0
 
 
 class Touched(Outcome, frozen=True, tag=84):
@@ -768,6 +860,7 @@ class TubeSet(Outcome, frozen=True, tag=96):
     group_limit: int | None
     rate: Rate | None
     keep_ms: Ms
+    retry: Retry | None = None
 
 
 class JobsRetried(Outcome, frozen=True, tag=97):
@@ -786,7 +879,8 @@ class JobView(msgspec.Struct, frozen=True):
     and `traceback`. `came_from`: tube before the job was moved to its dead letter tube.
     `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
     delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
-    `done`, with its `result`, or `cancelled`.
+    `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds
+    since 1970. `blocked_by`: the job of its group that a ready job waits for.
     """
 
     # The token finishes the job, so only its worker gets it.
@@ -825,6 +919,11 @@ class JobView(msgspec.Struct, frozen=True):
     keep_ms: Ms = 0
     traceback: str | None = None
     result: OptionalPayload = None
+    name: str | None = None
+    retry: Retry | None = None
+    started_at_ms: Ms | None = None
+    blocked_by: JobId | None = None
+    schedule: ScheduledBy | None = None
 
 
 class FirstJob(msgspec.Struct, frozen=True):
@@ -834,7 +933,10 @@ class FirstJob(msgspec.Struct, frozen=True):
 
 
 class JobPage(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Jobs of a tube in one state, in order; pass `next` as `after` to get the next page."""
+    """Jobs of a tube in one state, in order; pass `next` as `after` to get the next page.
+
+    Done and cancelled jobs are newest first. With `name`, a page can be short or empty, and have a `next`.
+    """
 
     jobs: list[JobView]
     next: str | None = None
@@ -870,6 +972,7 @@ class TubeView(msgspec.Struct, frozen=True):
     keep_ms: Ms = 0
     groups: int = 0
     throttled_for_ms: Ms = 0
+    retry: Retry | None = None
 
     @property
     def paused(self) -> bool:
@@ -903,10 +1006,14 @@ class TubePage(msgspec.Struct, frozen=True, omit_defaults=True):
     next: str | None = None
 
 
-def _parse_state(text: str) -> str:
-    if text in STATES:
-        return text
-    raise ValueError(f'"{text[:40]}" is unknown; use one of {", ".join(STATES)}')
+def _state_query(*states: str) -> Query:
+    def parse(text: str) -> str:
+        if text in states:
+            return text
+        raise ValueError(f'"{text[:40]}" is unknown; use one of {", ".join(states)}')
+
+    schema = {"type": "string", "enum": list(states), "default": "ready"}
+    return Query("state", parse, "ready", schema, "state of the jobs")
 
 
 def _parse_key(text: str) -> str:
@@ -922,13 +1029,7 @@ def _parse_entry(text: str) -> str:
 
 
 _ENTRY: Final = re.compile("-?[0-9a-f]{1,60}")
-STATE: Final = Query(
-    "state",
-    _parse_state,
-    "ready",
-    {"type": "string", "enum": list(STATES), "default": "ready"},
-    "state of the jobs",
-)
+NAME: Final = Query("name", _parse_key, None, NAME_SCHEMA, "only jobs with this name")
 KEY: Final = Query("key", _parse_key, None, NAME_SCHEMA, "key of the job")
 ENTRY: Final = AFTER._replace(
     parse=_parse_entry, schema={"type": "string", "pattern": f"^{_ENTRY.pattern}$"}
@@ -963,7 +1064,7 @@ OPERATIONS = (
         QueueFull,
         Revoked,
         body=ReserveFromTubesBody,
-        summary="Reserve ready jobs from several tubes, ordered as if they were one.",
+        summary="Reserve ready jobs from several tubes, which take turns.",
     ),
     write(
         "POST /v1/jobs/{job}/reserve",
@@ -1007,13 +1108,13 @@ OPERATIONS = (
     read(
         "GET /v1/tubes/{tube}/jobs",
         JobPage,
-        query=(STATE, KEY, ENTRY, LIMIT),
+        query=(_state_query(*STATES, *FINISHED_STATES), KEY, NAME, ENTRY, LIMIT),
         summary="List the jobs of a tube in one state, in order, or find one by its key.",
     ),
     read(
         "GET /v1/tubes/{tube}/peek",
         FirstJob,
-        query=(STATE,),
+        query=(_state_query(*STATES),),
         summary="Show the first job of a tube in one state, without reserving it.",
     ),
     write("POST /v1/tubes/{tube}/kick", KickTube, TubeKicked, body=KickTubeBody),

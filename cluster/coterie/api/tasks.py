@@ -14,7 +14,17 @@ from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.failures import AttemptError, Failure, LastError
-from coterie.api.jobs import DeadLetter, DeadLetterRule, GroupName, JobLengthMs, Keep, Ttr
+from coterie.api.jobs import (
+    DeadLetter,
+    DeadLetterRule,
+    GroupName,
+    JobLengthMs,
+    JobName,
+    Keep,
+    Retry,
+    RetryRule,
+    Ttr,
+)
 from coterie.api.revocations import Revoke, Revoked
 from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
@@ -117,7 +127,7 @@ TASK_SETTINGS: Final = Settings(
     "schedule.jitter_ms",
     "job",
     *(f"job.{name}" for name in ("priority", "ttr_ms", "key", "group", "keep_ms", "dead_letter")),
-    "job.tube",
+    *(f"job.{name}" for name in ("tube", "name", "retry")),
 )
 
 
@@ -153,6 +163,8 @@ class JobTemplate(NamedTuple):
     group: Name | None = None
     keep_ms: JobLengthMs | None = None
     dead_letter: DeadLetter | None = None
+    name: Name | None = None
+    retry: Retry | None = None
 
 
 def tubes_of(job: JobTemplate) -> tuple[str, ...]:
@@ -189,7 +201,7 @@ class PutTasks(Command, frozen=True, tag=120):
         replace: remove all other tasks of the pool.
         cap: maximum number of tasks per session; 0: its share; None: as before.
         give_back: take tasks away from sessions that are over their share; None: as before.
-        jobs: by the id of a task with a schedule: its slots put this job, and start no runs.
+        jobs: by the id of a task with a schedule: each of its runs is such a job.
     """
 
     adds: ClassVar[str] = "tasks"
@@ -204,7 +216,7 @@ class PutTasks(Command, frozen=True, tag=120):
 
     def texts_inside(self) -> Iterable[str]:
         for _, job in self.jobs or ():
-            yield from filter(None, (*tubes_of(job), job.key, job.group))
+            yield from filter(None, (*tubes_of(job), job.key, job.group, job.name))
 
     def object_names(self) -> Sequence[str]:
         return (self.pool,)
@@ -398,11 +410,11 @@ class TaskSchedule(Body, frozen=True):
 
 
 class TaskJob(Body, frozen=True):
-    """Each slot puts one job into `tube` instead of starting a run; `overlap` does not apply.
+    """Each slot puts one job into `tube`. The run lasts until this job is done, given up or deleted.
 
-    The body of the job is the `data` of the task, or else its id. With a `key`, a slot is skipped while
-    the previous job exists. A slot is also skipped if a limit refuses its job. A task that has no job yet
-    requires `tube`.
+    The body of the job is the `data` of the task, or else its id. By default, its `name` is that id, and
+    its `retry.max_failures` is `max_failures` of the task, or else that of the tube. A slot is skipped if
+    its job is refused, because of its `key` or a limit. A task that has no job yet requires `tube`.
     """
 
     tube: Name = KEEP
@@ -412,6 +424,8 @@ class TaskJob(Body, frozen=True):
     group: GroupName | None = KEEP
     keep: Keep | None = KEEP
     dead_letter: DeadLetterRule | None = KEEP
+    name: JobName | None = KEEP
+    retry: RetryRule | None = KEEP
 
 
 class TaskToPut(Body, frozen=True):
@@ -711,7 +725,7 @@ class RunView(msgspec.Struct, frozen=True):
 
     A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the
     schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts`
-    counts the grants, `failures` those that failed.
+    counts the grants, `failures` those that failed. `job`: the run is this job, and has no token.
     """
 
     state: RunState
@@ -722,6 +736,7 @@ class RunView(msgspec.Struct, frozen=True):
     delayed_for_ms: Ms | None
     attempts: int
     failures: int
+    job: int | None = None
 
 
 class ScheduleView(msgspec.Struct, frozen=True):
@@ -760,7 +775,7 @@ class TaskView(msgspec.Struct, frozen=True):
     `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is
     no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits
     for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in
-    the pool that can do the task. `job`: each slot puts this job instead of starting a run.
+    the pool that can do the task. `job`: each run is such a job.
     """
 
     id: str

@@ -52,8 +52,8 @@ from coterie.client.semaphores import AsyncSemaphore
 from coterie.client.session import AsyncSession
 from coterie.client.tasks import AsyncPool
 from coterie.client.tickets import AsyncClaim, AsyncResource
-from coterie.client.workers.attempts import MAX_FAILURES, AttemptLimits
 from coterie.client.workers.elections import AsyncElection
+from coterie.client.workers.retries import MAX_FAILURES, Retries
 from coterie.client.workers.runner import AsyncRunner, AsyncTask
 from coterie.client.workers.service import Handler, stop_services
 from coterie.client.workers.worker import AsyncWorker, OnError
@@ -334,8 +334,6 @@ class AsyncClient:
         handle: Handler[AsyncJob],
         concurrency: int = 1,
         on_error: OnError = "release",
-        retry: Length = "1s",
-        max_failures: int | None = MAX_FAILURES,
         max_run_time: Length | None = None,
         on_lost: Callable[[AsyncJob], object] | None = None,
     ) -> AsyncWorker:
@@ -347,9 +345,8 @@ class AsyncClient:
                 A kept job stores the return value. When it raises an exception, `on_error` applies.
             concurrency: number of functions at the same time. The worker reserves jobs only for these, and
                 holds at most as many finished jobs until they are deleted.
-            on_error: "release" (retry later) or "bury", or a function that returns one of them.
-            retry: longest pause before the first retry. It doubles with every failure, up to an hour.
-            max_failures: bury a job without a dead letter after this many failures; None: never.
+            on_error: "release" (retry as the tube is configured) or "bury" (give the job up), or a
+                function that returns one of them.
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_lost: called with a job whose reservation was lost while it was handled.
 
@@ -362,8 +359,9 @@ class AsyncClient:
             >>> await worker.run()
             welcome
         """
-        limits = AttemptLimits(concurrency, retry, max_failures, max_run_time)
-        return AsyncWorker(self._connection, tubes, limits, handle, on_error, on_lost)
+        return AsyncWorker(
+            self._connection, tubes, concurrency, max_run_time, handle, on_error, on_lost
+        )
 
     def pool(self, name: str) -> AsyncPool:
         """Return a pool of tasks.
@@ -412,9 +410,18 @@ class AsyncClient:
             >>> await runner.run()
             orders
         """
-        limits = AttemptLimits(concurrency, retry, max_failures, max_run_time)
+        retries = Retries(retry, max_failures)
         return AsyncRunner(
-            self._connection, self._new_lease, pool, limits, ttl, name, tick, on_error
+            self._connection,
+            self._new_lease,
+            pool,
+            concurrency,
+            max_run_time,
+            retries,
+            ttl,
+            name,
+            tick,
+            on_error,
         )
 
     def election(

@@ -47,6 +47,7 @@ from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.requests import ApiRequest, Operation, setting
 from coterie.client.rpc.responses import (
     DeadLetter,
+    JobMoved,
     JobPut,
     JobView,
     Reservation,
@@ -58,6 +59,7 @@ from coterie.errors import (
     CoterieError,
     Definite,
     GrantEnded,
+    LockLost,
     PutIncomplete,
     RateLimited,
     Refused,
@@ -72,11 +74,20 @@ RELEASE_TIMEOUT_MS = 5_000
 
 
 def _checked(letter: DeadLetter) -> DeadLetter:
-    if not isinstance(letter, Mapping) or letter.keys() != {"tube", "after"}:
-        raise ValueError(
-            f'dead_letter: {letter!r}; expected a dict such as {{"tube": "failed", "after": 5}}'
-        )
+    if not isinstance(letter, Mapping) or letter.keys() - {"after"} != {"tube"}:
+        raise ValueError(f'dead_letter: {letter!r}; expected a dict such as {{"tube": "failed"}}')
     return letter
+
+
+def _retry(
+    max_failures: int | None, delay: Length | None, delay_max: Length | None, absent: object
+) -> dict[str, object] | None:
+    """Return `retry` of a request without the members that are `absent`; None if all are."""
+    members: dict[str, object] = {} if max_failures is absent else {"max_failures": max_failures}
+    for name, length in (("delay", delay), ("delay_max", delay_max)):
+        if length is not absent:
+            members[name] = None if length is None else f"{ms_of(length, f'retry_{name}')}ms"
+    return members or None
 
 
 FIRST_TOUCH_MS_MAX = 10_000
@@ -103,6 +114,10 @@ class AsyncTube(BaseObject):
         group: str | None = None,
         keep: Length | None = None,
         replace: bool = False,
+        name: str | None = None,
+        max_failures: int | None = None,
+        retry_delay: Length | None = None,
+        retry_delay_max: Length | None = None,
         default: Default | None = None,
     ) -> JobPut:
         """Put a job.
@@ -114,14 +129,18 @@ class AsyncTube(BaseObject):
                 count.
             ttr: length of a reservation without renewals; by default, a minute.
             key: a unique key. The tube accepts no other job with this key while the job exists.
-            dead_letter: where to move the job after too many failed attempts, such as
-                `{"tube": "failed", "after": 5}`.
+            dead_letter: where to move the job if it is given up, such as `{"tube": "failed"}`. Without
+                this, it is buried. A member `after` means the same as `max_failures`.
             at: the time when the job is ready, instead of `delay`.
             group: such as a tenant or an account. The groups of a tube take turns; see `configure`.
             keep: how long the job stays after it is done or cancelled, for `job`; by default, as
                 set for the tube.
             replace: cancel the job that has the same `key`. If that job is reserved, it continues
                 without the key.
+            name: what the job does, such as a function. Lists show it, and filter by it.
+            max_failures: overrides this setting of the tube; see `configure`.
+            retry_delay: likewise.
+            retry_delay_max: likewise.
             default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
                 `default=str`. Readers get the converted value.
 
@@ -133,6 +152,9 @@ class AsyncTube(BaseObject):
             JobPut(job=..., tube='mail', state='delayed')
         """
         put = self._put_request(priority, delay, ttr, dead_letter, at, group, keep)
+        put = partial(
+            put, name=name, retry=_retry(max_failures, retry_delay, retry_delay_max, None)
+        )
         request = put(body=payload_of(body, default), key=key, replace=replace or None)
         return await self._connection.send(request)
 
@@ -148,6 +170,10 @@ class AsyncTube(BaseObject):
         at: Moment | None = None,
         group: str | None = None,
         keep: Length | None = None,
+        name: str | None = None,
+        max_failures: int | None = None,
+        retry_delay: Length | None = None,
+        retry_delay_max: Length | None = None,
         default: Default | None = None,
     ) -> list[JobPut]:
         """Put a job for each body, with one request for up to 100 jobs, and return the jobs in order.
@@ -175,6 +201,9 @@ class AsyncTube(BaseObject):
         if keys is not None and len(keys) != len(bodies):
             raise ValueError(f"keys: {len(keys)} for {len(bodies)} bodies; pass one for each body")
         put = self._put_request(priority, delay, ttr, dead_letter, at, group, keep)
+        put = partial(
+            put, name=name, retry=_retry(max_failures, retry_delay, retry_delay_max, None)
+        )
         pairs = zip(bodies, keys or repeat(None), strict=False)
         parts = []
         # All bodies are converted first, so that a TypeError means that no job was put.
@@ -283,6 +312,9 @@ class AsyncTube(BaseObject):
         rate: int | None = KEEP,
         per: Length = KEEP,
         keep: Length | None = KEEP,
+        max_failures: int | None = KEEP,
+        retry_delay: Length | None = KEEP,
+        retry_delay_max: Length | None = KEEP,
     ) -> None:
         """Change the given settings of the tube. None removes one.
 
@@ -291,6 +323,9 @@ class AsyncTube(BaseObject):
             rate: maximum number of reservations in any period of the length `per`, by all workers.
             per: the period of `rate`; a second for a new rate.
             keep: how long new jobs stay after they are done or cancelled.
+            max_failures: failed attempts after which a job is given up; 0: no limit. By default, 25.
+            retry_delay: back-off after the first error; it doubles with each one. By default, a second.
+            retry_delay_max: longest back-off, unless `retry_delay` is longer. By default, an hour.
 
         Examples:
             >>> await client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
@@ -306,6 +341,7 @@ class AsyncTube(BaseObject):
                 if rate is not KEEP
                 else period or None,
                 keep_ms=setting(keep, lambda length: ms_of(length, "keep")),
+                retry=_retry(max_failures, retry_delay, retry_delay_max, KEEP),
             )
         )
 
@@ -347,7 +383,7 @@ class AsyncTube(BaseObject):
         Examples:
             >>> put = await client.tube("mail").put("welcome")
             >>> [job] = await client.tube("mail").reserve()
-            >>> await job.bury()
+            >>> moved = await job.bury()
             >>> await client.tube("mail").retry()
             1
         """
@@ -386,7 +422,9 @@ class AsyncJob(Attempt):
         body: payload of the job.
         key: unique key within the tube, or None.
         priority: jobs with smaller numbers come first.
-        dead_letter: where the job is moved after too many failed attempts, or None.
+        name: what it does; without a name, its id as text.
+        max_failures: it is given up after this many failed attempts; 0: no limit.
+        dead_letter: where the job is moved if it is given up, or None.
         group: its group, or None.
         is_kept: whether the job stays with its result after it is done.
 
@@ -409,14 +447,17 @@ class AsyncJob(Attempt):
         deletes: DeleteBatcher | None = None,
     ):
         super().__init__(str(reserved.job))
+        self.name: str = reserved.name or self.name
         self._connection = connection
         self._deletes = deletes
+        self._token = reserved.token
         self.id: int = reserved.job
         self.tube: str = reserved.tube
         self.key: str | None = reserved.key
         self.priority: int = reserved.priority
         self.attempt: int = reserved.attempt
         self.failures: int = reserved.failures
+        self.max_failures: int = reserved.max_failures
         self.dead_letter: DeadLetter | None = reserved.dead_letter
         self.group: str | None = reserved.group
         self.is_kept: bool = bool(reserved.keep_ms)
@@ -424,14 +465,14 @@ class AsyncJob(Attempt):
         self._renewer = LeaseRenewer(
             lease,
             kind=self.kind,
-            name=self.name,
+            name=str(self.id),
             token=reserved.token,
             owner=Owner(None, self),
             clock=connection.clock,
             renew=_touching(connection, self.id, reserved.token),
             lost_codes=RESERVATION_ENDED,
         )
-        self._hold = Hold(self.kind, self.name, self._renewer)
+        self._hold = Hold(self.kind, str(self.id), self._renewer)
         self._hold.begin(Grant(reserved.token), on_state)
         connection.lose_with_cluster(self._renewer)
 
@@ -494,15 +535,15 @@ class AsyncJob(Attempt):
     async def release(
         self,
         *,
-        delay: Length = 0,
+        delay: Length | None = None,
         priority: int | None = None,
         error: BaseException | None = None,
         at: Moment | None = None,
-    ) -> None:
-        """Release the job for another attempt.
+    ) -> JobMoved:
+        """Release the job for another attempt, and return its state. After too many failures, it is given up.
 
         Args:
-            delay: time until the job is ready again.
+            delay: time until the job is ready again; by default, the back-off after an error, else 0.
             at: the time when the job is ready again, instead of `delay`.
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.
@@ -514,14 +555,17 @@ class AsyncJob(Attempt):
             >>> put = await client.tube("mail").put("welcome")
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.release(delay="5m", error=TimeoutError("mail server"))
+            JobMoved(job=..., tube='mail', state='delayed', ready_in_ms=300000)
         """
-        delay_ms = delay_ms_of(delay) or None
-        await self._fail(operations.release_job, error, priority=priority, delay_ms=delay_ms, at=at)
+        delay_ms = None if delay is None else delay_ms_of(delay)
+        return await self._fail(
+            operations.release_job, error, priority=priority, delay_ms=delay_ms, at=at
+        )
 
     async def bury(
         self, *, priority: int | None = None, error: BaseException | None = None
-    ) -> None:
-        """Put the job aside until it is kicked.
+    ) -> JobMoved:
+        """Give the job up, and return its state: it moves to its dead letter tube, or is buried until a kick.
 
         Args:
             priority: new priority.
@@ -534,24 +578,26 @@ class AsyncJob(Attempt):
             >>> put = await client.tube("mail").put("welcome")
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.bury(error=ValueError("invalid address"))
+            JobMoved(job=..., tube='mail', state='buried', ready_in_ms=0)
         """
-        await self._fail(operations.bury_job, error, priority=priority)
+        return await self._fail(operations.bury_job, error, priority=priority)
 
     async def _fail(
         self, operation: Operation[Any], error: BaseException | None, **fields: object
-    ) -> None:
-        await self._end_with(
+    ) -> JobMoved:
+        response = await self._end_with(
             operation, error=failure_of(error), traceback=traceback_of(error), **fields
         )
+        return convert(response.body, JobMoved)
 
-    async def _end_with(self, operation: Operation[Any], **fields: object) -> None:
+    async def _end_with(self, operation: Operation[Any], **fields: object) -> Any:
         def send(token: int, timeout_ms: int) -> Awaitable[object]:
             request = operation(self.id, token=token, **fields)
             return self._connection.call(request, timeout_ms=timeout_ms)
 
-        await self._end(send)
+        return await self._end(send)
 
-    async def _end(self, send: Callable[[int, int], Awaitable[object]]) -> None:
+    async def _end(self, send: Callable[[int, int], Awaitable[object]]) -> Any:
         """End the reservation with a function that gets the token and a time limit in ms."""
         if self.state == "free":
             raise RuntimeError(f"job {self.id} is not reserved any more")
@@ -559,13 +605,14 @@ class AsyncJob(Attempt):
         # As long as the reservation may last; the response says whether it did.
         limit_ms = max(1_000, self._renewer.left_ms)
         with self._renewer.paused():
-            await self._lost_if_refused(send(grant.token, limit_ms))
+            response = await self._lost_if_refused(send(grant.token, limit_ms))
             self._hold.end()
             self._renewer.stop()
+        return response
 
-    async def _lost_if_refused(self, request: Awaitable[Any]) -> None:
+    async def _lost_if_refused(self, request: Awaitable[Any]) -> Any:
         try:
-            await request
+            return await request
         except Refused as error:
             if error.code not in RESERVATION_ENDED:
                 raise
@@ -573,6 +620,23 @@ class AsyncJob(Attempt):
             loss = self._hold.loss()
             self._hold.abandon()
             raise loss from error
+
+
+async def delete_after_loss(job: AsyncJob, loss: LockLost, result: Any) -> bool:
+    """Delete a job whose work is done although its lease is lost; return whether that has succeeded.
+
+    The client gives a lease up before the cluster does, whose time also stands still without a leader.
+    """
+    if isinstance(loss.__cause__, Refused):
+        return False
+    stored = None
+    with contextlib.suppress(TypeError, ValueError, RecursionError):
+        stored = result_of(result) if result is not None and job.is_kept else None
+    try:
+        await job._connection.call(operations.delete_job(job.id, token=job._token, result=stored))
+    except CoterieError:
+        return False
+    return True
 
 
 async def _put_all(connection: Connection, parts: list[list[dict[str, object]]]) -> list[JobPut]:

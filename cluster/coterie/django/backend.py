@@ -27,7 +27,6 @@ from coterie.client.rpc.payloads import result_of
 from coterie.client.rpc.process_name import process_name
 from coterie.client.rpc.responses import JobView, LastError
 from coterie.client.sync.client import Client, Job, Worker
-from coterie.client.workers.attempts import MAX_FAILURES
 from coterie.errors import Forbidden, JobNotFound
 
 _PACKAGE = "django.tasks" if django.VERSION >= (6,) else "django_tasks"
@@ -156,7 +155,6 @@ class CoterieBackend(_backends.BaseTaskBackend):  # type: ignore[name-defined]  
             handle=self._run,
             concurrency=concurrency,
             on_error=lambda job, _: "bury" if job.failures >= options.retries else "release",
-            max_failures=options.retries + MAX_FAILURES,
         )
 
     def _run(self, job: Job) -> object:

@@ -16,7 +16,7 @@ from coterie.api.jobs import STATES, TubeView
 from coterie.api.tasks import DELAYED, FAILED, FREE, HELD
 from coterie.machine.kernel.tallies import BOUNDS_MS, LAST_LOSS_MS, Durations
 from coterie.machine.machine import Machine
-from coterie.machine.primitives.jobs.tubes import RESERVED
+from coterie.machine.primitives.jobs.tubes import READY, RESERVED
 from coterie.machine.primitives.tasks.pools import TaskPool
 from coterie.telemetry.metrics import MetricValue
 
@@ -71,7 +71,10 @@ class Reading(NamedTuple):
 def late_ms(machine: Machine, pool: TaskPool, wall_ms: int) -> int:
     """Return how late the oldest scheduled run without a worker is; 0 without one."""
     limit = max(_RUNS_EXAMINED_MIN, _RUNS_EXAMINED // len(machine.tasks.pools))
-    slots = (pool.runs[number].slot_ms for number in islice(pool.free, limit))
+    slots = [pool.runs[number].slot_ms for number in islice(pool.free, limit)]
+    for jobs in islice(machine.jobs.store.scheduled.of_pool(pool.name).values(), limit):
+        ready = (job for job in islice(jobs.values(), limit) if job.state == READY)
+        slots += [job.schedule.slot_ms for job in ready if job.schedule]
     return max(0, wall_ms - min(filter(None, slots), default=wall_ms))
 
 

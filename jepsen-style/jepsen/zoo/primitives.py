@@ -308,12 +308,11 @@ def _failed_dropped() -> Off:
     """A job that has failed too often is deleted instead of being moved."""
     give_up = JobStore.give_up
 
-    def careless(self: JobStore, job: Job) -> bool:
-        if not give_up(self, job):
-            return False
-        self.dequeue(job)
-        del self.jobs[job.id]
-        return True
+    def careless(self: JobStore, job: Job, hold: Hold | None, *, may_move: bool = True) -> None:
+        give_up(self, job, hold, may_move=may_move)
+        if job.is_dead:
+            self.dequeue(job)
+            del self.jobs[job.id]
 
     return replaced(JobStore, give_up=careless)
 

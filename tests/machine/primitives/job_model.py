@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 from itertools import groupby
+from zlib import crc32
 
 from coterie.api import limits
 from coterie.api.failures import Failure, LastError
@@ -36,6 +37,7 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJob,
     ReserveJobs,
+    Retry,
     RetryJobs,
     ReturnJob,
     SetTube,
@@ -92,6 +94,15 @@ class ModelJob:
     traceback: str | None = None
     former_letter: DeadLetter | None = None
     result: bytes | None = None
+    name: str | None = None
+    retry: Retry | None = None
+    started_ms: int | None = None
+    deaths: int = 0
+    is_deferred: bool = False
+    # Of its reservation.
+    is_front: bool = False
+    is_suspect: bool = False
+    is_shared: bool = False
 
     @property
     def rank(self) -> tuple[int, int, int]:
@@ -118,6 +129,7 @@ class ModelTube:
     # The time from which each reservation counts towards the rate.
     starts: list[int] = field(default_factory=list)
     opens_ms: int | None = None
+    served: int = 0
 
 
 @dataclass
@@ -169,6 +181,41 @@ class JobTables(PrimitiveModel):
             return None
         offers = filter(None, (self.offer(name, group) for group in tube.turns))
         return min(offers, key=lambda job: (job.priority, tube.turns[job.group]), default=None)
+
+    def setting(self, job: ModelJob, name: str, default: int) -> int:
+        """Return a member of `retry` for a job."""
+        rules = filter(None, (job.retry, self.tubes[job.tube].settings.retry))
+        return next(
+            (value for rule in rules if (value := getattr(rule, name)) is not None), default
+        )
+
+    def limit(self, job: ModelJob, *, is_front: bool = False) -> int:
+        """Return the failures after which a job is given up."""
+        if job.letter and job.letter.after:
+            return job.letter.after
+        if is_front:
+            return (job.retry and job.retry.max_failures) or 0
+        return self.setting(job, "max_failures", 25)
+
+    def suspect(self, job: ModelJob) -> bool:
+        """Return whether a job may have killed its workers."""
+        return job.deaths >= (1 if self.limit(job) in {1, 2} else 2)
+
+    def jobs_of(self, session: str) -> list[ModelJob]:
+        """Return the native reservations of a worker. The walks name their workers only by sessions."""
+        return [job for job in self.jobs if job.session == session and not job.is_front]
+
+    def blocker(self, job: ModelJob) -> int | None:
+        """Return the job that a ready job waits for."""
+        if job.state != "ready" or not job.group:
+            return None
+        limit = self.tubes[job.tube].settings.group_limit or 0
+        mine = [one for one in self.jobs if (one.tube, one.group) == (job.tube, job.group)]
+        reserved = [one.id for one in mine if one.state == "reserved"]
+        if 0 < limit <= len(reserved):
+            return reserved[0]
+        head = next((one for one in mine if one.attempts), job)
+        return head.id if limit == 1 and head.state != "ready" else None
 
     def unblocked(self, job: ModelJob) -> list[str]:
         """Return the tube in which other jobs may run if this one changes."""
@@ -226,6 +273,7 @@ class JobTables(PrimitiveModel):
             group_limit=tube.settings.group_limit,
             rate=tube.settings.rate,
             keep_ms=tube.settings.keep_ms,
+            retry=tube.settings.retry,
             groups=len(tube.turns) - 1,
             throttled_for_ms=(tube.opens_ms or self.time_ms) - self.time_ms,
         )
@@ -271,6 +319,10 @@ class JobTables(PrimitiveModel):
             keep_ms=job.keep_ms,
             traceback=job.traceback,
             result=payload_of(job.result, True),
+            name=job.name,
+            retry=job.retry,
+            started_at_ms=job.started_ms,
+            blocked_by=self.blocker(job),
         )
 
 
@@ -349,16 +401,19 @@ class JobModel(JobTables):
             self.resolve(wait, Reserved(()))
         elif kind == 7:
             (job,) = (j for j in self.jobs if j.id == number)
-            job.state, job.date_ms = "ready", None
-            self.note_ready(job)
+            self.enqueue(job, 0)
             self.hand_out([job.tube])
         elif kind == 8:
             (job,) = (j for j in self.jobs if j.state == "reserved" and j.token == number)
             job.timeouts += 1
             self.timeouts += 1
             lasted_ms = self.time_ms - job.since_ms
-            self.fail(job, Failure("time_to_run_exceeded", f"not finished after {lasted_ms} ms"))
-            freed = self.unblocked(job)
+            self.fail(
+                job,
+                Failure("time_to_run_exceeded", f"not finished after {lasted_ms} ms"),
+                is_death=True,
+            )
+            freed = self.unblocked(job) + self.undefer(job)
             self.back(job, has_failed=True)
             self.hand_out([*freed, job.tube])
         else:
@@ -389,7 +444,7 @@ class JobModel(JobTables):
         """Return a tube, and create it if necessary."""
         if name not in self.tubes:
             self.made += 1
-            self.tubes[name] = ModelTube(self.made)
+            self.tubes[name] = ModelTube(self.made, served=self.token)
         return self.tubes[name]
 
     def regroup(self, name: str) -> None:
@@ -403,7 +458,7 @@ class JobModel(JobTables):
 
     def move(self, job: ModelJob, name: str) -> None:
         """Move a job to another tube."""
-        source, job.tube, job.recent_failures = job.tube, "", 0
+        source, job.tube, job.recent_failures, job.deaths = job.tube, "", 0, 0
         self.regroup(source)
         job.tube = name
         self.tube(name).total += 1
@@ -432,13 +487,13 @@ class JobModel(JobTables):
         """Return the delay of a job, and its date."""
         if command.at_ms is not None:
             return max(0, command.at_ms - self.wall_ms), command.at_ms
-        date_ms = self.wall_ms + command.delay_ms
-        return command.delay_ms, date_ms if command.counts_downtime else None
+        date_ms = self.wall_ms + (command.delay_ms or 0)
+        return command.delay_ms or 0, date_ms if command.counts_downtime else None
 
     def enqueue(self, job: ModelJob, delay_ms: int, date_ms: int | None = None) -> None:
         """Make a job ready or delayed."""
         job.date_ms = date_ms if delay_ms > 0 else None
-        job.session, job.token = None, 0
+        job.session, job.token, job.is_deferred = None, 0, False
         job.state = "delayed" if delay_ms > 0 else "ready"
         job.at = self.time_ms + delay_ms
         self.note_ready(job)
@@ -448,12 +503,15 @@ class JobModel(JobTables):
         if job.state == "ready" and (job.until_ms or job.kicks or job.buries):
             job.ready_ms = self.time_ms
 
-    def fail(self, job: ModelJob, why: Failure, traceback: str | None = None) -> None:
+    def fail(
+        self, job: ModelJob, why: Failure, traceback: str | None = None, *, is_death: bool = False
+    ) -> None:
         """Count a failed attempt of a reserved job."""
         session = None if job.session is None else self.find(job.session)
         worker = why.worker or (None if session is None else session.id)
         job.failures += 1
         job.recent_failures += 1
+        job.deaths = (job.deaths + 1) * is_death
         job.traceback = traceback
         job.error = LastError(why.type, why.message, worker, self.wall_ms)
 
@@ -465,23 +523,54 @@ class JobModel(JobTables):
         self, job: ModelJob, delay_ms: int = 0, date_ms: int | None = None, *, has_failed: bool
     ) -> None:
         """End a reservation, without deleting the job."""
-        letter = job.letter
-        if letter is not None and has_failed:
-            has_room = letter.tube in self.tubes or len(self.tubes) < limits.TUBES_MAX
-            if self.counted(job) >= letter.after and has_room:
-                job.came_from, job.letter, job.former_letter = job.tube, None, letter
-                self.move(job, letter.tube)
-                delay_ms = 0
-        self.enqueue(job, delay_ms, date_ms)
+        may_be_innocent = job.deaths and job.is_shared and not job.is_suspect
+        is_over = 0 < self.limit(job, is_front=job.is_front) <= self.counted(job)
+        if has_failed and is_over and not may_be_innocent:
+            self.give_up(job, job.letter)
+        else:
+            self.enqueue(job, delay_ms, date_ms)
 
-    def reserve(self, job: ModelJob, session: str, hold_ms: int | None = None) -> Reservation:
+    def give_up(self, job: ModelJob, letter: DeadLetter | None) -> None:
+        """Move a job to a dead letter tube, or bury it."""
+        if letter and (letter.tube in self.tubes or len(self.tubes) < limits.TUBES_MAX):
+            job.came_from, job.letter, job.former_letter = job.tube, None, letter
+            self.move(job, letter.tube)
+            self.enqueue(job, 0)
+        else:
+            job.buries += 1
+            self.burials += 1
+            self.enqueue(job, 0)
+            job.state, job.at = "buried", self.burials
+
+    def deferred(self) -> list[ModelJob]:
+        """Return the suspects that wait for a worker without one."""
+        return [job for job in self.jobs if job.is_deferred]
+
+    def undefer(self, ended: ModelJob) -> list[str]:
+        """Make a deferred job ready if the reservation of a suspect ends; return its tube."""
+        if ended.state == "reserved" and ended.is_suspect:
+            for job in self.deferred():
+                if job.tube == ended.tube:
+                    self.enqueue(job, 0)
+                    return [job.tube]
+        return []
+
+    def reserve(
+        self, job: ModelJob, session: str, hold_ms: int | None, is_front: bool
+    ) -> Reservation:
         """Reserve a job."""
+        others = [] if is_front else self.jobs_of(session)
+        job.is_front, job.is_suspect, job.is_shared = is_front, self.suspect(job), False
+        job.is_deferred, job.started_ms = False, self.wall_ms
+        for one in [*others, job] if others else ():
+            one.is_shared = True
         lasts_ms = hold_ms or job.ttr_ms
         job.date_ms = None
         job.state, job.token, job.session = "reserved", self.next_token(), session or None
         job.since_ms, job.until_ms = self.time_ms, self.time_ms + lasts_ms
         job.attempts += 1
         tube = self.tubes[job.tube]
+        tube.served = job.token
         if len(tube.turns) > 1:
             tube.turns[job.group] = job.token
         if (rate := tube.settings.rate) is not None:
@@ -503,10 +592,12 @@ class JobModel(JobTables):
             job.letter,
             job.group,
             job.keep_ms,
+            job.name,
+            self.limit(job, is_front=is_front),
         )
 
     def take(
-        self, tubes: tuple[str, ...], limit: int, session: str, hold_ms: int | None
+        self, tubes: tuple[str, ...], limit: int, session: str, hold_ms: int | None, is_front: bool
     ) -> tuple[Reservation, ...]:
         """Reserve the first jobs of these tubes."""
         if session:
@@ -516,11 +607,17 @@ class JobModel(JobTables):
             ready = [job for name in tubes if (job := self.next_job(name))]
             if not ready:
                 break
-            best = min(ready, key=lambda job: job.rank)
+            turns = {job.id: 0 if is_front else self.tubes[job.tube].served for job in ready}
+            best = min(ready, key=lambda job: (job.priority, turns[job.id], job.rank))
+            has_suspect = any(job.is_suspect for job in self.jobs_of(session))
+            if self.suspect(best) and has_suspect and not is_front:
+                self.enqueue(best, 1_000 + 10 * len(self.deferred()))
+                best.is_deferred = True
+                continue
             size = sum(len(one.body) for one in taken) + len(best.body)
             if taken and size > limits.RESERVED_BYTES_MAX:
                 break
-            taken.append(self.reserve(best, session, hold_ms))
+            taken.append(self.reserve(best, session, hold_ms, is_front))
         return tuple(taken)
 
     def end(self, session: NaiveSession) -> list[str]:
@@ -532,9 +629,13 @@ class JobModel(JobTables):
         mine = sorted((j for j in self.jobs if j.session == session), key=lambda job: job.token)
         freed = []
         for job in mine:
-            freed += self.unblocked(job)
+            freed += self.unblocked(job) + self.undefer(job)
             if self.is_expiring:
-                self.fail(job, Failure("session_expired", f"session {session} expired", session))
+                self.fail(
+                    job,
+                    Failure("session_expired", f"session {session} expired", session),
+                    is_death=True,
+                )
             self.back(job, has_failed=self.is_expiring)
             freed.append(job.tube)
         for tube in self.tubes.values():
@@ -545,27 +646,27 @@ class JobModel(JobTables):
         for name in names:
             while self.is_available(name) and (queue := self.queue(name)):
                 wait = queue[0]
-                tubes, limit, hold_ms = wait.wants
+                tubes, limit, hold_ms, is_front = wait.wants
                 if wait.session:
                     session = self.find(wait.session)
                     assert session is not None
                     if session.ends_ms <= self.time_ms:
                         names.extend(self.end(session))
                         continue
-                taken = self.take(tubes, limit, wait.session, hold_ms)
-                self.resolve(wait, Reserved(taken))
+                if taken := self.take(tubes, limit, wait.session, hold_ms, is_front):
+                    self.resolve(wait, Reserved(taken))
 
     def position(self, wait: NaiveWait) -> int:
         return 1 + [w.order for w in self.queue(wait.name)].index(wait.order)
 
     def remove(self, job: ModelJob, freed: list[str], end: str | None = None) -> None:
         """Remove a job, and keep it in the state `end`."""
-        freed += self.unblocked(job)
+        freed += self.unblocked(job) + self.undefer(job)
         self.jobs.remove(job)
         self.regroup(job.tube)
         if end and job.keep_ms:
             job.state, job.at = end, self.time_ms + job.keep_ms
-            job.letter = job.date_ms = job.due_ms = None
+            job.letter = job.retry = job.date_ms = job.due_ms = None
             self.finished.append(job)
 
     # Commands.
@@ -584,7 +685,7 @@ class JobModel(JobTables):
             line = self.ordered(name, "buried") or self.ordered(name, "delayed")
             kicked = line[: command.bound]
             for job in kicked:
-                job.kicks, job.recent_failures = job.kicks + 1, 0
+                job.kicks, job.recent_failures, job.deaths = job.kicks + 1, 0, 0
                 self.enqueue(job, 0)
             freed.append(name)
             return TubeKicked(name, len(kicked), len(line) - len(kicked))
@@ -646,6 +747,8 @@ class JobModel(JobTables):
             self.time_ms,
             self.time_ms + delay_ms - command.overdue_ms if command.by_due else None,
             command.dead_letter,
+            name=command.name,
+            retry=command.retry,
         )
         self.tube(command.tube).total += 1
         self.enqueue(job, delay_ms, date_ms)
@@ -673,7 +776,13 @@ class JobModel(JobTables):
         _, refusal = self.session_of(command.session)
         if refusal is not None:
             return refusal
-        taken = self.take(command.tubes, command.limit, command.session or NOBODY, command.hold_ms)
+        taken = self.take(
+            command.tubes,
+            command.limit,
+            command.session or NOBODY,
+            command.hold_ms,
+            command.is_front,
+        )
         if taken or command.wait_ms <= 0:
             return Reserved(taken)
         if len(self.waits) >= limits.PARKED_MAX:
@@ -686,7 +795,7 @@ class JobModel(JobTables):
             return QueueFull("tubes", limits.TUBES_MAX)
         for name in tubes:
             self.tube(name)
-        wants = (tubes, command.limit, command.hold_ms)
+        wants = (tubes, command.limit, command.hold_ms, command.is_front)
         return self.park(seq, tubes[0], command.session or NOBODY, command.wait_ms, wants)
 
     def promised_ms(self, job: ModelJob) -> int:
@@ -716,10 +825,10 @@ class JobModel(JobTables):
         if job.state == "reserved":
             return self.taken(job)
         if isinstance(command, ReserveJob):
-            return OneReserved(self.reserve(job, session))
+            return OneReserved(self.reserve(job, session, None, command.is_front))
         was_ready = job.state == "ready"
         if not was_ready:
-            job.kicks, job.recent_failures = job.kicks + 1, 0
+            job.kicks, job.recent_failures, job.deaths = job.kicks + 1, 0, 0
             self.enqueue(job, 0)
             freed.append(job.tube)
         return JobKicked(job.id, job.tube, not was_ready)
@@ -749,7 +858,7 @@ class JobModel(JobTables):
         if isinstance(command, TouchJob):
             job.until_ms = max(job.until_ms, self.time_ms + job.ttr_ms)
             return Touched(job.id, job.tube, self.promised_ms(job))
-        freed += self.unblocked(job)
+        freed += self.unblocked(job) + self.undefer(job)
         if isinstance(command, (ReleaseJob, BuryJob)) and command.priority is not None:
             job.priority = command.priority
         if isinstance(command, (ReleaseJob, BuryJob)) and command.error is not None:
@@ -757,19 +866,26 @@ class JobModel(JobTables):
         if isinstance(command, ReleaseJob):
             job.releases += 1
             job.delay_ms, date_ms = self.delay_of(command)
+            if command.error and command.delay_ms is None and date_ms is None:
+                job.delay_ms = self.backoff_ms(job)
             if job.due_ms is not None and job.delay_ms > 0:
                 job.due_ms = self.time_ms + job.delay_ms
             self.back(job, job.delay_ms, date_ms, has_failed=command.error is not None)
         elif isinstance(command, BuryJob):
-            job.buries += 1
-            self.burials += 1
-            self.enqueue(job, 0)
-            job.state, job.at = "buried", self.burials
+            self.give_up(job, None if command.force or job.is_front else job.letter)
         else:
             job.attempts -= 1
             self.enqueue(job, 0)
         freed.append(job.tube)
-        return JobMoved(job.id, job.tube, job.state)
+        ready_in_ms = job.at - self.time_ms if job.state == "delayed" else 0
+        return JobMoved(job.id, job.tube, job.state, ready_in_ms)
+
+    def backoff_ms(self, job: ModelJob) -> int:
+        """Return the delay after a failure."""
+        first_ms = self.setting(job, "delay_ms", 1_000)
+        delay_ms = first_ms * 2 ** (job.recent_failures - 1)
+        delay_ms += delay_ms * (crc32(f"{job.id} {job.attempts}".encode()) % 250) // 1_000
+        return min(delay_ms, max(first_ms, self.setting(job, "delay_max_ms", 3_600_000)))
 
     def cancel(self, job_id: int | None, freed: list[str]) -> Cancelled:
         """Delete or cancel a job without a reservation."""
@@ -810,7 +926,7 @@ class JobModel(JobTables):
             self.tube(name).settings = command
             self.throttle(self.tubes[name])
             freed.append(name)
-        return TubeSet(name, command.group_limit, command.rate, command.keep_ms)
+        return TubeSet(name, command.group_limit, command.rate, command.keep_ms, command.retry)
 
     def retry(self, command: RetryJobs, freed: list[str]) -> Outcome:
         """Retry buried or dead jobs. In the walks, they have the same budget as kicks."""
@@ -829,7 +945,7 @@ class JobModel(JobTables):
                     job.key = None
                 job.came_from, job.letter = None, job.former_letter
                 self.move(job, name)
-            job.kicks, job.recent_failures = job.kicks + 1, 0
+            job.kicks, job.recent_failures, job.deaths = job.kicks + 1, 0, 0
             self.enqueue(job, 0)
             freed.append(name)
         return JobsRetried(name, len(retried), len(found) - len(retried))

@@ -36,6 +36,7 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJob,
     ReserveJobs,
+    Retry,
     RetryJobs,
     ReturnJob,
     SetTube,
@@ -103,14 +104,21 @@ class Walk:
         if (draw := rng.random()) < 0.06:
             rate = Rate(rng.choice((1, 2, 3)), rng.choice((10, 30))) if rng.random() < 0.4 else None
             limit, keep_ms = rng.choice((None, 1, 1, 2)), rng.choice((0, 0, 50))
-            return SetTube(rng.choice(TUBES), limit, rate, keep_ms)
+            return SetTube(rng.choice(TUBES), limit, rate, keep_ms, retry=self.retry())
         if draw < 0.1:
             only = rng.choice((None, rng.choice(self.jobs[-8:])))
             return RetryJobs(rng.choice(TUBES), rng.choice((None, "dead", "dead")), only)
         match command:
             case PutJob():
                 group, keep_ms = rng.choice((None, "a", "a", "b")), rng.choice((None, 0, 20, 300))
+                command = replace(command, name=rng.choice((None, "send")), retry=self.retry())
+                if rng.random() < 0.1:
+                    command = replace(command, dead_letter=DeadLetter("dead"))
                 return replace(command, group=group, keep_ms=keep_ms, replace=rng.random() < 0.5)
+            case ReserveJobs() | ReserveJob():
+                return replace(command, is_front=rng.random() < 0.2)
+            case ReleaseJob() if command.at_ms is None and rng.random() < 0.5:
+                return replace(command, delay_ms=None, counts_downtime=False)
             case DeleteJob():
                 return replace(command, result=rng.choice((None, b"ok")), is_text=True)
             case BuryJob() if rng.random() < 0.5:
@@ -118,6 +126,12 @@ class Walk:
             case ReleaseJob() | BuryJob():
                 return replace(command, traceback=rng.choice((None, "line 7")))
         return command
+
+    def retry(self) -> Retry | None:
+        """Return a random rule for failures, or none."""
+        choice = self.rng.choice
+        rule = Retry(choice((None, 0, 1, 2, 3)), choice((None, 0, 8, 40)), choice((None, 30)))
+        return None if rule == Retry() else choice((None, rule))
 
     def basic_command(self) -> Command:
         rng = self.rng
@@ -263,7 +277,7 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
             seen += len(found)
     assert seen == len(machine.jobs) == len(model.jobs)
     finished = [views.finished(id, now_ms) for id in machine.jobs.store.finished.by_id]
-    assert finished == [model.job_info(job, 0) for job in model.finished]
+    assert finished == [model.job_info(job, -job.id) for job in model.finished]
     totals = views.totals()
     assert (totals.put, totals.timeouts) == (model.last_id - model.skipped, model.timeouts)
     assert totals.bytes == sum(model.size(job) for job in model.jobs)
@@ -324,7 +338,7 @@ def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> N
 
 def _least_ms(command: PutJob | ReleaseJob) -> int:
     """Return the minimum delay of a job, independent of wall clocks."""
-    return 0 if command.at_ms is not None or command.counts_downtime else command.delay_ms
+    return 0 if command.at_ms is not None or command.counts_downtime else command.delay_ms or 0
 
 
 class Invariants:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 from msgspec.structs import replace
 
-from coterie.api.jobs import OPERATIONS, STATES
+from coterie.api.jobs import FINISHED_STATES, OPERATIONS, STATES
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.progress import progress_bar
@@ -36,6 +36,25 @@ _JOBS = part("job", is_many=True)
 _STATE = option("state", "State of the jobs.", location="query", kind=STATES, default="ready")
 ERROR = option("error", "Why the attempt failed. Without this option, it does not count as failed.")
 _COLUMNS = ("job", "tube", "state")
+_RETRY = (
+    CliParameter(
+        name="retry",
+        flag="--max-failures",
+        help="Failed attempts after which a job is given up; 0: no limit.",
+        kind="number",
+    ),
+    option("retry_delay", "Back-off after the first error; it doubles with each one.", kind="time"),
+    option("retry_delay_max", "Longest back-off.", kind="time"),
+)
+
+
+def with_retry(values: dict[str, Any]) -> dict[str, Any]:
+    """Make `--max-failures`, `--retry-delay` and `--retry-delay-max` the `retry` of the API."""
+    retry = {} if values["retry"] is None else {"max_failures": values["retry"]}
+    for name in ("delay", "delay_max"):
+        if (length_ms := values.pop(f"retry_{name}")) is not None:
+            retry[name] = f"{length_ms}ms"
+    return values | {"retry": retry or None}
 
 
 def with_bodies(values: dict[str, Any]) -> dict[str, Any]:
@@ -64,11 +83,11 @@ def with_bodies(values: dict[str, Any]) -> dict[str, Any]:
     if values["key"] is not None and len(bodies) > 1:
         raise click.UsageError("--job-key is unique; use it with one body")
     tube, after = values["dead_letter"], values.pop("after")
-    if (tube is None) != (after is None):
-        raise click.UsageError("--dead-letter and --after must be used together")
+    if tube is None and after is not None:
+        raise click.UsageError("--after needs --dead-letter; see also --max-failures")
     rule = None if tube is None else {"tube": tube, "after": after}
     parsed = map(parse_json, bodies) if values.pop("json") else bodies
-    return values | {"body": tuple(parsed), "dead_letter": rule}
+    return with_retry(values) | {"body": tuple(parsed), "dead_letter": rule}
 
 
 def with_error(values: dict[str, Any]) -> dict[str, Any]:
@@ -89,7 +108,9 @@ def with_rate(values: dict[str, Any]) -> dict[str, Any]:
     """Make `--rate` and `--per` the rate of the API."""
     limit, per_ms = values["rate"], values.pop("per")
     per = {} if per_ms is None else {"per": f"{per_ms}ms"}
-    return values | {"rate": (per or None) if limit is None else {"limit": limit, **per}}
+    return with_retry(values) | {
+        "rate": (per or None) if limit is None else {"limit": limit, **per}
+    }
 
 
 def for_all(member: str, client: BlockingClient, request: Request) -> dict[str, Any]:
@@ -144,8 +165,9 @@ GROUP = PrimitiveCommand(
                     flag="--job-key",
                     help="Unique key: refused while the tube has a job with the same key.",
                 ),
-                option("dead_letter", "Tube for the job after --after failed attempts."),
-                option("after", "Number of failed attempts before --dead-letter.", kind="number"),
+                option("dead_letter", "Tube for the job if it is given up; default: bury it."),
+                option("after", "With --dead-letter, the same as --max-failures.", kind="number"),
+                *_RETRY,
             ),
             prepare=with_bodies,
             one_request_per="body",
@@ -158,7 +180,7 @@ GROUP = PrimitiveCommand(
                 'JOB=$(coterie jobs put mail "welcome ann" --job-key ann -o name)',
                 'coterie jobs put mail "welcome bob" "welcome eve" --delay 1h',
                 "coterie jobs put mail report --at 2038-01-19T03:14:07Z",
-                "seq 3 | coterie jobs put numbers --lines --dead-letter failed --after 5",
+                "seq 3 | coterie jobs put numbers --lines --dead-letter failed --max-failures 5",
             ),
         ),
         Verb(
@@ -269,7 +291,14 @@ GROUP = PrimitiveCommand(
             summary="List the jobs of a tube in one state, in order.",
             operation=operations.list_jobs,
             parameters=(
-                _STATE,
+                option(
+                    "state",
+                    "State of the jobs.",
+                    location="query",
+                    kind=(*STATES, *FINISHED_STATES),
+                    default="ready",
+                ),
+                option("name", "Only jobs with this name.", location="query"),
                 CliParameter(
                     name="key",
                     flag="--job-key",
@@ -282,6 +311,7 @@ GROUP = PrimitiveCommand(
             id_field="job",
             columns=(
                 "job",
+                "name",
                 "state",
                 "priority",
                 "age_ms",
@@ -290,6 +320,7 @@ GROUP = PrimitiveCommand(
                 "last_error.type",
                 "body",
                 "worker",
+                "blocked_by",
             ),
             examples=("coterie jobs list mail --state ready --limit 20",),
         ),
@@ -314,12 +345,21 @@ GROUP = PrimitiveCommand(
             parameters=(
                 option("rate", "Maximum number of reservations per period.", kind="number"),
                 option("per", "The period of --rate; 1s for a new rate.", kind="time"),
+                *_RETRY,
             ),
             prepare=with_rate,
-            columns=("tube", "group_limit", "rate.limit", "rate.per_ms", "keep_ms"),
+            columns=(
+                "tube",
+                "group_limit",
+                "rate.limit",
+                "rate.per_ms",
+                "keep_ms",
+                "retry.max_failures",
+            ),
             id_field="tube",
             examples=(
                 "coterie jobs set reports --group-limit 1 --rate 100 --per 1m --keep 1h",
+                "coterie jobs set reports --max-failures 5 --retry-delay 10s --retry-delay-max 10m",
                 "coterie jobs set reports --unset rate",
             ),
         ),

@@ -56,12 +56,12 @@ _SCHEDULE = (
     ),
     option("jitter", "Spread the runs over this time.", kind="time"),
 )
-_JOB_FIELDS = ("key", "group", "keep", "ttr")
+_JOB_FIELDS = ("key", "group", "keep", "ttr", "name", "dead_letter")
 _JOB = (
-    option(
-        "tube", "Put a job into this tube instead of each run; its body is --data, or else TASK."
-    ),
-    option("job_key", "Key of that job: a run is skipped while the previous job exists."),
+    option("tube", "Each run is a job in this tube; its body is --data, or else TASK."),
+    option("job_key", "Key of that job: a run is skipped while another job has it."),
+    option("job_name", "Name of that job; default: TASK."),
+    option("job_dead_letter", "Tube for that job if it is given up; default: bury it."),
     option("job_group", "Group of that job."),
     option("job_keep", "How long that job stays after it is done.", kind="time"),
     option("job_ttr", "How long a reservation of that job lasts; default: 60s.", kind="time"),
@@ -108,17 +108,19 @@ def with_schedule(body: dict[str, Any]) -> dict[str, Any]:
         click.UsageError: options contradict each other.
     """
     task: dict[str, Any] = {"id": body.pop("task")}
-    if "data" in body:
-        task["data"] = body.pop("data")
+    task |= {name: body.pop(name) for name in ("data", "max_failures") if name in body}
     job = {name: body.pop(f"job_{name}") for name in _JOB_FIELDS if f"job_{name}" in body}
+    if job.get("dead_letter"):
+        job["dead_letter"] = {"tube": job["dead_letter"]}
     if body.get("tube") is not None:
         job["tube"] = body.pop("tube")
     if "tube" in body:
         if job:
-            raise click.UsageError(f"--job-{next(iter(job))} cannot be used with --unset tube")
+            raise click.UsageError(
+                f"--job-{next(iter(job)).replace('_', '-')} cannot be used with --unset tube"
+            )
         task["job"] = body.pop("tube")
     elif job:
-        refuse_option("--overlap", "cannot be used together with --tube; see --job-key")
         task["job"] = job
     if "every" in body and "cron" in body:
         raise click.UsageError("give either --every or --cron")
@@ -225,8 +227,13 @@ GROUP = PrimitiveCommand(
                 option("data", "Data for the worker.", kind="payload"),
                 JSON_DATA,
                 *_SCHEDULE,
+                option(
+                    "max_failures", "Failed attempts after which a run is given up.", kind="number"
+                ),
                 *_JOB,
-                unset_option("data", *(each.name for each in (*_SCHEDULE[2:], *_JOB))),
+                unset_option(
+                    "data", "max_failures", *(each.name for each in (*_SCHEDULE[2:], *_JOB))
+                ),
             ),
             prepare=with_json_data,
             make_body=with_schedule,

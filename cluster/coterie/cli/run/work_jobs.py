@@ -1,6 +1,6 @@
 """`coterie jobs work`, and the parts shared with `coterie tasks work`: run a command for each job.
 
-The client's worker and runner decide when a command starts, is retried, or has to stop.
+The client's worker and runner decide when a command starts or has to stop.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ from coterie.cli.support.options import (
     setting,
     stacked,
 )
-from coterie.cli.support.strict import refuse_option
 from coterie.client.rpc import operations
 from coterie.errors import CoterieError
 
@@ -62,7 +61,8 @@ Examples:
 The command gets the job's body as standard input, and the environment variables COTERIE_JOB,
 COTERIE_TUBE, COTERIE_FENCING_TOKEN and COTERIE_ATTEMPT. The reservation is renewed while the command runs. The
 command and its process group are stopped before another worker can get the job, even if coterie itself
-was killed. Delivery is at least once: send the fencing token with each write.
+was killed. Delivery is at least once: send the fencing token with each write. For the
+back-off and the limit of failures, see coterie jobs set.
 {STOPPING_HELP}
 Exit codes: see coterie --help
 """
@@ -80,18 +80,6 @@ working_options = stacked(
         click.IntRange(1, 1_000),
         1,
         "Number of commands that run at the same time.",
-    ),
-    setting(
-        "--retry retry_ms",
-        Duration(0, 3_600_000),
-        "1s",
-        "Longest delay after a failure; doubled after each further failure.",
-    ),
-    setting(
-        "--max-failures",
-        click.IntRange(0),
-        25,
-        "Bury a job, or give up a task, after this number of failures; 0: never.",
     ),
     click.option(
         "--max-run-time",
@@ -128,12 +116,10 @@ working_options = stacked(
     "--on-error",
     click.Choice(["release", "bury"]),
     "release",
-    "What to do with a job if its command fails.",
+    "If the command fails: retry the job as its tube is set, or give it up.",
 )
 def command(tube: str, on_error: Literal["release", "bury"], **common: Any) -> None:
     """Run COMMAND for each job of TUBE until SIGTERM or Ctrl-C."""
-    if on_error == "bury":
-        refuse_option("--retry", "cannot be used together with --on-error bury")
 
     def make_worker(client: AsyncClient, commands: CommandRunner, **limits: Any) -> AsyncWorker:
         async def handle(job: AsyncJob) -> None:
@@ -156,8 +142,6 @@ def work(
     *,
     command: tuple[str, ...],
     concurrency: int,
-    retry_ms: int,
-    max_failures: int,
     run_ms: int | None,
     grace_ms: int,
     kill_ms: int,
@@ -197,8 +181,6 @@ def work(
                 client,
                 commands,
                 concurrency=min(concurrency, count or concurrency),
-                retry=retry_ms / 1_000,
-                max_failures=max_failures or None,
                 max_run_time=None if run_ms is None else run_ms / 1_000,
             )
             commands.on_last = worker.stop

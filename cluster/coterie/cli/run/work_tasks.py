@@ -66,6 +66,18 @@ class WorkCommand(WrapperCommand):
 )
 @click.argument("pool", shell_complete=completer(POOLS))
 @working_options
+@setting(
+    "--retry retry_ms",
+    Duration(0, 3_600_000),
+    "1s",
+    "Longest delay after a failure; doubled after each further failure.",
+)
+@setting(
+    "--max-failures",
+    click.IntRange(0),
+    25,
+    "Give up a task after this number of failures; 0: never.",
+)
 @click.option(
     "--only", multiple=True, metavar="TASK", help="Run only this task; can be repeated.  [all]"
 )
@@ -75,7 +87,9 @@ class WorkCommand(WrapperCommand):
     "30s",
     "Other workers get the tasks if this worker is unreachable for this time.",
 )
-def command(pool: str, only: tuple[str, ...], ttl_ms: int, **common: Any) -> None:
+def command(
+    pool: str, only: tuple[str, ...], ttl_ms: int, retry_ms: int, max_failures: int, **common: Any
+) -> None:
     """Run COMMAND for this worker's share of the tasks of POOL, until SIGTERM or Ctrl-C."""
 
     def make_runner(client: AsyncClient, commands: CommandRunner, **limits: Any) -> AsyncRunner:
@@ -91,6 +105,7 @@ def command(pool: str, only: tuple[str, ...], ttl_ms: int, **common: Any) -> Non
             await commands.run(task, environ, task.data)
 
         name = process_name(f"coterie tasks work {pool}")
+        limits |= {"retry": retry_ms / 1_000, "max_failures": max_failures or None}
         runner = client.runner(pool, ttl=ttl_ms / 1_000, name=name, **limits)
         for task in only:
             runner.task(task)(handle)

@@ -281,7 +281,7 @@ class Attempt(Held):
         """Finish it."""
         raise NotImplementedError
 
-    async def release(self, *, delay: Length = 0, error: BaseException | None = None) -> None:
+    async def release(self, *, delay: Length = 0, error: BaseException | None = None) -> object:
         """Release it for another attempt.
 
         Args:

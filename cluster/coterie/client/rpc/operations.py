@@ -146,9 +146,11 @@ reserve_from_tubes = Operation("reserveFromTubes", "POST /v1/reserve", responses
 reserve_job = Operation("reserveJob", "POST /v1/jobs/{job}/reserve", Result, "write")
 delete_job = Operation("deleteJob", "POST /v1/jobs/{job}/delete", Result, "write", is_urgent=True)
 release_job = Operation(
-    "releaseJob", "POST /v1/jobs/{job}/release", Result, "write", is_urgent=True
+    "releaseJob", "POST /v1/jobs/{job}/release", responses.JobMoved, "write", is_urgent=True
 )
-bury_job = Operation("buryJob", "POST /v1/jobs/{job}/bury", Result, "write", is_urgent=True)
+bury_job = Operation(
+    "buryJob", "POST /v1/jobs/{job}/bury", responses.JobMoved, "write", is_urgent=True
+)
 touch_job = Operation(
     "touchJob", "POST /v1/jobs/{job}/touch", responses.Touched, "renewal", is_urgent=True
 )

@@ -5,7 +5,7 @@ Members that a newer node adds are ignored. Those that an older node does not se
 """
 
 # ruff: noqa: RUF012 - msgspec copies empty defaults
-from typing import Any, TypedDict
+from typing import Any, NotRequired, TypedDict
 
 from coterie.client.rpc.requests import Result
 
@@ -554,10 +554,10 @@ class JobPut(Result, frozen=True, kw_only=True):
 
 
 class DeadLetter(TypedDict):
-    """The tube that the job is moved to after `after` failed attempts."""
+    """The tube that the job is moved to when it is given up; with `after`, after this many failed attempts."""
 
     tube: str
-    after: int
+    after: NotRequired[int | None]
 
 
 class Reservation(Result, frozen=True, kw_only=True):
@@ -566,6 +566,7 @@ class Reservation(Result, frozen=True, kw_only=True):
     `attempt` counts the reservations of the job, including this one. `failures` counts its failed
     attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
     stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires.
+    The job is given up after `max_failures` failures; 0: no limit.
     """
 
     job: int
@@ -580,12 +581,26 @@ class Reservation(Result, frozen=True, kw_only=True):
     dead_letter: DeadLetter | None = None
     group: str | None = None
     keep_ms: int
+    name: str | None = None
+    max_failures: int
 
 
 class Reserved(Result, frozen=True, kw_only=True):
     """The reserved jobs, in order; none if no job became ready in time."""
 
     jobs: list[Reservation]
+
+
+class JobMoved(Result, frozen=True, kw_only=True):
+    """The job's tube and state. A delayed job is ready after `ready_in_ms`.
+
+    If the job was given up, it is buried, or the tube is its dead letter tube.
+    """
+
+    job: int
+    tube: str
+    state: str
+    ready_in_ms: int
 
 
 class Touched(Result, frozen=True, kw_only=True):
@@ -627,6 +642,22 @@ class LastError(Result, frozen=True, kw_only=True):
     at_ms: int
 
 
+class Retry(Result, frozen=True, kw_only=True):
+    """The limit of failed attempts, and the back-off between them. Null: as the tube, or the default."""
+
+    max_failures: int | None = None
+    delay_ms: int | None = None
+    delay_max_ms: int | None = None
+
+
+class ScheduledBy(Result, frozen=True, kw_only=True):
+    """The task whose schedule has put the job, for the time `slot_ms`, in milliseconds since 1970."""
+
+    pool: str
+    task: str
+    slot_ms: int
+
+
 class JobView(Result, frozen=True, kw_only=True):
     """One job.
 
@@ -635,7 +666,8 @@ class JobView(Result, frozen=True, kw_only=True):
     and `traceback`. `came_from`: tube before the job was moved to its dead letter tube.
     `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
     delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
-    `done`, with its `result`, or `cancelled`.
+    `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds
+    since 1970. `blocked_by`: the job of its group that a ready job waits for.
     """
 
     job: int
@@ -665,6 +697,11 @@ class JobView(Result, frozen=True, kw_only=True):
     keep_ms: int
     traceback: str | None = None
     result: Any
+    name: str | None = None
+    retry: Retry | None = None
+    started_at_ms: int | None = None
+    blocked_by: int | None = None
+    schedule: ScheduledBy | None = None
 
 
 class TubeKicked(Result, frozen=True, kw_only=True):
@@ -728,6 +765,7 @@ class TubeView(Result, frozen=True, kw_only=True):
     keep_ms: int
     groups: int
     throttled_for_ms: int
+    retry: Retry | None = None
     paused: bool
 
 
@@ -811,7 +849,7 @@ class RunView(Result, frozen=True, kw_only=True):
 
     A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the
     schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts`
-    counts the grants, `failures` those that failed.
+    counts the grants, `failures` those that failed. `job`: the run is this job, and has no token.
     """
 
     state: str
@@ -822,6 +860,7 @@ class RunView(Result, frozen=True, kw_only=True):
     delayed_for_ms: int | None = None
     attempts: int
     failures: int
+    job: int | None = None
 
 
 class ScheduleView(Result, frozen=True, kw_only=True):
@@ -863,6 +902,8 @@ class JobTemplate(Result, frozen=True, kw_only=True):
     group: str | None = None
     keep_ms: int | None = None
     dead_letter: DeadLetter | None = None
+    name: str | None = None
+    retry: Retry | None = None
 
 
 class TaskView(Result, frozen=True, kw_only=True):
@@ -872,7 +913,7 @@ class TaskView(Result, frozen=True, kw_only=True):
     `failures` those of the oldest run. `next_slot_ms`, in milliseconds since 1970, is null if there is
     no next slot, or if it is not known yet; `next_due_ms` includes the jitter. `buffered_slot_ms` waits
     for the current run to end. `fired`, `skipped` and `missed` count slots. `worker_count`: sessions in
-    the pool that can do the task. `job`: each slot puts this job instead of starting a run.
+    the pool that can do the task. `job`: each run is such a job.
     """
 
     id: str

@@ -36,6 +36,7 @@ from coterie.client.rpc.responses import (
     FifoCreated,
     FifoTicketView,
     FifoView,
+    JobMoved,
     JobPut,
     JobView,
     LeaderView,
@@ -71,8 +72,9 @@ from coterie.client.sync.mixins import (
 )
 from coterie.client.tasks import AsyncPool
 from coterie.client.tickets import AsyncClaim, AsyncOffer, AsyncResource, Ticket
-from coterie.client.workers.attempts import MAX_FAILURES, AttemptService
+from coterie.client.workers.attempts import AttemptService
 from coterie.client.workers.elections import AsyncElection, Leader
+from coterie.client.workers.retries import MAX_FAILURES
 from coterie.client.workers.runner import AsyncRunner, AsyncTask
 from coterie.client.workers.service import GRACE, Handler, Service
 from coterie.client.workers.worker import AsyncWorker, OnError
@@ -1005,8 +1007,6 @@ class Client(ClientMixin):
         handle: Handler[Job],
         concurrency: int = 1,
         on_error: OnError = "release",
-        retry: Length = "1s",
-        max_failures: int | None = MAX_FAILURES,
         max_run_time: Length | None = None,
         on_lost: Callable[[AsyncJob], object] | None = None,
     ) -> Worker:
@@ -1018,9 +1018,8 @@ class Client(ClientMixin):
                 A kept job stores the return value. When it raises an exception, `on_error` applies.
             concurrency: number of functions at the same time. The worker reserves jobs only for these, and
                 holds at most as many finished jobs until they are deleted.
-            on_error: "release" (retry later) or "bury", or a function that returns one of them.
-            retry: longest pause before the first retry. It doubles with every failure, up to an hour.
-            max_failures: bury a job without a dead letter after this many failures; None: never.
+            on_error: "release" (retry as the tube is configured) or "bury" (give the job up), or a
+                function that returns one of them.
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_lost: called with a job whose reservation was lost while it was handled.
 
@@ -1040,8 +1039,6 @@ class Client(ClientMixin):
                 handle=in_thread(Job, self._portal, handle),
                 concurrency=concurrency,
                 on_error=on_error,
-                retry=retry,
-                max_failures=max_failures,
                 max_run_time=max_run_time,
                 on_lost=on_lost,
             ),
@@ -1859,6 +1856,10 @@ class Tube(TubeMixin):
         group: str | None = None,
         keep: Length | None = None,
         replace: bool = False,
+        name: str | None = None,
+        max_failures: int | None = None,
+        retry_delay: Length | None = None,
+        retry_delay_max: Length | None = None,
         default: Default | None = None,
     ) -> JobPut:
         """Put a job.
@@ -1870,14 +1871,18 @@ class Tube(TubeMixin):
                 count.
             ttr: length of a reservation without renewals; by default, a minute.
             key: a unique key. The tube accepts no other job with this key while the job exists.
-            dead_letter: where to move the job after too many failed attempts, such as
-                `{"tube": "failed", "after": 5}`.
+            dead_letter: where to move the job if it is given up, such as `{"tube": "failed"}`. Without
+                this, it is buried. A member `after` means the same as `max_failures`.
             at: the time when the job is ready, instead of `delay`.
             group: such as a tenant or an account. The groups of a tube take turns; see `configure`.
             keep: how long the job stays after it is done or cancelled, for `job`; by default, as
                 set for the tube.
             replace: cancel the job that has the same `key`. If that job is reserved, it continues
                 without the key.
+            name: what the job does, such as a function. Lists show it, and filter by it.
+            max_failures: overrides this setting of the tube; see `configure`.
+            retry_delay: likewise.
+            retry_delay_max: likewise.
             default: converts objects that JSON does not support, such as a UUID, Decimal or datetime:
                 `default=str`. Readers get the converted value.
 
@@ -1900,6 +1905,10 @@ class Tube(TubeMixin):
                 group=group,
                 keep=keep,
                 replace=replace,
+                name=name,
+                max_failures=max_failures,
+                retry_delay=retry_delay,
+                retry_delay_max=retry_delay_max,
                 default=default,
             )
         )
@@ -1916,6 +1925,10 @@ class Tube(TubeMixin):
         at: Moment | None = None,
         group: str | None = None,
         keep: Length | None = None,
+        name: str | None = None,
+        max_failures: int | None = None,
+        retry_delay: Length | None = None,
+        retry_delay_max: Length | None = None,
         default: Default | None = None,
     ) -> list[JobPut]:
         """Put a job for each body, with one request for up to 100 jobs, and return the jobs in order.
@@ -1947,6 +1960,10 @@ class Tube(TubeMixin):
                 at=at,
                 group=group,
                 keep=keep,
+                name=name,
+                max_failures=max_failures,
+                retry_delay=retry_delay,
+                retry_delay_max=retry_delay_max,
                 default=default,
             )
         )
@@ -2017,6 +2034,9 @@ class Tube(TubeMixin):
         rate: int | None = KEEP,
         per: Length = KEEP,
         keep: Length | None = KEEP,
+        max_failures: int | None = KEEP,
+        retry_delay: Length | None = KEEP,
+        retry_delay_max: Length | None = KEEP,
     ) -> None:
         """Change the given settings of the tube. None removes one.
 
@@ -2025,12 +2045,23 @@ class Tube(TubeMixin):
             rate: maximum number of reservations in any period of the length `per`, by all workers.
             per: the period of `rate`; a second for a new rate.
             keep: how long new jobs stay after they are done or cancelled.
+            max_failures: failed attempts after which a job is given up; 0: no limit. By default, 25.
+            retry_delay: back-off after the first error; it doubles with each one. By default, a second.
+            retry_delay_max: longest back-off, unless `retry_delay` is longer. By default, an hour.
 
         Examples:
             >>> client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
         """
         self._portal.run(
-            self._inner.configure(group_limit=group_limit, rate=rate, per=per, keep=keep)
+            self._inner.configure(
+                group_limit=group_limit,
+                rate=rate,
+                per=per,
+                keep=keep,
+                max_failures=max_failures,
+                retry_delay=retry_delay,
+                retry_delay_max=retry_delay_max,
+            )
         )
 
     def pause(self, length: Length) -> None:
@@ -2069,7 +2100,7 @@ class Tube(TubeMixin):
         Examples:
             >>> put = client.tube("mail").put("welcome")
             >>> [job] = client.tube("mail").reserve()
-            >>> job.bury()
+            >>> moved = job.bury()
             >>> client.tube("mail").retry()
             1
         """
@@ -2127,8 +2158,18 @@ class Job(JobMixin, SyncAttempt):
         return self._inner.priority
 
     @property
+    def name(self) -> str:
+        """What it does; without a name, its id as text."""
+        return self._inner.name
+
+    @property
+    def max_failures(self) -> int:
+        """It is given up after this many failed attempts; 0: no limit."""
+        return self._inner.max_failures
+
+    @property
     def dead_letter(self) -> DeadLetter | None:
-        """Where the job is moved after too many failed attempts, or None."""
+        """Where the job is moved if it is given up, or None."""
         return self._inner.dead_letter
 
     @property
@@ -2174,15 +2215,15 @@ class Job(JobMixin, SyncAttempt):
     def release(
         self,
         *,
-        delay: Length = 0,
+        delay: Length | None = None,
         priority: int | None = None,
         error: BaseException | None = None,
         at: Moment | None = None,
-    ) -> None:
-        """Release the job for another attempt.
+    ) -> JobMoved:
+        """Release the job for another attempt, and return its state. After too many failures, it is given up.
 
         Args:
-            delay: time until the job is ready again.
+            delay: time until the job is ready again; by default, the back-off after an error, else 0.
             at: the time when the job is ready again, instead of `delay`.
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.
@@ -2194,11 +2235,14 @@ class Job(JobMixin, SyncAttempt):
             >>> put = client.tube("mail").put("welcome")
             >>> [job] = client.tube("mail").reserve()
             >>> job.release(delay="5m", error=TimeoutError("mail server"))
+            JobMoved(job=..., tube='mail', state='delayed', ready_in_ms=300000)
         """
-        self._portal.run(self._inner.release(delay=delay, priority=priority, error=error, at=at))
+        return self._portal.run(
+            self._inner.release(delay=delay, priority=priority, error=error, at=at)
+        )
 
-    def bury(self, *, priority: int | None = None, error: BaseException | None = None) -> None:
-        """Put the job aside until it is kicked.
+    def bury(self, *, priority: int | None = None, error: BaseException | None = None) -> JobMoved:
+        """Give the job up, and return its state: it moves to its dead letter tube, or is buried until a kick.
 
         Args:
             priority: new priority.
@@ -2211,8 +2255,9 @@ class Job(JobMixin, SyncAttempt):
             >>> put = client.tube("mail").put("welcome")
             >>> [job] = client.tube("mail").reserve()
             >>> job.bury(error=ValueError("invalid address"))
+            JobMoved(job=..., tube='mail', state='buried', ready_in_ms=0)
         """
-        self._portal.run(self._inner.bury(priority=priority, error=error))
+        return self._portal.run(self._inner.bury(priority=priority, error=error))
 
 
 class SyncService(ServiceMixin):

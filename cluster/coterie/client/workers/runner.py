@@ -20,6 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, ClassVar, TypeVar, overload
 
+from coterie.api.failures import SESSION_EXPIRED, TIME_TO_RUN_EXCEEDED
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, roughly
 from coterie.client.leases.grants import NumberedHold
 from coterie.client.leases.held import Attempt
@@ -32,7 +33,8 @@ from coterie.client.rpc.payloads import failure_of, payload_in
 from coterie.client.rpc.requests import ApiRequest, Operation
 from coterie.client.rpc.responses import AssignedTask, TaskToken
 from coterie.client.session import AsyncSession
-from coterie.client.workers.attempts import CRASHES, AttemptLimits, AttemptService
+from coterie.client.workers.attempts import AttemptService
+from coterie.client.workers.retries import Retries, Suspects
 from coterie.client.workers.service import GRACE, Handler, checked, first_of
 from coterie.errors import (
     CoterieError,
@@ -48,7 +50,8 @@ from coterie.errors import (
 WAIT_MS = 10_000
 RELEASE_TIMEOUT_MS = 3_000
 PAUSE_MS = 500
-RETRY_MS_MAX = 300_000
+# The errors of attempts whose worker has disappeared.
+CRASHES = frozenset({SESSION_EXPIRED, TIME_TO_RUN_EXCEEDED})
 
 F = TypeVar("F", bound=Handler[Any])
 
@@ -211,22 +214,22 @@ class AsyncRunner(AttemptService):
         orders
     """
 
-    # Tasks may run forever.
-    _SUSPECT_WAIT_S = 10.0
-    _SUSPECT_ALONE_S = 60.0
-
     def __init__(
         self,
         connection: Connection,
         new_lease: Callable[..., SessionLease],
         pool: str,
-        limits: AttemptLimits,
+        concurrency: int,
+        max_run_time: Length | None,
+        retries: Retries,
         ttl: Length,
         name: str | None,
         tick: Length,
         on_error: Callable[[AsyncTask | None, Exception], object] | None,
     ):
-        super().__init__(connection, f"runner of {pool}", limits)
+        super().__init__(connection, f"runner of {pool}", concurrency, max_run_time)
+        self._retries = retries
+        self._suspects = Suspects(self._calls)
         self._new_lease = new_lease
         self._pool = pool
         self._ttl_ms = ms_of(ttl, "ttl")
@@ -324,10 +327,10 @@ class AsyncRunner(AttemptService):
     async def _update(self, session: AsyncSession, lease: SessionLease) -> None:
         """Ask for the assigned tasks, start new ones, and wait until there may be more."""
         await self._raise_if_blocked()
-        if self._suspicions and len(self._calls) > 1:
-            await first_of({*self._suspicions, *self._calls})
+        if self._suspects.suspicions and len(self._calls) > 1:
+            await first_of({*self._suspects.suspicions, *self._calls})
             return
-        if len(self._abandoned) < self._limits.concurrency:
+        if len(self._abandoned) < self._concurrency:
             try:
                 tasks, given_back = await self._work(lease)
                 await self._release_stopped(lease, given_back)
@@ -358,7 +361,7 @@ class AsyncRunner(AttemptService):
         request = operations.take_tasks(
             self._pool,
             session=session.secret,
-            limit=1 if self._suspicions else self._limits.concurrency - len(self._abandoned),
+            limit=1 if self._suspects.suspicions else self._concurrency - len(self._abandoned),
             # Do not wait while tasks are in progress.
             wait_ms=0 if self._calls else WAIT_MS,
             revoked=sorted(session.revoked) or None,
@@ -407,13 +410,33 @@ class AsyncRunner(AttemptService):
                 attempt.add_done_callback(task._on_attempt_done)
                 self._assigned[assignment.token] = task, attempt
 
-    def _may_be_suspect(self, held: AsyncTask) -> bool:
-        return held.failures > 0
+    def _start_attempt(self, held: AsyncTask, function: Handler[Any]) -> asyncio.Task[None]:
+        may_be_suspect = self._concurrency > 1 and held.failures > 0
+        suspicion = self._suspects.suspect() if may_be_suspect else None
+
+        async def call() -> None:
+            # Earlier attempts may have killed their processes.
+            if self._retries.is_exhausted(held.failures):
+                raise TooManyFailures(
+                    f"{held.failures} attempts have failed; there is no further attempt"
+                )
+            check = partial(self._is_suspect, held)
+            if suspicion is None or await self._suspects.may_start(held, suspicion, check):
+                await self._call_once(function, held)
+            else:
+                await held.release()
+
+        attempt = self._start_call(self._attempt(held, call))
+        if suspicion is not None:
+            attempt.add_done_callback(lambda _: suspicion.cancel())
+        return attempt
 
     async def _is_suspect(self, held: AsyncTask) -> bool:
         # Only at its last attempt, so that the tasks of a lost machine start again at the same time.
         shown = await self._connection.send(operations.get_task(self._pool, held.id))
-        is_last = self._limits.is_last(held) or held.failures + 1 == shown.max_failures
+        is_last = (
+            self._retries.is_exhausted(held.failures + 1) or held.failures + 1 == shown.max_failures
+        )
         return is_last and shown.last_error is not None and shown.last_error.type in CRASHES
 
     async def _failed(self, held: AsyncTask, error: Exception) -> None:
@@ -425,8 +448,8 @@ class AsyncRunner(AttemptService):
             self._log_failure(held, error, "given up")
             await self._give_up(held, error)
             return
-        is_last = self._limits.is_last(held)
-        pause_ms = self._limits.retry_pause_ms(held, RETRY_MS_MAX)
+        is_last = self._retries.is_exhausted(held.failures + 1)
+        pause_ms = self._retries.pause_ms(held)
         result = f"retried in {roughly(pause_ms)} or later"
         if is_last:
             result = f"given up after {held.failures + 1} failures"
@@ -442,7 +465,7 @@ class AsyncRunner(AttemptService):
                 failure = {"type": last.type, "message": last.message, "worker": last.worker}
         await held._end(operations.release_tasks, error=failure, final=True)
 
-    def _lost(self, held: AsyncTask, loss: LockLost) -> None:
+    async def _lost(self, held: AsyncTask, loss: LockLost, results: list[Any]) -> None:
         # The loss of the session is reported once, not for each task.
         if held.session.state != "lost":
             self._report(held, loss)

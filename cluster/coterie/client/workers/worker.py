@@ -7,7 +7,8 @@ worker = client.worker("mail", handle=send, concurrency=4)
 await worker.run()                       # until cancelled or `stop`
 
 A worker has `concurrency` slots, and reserves jobs only for free ones. A slot is free when its handler has
-returned, so the delete of a job and the next reservation can be in the same log entry.
+returned, so the delete of a job and the next reservation can be in the same log entry. The worker only reports
+the outcome of an attempt; the tube decides about retries.
 """
 
 from __future__ import annotations
@@ -20,21 +21,19 @@ from typing import Any, Literal, TypeAlias
 
 from coterie.api.limits import JOBS_PER_RESERVE_MAX
 from coterie.api.schema.durations import Length, roughly
-from coterie.client.jobs import AsyncJob, release_all, reserve
+from coterie.client.jobs import AsyncJob, delete_after_loss, release_all, reserve
 from coterie.client.leases.renewer import call_safely, check_callbacks
-from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.deletes import DeleteBatcher
-from coterie.client.workers.attempts import CRASHES, AttemptLimits, AttemptService
-from coterie.client.workers.service import GRACE, Handler, checked, first_of
-from coterie.errors import BadRequest, CoterieError, LockLost, Refused, TooLarge, TooManyFailures
+from coterie.client.workers.attempts import AttemptService
+from coterie.client.workers.service import GRACE, Handler, checked
+from coterie.errors import BadRequest, CoterieError, LockLost, Refused, TooLarge
 
 # How long one request of a worker waits for jobs. The next one may go to another node.
 RESERVE_WAIT_MS = 10_000
 PAUSE_MS = 500
 # How long a busy worker waits for the jobs that it has just started, before it reserves for other slots.
 SHORT_JOB_S = 0.001
-RETRY_MS_MAX = 3_600_000
 
 Verdict: TypeAlias = Literal["release", "bury"]
 OnError: TypeAlias = Verdict | Callable[[AsyncJob, Exception], Verdict]
@@ -57,7 +56,8 @@ class AsyncWorker(AttemptService):
         self,
         connection: Connection,
         tubes: tuple[str, ...],
-        limits: AttemptLimits,
+        concurrency: int,
+        max_run_time: Length | None,
         handle: Handler[AsyncJob],
         on_error: OnError,
         on_lost: Callable[[AsyncJob], object] | None,
@@ -67,7 +67,7 @@ class AsyncWorker(AttemptService):
             raise ValueError(f'on_error: {on_error!r}; use "release", "bury" or a function')
         if not tubes:
             raise ValueError("name at least one tube")
-        super().__init__(connection, f"worker of {', '.join(tubes)}", limits)
+        super().__init__(connection, f"worker of {', '.join(tubes)}", concurrency, max_run_time)
         self._tubes = tubes
         self._handle = checked(handle)
         self._on_error = on_error
@@ -109,19 +109,14 @@ class AsyncWorker(AttemptService):
         """Reserve jobs for the free slots, until the worker is stopped."""
         while not self._stopping.is_set():
             await self._raise_if_blocked()
-            if self._suspicions:
-                await first_of(self._suspicions)
-            elif (free := self._free_slots()) > 0:
-                # The next job is probably a suspect too.
-                limit = min(free, JOBS_PER_RESERVE_MAX) if self._alone is None else 1
-                self._alone = None
-                await self._reserve(limit)
+            if (free := self._free_slots()) > 0:
+                await self._reserve(min(free, JOBS_PER_RESERVE_MAX))
             else:
                 await self._until_slots_change()
 
     def _free_slots(self) -> int:
         """Return how many jobs may start. Up to `concurrency` jobs that are being deleted take no slot."""
-        concurrency = self._limits.concurrency
+        concurrency = self._concurrency
         # Callbacks remove the tasks that are done, but only in the next iteration of the loop.
         deleting = sum(not task.done() for task in self._deleting)
         handling = len(self._calls) - len(self._deleting) + len(self._abandoned)
@@ -149,7 +144,7 @@ class AsyncWorker(AttemptService):
             return
         self._log_recovery()
         for job in jobs:
-            task = self._start_attempt(job, self._handle)
+            task = self._start_call(self._attempt(job, partial(self._call_once, self._handle, job)))
             task.add_done_callback(partial(self._ended_attempt, job))
         if len(jobs) == limit and (free := self._free_slots()) > 0:
             # Other slots became free during the request. Without this wait, the two groups of slots would
@@ -178,43 +173,28 @@ class AsyncWorker(AttemptService):
             releasing = release_all(self._connection, [(job.id, job.token)])
             self._connection.in_background(releasing)
 
-    def _has_failed_too_often(self, held: Any) -> bool:
-        # The cluster moves a job with a dead letter in time.
-        return held.dead_letter is None and super()._has_failed_too_often(held)
-
-    def _may_be_suspect(self, held: AsyncJob) -> bool:
-        # Not after the first failure, if possible: most workers disappear for other reasons.
-        limit = self._limits.max_failures if held.dead_letter is None else held.dead_letter["after"]
-        return held.failures >= (1 if limit == 2 else 2)
-
-    async def _is_suspect(self, held: AsyncJob) -> bool:
-        error = (await self._connection.call(operations.get_job(held.id))).body["last_error"]
-        return error is not None and error["type"] in CRASHES
-
-    def _lost(self, held: AsyncJob, loss: LockLost) -> None:
+    async def _lost(self, held: AsyncJob, loss: LockLost, results: list[Any]) -> None:
+        if results and await delete_after_loss(held, loss, *results):
+            return
         if self._on_lost is not None:
             loop = asyncio.get_running_loop()
             call_safely(loop, f"on_lost of {held}", self._on_lost, held)
 
     async def _failed(self, held: AsyncJob, error: Exception) -> None:
-        verdict, letter = self._verdict(held, error), held.dead_letter
-        failures, pause_ms = held.failures + 1, self._limits.retry_pause_ms(held, RETRY_MS_MAX)
-        if held.state == "free":
-            self._log_failure(held, error, "its handler had ended the job")
-        elif isinstance(error, TooManyFailures):
-            self._log_failure(held, error, "buried")
-            # Without an error, so that the job keeps that of its last attempt.
-            await held.bury()
-        elif verdict == "bury" or (letter is None and self._limits.is_last(held)):
-            result = "buried" if verdict == "bury" else f"buried after {failures} failures"
+        end = held.bury if self._verdict(held, error) == "bury" else held.release
+        result = "its handler had ended the job"
+        try:
+            if held.state != "free":
+                result = "this could not be reported"
+                moved = await end(error=error)
+                if moved.tube != held.tube:
+                    result = f"given up, and moved to {moved.tube}"
+                elif moved.state == "buried":
+                    result = "given up, and buried"
+                else:
+                    result = f"retried in {roughly(moved.ready_in_ms)}"
+        finally:
             self._log_failure(held, error, result)
-            await held.bury(error=error)
-        else:
-            result = f"retried in {roughly(pause_ms)}"
-            if letter is not None and failures >= letter["after"]:
-                result = f"moved to {letter['tube']} after {failures} failures"
-            self._log_failure(held, error, result)
-            await held.release(delay=pause_ms / 1_000, error=error)
 
     def _verdict(self, job: AsyncJob, error: Exception) -> Verdict:
         if isinstance(self._on_error, str):

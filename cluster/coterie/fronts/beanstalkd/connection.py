@@ -312,9 +312,13 @@ class BeanstalkdConnection:
             # First without waiting, so that a client that has closed its side of the connection
             # still gets a job that is ready.
             if wait_ms == 0:
-                outcome: Outcome | None = await self._client.execute(ReserveJobs(tubes, session))
+                outcome: Outcome | None = await self._client.execute(
+                    ReserveJobs(tubes, session, is_front=True)
+                )
             else:
-                outcome = await self._execute_waiting(ReserveJobs(tubes, session, 1, wait_ms))
+                outcome = await self._execute_waiting(
+                    ReserveJobs(tubes, session, 1, wait_ms, is_front=True)
+                )
             if outcome is None:
                 return replies.TIMED_OUT
             if isinstance(outcome, Reserved):
@@ -334,7 +338,7 @@ class BeanstalkdConnection:
     async def _reserve_job(self, request: BeanstalkdRequest) -> bytes:
         while request.number in _JOB_IDS:
             session = await self._session.open()
-            outcome = await self._client.execute(ReserveJob(request.number, session))
+            outcome = await self._client.execute(ReserveJob(request.number, session, is_front=True))
             if isinstance(outcome, OneReserved):
                 self._become_worker()
                 return self._reserved(outcome.reservation)

@@ -473,7 +473,9 @@ class _GoyaadConnection:
             outcome: Outcome | None = None
             try:
                 session = await self._open_session() if wait_ms > 0 else None
-                command = ReserveJobs((TUBE,), session, limit=1, wait_ms=wait_ms, hold_ms=HOLD_MS)
+                command = ReserveJobs(
+                    (TUBE,), session, limit=1, wait_ms=wait_ms, hold_ms=HOLD_MS, is_front=True
+                )
                 outcome = await self._client.execute(command)
             except ShuttingDown:
                 return Reserved(())

@@ -24,9 +24,12 @@ from coterie.api.jobs import (
     ReleaseJob,
     ReleaseJobBody,
     ReserveJobs,
+    Retry,
+    RetryRule,
     SetTube,
     TubePage,
 )
+from coterie.api.schema.settings import KEEP
 from coterie.api.tasks import TaskJob
 from coterie.api.watch import END
 from coterie.gateway.events.matching import Filter
@@ -63,7 +66,7 @@ def put(request: ParsedRequest) -> PutJob:
         tube=tube,
         body=data,
         is_text=is_text,
-        delay_ms=delay_ms,
+        delay_ms=delay_ms or 0,
         at_ms=at_ms,
         replace=body.replace or None,
         **job_options(body, tube),
@@ -79,6 +82,9 @@ def job_options(body: PutJobBody | TaskJob, tube: str, at: str = "") -> dict[str
     rule, keep = body.dead_letter, body.keep
     if rule is not None and check_name(rule.tube, f"{at}dead_letter.tube") == tube:
         raise bad_request(f"{at}dead_letter.tube", "is the tube of the job; use another one")
+    retry = _retry(body.retry, f"{at}retry")
+    if rule and rule.after and retry and retry.max_failures not in {None, rule.after}:
+        raise bad_request(f"{at}dead_letter.after", "differs from retry.max_failures; use only one")
     return {
         "priority": body.priority or 0,
         "ttr_ms": _ttr_ms("60s" if body.ttr is None else body.ttr, f"{at}ttr"),
@@ -86,7 +92,23 @@ def job_options(body: PutJobBody | TaskJob, tube: str, at: str = "") -> dict[str
         "group": None if body.group is None else check_name(body.group, f"{at}group"),
         "keep_ms": None if keep is None else length_ms(keep, f"{at}keep", 0, limits.LENGTH_MS_MAX),
         "dead_letter": None if rule is None else DeadLetter(rule.tube, rule.after),
+        "name": None if body.name is None else check_name(body.name, f"{at}name"),
+        "retry": None if retry == Retry() else retry,
     }
+
+
+def _retry(rule: RetryRule | None, field: str) -> Retry | None:
+    """Return a rule with None for the members that it leaves out."""
+    if rule is None:
+        return None
+
+    def length(value: Any, name: str) -> int | None:
+        if value is KEEP or value is None:
+            return None
+        return length_ms(value, f"{field}.{name}", 0, limits.LENGTH_MS_MAX)
+
+    most = None if rule.max_failures is KEEP else rule.max_failures
+    return Retry(most, length(rule.delay, "delay"), length(rule.delay_max, "delay_max"))
 
 
 def set_tube(request: ParsedRequest) -> SetTube:
@@ -97,7 +119,8 @@ def set_tube(request: ParsedRequest) -> SetTube:
         per = "1s" if body.rate.per is None else body.rate.per
         rate = Rate(body.rate.limit or 1, length_ms(per, "rate.per", 1, limits.LENGTH_MS_MAX))
     keep_ms = 0 if body.keep is None else length_ms(body.keep, "keep", 0, limits.LENGTH_MS_MAX)
-    return SetTube(name_in(request, "tube"), body.group_limit, rate, keep_ms, kept)
+    retry = _retry(body.retry, "retry")
+    return SetTube(name_in(request, "tube"), body.group_limit, rate, keep_ms, kept, retry)
 
 
 def delete(request: ParsedRequest) -> DeleteJob:
@@ -172,9 +195,11 @@ def cancel_key(request: ParsedRequest) -> CancelKey:
     return CancelKey(name_in(request, "tube"), check_name(key, "key"))
 
 
-def _delay(body: PutJobBody | ReleaseJobBody) -> tuple[int, int | None]:
-    """Return the delay in ms, and the wall time if one was given instead."""
-    delay_ms = length_ms(body.delay, "delay", 0, limits.LENGTH_MS_MAX)
+def _delay(body: PutJobBody | ReleaseJobBody) -> tuple[int | None, int | None]:
+    """Return the delay in ms or None, and the wall time if one was given instead."""
+    delay_ms = (
+        None if body.delay is None else length_ms(body.delay, "delay", 0, limits.LENGTH_MS_MAX)
+    )
     if body.at is None:
         return delay_ms, None
     if delay_ms:
@@ -204,9 +229,10 @@ def show_jobs(context: ReadContext, request: ParsedRequest) -> JobPage:
         job = views.job_of(tube, check_name(query["key"], "key"), context.now_ms)
         return JobPage([] if job is None else [job])
     after = None if query["after"] is None else int(query["after"], 16)
-    jobs = views.jobs(tube, query["state"], context.now_ms, after=after, limit=query["limit"] + 1)
-    rows = ((f"{job.entry:x}", job) for job in jobs)
-    return JobPage(*page(rows, query["limit"]))
+    state, limit = query["state"], query["limit"]
+    jobs, last = views.page(tube, state, context.now_ms, after, limit, query["name"])
+    found, following = page(((f"{job.entry:x}", job) for job in jobs), limit)
+    return JobPage(found, following or (None if last is None else f"{last:x}"))
 
 
 def show(context: ReadContext, request: ParsedRequest) -> JobView:

@@ -38,6 +38,7 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJob,
     ReserveJobs,
+    Retry,
     RetryJobs,
     ReturnJob,
     SetTube,
@@ -103,6 +104,8 @@ class Order:
     is_reserved: bool = False
     attempts: int = 0
     is_dead: bool = False
+    is_scheduled: bool = False
+    is_buried: bool = False
 
 
 @dataclass(slots=True)
@@ -144,13 +147,14 @@ class OrderRules:
                 put = commands.get((JobPut, id), PutJob(ORDERS, b"", group="cron"))
                 assert isinstance(put, PutJob)
                 keep_ms = self.settings.keep_ms if put.keep_ms is None else put.keep_ms
-                self.orders[id] = Order(put.group, keep_ms)
+                self.orders[id] = Order(put.group, keep_ms, is_scheduled=put.group == "cron")
             elif (order := self.orders.get(id)) is not None:
                 if event.what == "reserved" and not order.is_dead:
                     if event.token not in by_id:
                         self._check_limits(entry, id, order)
                     self.starts += [entry.now_ms] if self.settings.rate else []
                 order.is_reserved, order.is_dead = event.what == "reserved", event.name != ORDERS
+                order.is_buried = event.what == "buried"
                 order.attempts += order.is_reserved - (event.what == "returned")
                 if event.what in {"deleted", "cancelled", "purged"}:
                     del self.orders[id]
@@ -175,7 +179,13 @@ class OrderRules:
             }
             if sum(one.is_reserved for one in group.values()) >= limit:
                 complain("the limit of a group", f"{where}: {group}")
-            if limit == 1 and next((n for n, one in group.items() if one.attempts), id) != id:
+            # The buried job of a schedule does not block its next runs.
+            started = (
+                n
+                for n, one in group.items()
+                if one.attempts and not (one.is_scheduled and one.is_buried)
+            )
+            if limit == 1 and next(started, id) != id:
                 complain("a group runs in order", f"{where}: {group}")
 
     def _keep(self, id: int, command: Command | None, until_ms: int) -> None:
@@ -410,6 +420,9 @@ class JobChecker(Checker):
             is_revived = job.revived_at == entry.index
             if isinstance(command, ReleaseJob) and outcome.state == "delayed" and not is_revived:
                 job.due_ms, job.date_ms = _times(entry, command)
+                if command.delay_ms is None and command.at_ms is None:
+                    job.due_ms = entry.now_ms + outcome.ready_in_ms
+                    self.count("backed off")
             self.count(type(command).__name__.removesuffix("Job").lower())
 
     def _purged(self, entry: Entry) -> None:
@@ -477,7 +490,8 @@ def _times(entry: Entry, command: PutJob | ReleaseJob) -> tuple[int, int | None]
     if command.at_ms is not None:
         delay_ms, date_ms = max(0, command.at_ms - wall_ms), command.at_ms
     else:
-        delay_ms, date_ms = command.delay_ms, wall_ms + command.delay_ms
+        delay_ms = command.delay_ms or 0
+        date_ms = wall_ms + delay_ms
         if not command.counts_downtime:
             return entry.now_ms + delay_ms, None
     return entry.now_ms + delay_ms, date_ms + JOB_DATE_MARGIN_MS
@@ -521,6 +535,7 @@ def _do(client: Client, session: Session | None, put: list[int]) -> Part:
     if rng.random() < 0.06:
         rate = Rate(rng.choice((2, 5)), PERIOD_MS) if rng.random() < 0.5 else None
         settings = SetTube(ORDERS, rng.choice((None, 1, 1, 2)), rate, rng.choice((0, 900)))
+        settings = replace(settings, retry=rng.choice((None, Retry(2, 100), Retry(1))))
         yield from client.call(
             rng.choice((settings, settings, RetryJobs(ORDERS), RetryJobs(ORDERS, DEAD)))
         )
@@ -583,6 +598,7 @@ def _work(client: Client, session: Session | None) -> Part:
     session_id = None if session is None or rng.random() < 0.2 else session.id
     hold_ms = 300 if rng.random() < 0.1 else None
     command = ReserveJobs(tubes, session_id, rng.choice((1, 1, 1, 3)), wait_ms, hold_ms)
+    command = replace(command, worker=client.name, is_front=rng.random() < 0.1)
     outcome = yield from client.call(command, give_up_us=give_up_us)
     if session is not None:
         session.note(outcome)
@@ -610,9 +626,8 @@ def _finish(client: Client, one: Reservation) -> Part:
         error = rng.choice(
             (None, Failure("ValueError", "no"), Failure("E", "é" * 900, client.name))
         )
-        yield from client.call(
-            ReleaseJob(job, token, rng.choice((None, 4)), error=error, **_when(client))
-        )
+        when = _when(client) if rng.random() < 0.7 else {}
+        yield from client.call(ReleaseJob(job, token, rng.choice((None, 4)), error=error, **when))
         if one.dead_letter is not None and rng.random() < 0.7:
             yield from client.call(RetryJobs(one.tube, DEAD, job if job % 2 else None))
     elif draw < 0.32:

@@ -1,13 +1,13 @@
 """Jobs that are done or cancelled, and stay for their `keep` time.
 
-They are in no tube, so only a read by id finds them. If they need too much memory, the principal that has
+They are in no queue, and do not keep their tube alive. If they need too much memory, the principal that has
 the most loses its oldest ones.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import ClassVar
 
@@ -55,13 +55,18 @@ class FinishedJob(Record, gc=False):
     result: bytes | None
     result_is_text: bool | None
     expires_ms: int
+    name: str | None = None
 
     @property
     def data_bytes(self) -> int:
-        size = (
-            len(self.body) + len(self.result or b"") + text_bytes(self.tube, self.key, self.group)
-        )
+        size = len(self.body) + len(self.result or b"")
+        size += text_bytes(self.tube, self.key, self.group, self.name)
         return size if self.history is None else size + self.history.data_bytes
+
+    @property
+    def entry(self) -> int:
+        """Its position in lists, which have the newest job first."""
+        return -self.id
 
     @property
     def memory(self) -> int:
@@ -97,6 +102,8 @@ class FinishedJobs:
         self._by_size: SortedList[tuple[int, str]] = SortedList()
         # Time of expiry and id in one integer.
         self._expiries: SortedList[int] = SortedList()
+        # Tube, state and entry.
+        self._listed: SortedList[tuple[str, str, int]] = SortedList()
         self._timer: ExpiryTimer | None = None
         core.settlers[_TRIM] = self._trim
         self.table = Table("finished jobs", FinishedJob, self._dump, self._load)
@@ -128,9 +135,16 @@ class FinishedJobs:
             result,
             is_text,
             core.now_ms + job.keep_ms,
+            job.name,
         )
         self._add(finished)
         self._trim(job.principal)
+
+    def after(self, tube: str, state: str, entry: int | None) -> Iterator[FinishedJob]:
+        """Yield the jobs of a tube in a state, after an entry, which need not exist."""
+        start = (tube, state) if entry is None else (tube, state, entry)
+        found = self._listed.irange(start, (tube, state, 0), (False, False))
+        return (self.by_id[-entry] for _, _, entry in found)
 
     def _trim(self, principal: str) -> None:
         """Remove jobs while those of this principal, or all together, need too much memory."""
@@ -167,12 +181,14 @@ class FinishedJobs:
         self.by_id[job.id] = job
         self._ids.setdefault(job.principal, OrderedDict())[job.id] = None
         self._expiries.add(job.expires_ms << ID_BITS | job.id)
+        self._listed.add((job.tube, job.state, job.entry))
         self._weigh(job, 1)
 
     def _remove(self, id: int) -> None:
         job = self.by_id.pop(id)
         del self._ids[job.principal][id]
         self._expiries.remove(job.expires_ms << ID_BITS | id)
+        self._listed.remove((job.tube, job.state, job.entry))
         self._weigh(job, -1)
 
     def _weigh(self, job: FinishedJob, sign: int) -> None:

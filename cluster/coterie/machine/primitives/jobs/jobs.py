@@ -1,14 +1,14 @@
 """Jobs: put into tubes, reserved by workers for a limited time, deleted, released, buried or cancelled.
 
 A job is ready, delayed, reserved or buried, and belongs to one tube. Ready jobs are reserved in order of
-(priority, id) over all tubes that the worker names, except paused ones. If there is none, workers wait
+priority, then of id. At the same priority, the tubes that a worker names take turns. If there is none, workers wait
 in order of arrival. A reservation has a token and lasts for the TTR of the job unless it is touched.
 Commands about a reserved job require the token. If a reservation ends before the job is deleted, the job
 is ready again: delivery is at least once. A cancelled job was not reserved, and never will be.
 
 An attempt fails if its worker reports an error, exceeds the TTR, or lets its session expire. The job
-counts these failures and keeps the last error. After too many, it is moved to its dead letter tube. A
-release without an error, or a closed session, is not a failure.
+counts these failures and keeps the last error. After too many (`failures.py`), or when its worker buries it,
+it is given up: moved to its dead letter tube, or else buried. A release without an error, or a closed session, is not a failure.
 
 Among jobs of the same priority, the groups of a tube take turns (`tubes.Groups`). A tube can limit the
 reserved jobs of each group, and its rate (`rates.py`). A job can stay after its end (`finished.py`).
@@ -56,8 +56,10 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJob,
     ReserveJobs,
+    Retry,
     RetryJobs,
     ReturnJob,
+    ScheduledBy,
     SetTube,
     Touched,
     TouchJob,
@@ -76,16 +78,18 @@ from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.primitive import Blocker, Check, WallTimePrimitive
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
-from coterie.machine.primitives.jobs import compat
+from coterie.machine.primitives.jobs import compat, failures
 from coterie.machine.primitives.jobs import records as job_records
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import (
     BURIED,
+    DELAYED,
     GROUPS_BYTES,
     KIND,
     RATE_BYTES,
     READY,
     Job,
+    Taker,
     TubeQueueEntry,
     content_bytes,
 )
@@ -147,7 +151,9 @@ class Jobs(WallTimePrimitive):
 
     # Commands.
 
-    def put(self, command: PutJob, _: RequestId | None = None) -> JobPut | Refusal:
+    def put(
+        self, command: PutJob, _: RequestId | None, schedule: ScheduledBy | None = None
+    ) -> JobPut | Refusal:
         """Add a job. A waiting worker can get it in the same step."""
         core, name = self._core, command.tube
         if (refusal := self._refuse_put(command)) is not None:
@@ -174,6 +180,9 @@ class Jobs(WallTimePrimitive):
             core.principal,
             group=command.group,
             keep_ms=tube.keep_ms if command.keep_ms is None else command.keep_ms,
+            name=command.name,
+            retry=command.retry,
+            schedule=schedule,
         )
         if command.by_due:
             job = compat.ordered_by_due(job, core.now_ms + delay_ms - command.overdue_ms)
@@ -183,12 +192,12 @@ class Jobs(WallTimePrimitive):
         self.store.make_ready(job, delay_ms, at_ms)
         return JobPut(job.id, name, STATES[job.state])
 
-    def put_for(self, principal: str, command: PutJob) -> Refusal | None:
+    def put_for(self, principal: str, command: PutJob, schedule: ScheduledBy) -> Refusal | None:
         """Add a job for a schedule, within the limits of its principal."""
         core = self._core
         before = core.principal, core.limited
         core.principal = core.limited = principal
-        outcome = core.no_room_for(command) or self.put(command)
+        outcome = core.no_room_for(command) or self.put(command, None, schedule)
         core.principal, core.limited = before
         return outcome if isinstance(outcome, Refusal) else None
 
@@ -201,10 +210,8 @@ class Jobs(WallTimePrimitive):
         store, names = self.store, tuple(dict.fromkeys(command.tubes))
         core.budget.spend(len(command.tubes) // 4)
         known = [tube for name in names if (tube := store.tubes.get(name)) is not None]
-        taken = store.take(
-            known, command.limit, session, core.principal, command.hold_ms, command.worker
-        )
-        if taken:
+        taker = Taker(core.principal, session, command.is_front, command.hold_ms, command.worker)
+        if taken := store.take(known, command.limit, taker):
             return Reserved(taken)
         if command.wait_ms <= 0:
             return _NOTHING
@@ -226,8 +233,13 @@ class Jobs(WallTimePrimitive):
             command.limit,
             command.hold_ms,
             command.worker,
+            command.is_front,
         )
         store.enter(entry)
+        for tube in known:
+            if tube.ready and tube.is_available:
+                # All steps of the request were used to defer suspects.
+                core.mark_dirty(KIND, tube.name)
         return core.park(entry, command.wait_ms)
 
     def reserve_one(self, command: ReserveJob, _: RequestId) -> OneReserved | Refusal:
@@ -237,9 +249,8 @@ class Jobs(WallTimePrimitive):
             return session
         if (refusal := self._missing_or_reserved(command)) is not None:
             return refusal
-        return OneReserved(
-            self.store.reserve(self.store.jobs[command.job], session, self._core.principal)
-        )
+        taker = Taker(self._core.principal, session, command.is_front)
+        return OneReserved(self.store.reserve(self.store.jobs[command.job], taker))
 
     def delete(self, command: DeleteJob, _: RequestId) -> JobDeleted | Refusal:
         """Delete a job: with the token if it is reserved, otherwise without one."""
@@ -260,41 +271,50 @@ class Jobs(WallTimePrimitive):
         """Return a reserved job to its tube."""
         if (refusal := self._check_token(command)) is not None:
             return refusal
-        job = self.store.jobs[command.job]
-        hold = self.store.end_hold(job)
+        store = self.store
+        job = store.jobs[command.job]
+        hold = store.end_hold(job)
         if command.priority is not None:
             job.priority = command.priority
-        delay_ms, at_ms = self.store.delay_of(command)
+        job.counters.releases += 1
+        store.emit("released", job, hold)
+        delay_ms, at_ms = store.delay_of(command)
+        if command.error is not None:
+            store.fail(job, command.error, store.session_of(hold), command.traceback)
+            if command.delay_ms is None and at_ms is None:
+                delay_ms = failures.backoff_ms(job)
         job.delay_ms = delay_ms
         if delay_ms > 0:
             compat.set_due(job, self._core.now_ms + delay_ms)
-        job.counters.releases += 1
-        self.store.emit("released", job, hold)
-        if command.error is not None:
-            self.store.fail(job, command.error, self.store.session_of(hold), command.traceback)
-        if command.error is None or not self.store.give_up(job):
-            self.store.make_ready(job, delay_ms, at_ms)
+        if command.error is None:
+            store.report(job, hold, "released")
+            store.make_ready(job, delay_ms, at_ms)
+        else:
+            store.after_failure(job, hold, delay_ms, at_ms)
         return self._moved(job)
 
     def bury(self, command: BuryJob, _: RequestId) -> JobMoved | Refusal:
-        """Bury a reserved job; with `force`, any job, because an operator cannot know its current state."""
+        """Give up a reserved job. With `force`, bury any job, because an operator cannot know its state."""
         if (refusal := self._refuse_bury(command)) is not None:
             return refusal
-        job = self.store.jobs[command.job]
+        store = self.store
+        job = store.jobs[command.job]
         if job.state == BURIED:
             return self._moved(job)
         hold, session = job.hold, None
         if hold is None:
-            self.store.dequeue(job)
+            store.dequeue(job)
         else:
-            session = self.store.session_of(self.store.end_hold(job))
+            session = store.session_of(store.end_hold(job))
         if command.priority is not None:
             job.priority = command.priority
-        job.counters.buries += 1
         if command.error is not None:
-            self.store.fail(job, command.error, session, command.traceback)
-        self.store.emit("buried", job, hold)
-        self.store.bury(job)
+            store.fail(job, command.error, session, command.traceback)
+        if hold is not None:
+            store.report(job, hold, "buried" if command.error is None else "failed")
+        # In beanstalkd, a job that a worker buries stays in its tube.
+        stays = command.force or (hold is not None and hold.is_front)
+        store.give_up(job, hold, may_move=not stays)
         return self._moved(job)
 
     def touch(self, command: TouchJob, _: RequestId) -> Touched | Refusal:
@@ -421,6 +441,8 @@ class Jobs(WallTimePrimitive):
         if command.settings.keeps(command.kept, "rate.limit") and (tube is None or not tube.rate):
             return InvalidSetting.missing("rate.limit", "rate of tube", name)
         command = command.settings.merge(command, command.kept, tube)
+        if command.retry == Retry():
+            command = replace(command, retry=None)
         if name in self.store.tubes or command != SetTube(name, kept=command.kept):
             if (refusal := self._refuse_tube(name)) is not None:
                 return refusal
@@ -428,7 +450,7 @@ class Jobs(WallTimePrimitive):
                 return refusal
             self.store.configure(self.store.tube(name, core.principal), command)
             core.events.append(Event("configured", KIND, name))
-        return TubeSet(name, command.group_limit, command.rate, command.keep_ms)
+        return TubeSet(name, command.group_limit, command.rate, command.keep_ms, command.retry)
 
     # Interface of a primitive.
 
@@ -462,8 +484,10 @@ class Jobs(WallTimePrimitive):
         self.store.emit("lost", job, hold)
         if session.has_expired:
             why = Failure(SESSION_EXPIRED, f"session {session.id} expired")
-            self.store.fail(job, why, session)
-        if not session.has_expired or not self.store.give_up(job):
+            self.store.fail(job, why, session, is_death=True)
+            self.store.after_failure(job, hold, session=session)
+        else:
+            self.store.report(job, hold, "lost", session)
             self.store.make_ready(job)
 
     def leave(self, entry: TubeQueueEntry) -> None:
@@ -484,11 +508,10 @@ class Jobs(WallTimePrimitive):
                     continue  # The session has expired, and its queue entry is gone.
             principal = next(iter(entry.parked.values())).principal
             # Reserve first: a tube may be removed when its last waiter leaves.
-            taken = self.store.take(
-                entry.tubes, entry.limit, session, principal, entry.hold_ms, entry.worker
-            )
-            self.store.leave(entry)
-            core.grant(entry, Reserved(taken))
+            taker = Taker(principal, session, entry.is_front, entry.hold_ms, entry.worker)
+            if taken := self.store.take(entry.tubes, entry.limit, taker):
+                self.store.leave(entry)
+                core.grant(entry, Reserved(taken))
 
     def position(self, entry: TubeQueueEntry) -> int:
         """Return the position in the queue of the first tube, from 1."""
@@ -547,7 +570,8 @@ class Jobs(WallTimePrimitive):
         return None if current is None else OneReserved(current.jobs[0])
 
     def _moved(self, job: Job) -> JobMoved:
-        return JobMoved(job.id, job.tube.name, STATES[job.state])
+        ready_in_ms = job.rank - self._core.now_ms if job.state == DELAYED else 0
+        return JobMoved(job.id, job.tube.name, STATES[job.state], ready_in_ms)
 
     # Refusals.
 
@@ -573,7 +597,13 @@ class Jobs(WallTimePrimitive):
 
     def _steps(self, command: DeleteJob | ReleaseJob | BuryJob | CancelJob) -> int:
         job = self.store.jobs[command.job]
-        extras = job.group, job.keep_ms, getattr(command, "error", None)
+        extras = (
+            job.group,
+            job.keep_ms,
+            job.schedule,
+            job.dead_letter,
+            getattr(command, "error", None),
+        )
         return ACTION * (1 + 2 * sum(map(bool, extras)))
 
     def _put_target(self, command: PutJob) -> tuple[str, ...]:

@@ -14,7 +14,7 @@ from typing import Annotated
 from msgspec import Meta
 from msgspec.structs import asdict, astuple
 
-from coterie.api.jobs import DeadLetter, GroupLimit, Rate
+from coterie.api.jobs import DeadLetter, GroupLimit, Rate, Retry, ScheduledBy
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.jobs import compat, rates
@@ -60,6 +60,8 @@ class _TubeRecord(Record):
     turn: int = 0
     starts: tuple[tuple[int, int], ...] = ()
     throttled_ms: int | None = None
+    retry: Retry | None = None
+    served: int = 0
 
 
 class _GroupRecord(Record):
@@ -89,6 +91,9 @@ class _JobRecord(Record):
     principal: str = ""
     group: str | None = None
     keep_ms: int = 0
+    name: str | None = None
+    retry: Retry | None = None
+    schedule: ScheduledBy | None = None
 
 
 class _HoldRecord(Record):
@@ -99,6 +104,9 @@ class _HoldRecord(Record):
     deadline_ms: int
     worker: str | None = None
     principal: str = ""
+    is_front: bool = False
+    is_suspect: bool = False
+    is_shared: bool = False
 
 
 class _EntryRecord(Record):
@@ -109,6 +117,7 @@ class _EntryRecord(Record):
     since_ms: int
     hold_ms: int | None
     worker: str | None = None
+    is_front: bool = False
 
 
 _TUBE = Layout(

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
+from itertools import count
 from typing import Any
 
 from sortedcontainers import SortedDict, SortedList
@@ -14,6 +15,7 @@ from sortedcontainers import SortedDict, SortedList
 from coterie.api import limits
 from coterie.api.failures import TIME_TO_RUN_EXCEEDED, Failure, LastError
 from coterie.api.jobs import DeadLetter, PutJob, ReleaseJob, Reservation, SetTube
+from coterie.api.tasks import LastRun
 from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import (
@@ -25,9 +27,11 @@ from coterie.machine.kernel.deadlines import (
 )
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
-from coterie.machine.primitives.jobs import compat, rates
+from coterie.machine.primitives.jobs import compat, failures, rates
 from coterie.machine.primitives.jobs.finished import FinishedJobs
+from coterie.machine.primitives.jobs.scheduled import ScheduledJobs
 from coterie.machine.primitives.jobs.tubes import (
+    BURIED,
     DELAYED,
     ID_BITS,
     ID_MASK,
@@ -41,6 +45,7 @@ from coterie.machine.primitives.jobs.tubes import (
     Job,
     PauseTimer,
     RateTimer,
+    Taker,
     Tube,
     TubeQueueEntry,
 )
@@ -54,6 +59,7 @@ class JobStore:
         tubes: by name, sorted.
         kept: those that clients of beanstalkd keep.
         finished: jobs that are kept after they were done or cancelled.
+        scheduled: jobs of schedules that are in progress.
         last_id: id of the newest job.
         skipped: ids that were not used because they were keys, or because of a restore.
         tubes_made, burials: numbers of the last created tube and the last buried job.
@@ -73,6 +79,10 @@ class JobStore:
         self.tubes: SortedDict[str, Tube] = SortedDict()
         self.kept = compat.KeptTubes(core, self.tubes, self.tube, self.remove_if_unused)
         self.finished = FinishedJobs(core)
+        self.scheduled = ScheduledJobs()
+        self._workers = failures.Workers()
+        # Tube and id of the suspects that wait for a worker without one.
+        self._deferred: SortedList[tuple[str, int]] = SortedList()
         self.last_id = 0
         self.skipped = 0
         self.tubes_made = 0
@@ -101,6 +111,7 @@ class JobStore:
             self.core.budget.spend(ACTION // 2)
             self.tubes_made += 1
             self.tubes[name] = tube = Tube(name, self.tubes_made, self.jobs, principal)
+            tube.served = self.core.tokens.last
             self.core.accounts.add(tube)
         return tube
 
@@ -127,7 +138,7 @@ class JobStore:
         """Replace the settings of a tube. Recent reservations count for a new rate too."""
         with self.core.accounts.changing(tube):
             tube.group_limit, tube.rate = settings.group_limit, settings.rate
-        tube.keep_ms = settings.keep_ms
+        tube.keep_ms, tube.retry = settings.keep_ms, settings.retry
         if tube.rate is None:
             tube.starts = ()
         rates.throttle(self.core, tube)
@@ -218,12 +229,12 @@ class JobStore:
         return tube.groups.by_name
 
     def remove(self, job: Job, why: str) -> None:
-        """Remove a job in any state, but not its tube."""
+        """Remove a job in any state, but not its tube. `why` is the event."""
         hold = job.hold
         if hold is None:
             self.dequeue(job)
         else:
-            self.end_hold(job)
+            self.report(job, self.end_hold(job), "finished" if why == "deleted" else why)
         self.core.budget.left -= 3
         del self.jobs[job.id]
         self._detach(job)
@@ -278,13 +289,15 @@ class JobStore:
         if state == DELAYED:
             self._forget_date(job)
             self.arm(tube)
+            if job.history is not None:
+                job.history.is_deferred = False
         if job.group is not None and state != READY and tube.waiters:
             # The job may have blocked its group.
             self.core.mark_dirty(KIND, tube.name)
 
     def _count(self, job: Job, by: int) -> None:
         state = job.state
-        self.core.budget.left -= 3 if job.group is None else 13
+        self.core.budget.left -= 3 if job.group is None else 14
         self.counts[state] += by
         if state == READY and job.priority < Tube.URGENT_BELOW:
             self.urgent += by
@@ -295,6 +308,11 @@ class JobStore:
             if state != RESERVED:
                 change = self.dead.add if by > 0 else self.dead.remove
                 change((job.history.came_from, job.tube.name, job.id))
+        elif job.schedule is not None and state != BURIED:
+            self.core.budget.left -= 4
+            self.scheduled.count(job.schedule, job, by)
+        if state == DELAYED and job.history is not None and job.history.is_deferred:
+            (self._deferred.add if by > 0 else self._deferred.remove)((job.tube.name, job.id))
         if job.group is not None:
             assert job.tube.groups is not None
             job.tube.groups.count(job.group, job, by)
@@ -304,7 +322,8 @@ class JobStore:
         wall_ms = self.core.wall_ms
         if command.at_ms is not None:
             return max(0, command.at_ms - wall_ms), command.at_ms
-        return command.delay_ms, wall_ms + command.delay_ms if command.counts_downtime else None
+        delay_ms = command.delay_ms or 0
+        return delay_ms, wall_ms + delay_ms if command.counts_downtime else None
 
     def make_ready(self, job: Job, delay_ms: int = 0, at_ms: int | None = None) -> None:
         """Make a job ready after a delay or at a date, whichever comes first.
@@ -326,12 +345,11 @@ class JobStore:
             if at_ms is not None:
                 self.set_date(job, at_ms)
 
-    def bury(self, job: Job) -> None:
-        """Bury a job, after all other buried jobs."""
-        self.core.tallies.count_loss(KIND, job.tube.name, "given up", self.core.wall_ms)
-        self.burials += 1
-        job.mark_buried(self.burials)
-        self.enqueue(job)
+    def end_delay(self, job: Job) -> None:
+        """Make a delayed job ready."""
+        self.dequeue(job)
+        self.make_ready(job)
+        self.emit("due", job)
 
     def kick(self, job: Job) -> None:
         """Make a buried or delayed job ready."""
@@ -346,8 +364,7 @@ class JobStore:
         source, counters = job.tube, job.counters
         self.dequeue(job)
         self._detach(job)
-        if counters.dead_after:
-            job.dead_letter = DeadLetter(source.name, counters.dead_after)
+        job.dead_letter = DeadLetter(source.name, counters.dead_after or None)
         if job.key is not None and tube.job_of(job.key) is not None:
             job.key = None
         counters.came_from, counters.dead_after = None, 0
@@ -367,20 +384,11 @@ class JobStore:
 
     # Reservations.
 
-    def take(
-        self,
-        tubes: Sequence[Tube],
-        limit: int,
-        session: Session | None,
-        principal: str,
-        hold_ms: int | None = None,
-        worker: str | None = None,
-    ) -> tuple[Reservation, ...]:
-        """Reserve the first jobs of these tubes, ordered as if they were one."""
-        # The first job of each tube. Entries are unique, so jobs are never compared.
-        budget = self.core.budget
+    def take(self, tubes: Sequence[Tube], limit: int, taker: Taker) -> tuple[Reservation, ...]:
+        """Reserve the first jobs of these tubes: by priority, then by the turns of the tubes."""
+        budget, session = self.core.budget, taker.session
         budget.spend(len(tubes))
-        firsts = [first for tube in tubes if (first := tube.next_job(budget))]
+        firsts = [first for tube in tubes if (first := self._offer(tube, taker))]
         if not firsts:
             return ()
         heapify(firsts)
@@ -390,32 +398,52 @@ class JobStore:
             limit = min(limit, max(room, 1))
         taken: list[Reservation] = []
         size = 0
-        for _ in budget.some(range(limit)):
-            _, best = heappop(firsts)
-            size += len(best.body)
-            if taken and size > limits.RESERVED_BYTES_MAX:
-                break
-            taken.append(self.reserve(best, session, principal, hold_ms, worker))
-            if len(taken) < limit and (first := best.tube.next_job(budget)):
+        for _ in budget.some(count()):
+            best = heappop(firsts)[-1]
+            if best.history is not None and self._is_second_suspect(best, taker):
+                self._defer(best)
+            else:
+                size += len(best.body)
+                if taken and size > limits.RESERVED_BYTES_MAX:
+                    break
+                taken.append(self.reserve(best, taker))
+                if len(taken) == limit:
+                    break
+            if first := self._offer(best.tube, taker):
                 heappush(firsts, first)
             if not firsts:
                 break
         return tuple(taken)
 
-    def reserve(
-        self,
-        job: Job,
-        session: Session | None,
-        principal: str,
-        hold_ms: int | None = None,
-        worker: str | None = None,
-    ) -> Reservation:
-        """Reserve a job for `hold_ms`, by default for its TTR."""
-        core, tube = self.core, job.tube
-        core.budget.spend(4 + len(tube.starts) // 2 + len(job.body) // BYTES_PER_STEP)
-        lasts_ms = job.ttr_ms if hold_ms is None else hold_ms
+    def _offer(self, tube: Tube, taker: Taker) -> tuple[int, int, int, Job] | None:
+        """Return the next job of a tube, after numbers that order it among tubes. Entries are unique."""
+        if (first := tube.next_job(self.core.budget)) is None:
+            return None
+        entry, job = first
+        return job.priority, 0 if taker.is_front else tube.served, entry, job
+
+    def _is_second_suspect(self, job: Job, taker: Taker) -> bool:
+        if taker.is_front or not failures.is_suspect(job):
+            return False
+        name = taker.name or (None if taker.session is None else taker.session.id)
+        return self._workers.has_suspect(taker.principal, name)
+
+    def _defer(self, job: Job) -> None:
+        """Delay a suspect, so that the jobs after it can start. The end of another suspect ends the delay."""
+        self.core.budget.spend(ACTION)
         self.dequeue(job)
-        token = core.tokens.next()
+        job.counters.is_deferred = True
+        # With many suspects, each one is offered less often.
+        self.make_ready(job, 1_000 + 10 * len(self._deferred))
+        self._wake(job.tube)
+
+    def reserve(self, job: Job, taker: Taker) -> Reservation:
+        """Reserve a job."""
+        core, tube, session = self.core, job.tube, taker.session
+        core.budget.spend(4 + len(tube.starts) // 2 + len(job.body) // BYTES_PER_STEP)
+        lasts_ms = job.ttr_ms if taker.hold_ms is None else taker.hold_ms
+        self.dequeue(job)
+        tube.served = token = core.tokens.next()
         if job.group is not None:
             self.groups_of(tube)[job.group].turn = token
         elif tube.groups is not None:
@@ -424,10 +452,19 @@ class JobStore:
             rates.count(core, tube)
         session_id = None if session is None else session.id
         hold = Hold(
-            job.id, token, session_id, core.now_ms, core.now_ms + lasts_ms, worker, principal
+            job.id,
+            token,
+            session_id,
+            core.now_ms,
+            core.now_ms + lasts_ms,
+            taker.name,
+            taker.principal,
+            taker.is_front,
+            job.history is not None and failures.is_suspect(job),
         )
         counters = job.counters
         counters.attempts += 1
+        counters.started_ms = core.wall_ms
         job.mark_reserved(hold)
         self.enqueue(job)
         self.arm_hold(hold)
@@ -448,6 +485,8 @@ class JobStore:
             job.dead_letter,
             job.group,
             job.keep_ms,
+            job.name,
+            failures.max_failures(job, is_front=taker.is_front),
         )
 
     def promised_ms(self, hold: Hold) -> int:
@@ -460,6 +499,7 @@ class JobStore:
     def arm_hold(self, hold: Hold) -> None:
         """Set the timer of a reservation, and count it."""
         self.core.accounts.add(hold)
+        self._workers.add(hold)
         self.core.bulk_deadlines.arm(JOB_TTR, hold.token, hold)
 
     def end_hold(self, job: Job) -> Hold:
@@ -468,24 +508,44 @@ class JobStore:
         assert hold is not None, "the job is not reserved"
         core.bulk_deadlines.disarm(hold)
         core.accounts.remove(hold)
+        self._workers.remove(hold)
         self.dequeue(job)
         job.hold = None
         session = self.session_of(hold)
         if session is not None:
             session.remove_grant((KIND, job.tube.name, str(job.id)))
+        if hold.is_suspect:
+            tube, id = next(self._deferred.irange((job.tube.name,)), (None, 0))
+            if tube == job.tube.name:
+                self.end_delay(self.jobs[id])
         return hold
+
+    def report(self, job: Job, hold: Hold, result: str, session: Session | None = None) -> None:
+        """Report the end of an attempt to the schedule of a job, if it has one; see `LastRun`."""
+        if job.schedule is not None and not job.is_dead:
+            core, session = self.core, session or self.session_of(hold)
+            worker = hold.worker or (session and (session.name or session.id)) or ""
+            run = LastRun(result, worker, core.wall_ms, core.now_ms - hold.since_ms)
+            self.scheduled.schedules.attempt_ended(job.schedule, run, job)
 
     def session_of(self, hold: Hold) -> Session | None:
         """Return the session of a reservation, if it still exists."""
         return None if hold.session is None else self.core.sessions.owner(hold.session)
 
     def fail(
-        self, job: Job, failure: Failure, session: Session | None, traceback: str | None = None
+        self,
+        job: Job,
+        failure: Failure,
+        session: Session | None,
+        traceback: str | None = None,
+        *,
+        is_death: bool = False,
     ) -> None:
         """Count a failed attempt, and store its error.
 
         Args:
             session: session of the worker, which may have just ended.
+            is_death: the worker has not reported the failure.
         """
         self.core.budget.spend(ACTION)
         if (short := self.core.accounts.storable(job.principal, failure)) is not failure:
@@ -497,38 +557,60 @@ class JobStore:
         self._weigh(job, -1)
         self.core.tallies.count(KIND, job.tube.name, "failed")
         counters.failures += 1
+        counters.deaths = counters.deaths + 1 if is_death else 0
         counters.last_error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
         counters.traceback = traceback
         self._weigh(job, 1)
 
     def _restart_failures(self, job: Job) -> None:
-        job.counters.earlier_failures = job.counters.failures
+        job.counters.earlier_failures, job.counters.deaths = job.counters.failures, 0
 
-    def give_up(self, job: Job) -> bool:
-        """Move a job to its dead letter tube if too many attempts have failed.
+    def after_failure(
+        self,
+        job: Job,
+        hold: Hold,
+        delay_ms: int = 0,
+        at_ms: int | None = None,
+        session: Session | None = None,
+    ) -> None:
+        """Give a job up if too many attempts have failed, or else make it ready as `make_ready` does."""
+        self.report(job, hold, "failed", session)
+        if failures.is_exhausted(job, hold):
+            self.give_up(job, None)
+        else:
+            self.make_ready(job, delay_ms, at_ms)
 
-        The job's key becomes free in its former tube. If the dead letter tube cannot be created because
-        of a limit, the job stays and is retried.
+    def give_up(self, job: Job, hold: Hold | None, *, may_move: bool = True) -> None:
+        """Move a job that is in no queue to its dead letter tube, or else bury it.
 
-        Returns:
-            whether the job was moved. It is ready then.
+        It is also buried if a limit prevents the creation of that tube. A move frees its key. So does
+        the burial of a job of a schedule, because the next runs need the key.
+
+        Args:
+            hold: the reservation that ends with this.
         """
-        letter = job.dead_letter
-        if letter is None:
-            return False
-        counters = job.counters
-        if counters.recent_failures < letter.after:
-            return False
-        if letter.tube not in self.tubes and self.core.full(
-            "tubes", limits.TUBES_MAX, letter.tube, principal=job.principal
-        ):
-            return False
-        self.core.tallies.count_loss(KIND, job.tube.name, "given up", self.core.wall_ms)
-        self._detach(job)
-        counters.came_from, job.dead_letter = job.tube.name, None
-        counters.dead_after = letter.after
-        self._move(job, self.tube(letter.tube, job.principal), "dead_lettered")
-        return True
+        core, letter, counters = self.core, job.dead_letter, job.counters
+        core.tallies.count_loss(KIND, job.tube.name, "given up", core.wall_ms)
+        if job.schedule is not None and not job.is_dead:
+            self.scheduled.schedules.given_up(job.schedule, job)
+        if letter is not None and may_move and self._has_room_for(letter.tube, job.principal):
+            self._detach(job)
+            counters.came_from, job.dead_letter = job.tube.name, None
+            counters.dead_after = letter.after or 0
+            self._move(job, self.tube(letter.tube, job.principal), "dead_lettered")
+            return
+        if job.schedule is not None and job.has_live_key:
+            self.take_key(job)
+        counters.buries += 1
+        self.emit("buried", job, hold)
+        self.burials += 1
+        job.mark_buried(self.burials)
+        self.enqueue(job)
+
+    def _has_room_for(self, tube: str, principal: str) -> bool:
+        return tube in self.tubes or not self.core.full(
+            "tubes", limits.TUBES_MAX, tube, principal=principal
+        )
 
     # Dates.
 
@@ -557,9 +639,7 @@ class JobStore:
         job = self.jobs[self.dates[0] & ID_MASK]
         assert job.at_ms is not None
         compat.set_due(job, core.now_ms - (core.wall_ms - job.at_ms))
-        self.dequeue(job)
-        self.make_ready(job)
-        self.emit("due", job)
+        self.end_delay(job)
         return True
 
     # Timers.
@@ -578,10 +658,8 @@ class JobStore:
 
     def _on_due(self, due: DelayTimer) -> None:
         """Make the first delayed job of a tube ready."""
-        due.tube.due, job = None, self.jobs[due.entry & ID_MASK]
-        self.dequeue(job)
-        self.make_ready(job)
-        self.emit("due", job)
+        due.tube.due = None
+        self.end_delay(self.jobs[due.entry & ID_MASK])
 
     def _on_ttr(self, hold: Hold) -> None:
         """End a reservation whose TTR is exceeded."""
@@ -591,10 +669,9 @@ class JobStore:
         self.timeouts += 1
         lasted_ms = self.core.now_ms - hold.since_ms
         why = Failure(TIME_TO_RUN_EXCEEDED, f"not finished after {lasted_ms} ms")
-        self.fail(job, why, self.session_of(hold))
+        self.fail(job, why, self.session_of(hold), is_death=True)
         self.emit("timed_out", job, hold)
-        if not self.give_up(job):
-            self.make_ready(job)
+        self.after_failure(job, hold)
 
     # Events.
 

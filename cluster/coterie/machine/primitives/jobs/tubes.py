@@ -19,8 +19,9 @@ import msgspec
 from sortedcontainers import SortedList
 
 from coterie.api.failures import LastError
-from coterie.api.jobs import STATES, DeadLetter, PutJob, Rate
+from coterie.api.jobs import STATES, DeadLetter, PutJob, Rate, Retry, ScheduledBy
 from coterie.machine.kernel.budget import Budget
+from coterie.machine.kernel.sessions import Session
 from coterie.machine.kernel.sizes import error_bytes, text_bytes
 from coterie.machine.kernel.waits import QueueEntry
 
@@ -47,8 +48,11 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     Attributes:
         earlier_failures: the part of `failures` before the last kick or move to a dead letter tube.
         traceback: of the last error.
-        dead_after: of the rule that has moved the job, which applies again after a retry; 0 if none has.
+        dead_after: of the rule that has moved the job, which applies again after a retry; 0 without one.
         ready_ms: cluster time at which the job last became ready; 0 if unknown.
+        started_ms: wall time of the last reservation; 0 without one.
+        deaths: the last failures in a row that were a timeout or an expired session.
+        is_deferred: it is a suspect that is delayed, because a worker already had one.
     """
 
     attempts: int = 0
@@ -63,6 +67,9 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     traceback: str | None = None
     dead_after: int = 0
     ready_ms: int = 0
+    started_ms: int = 0
+    deaths: int = 0
+    is_deferred: bool = False
 
     @property
     def recent_failures(self) -> int:
@@ -80,6 +87,8 @@ class Hold(msgspec.Struct, gc=False, eq=False):
     Attributes:
         job: id of the job. A reference would make a cycle.
         deadline_ms: DISARMED after the reservation has ended.
+        is_front: see `ReserveJobs`.
+        is_suspect, is_shared: the job is a suspect; its worker has had another job at the same time.
     """
 
     counts_as: ClassVar[str] = "reservations"
@@ -91,10 +100,23 @@ class Hold(msgspec.Struct, gc=False, eq=False):
     deadline_ms: int
     worker: str | None
     principal: str = ""
+    is_front: bool = False
+    is_suspect: bool = False
+    is_shared: bool = False
 
     @property
     def data_bytes(self) -> int:
         return text_bytes(self.worker)
+
+
+class Taker(msgspec.Struct, gc=False):
+    """The worker that reserves jobs. Most attributes are those of `ReserveJobs`."""
+
+    principal: str
+    session: Session | None
+    is_front: bool
+    hold_ms: int | None = None
+    name: str | None = None
 
 
 def content_bytes(job: Job | PutJob) -> int:
@@ -107,6 +129,10 @@ def content_bytes(job: Job | PutJob) -> int:
     if job.group is not None:
         # As if it were the only job of its group.
         size += 600 + text_bytes(job.group)
+    if job.name is not None:
+        size += 60 + text_bytes(job.name)
+    if job.retry is not None:
+        size += 150
     return size
 
 
@@ -120,6 +146,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
         history: None if all counters are 0.
         at_ms: wall time at which a delayed job is ready at the latest.
         keep_ms: how long it stays after it is done or cancelled.
+        schedule: the task that has put it.
     """
 
     counts_as: ClassVar[str] = "jobs"
@@ -142,6 +169,9 @@ class Job(msgspec.Struct, gc=False, eq=False):
     at_ms: int | None = None
     group: str | None = None
     keep_ms: int = 0
+    name: str | None = None
+    retry: Retry | None = None
+    schedule: ScheduledBy | None = None
 
     @property
     def due_ms(self) -> int | None:
@@ -166,12 +196,19 @@ class Job(msgspec.Struct, gc=False, eq=False):
     @property
     def data_bytes(self) -> int:
         size = content_bytes(self)
+        if self.schedule is not None:
+            size += 700 + text_bytes(self.schedule.pool, self.schedule.task)
         return size if self.history is None else size + self.history.data_bytes
 
     @property
     def has_live_key(self) -> bool:
         """Whether other jobs of the tube cannot have its key. A dead letter does not reserve its key."""
-        return self.key is not None and (self.history is None or self.history.came_from is None)
+        return self.key is not None and not self.is_dead
+
+    @property
+    def is_dead(self) -> bool:
+        """Whether it was moved to its dead letter tube."""
+        return self.history is not None and self.history.came_from is not None
 
     @property
     def ready_ms(self) -> int:
@@ -278,14 +315,15 @@ class Groups:
     """The groups of one tube, and the job that each of them offers next.
 
     A group offers its first ready job. With a limit of 1, a job that has been reserved before comes first
-    instead, and the group offers nothing while that job is delayed or buried. Offers exist for all
-    limits at once, so a new limit changes nothing here.
+    instead, and the group offers nothing while that job is delayed or buried; but the buried job of a
+    schedule does not block the next runs. Offers exist for all limits at once, so a new limit changes
+    nothing here.
 
     Attributes:
         by_name: the groups that have jobs.
     """
 
-    __slots__ = ("_jobs", "_offers", "_ready", "_started", "by_name")
+    __slots__ = ("_jobs", "_offers", "_ready", "_reserved", "_started", "by_name")
 
     def __init__(self, jobs: dict[int, Job]) -> None:
         """Create an empty table. `jobs` are all jobs by id."""
@@ -294,6 +332,8 @@ class Groups:
         # (group, entry) of ready jobs; (group, id) of jobs that have been reserved, but are not now.
         self._ready: SortedList[tuple[str, int]] = SortedList()
         self._started: SortedList[tuple[str, int]] = SortedList()
+        # (group, id) of reserved jobs.
+        self._reserved: SortedList[tuple[str, int]] = SortedList()
         # Priority, turn and id in one integer. Key 1 has the offers for a limit of 1; each other key has
         # those for this limit and all larger ones.
         self._offers: dict[int, SortedList[int]] = {}
@@ -317,7 +357,8 @@ class Groups:
             change(self._ready, (name, job.entry))
         if job.state == RESERVED:
             group.reserved += by
-        elif job.history is not None and job.history.attempts:
+            change(self._reserved, (name, job.id))
+        elif job.history and job.history.attempts and not (job.schedule and job.state == BURIED):
             change(self._started, (name, job.id))
         for key, offer in group.offers:
             self._offers[key].remove(offer)
@@ -331,6 +372,14 @@ class Groups:
             if key not in self._offers:
                 self._offers[key] = SortedList()
             self._offers[key].add(offer)
+
+    def blocker_of(self, job: Job, limit: int) -> Job | None:
+        """Return a job that keeps the group of a ready job from starting one; None if there is none."""
+        assert job.group is not None
+        if self.by_name[job.group].reserved >= limit:
+            return self._first_of(self._reserved, job.group)
+        head = self._first_of(self._started, job.group) if limit == 1 else None
+        return None if head is None or head.state == READY else head
 
     def _next_jobs(self, name: str, group: Group) -> Iterator[tuple[int, Job]]:
         if (ready := self._first_of(self._ready, name)) is None:
@@ -396,6 +445,7 @@ class TubeQueueEntry(QueueEntry):
     limit: int
     hold_ms: int | None
     worker: str | None
+    is_front: bool = False
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -425,9 +475,11 @@ class Tube:
         keepers: tokens by session that keeps the tube; None if empty.
         urgent: number of ready jobs with a priority below URGENT_BELOW.
         dead: number of jobs that were moved here as dead letters.
-        group_limit, rate, keep_ms: its settings.
+        group_limit, rate, keep_ms, retry: its settings.
         groups: None if no job has a group.
         turn: that of the jobs without a group, which take turns with the groups; see `Group`.
+        served: token of its last reservation, or the last token before its creation. Among the tubes of
+            a worker, the one with the smallest is next.
         starts: recent reservations; see `rates.py`.
     """
 
@@ -455,6 +507,8 @@ class Tube:
     turn: int = 0
     starts: tuple[tuple[int, int], ...] = ()
     throttle: RateTimer | None = None
+    retry: Retry | None = None
+    served: int = 0
     queues: tuple[JobQueue, ...] = field(init=False)
     ready: JobQueue = field(init=False)
     delayed: JobQueue = field(init=False)
@@ -476,7 +530,7 @@ class Tube:
         return self.next_job() is not None
 
     def next_job(self, budget: Budget | None = None) -> tuple[int, Job] | None:
-        """Return the job that can be reserved now, after a number that orders it among other tubes."""
+        """Return the job that can be reserved now, after its entry without `GROUPED`."""
         job = self.ready.first()
         if job is None or self.pause is not None or self.throttle is not None:
             return None
@@ -494,7 +548,8 @@ class Tube:
         """Whether the tube must be kept."""
         if self.waiters or self.pause is not None or self.keepers is not None:
             return True
-        return any(map(len, self.queues)) or bool(self.group_limit or self.rate or self.keep_ms)
+        settings = self.group_limit, self.rate, self.keep_ms, self.retry
+        return any(map(len, self.queues)) or any(settings)
 
     def job_of(self, key: str) -> int | None:
         """Return the id of the job with this key."""

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from itertools import islice
 from typing import Any
 
-from coterie.api.jobs import STATES, JobTotals, JobView, TubeView
+from coterie.api.jobs import FINISHED_STATES, STATES, JobTotals, JobView, TubeView
 from coterie.api.schema.fields import payload_of
 from coterie.machine.primitives.jobs.finished import FinishedJob
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import BURIED, DELAYED, READY, RESERVED, Job, JobCounters
 
 _NO_HISTORY = JobCounters()
+
+EXAMINED_MAX = 10_000
+"""Jobs that one page examines to find those with a name."""
 
 
 class JobViews:
@@ -28,22 +33,7 @@ class JobViews:
     def finished(self, job_id: int, now_ms: int) -> JobView | None:
         """Return one job that is kept after it was done or cancelled."""
         job = self._store.finished.by_id.get(job_id)
-        if job is None:
-            return None
-        return JobView(
-            **_shared(job, now_ms),
-            tube=job.tube,
-            state=job.state,
-            time_left_ms=max(0, job.expires_ms - now_ms),
-            result=payload_of(job.result, job.result_is_text),
-            at_ms=None,
-            dead_letter=None,
-            token=None,
-            session=None,
-            reserved_for_ms=None,
-            due_in_ms=None,
-            entry=0,
-        )
+        return None if job is None else _finished_view(job, now_ms)
 
     def tube_of(self, job_id: int) -> str | None:
         """Return the name of the tube of a job, which may be finished."""
@@ -75,6 +65,28 @@ class JobViews:
         queue = tube.queues[STATES.index(state)]
         return [_view(job, now_ms) for job in queue.after(after, limit)]
 
+    def page(
+        self, tube: str, state: str, now_ms: int, after: int | None, limit: int, name: str | None
+    ) -> tuple[list[JobView], int | None]:
+        """Return jobs as `jobs` does, also finished ones, and the entry after which the next page starts.
+
+        Args:
+            name: return only jobs with this name. The page may then be short, although there is a next one.
+        """
+        store, most = self._store, limit + 1 if name is None else EXAMINED_MAX
+        jobs: Sequence[Job | FinishedJob] = []
+        if state in FINISHED_STATES:
+            jobs = [*islice(store.finished.after(tube, state, after), most)]
+        elif tube in store.tubes:
+            jobs = store.tubes[tube].queues[STATES.index(state)].after(after, most)
+        found = [*islice((job for job in jobs if name is None or job.name == name), limit + 1)]
+        last = found[limit - 1] if len(found) > limit else jobs[-1] if len(jobs) == most else None
+        views = [
+            _view(job, now_ms) if isinstance(job, Job) else _finished_view(job, now_ms)
+            for job in found[:limit]
+        ]
+        return views, None if last is None else last.entry
+
     def tube(self, name: str, now_ms: int) -> TubeView | None:
         """Return one tube, or None."""
         tube = self._store.tubes.get(name)
@@ -101,6 +113,7 @@ class JobViews:
             group_limit=tube.group_limit,
             rate=tube.rate,
             keep_ms=tube.keep_ms,
+            retry=tube.retry,
             groups=0 if tube.groups is None else len(tube.groups.by_name),
             throttled_for_ms=0
             if tube.throttle is None
@@ -135,6 +148,9 @@ def _view(job: Job, now_ms: int) -> JobView:
         left_ms = hold.deadline_ms - now_ms
     elif job.state == DELAYED:
         left_ms = job.rank - now_ms
+    groups, limit, blocker = job.tube.groups, job.tube.group_limit, None
+    if job.state == READY and job.group is not None and groups is not None and limit:
+        blocker = groups.blocker_of(job, limit)
     return JobView(
         **_shared(job, now_ms),
         tube=job.tube.name,
@@ -148,6 +164,26 @@ def _view(job: Job, now_ms: int) -> JobView:
         at_ms=job.at_ms,
         entry=job.entry,
         worker=None if hold is None else hold.worker,
+        retry=job.retry,
+        blocked_by=None if blocker is None else blocker.id,
+        schedule=job.schedule,
+    )
+
+
+def _finished_view(job: FinishedJob, now_ms: int) -> JobView:
+    return JobView(
+        **_shared(job, now_ms),
+        tube=job.tube,
+        state=job.state,
+        time_left_ms=max(0, job.expires_ms - now_ms),
+        result=payload_of(job.result, job.result_is_text),
+        at_ms=None,
+        dead_letter=None,
+        token=None,
+        session=None,
+        reserved_for_ms=None,
+        due_in_ms=None,
+        entry=job.entry,
     )
 
 
@@ -158,6 +194,7 @@ def _shared(job: Job | FinishedJob, now_ms: int) -> dict[str, Any]:
         "job": job.id,
         "body": job.body,
         "is_text": job.is_text,
+        "name": job.name,
         "key": job.key,
         "group": job.group,
         "priority": job.priority,
@@ -166,6 +203,7 @@ def _shared(job: Job | FinishedJob, now_ms: int) -> dict[str, Any]:
         "ttr_ms": job.ttr_ms,
         "keep_ms": job.keep_ms,
         "attempts": past.attempts,
+        "started_at_ms": past.started_ms or None,
         "failures": past.failures,
         "last_error": past.last_error,
         "traceback": past.traceback,

@@ -151,7 +151,7 @@ def settings_bytes(data: bytes | None, job: JobTemplate | None, *, is_scheduled:
     """Return the memory of the settings of a task."""
     size = len(data or b"")
     if job is not None:
-        size += 500 + text_bytes(*tubes_of(job), job.key, job.group)
+        size += 700 + text_bytes(*tubes_of(job), job.key, job.group, job.name)
     return size + 800 if is_scheduled else size
 
 
@@ -167,7 +167,7 @@ class Task:
         last_error: error of the last failed attempt.
         last_run: the last attempt that ended while it had a schedule.
         principal: that has put it last.
-        job: its slots put this job instead of starting runs.
+        job: each of its runs is such a job; see `job_runs.py`.
         active: number of its free and held runs.
     """
 

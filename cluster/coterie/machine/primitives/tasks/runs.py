@@ -29,6 +29,17 @@ class Runs:
 
     def add(self, task: Task, slot_ms: int | None, *, manual: bool = False) -> None:
         """Create a run at the end of the queue."""
+        self.offer(self._new(task, slot_ms), manual=manual)
+
+    def add_failed(self, task: Task, slot_ms: int, attempts: int, failures: int) -> None:
+        """Create a run for a job that was given up."""
+        run = self._new(task, slot_ms)
+        run.attempts, run.failures = attempts, failures
+        self._set(run, FAILED)
+        error = () if task.last_error is None else (("error", task.last_error.type),)
+        self._emit("failed", run, None, 0, *error)
+
+    def _new(self, task: Task, slot_ms: int | None) -> Run:
         pool = task.pool
         pool.last_number += 1
         run = Run(task, pool.last_number, slot_ms)
@@ -36,7 +47,7 @@ class Runs:
         pool.counts[run.state] += 1
         task.runs.append(run)
         self._core.accounts.add(run)
-        self.offer(run, manual=manual)
+        return run
 
     def offer(self, run: Run, *, manual: bool = False) -> None:
         """Make a run free, unless its task is blocked.
@@ -233,7 +244,9 @@ class Runs:
             run.attempts = run.failures = 0
         self._set(run, BLOCKED)
 
-    def _emit(self, what: str, run: Run, session: str, token: int, *more: tuple[str, Any]) -> None:
+    def _emit(
+        self, what: str, run: Run, session: str | None, token: int, *more: tuple[str, Any]
+    ) -> None:
         self._core.budget.left -= 2
         details: tuple[tuple[str, Any], ...] = (("task", run.task.id),)
         if run.slot_ms is not None:

@@ -11,21 +11,18 @@ only the runs of that time.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Mapping
 from functools import partial
 from itertools import islice
-from typing import Any, TypeAlias
+from typing import Any
 
 from sortedcontainers import SortedDict
 
-from coterie.api.jobs import PutJob
 from coterie.api.limits import CLOCK_STEP_MS, RUNS_PER_TASK_MAX
-from coterie.api.schema.base import Refusal
 from coterie.api.tasks import (
     ALLOW,
     BUFFER,
     FAILED,
-    JobTemplate,
     RunResult,
     Schedule,
     SetSlot,
@@ -34,22 +31,22 @@ from coterie.api.tasks import (
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_SLOT
 from coterie.machine.kernel.events import Event
-from coterie.machine.primitives.tasks.pools import KIND, Slot, Task, TaskTiming
+from coterie.machine.primitives.jobs.jobs import Jobs
+from coterie.machine.primitives.tasks.job_runs import JobRuns
+from coterie.machine.primitives.tasks.pools import KIND, Slot, Task, TaskPool, TaskTiming
 from coterie.machine.primitives.tasks.runs import Runs
-
-PutFor: TypeAlias = Callable[[str, PutJob], Refusal | None]
-"""Puts a job for a principal, or returns the refusal."""
 
 
 class Slots:
     """Timers of scheduled tasks, and requests for their next slots.
 
     Attributes:
+        jobs: the runs that are jobs.
         missed: slots missed since the start of this node. Not part of the replicated state.
     """
 
-    def __init__(self, core: Core, runs: Runs, put_for: PutFor) -> None:
-        self._put_for = put_for
+    def __init__(self, core: Core, runs: Runs, jobs: Jobs, pools: Mapping[str, TaskPool]) -> None:
+        self.jobs = JobRuns(core, jobs, pools, runs, self._start_buffered)
         self._core = core
         self._runs = runs
         self.missed = 0
@@ -171,44 +168,32 @@ class Slots:
         """Start a run for a slot, subject to the overlap rule. It replaces failed runs."""
         timing = task.timing
         assert timing is not None
-        if task.job is not None:
-            return self._put_job(task, timing, task.job, slot_ms)
-        for run in [run for run in task.runs if run.state == FAILED]:
-            self._runs.end(run, "replaced")
-        overlap = timing.schedule.overlap
-        may_overlap = overlap == ALLOW and len(task.runs) < RUNS_PER_TASK_MAX
-        if not task.runs or (may_overlap and not self._core.no_room("runs", 1, task.principal)):
-            self._start(task, timing, slot_ms)
-            return "started"
+        for run in list(task.runs):
+            # Runs from before the task had a job are replaced too, unless they are held.
+            if run.state == FAILED or (task.job is not None and run.session is None):
+                self._runs.end(run, "replaced")
+        overlap, running = timing.schedule.overlap, len(task.runs) + self.jobs.count(task)
+        may_overlap = overlap == ALLOW and running < RUNS_PER_TASK_MAX
+        if not running or (may_overlap and not self._core.no_room("runs", 1, task.principal)):
+            return self._start(task, timing, slot_ms)
         if overlap == BUFFER and timing.buffered_ms is None:
             timing.buffered_ms = slot_ms
             self._emit("buffered", task, (("slot_ms", slot_ms),))
             return "buffered"
-        timing.skipped += 1
-        self._emit("skipped", task, (("slot_ms", slot_ms),))
-        return "skipped"
-
-    def _put_job(self, task: Task, timing: TaskTiming, job: JobTemplate, slot_ms: int) -> RunResult:
-        """Put the job of a slot. It replaces the runs from before the task had a job, unless they are held."""
-        timing.buffered_ms = None
-        for run in [run for run in task.runs if run.session is None]:
-            self._runs.end(run, "replaced")
-        self._core.budget.spend(15)
-        body, is_text = (task.id.encode(), True) if task.data is None else (task.data, task.is_text)
-        refusal = self._put_for(task.principal, PutJob(body=body, is_text=is_text, **job._asdict()))
-        if refusal is not None:
-            timing.skipped += 1
-            self._emit("skipped", task, (("slot_ms", slot_ms), ("error", refusal.code)))
-            return "skipped"
-        timing.fired += 1
-        self._emit("fired", task, (("slot_ms", slot_ms),))
-        return "started"
+        return self._skip(task, timing, (("slot_ms", slot_ms),))
 
     def ended(self, task: Task) -> None:
         """Start the buffered slot after the last run has ended, unless paused."""
+        if task.job is None:
+            self._start_buffered(task)
+        else:
+            self.jobs.start_buffered_later(task.pool.name, task.id)
+
+    def _start_buffered(self, task: Task) -> None:
         timing = task.timing
         assert timing is not None
-        if timing.buffered_ms is not None and not timing.paused:
+        is_running = task.runs or self.jobs.count(task)
+        if timing.buffered_ms is not None and not timing.paused and not is_running:
             slot_ms, timing.buffered_ms = timing.buffered_ms, None
             self._start(task, timing, slot_ms)
 
@@ -280,10 +265,19 @@ class Slots:
         self._core.wall_deadlines.disarm(slot)
         return slot if slot.slot_ms <= self._core.wall_ms else None
 
-    def _start(self, task: Task, timing: TaskTiming, slot_ms: int) -> None:
+    def _start(self, task: Task, timing: TaskTiming, slot_ms: int) -> RunResult:
+        if task.job is None:
+            self._runs.add(task, slot_ms, manual=True)
+        elif (refusal := self.jobs.put(task, slot_ms)) is not None:
+            return self._skip(task, timing, (("slot_ms", slot_ms), ("error", refusal.code)))
         timing.fired += 1
-        self._runs.add(task, slot_ms, manual=True)
         self._emit("fired", task, (("slot_ms", slot_ms),))
+        return "started"
+
+    def _skip(self, task: Task, timing: TaskTiming, more: tuple[tuple[str, Any], ...]) -> RunResult:
+        timing.skipped += 1
+        self._emit("skipped", task, more)
+        return "skipped"
 
     def _emit(self, what: str, task: Task, more: tuple[tuple[str, Any], ...]) -> None:
         named = (("task", task.id), *more)

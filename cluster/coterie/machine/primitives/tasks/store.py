@@ -20,10 +20,11 @@ from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
+from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.tasks.merging import is_same, takes_over
 from coterie.machine.primitives.tasks.pools import KIND, PoolWorker, Run, Task, TaskPool
 from coterie.machine.primitives.tasks.runs import Runs
-from coterie.machine.primitives.tasks.slots import PutFor, Slots
+from coterie.machine.primitives.tasks.slots import Slots
 from coterie.machine.primitives.tasks.stopping import PendingStop
 
 
@@ -37,13 +38,13 @@ class TaskStore:
         slots: schedules.
     """
 
-    def __init__(self, core: Core, put_for: PutFor) -> None:
+    def __init__(self, core: Core, jobs: Jobs) -> None:
         self._core = core
         self.pools: dict[str, TaskPool] = SortedDict()
         self.tasks = 0
         self.workers = 0
         self.runs = Runs(core)
-        self.slots = Slots(core, self.runs, put_for)
+        self.slots = Slots(core, self.runs, jobs, self.pools)
 
     def continue_removal(self, pool: TaskPool) -> None:
         """Remove tasks while steps are left; of a deleted pool also its waiters, its workers, and itself."""
@@ -117,7 +118,8 @@ class TaskStore:
         is_new = is_new or task.max_failures != new.max_failures or task.job != job
         task.job = job
         task.data, task.is_text, task.max_failures = new.data, new.is_text, new.max_failures
-        is_new = self.runs.retry(task, *retried) or is_new
+        if job is None:
+            is_new = self.runs.retry(task, *retried) or is_new
         if new.schedule is None:
             if timing is None:
                 return is_new

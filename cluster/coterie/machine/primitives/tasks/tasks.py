@@ -74,6 +74,7 @@ from coterie.machine.kernel.names import with_prefix
 from coterie.machine.kernel.primitive import Blocker, Check, Grant, WallTimePrimitive, target_in
 from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
+from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.tasks.merging import growth, merged, saving, steps_to_put
 from coterie.machine.primitives.tasks.pools import (
     KIND,
@@ -85,7 +86,6 @@ from coterie.machine.primitives.tasks.pools import (
     WorkerQueueEntry,
 )
 from coterie.machine.primitives.tasks.records import tables
-from coterie.machine.primitives.tasks.slots import PutFor
 from coterie.machine.primitives.tasks.stopping import token_of
 from coterie.machine.primitives.tasks.store import TaskStore
 from coterie.machine.primitives.tasks.views import summary_of, view_of_pool, view_of_task
@@ -100,9 +100,9 @@ class Tasks(WallTimePrimitive):
 
     kind = KIND
 
-    def __init__(self, core: Core, put_for: PutFor) -> None:
+    def __init__(self, core: Core, jobs: Jobs) -> None:
         self._core = core
-        self.store = store = TaskStore(core, put_for)
+        self.store = store = TaskStore(core, jobs)
         self.pools, self.runs, self.slots = store.pools, store.runs, store.slots
         self.names = self.pools
         self.handlers = {
@@ -358,7 +358,9 @@ class Tasks(WallTimePrimitive):
             return task
         is_paused = task.timing is not None and task.timing.paused
         states = (FAILED, DELAYED, BLOCKED) if is_paused else (FAILED, DELAYED)
-        if self.runs.retry(task, *states, manual=True):
+        if self.slots.jobs.retry_now(task) or (
+            task.job is None and self.runs.retry(task, *states, manual=True)
+        ):
             return TaskRan(command.pool, task.id, "started")
         if task.timing is None:
             return TaskNotScheduled(command.pool, command.task)
@@ -498,15 +500,18 @@ class Tasks(WallTimePrimitive):
     def task_view(self, name: str, id: str, now_ms: int) -> TaskView | Refusal:
         """Return the state of one task, or why there is none."""
         task = self._task(name, id)
-        return task if isinstance(task, Refusal) else view_of_task(task, now_ms)
+        return task if isinstance(task, Refusal) else self._view_of(task, now_ms)
 
     def tasks_of(self, name: str, now_ms: int, after: str | None = None) -> Iterator[TaskView]:
         """Iterate over the tasks of a pool by id, starting after one."""
         if (pool := self.pools.get(name)) is not None:
             for id in with_prefix(pool.ids, "", after):
-                yield view_of_task(pool.tasks[id], now_ms)
+                yield self._view_of(pool.tasks[id], now_ms)
 
     # Helpers.
+
+    def _view_of(self, task: Task, now_ms: int) -> TaskView:
+        return view_of_task(task, self.slots.jobs.of(task)[: limits.RUNS_PER_TASK_MAX], now_ms)
 
     def _task(self, pool_name: str, id: str) -> Task | Refusal:
         pool = self.pools.get(pool_name)

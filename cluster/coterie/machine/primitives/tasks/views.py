@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 from coterie.api.tasks import (
@@ -14,11 +15,13 @@ from coterie.api.tasks import (
     PoolSession,
     PoolSummary,
     PoolView,
+    RunState,
     RunView,
     ScheduleView,
     TaskState,
     TaskView,
 )
+from coterie.machine.primitives.jobs.tubes import READY, Job, JobCounters
 from coterie.machine.primitives.tasks.pools import Run, Task, TaskPool, TaskTiming
 
 
@@ -56,15 +59,16 @@ def _counts(pool: TaskPool) -> dict[str, Any]:
     }
 
 
-def view_of_task(task: Task, now_ms: int) -> TaskView:
-    """Return the state of a task with its runs."""
+def view_of_task(task: Task, jobs: Sequence[Job], now_ms: int) -> TaskView:
+    """Return the state of a task with its runs, including its jobs that are in progress."""
     timing = task.timing
     slot = None if timing is None else timing.slot
     runs = [_view_of_run(run, now_ms) for run in task.runs]
+    runs += [_view_of_job(job, now_ms) for job in jobs]
     held = next((run for run in runs if run.state == HELD), None)
     return TaskView(
         id=task.id,
-        state=_state(task),
+        state=_state(runs, timing),
         data=task.data,
         is_text=task.is_text,
         holder=None if held is None else held.holder,
@@ -88,9 +92,9 @@ def view_of_task(task: Task, now_ms: int) -> TaskView:
     )
 
 
-def _state(task: Task) -> TaskState:
+def _state(runs: list[RunView], timing: TaskTiming | None) -> TaskState:
     """Return the first of these states that one of the runs is in, else that of the schedule."""
-    states, timing = {run.state for run in task.runs}, task.timing
+    states = {run.state for run in runs}
     for state in (HELD, FREE, DELAYED, FAILED):
         if state in states:
             return state
@@ -112,6 +116,22 @@ def _view_of_run(run: Run, now_ms: int) -> RunView:
         delayed_for_ms=max(0, run.deadline_ms - now_ms) if run.state == DELAYED else None,
         attempts=run.attempts,
         failures=run.failures,
+    )
+
+
+def _view_of_job(job: Job, now_ms: int) -> RunView:
+    hold, past = job.hold, job.history or JobCounters()
+    state: RunState = HELD if hold else FREE if job.state == READY else DELAYED
+    return RunView(
+        state=state,
+        slot_ms=None if job.schedule is None else job.schedule.slot_ms,
+        holder=None if hold is None else hold.session,
+        token=None,
+        held_for_ms=None if hold is None else max(0, now_ms - hold.since_ms),
+        delayed_for_ms=max(0, job.rank - now_ms) if state == DELAYED else None,
+        attempts=past.attempts,
+        failures=past.failures,
+        job=job.id,
     )
 
 
