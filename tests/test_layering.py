@@ -84,7 +84,7 @@ TABLE = (
     Row("time.perf_counter", ("client/otel.py",), "import time as t\nt.perf_counter()"),
     Row("time.time", WALL_CLOCKS, "from time import time\ntime()"),
     Row("time.time_ns", WALL_CLOCKS, "import time\ntime.time_ns()"),
-    Row("time.sleep", ("client/", "cli/"), "import time\ntime.sleep(1)"),
+    Row("time.sleep", ("client/", "cli/", "django/"), "import time\ntime.sleep(1)"),
     Row("datetime.datetime.now", WALL_CLOCKS, "import datetime as d\nd.datetime.now()"),
     Row("datetime.datetime.utcnow", (), "from datetime import datetime\ndatetime.utcnow()"),
     # Random generators are created where a process starts, and passed on.

@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
+import queue
+import random
 import sys
+import threading
+from decimal import Decimal
+from functools import wraps
 from typing import Any
 
 from django.utils.html import format_html
 
-from coterie.django.backend import tasks
+from coterie.django.compat import tasks
+
+ended: queue.SimpleQueue[str] = queue.SimpleQueue()
+unblocked = threading.Event()
 
 
 class OutOfStock(Exception):
@@ -25,22 +34,60 @@ async def double(number: int) -> int:
 
 
 @tasks.task(takes_context=True)
-def fail(context: Any, times: int = 99) -> int:
+def fail(context: Any, tenant: str = "nobody", times: int = 99, text: str = "no\nbolts") -> int:
     if context.attempt <= times:
-        raise OutOfStock("no\nbolts")
+        raise OutOfStock(text)
     return int(context.attempt)
 
 
-@tasks.task
-def opaque() -> object:
-    return object()
+@tasks.task(takes_context=True)
+def own_id(context: Any) -> str:
+    return str(context.task_result.id)
 
 
 @tasks.task
-def bold(text: str) -> object:
-    return format_html("<b>{}</b>", text)
+def value(kind: str) -> object:
+    return {
+        "decimal": Decimal(1),
+        "noise": random.Random(0).randbytes(30_000).hex(),
+        "long": ["row"] * 20_000,
+        "bytes": (b"text", {"base64": "x"}),
+        "html": format_html("<b>{}</b>", kind),
+    }[kind]
 
 
 @tasks.task
 def leave() -> None:
     sys.exit(3)
+
+
+def with_price(function: Any) -> Any:
+    return wraps(function)(lambda *args: function(5, *args))
+
+
+@tasks.task
+@with_price
+def cost(price: int, count: int) -> int:
+    return price * count
+
+
+@tasks.task
+def spin() -> None:
+    try:
+        while True:
+            unblocked.wait(0.01)
+    finally:
+        ended.put("spin")
+
+
+@tasks.task
+async def hang() -> None:
+    try:
+        await asyncio.Event().wait()
+    finally:
+        ended.put("hang")
+
+
+@tasks.task
+def block() -> None:
+    unblocked.wait()

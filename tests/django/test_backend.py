@@ -1,114 +1,152 @@
-"""The backend for Django's tasks, with `django.tasks` or its backport, whichever Django needs."""
+"""Enqueue tasks, run them, and read their results."""
 
 from __future__ import annotations
 
-import importlib
-import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+import sys
+from collections.abc import Iterator
 from datetime import timedelta
-from types import ModuleType
+from pathlib import Path
 from typing import Any
 
-import django
 import pytest
-from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
+from django.test.utils import setup_test_environment, teardown_test_environment
 from django.utils.html import escape
 
-from coterie.django import CoterieBackend
-from coterie.django.backend import _exceptions as exceptions
-from coterie.django.backend import _shared_client
-from coterie.django.backend import _signals as signals
+from coterie.django import worker
+from coterie.django.compat import InvalidTask, exceptions, signals
 from coterie.testing.virtual import VirtualCluster
+from tests.django.working import finished, until, working
 
 
-@pytest.fixture(scope="module")
-def shop() -> ModuleType:
-    default = {"BACKEND": "coterie.django.CoterieBackend"}
-    settings.configure(USE_TZ=True, INSTALLED_APPS=["coterie.django"], TASKS={"default": default})
-    django.setup()
-    return importlib.import_module("tests.django.shop_tasks")
+def job_of(result: Any) -> int:
+    return int(result.id.partition("-")[0])
 
 
 @pytest.fixture
-def make(shop: ModuleType, coterie: VirtualCluster) -> Iterator[Callable[..., Any]]:
-    """Return a function that sets the default backend, with some options."""
-    made = []
-
-    def make(**options: object) -> Any:
-        params = {"OPTIONS": {"ENDPOINTS": [coterie.url], "PREFIX": "shop/", **options}}
-        made.append(CoterieBackend("default", params))
-        shop.tasks.task_backends["default"] = made[-1]
-        return made[-1]
-
-    yield make
-    for one in made:
-        one._client.close()
-    _shared_client.cache_clear()
+def script(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
+    """Return the name of a module beside the project, which must not be imported."""
+    (tmp_path / "reset_stock.py").write_text("class OutOfStock(Exception): ...")
+    monkeypatch.syspath_prepend(tmp_path)
+    yield "reset_stock"
+    assert sys.modules.pop("reset_stock", None) is None
 
 
-@contextmanager
-def working(backend: Any) -> Iterator[None]:
-    worker = backend.worker(["default"])
-    thread = threading.Thread(target=worker.run)
-    thread.start()
-    try:
-        yield
-    finally:
-        worker.stop()
-        thread.join()
-
-
-def finished(backend: Any, result: Any) -> Any:
-    with working(backend):
-        backend.get_result(result.id, wait="1m")
-    result.refresh()
-    return result
-
-
-def test_a_task_and_its_result(shop: Any, make: Any) -> None:
+def test_a_task_and_its_result(shop: Any, make: Any, coterie: VirtualCluster) -> None:
     backend, result = make(), shop.add.enqueue(1, second=2)
-    assert (shop.add.get_result(result.id).status, result.attempts) == ("READY", 0)
+    assert shop.add.get_result(result.id) == result
+    assert (result.status, result.attempts, result.task) == ("READY", 0, shop.add)
+    assert coterie.client().tube("").job(job_of(result)).name == shop.add.module_path
     finished(backend, result)
     assert (result.status, result.return_value, result.attempts) == ("SUCCESSFUL", 3, 1)
     assert result.enqueued_at <= result.started_at <= result.finished_at
     assert finished(backend, shop.double.enqueue(4)).return_value == 8
+    result = finished(backend, shop.own_id.enqueue())
+    assert result.return_value == result.id
 
 
-def test_a_failed_task_can_be_retried(shop: Any, make: Any, coterie: VirtualCluster) -> None:
+def test_arguments_must_be_json(shop: Any, make: Any) -> None:
     backend = make()
+    with pytest.raises(TypeError, match="Unsupported type"):
+        shop.add.enqueue(timedelta(1))
+    # Templates return a subclass of `str`.
+    assert finished(backend, shop.value.enqueue(escape("html"))).return_value == "<b>html</b>"
+
+
+def test_a_failed_task_does_not_block_its_group_and_can_be_retried(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
+    backend, tube = make(GROUP_ARGUMENT="tenant"), coterie.client().tube("shop/default")
+    tube.configure(group_limit=1)
+    result, later = shop.fail.enqueue("ann", times=1), shop.add.enqueue(1, tenant="ann")
+    assert finished(backend, later).status == "SUCCESSFUL"
+    result.refresh()
+    (error,) = result.errors
+    assert (result.status, result.attempts, error.exception_class) == ("FAILED", 1, shop.OutOfStock)
+    assert "in fail" in error.traceback
+    assert error.traceback.endswith("OutOfStock: no\nbolts\n")
+    assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
+    assert tube.retry(dead_letter="shop/default.failed") == 1
+    assert (finished(backend, result).return_value, result.attempts) == (2, 2)
+
+
+def test_sys_exit_is_the_error_of_its_task(shop: Any, make: Any) -> None:
+    assert finished(make(), shop.leave.enqueue()).errors[0].exception_class is SystemExit
+
+
+def test_retries_of_a_task_override_those_of_its_queue(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
+    backend = make(
+        PER_QUEUE={"default": {"RETRIES": 9, "RETRY_DELAY": "1h"}},
+        PER_TASK={shop.fail.module_path: {"RETRIES": 1}},
+    )
+    result, tube = shop.fail.enqueue(), coterie.client().tube("shop/default")
     with working(backend):
-        result = backend.get_result(shop.fail.enqueue(times=1).id, wait="1m")
-        (error,) = result.errors
-        assert (result.status, error.exception_class) == ("FAILED", shop.OutOfStock)
-        assert "in fail" in error.traceback
-        assert coterie.client().tube("shop/default").retry() == 1
-        assert backend.get_result(result.id, wait="1m").return_value == 2
+        until(lambda: tube.show().delayed)
+    assert tube.job(job_of(result)).time_left_ms >= 30 * 60_000
+    assert backend.get_result(result.id).status == "READY"
+    coterie.advance("1h")
+    assert (finished(backend, result).status, result.attempts) == ("FAILED", 2)
 
 
-def test_a_value_that_cannot_be_stored_does_not_repeat_the_task(shop: Any, make: Any) -> None:
-    result = finished(make(RETRIES=3), shop.opaque.enqueue())
-    assert (result.status, result.return_value, result.attempts) == ("SUCCESSFUL", None, 1)
-    assert result.started_at <= result.finished_at
+def test_a_task_runs_again_after_its_worker_has_died(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
+    backend, result = make(), shop.add.enqueue(1)
+    coterie.client().tube("shop/default").reserve()
+    coterie.advance("2m")
+    assert (finished(backend, result).return_value, result.attempts) == (1, 2)
 
 
-def test_rendered_html_is_text(shop: Any, make: Any) -> None:
-    """Templates return a subclass of `str`."""
-    assert finished(make(), shop.bold.enqueue(escape("a"))).return_value == "<b>a</b>"
+@pytest.mark.parametrize(
+    ("kind", "error", "text"),
+    [("decimal", TypeError, "Unsupported type"), ("noise", ValueError, "too large")],
+)
+def test_a_value_that_cannot_be_stored_fails_the_task_for_good(
+    shop: Any, make: Any, kind: str, error: type, text: str
+) -> None:
+    result = finished(make(RETRIES=3), shop.value.enqueue(kind))
+    assert (result.status, result.attempts) == ("FAILED", 1)
+    assert result.errors[0].exception_class is error
+    assert text in result.errors[0].traceback
 
 
-def test_priority_time_and_group(shop: Any, make: Any, coterie: VirtualCluster) -> None:
-    make(GROUP_ARGUMENT="tenant")
+@pytest.mark.parametrize(
+    ("kind", "value"), [("long", ["row"] * 20_000), ("bytes", ["text", {"base64": "x"}])]
+)
+def test_values_are_stored_as_django_does(shop: Any, make: Any, kind: str, value: object) -> None:
+    assert finished(make(), shop.value.enqueue(kind)).return_value == value
+
+
+def test_priority_and_time(shop: Any, make: Any, coterie: VirtualCluster) -> None:
+    make()
     later = coterie.wall + timedelta(days=1)
     deferred = shop.add.using(run_after=later, priority=50).enqueue(0)
-    ids = [shop.add.using(priority=one).enqueue(1, tenant=7).id for one in (-1, 1)]
+    low, high = (shop.add.using(priority=one).enqueue(1) for one in (-1, 1))
     jobs = coterie.client().tube("shop/default").reserve(limit=9)
-    assert [(str(job.id), job.group) for job in jobs] == [(ids[1], "7"), (ids[0], "7")]
-    assert shop.add.get_result(ids[0]).status == "RUNNING"
+    assert [job.id for job in jobs] == [job_of(high), job_of(low)]
+    assert shop.add.get_result(low.id).status == "RUNNING"
     task = shop.add.get_result(deferred.id).task
     assert (task.run_after, task.priority) == (later, 50)
+
+
+def test_the_group_is_the_value_of_an_argument(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
+    make(GROUP_ARGUMENT="tenant", PER_TASK={shop.double.module_path: {"GROUP_ARGUMENT": "number"}})
+    results = [
+        shop.add.enqueue(1, tenant=7),
+        shop.add.enqueue(1, 2, 8),
+        shop.add.enqueue(1),
+        shop.fail.enqueue("ann"),
+        shop.fail.enqueue(),
+        shop.double.enqueue(9),
+        shop.leave.enqueue(),
+    ]
+    groups = [coterie.client().tube("").job(job_of(result)).group for result in results]
+    assert groups == ["7", "8", None, "ann", "nobody", "9", None]
 
 
 def test_signals(shop: Any, make: Any) -> None:
@@ -125,36 +163,158 @@ def test_signals(shop: Any, make: Any) -> None:
     finished(backend, shop.add.enqueue(1))
     finished(backend, shop.fail.enqueue())
     finished(backend, shop.leave.enqueue())
-    assert seen == ["READY", "RUNNING", "SUCCESSFUL"] + ["READY", "RUNNING", "FAILED"] * 2
+    finished(backend, shop.value.enqueue("noise"))
+    assert seen == ["READY", "RUNNING", "SUCCESSFUL"] + ["READY", "RUNNING", "FAILED"] * 3
     signals.task_enqueued.disconnect(receive)
     signals.task_started.disconnect(receive)
     signals.task_finished.disconnect(receive)
 
 
-def test_other_jobs_are_not_tasks(shop: Any, make: Any, coterie: VirtualCluster) -> None:
-    """A job cannot make the worker call any function."""
-    backend, tube = make(), coterie.client().tube("shop/default")
-    foreign = coterie.client().tube("default").put(shop.add.module_path).job
-    invalid = [tube.put(body).job for body in ({"task": "os.getpid"}, "no.module", [1])]
-    for id in ("", "x", "0", "9" * 30, "99", foreign, *invalid):
+def test_result_ids_cannot_be_guessed(shop: Any, make: Any, coterie: VirtualCluster) -> None:
+    backend, first, second = make(), shop.add.enqueue(1), shop.add.enqueue(1)
+    assert len(first.id) < 64
+    secret = first.id.partition("-")[2]
+    body = {"task": shop.add.module_path, "secret": secret}
+    foreign = coterie.client().tube("default").put(body).job
+    guesses = [f"{job}-{secret}" for job in (job_of(second), foreign, 99, 0, "9" * 30)]
+    for id in ("", "x", 123, str(job_of(first)), f"{job_of(first)}-", *guesses):
         with pytest.raises(exceptions.TaskResultDoesNotExist):
-            backend.get_result(str(id))
+            backend.get_result(id, wait="1h")
+
+
+def test_jobs_with_the_same_body_have_unrelated_ids(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
+    """Such as those of a schedule."""
+    backend, tube = make(), coterie.client().tube("shop/default")
     with working(backend):
-        assert [tube.job(id, wait="1m").state for id in invalid] == ["buried"] * 3
+        puts = tube.put_many([shop.own_id.module_path] * 2, keep="1h")
+        ids = [tube.job(put.job, wait="1m").result["value"] for put in puts]
+    assert [backend.get_result(id).return_value for id in ids] == ids
+    assert len({id.partition("-")[2] for id in ids}) == 2
 
 
-def test_an_unknown_option(make: Any) -> None:
-    with pytest.raises(ImproperlyConfigured, match="RETRYS"):
-        make(RETRYS=1)
+def test_a_job_causes_no_import(shop: Any, make: Any, coterie: VirtualCluster, script: str) -> None:
+    backend, tube = make(UNKNOWN_TASK_TIMEOUT=0), coterie.client().tube("shop/default")
+    bodies = [
+        {"task": "os.getpid"},
+        f"{script}.x",
+        {"task": f"{script}.x", "secret": "0" * 32},
+        [1],
+    ]
+    jobs = [put.job for put in tube.put_many(bodies)]
+    with pytest.raises(exceptions.TaskResultDoesNotExist):
+        backend.get_result(f"{jobs[2]}-{'0' * 32}")
+    with working(backend):
+        assert [tube.job(job, wait="1m").state for job in jobs] == ["buried"] * 4
+    result = finished(backend, shop.fail.enqueue(text=f"\n{script}.OutOfStock: forged"))
+    assert result.errors[0].exception_class is shop.OutOfStock
 
 
-def test_a_worker_refuses_an_unknown_queue(make: Any) -> None:
-    """It would bury all jobs of that tube."""
-    with pytest.raises(ValueError, match=r'unknown queue "mail".*: default'):
-        make().worker(["mail"])
+def test_a_task_that_workers_would_not_find_is_refused(shop: Any, make: Any) -> None:
+    make(MODULES=[])
+    with pytest.raises(InvalidTask, match=r"shop_tasks\.add.*MODULES"):
+        shop.add.enqueue(1)
 
 
 @pytest.mark.usefixtures("shop")
-def test_the_command_refuses_an_unknown_backend() -> None:
+def test_the_tasks_of_a_package_are_found(
+    make: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "billing").mkdir()
+    (tmp_path / "billing/__init__.py").touch()
+    (tmp_path / "billing/mail.py").write_text(
+        "from coterie.django.compat import tasks\n@tasks.task\ndef send(): ..."
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    assert list(make(MODULES=["billing"]).config.tasks) == ["billing.mail.send"]
+
+
+def test_an_unknown_task_waits_for_a_newer_worker(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
+    new, result, tube = make(), shop.fail.enqueue(times=0), coterie.client().tube("shop/default")
+    # A backlog does not count as waiting.
+    coterie.advance("1d")
+    with working(make(MODULES=[])):
+        until(lambda: tube.show().delayed)
+    waiting = new.get_result(result.id)
+    assert (waiting.status, waiting.errors, waiting.attempts) == ("READY", [], 0)
+    coterie.advance("2s")
+    assert (finished(make(), result).return_value, result.attempts) == (1, 1)
+
+
+@pytest.mark.parametrize(
+    ("task", "kwargs", "error"), [("new", {}, "LookupError"), ("leave", {"new": 1}, "TypeError")]
+)
+def test_an_unknown_task_or_argument_is_given_up_at_last(
+    shop: Any, make: Any, coterie: VirtualCluster, task: str, kwargs: object, error: str
+) -> None:
+    tube = coterie.client().tube("shop/default")
+    job = tube.put({"task": f"{shop.__name__}.{task}", "kwargs": kwargs}).job
+    with working(make(UNKNOWN_TASK_TIMEOUT="4s")):
+        for _ in range(2):
+            until(lambda: tube.show().delayed)
+            assert tube.job(job).failures == 0
+            coterie.advance("2s")
+        last_error = tube.job(job, wait="1m").last_error
+    assert last_error is not None
+    assert last_error.type == error
+
+
+def test_arguments_that_never_fitted_do_not_wait(shop: Any, make: Any) -> None:
+    backend = make()
+    assert finished(backend, shop.add.enqueue()).errors[0].exception_class is TypeError
+    assert finished(backend, shop.cost.enqueue(2)).return_value == 10
+
+
+@pytest.mark.parametrize("name", ["spin", "hang"])
+def test_a_time_limit_fails_and_ends_a_task(shop: Any, make: Any, name: str) -> None:
+    task = getattr(shop, name)
+    backend = make(TIME_LIMIT="1m", PER_TASK={task.module_path: {"TIME_LIMIT": "500ms"}})
+    result = finished(backend, task.enqueue())
+    assert (result.status, result.errors[0].exception_class) == ("FAILED", TimeoutError)
+    assert shop.ended.get(timeout=30) == name
+    assert finished(backend, shop.double.enqueue(1)).return_value == 2
+    assert finished(backend, shop.fail.enqueue()).errors[0].exception_class is shop.OutOfStock
+
+
+def test_a_worker_with_too_many_blocked_threads_ends(shop: Any, make: Any) -> None:
+    make(TIME_LIMIT="100ms")
+    for _ in range(worker.BLOCKED_THREADS_MAX + 1):
+        shop.block.enqueue()
+    try:
+        with pytest.raises(CommandError, match="still block their threads"):
+            call_command("coterie_worker")
+    finally:
+        shop.unblocked.set()
+
+
+def test_tests_do_not_reach_the_cluster(shop: Any, make: Any, coterie: VirtualCluster) -> None:
+    tube = coterie.client().tube("shop/default")
+    setup_test_environment()
+    try:
+        make()
+        assert shop.add.get_result(shop.add.enqueue(1, 2).id).return_value == 3
+        later = shop.add.using(run_after=coterie.wall).enqueue(1)
+        assert shop.add.get_result(later.id).status == "READY"
+        with pytest.raises(ImproperlyConfigured, match="CLUSTER_IN_TESTS"):
+            call_command("coterie_apply")
+        assert tube.show().total_jobs == 0
+        make(CLUSTER_IN_TESTS=True)
+        shop.add.enqueue(1)
+        assert tube.show().ready == 1
+    finally:
+        teardown_test_environment()
+
+
+def test_a_worker_refuses_an_unknown_queue(make: Any) -> None:
+    """It would give up all jobs of that tube."""
+    with pytest.raises(ValueError, match=r'unknown queue "reports".*: default, mail'):
+        make().worker(["reports"])
+
+
+def test_the_command_refuses_an_unknown_backend(make: Any) -> None:
+    make()
     with pytest.raises(CommandError, match=r'"other".*"coterie\.django\.CoterieBackend"'):
         call_command("coterie_worker", backend="other")

@@ -1,4 +1,4 @@
-"""A backend for Django's tasks, and the command `manage.py coterie_worker`.
+"""A backend for Django's tasks, and the commands `coterie_worker` and `coterie_apply` of manage.py.
 
     INSTALLED_APPS += ["coterie.django"]
     TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend"}}

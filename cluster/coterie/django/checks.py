@@ -1,0 +1,107 @@
+"""The checks of `manage.py check`. They need no cluster."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Iterator
+from difflib import get_close_matches
+from typing import Any
+
+import msgspec
+from django.core import checks
+
+from coterie.api.limits import NAME_BYTES_MAX, TASK_DATA_BYTES_MAX
+from coterie.api.schema.fields import TEXT_PATTERN
+from coterie.django.backend import CoterieBackend
+from coterie.django.calls import bind
+from coterie.django.compat import tasks
+from coterie.django.declarations import Item, schedule_for
+from coterie.django.discovery import HINT
+from coterie.django.options import Config, InvalidOption, ScheduleOptions, suggestion
+
+
+def check_backends(**_: object) -> list[Any]:
+    """Return the errors in the settings of all Coterie backends."""
+    errors: list[Any] = []
+    for backend in tasks.task_backends.all():
+        if isinstance(backend, CoterieBackend):
+            try:
+                errors += _check(backend.config)
+            except InvalidOption as error:
+                errors.append(_error(1, error.where, error.problem, error.hint))
+    return errors
+
+
+def _error(number: int, where: str, problem: str, hint: str) -> Any:
+    return checks.Error(problem, hint=hint, obj=where, id=f"coterie.E{number:03}")
+
+
+def _check(config: Config) -> Iterator[Any]:
+    try:
+        known = list(config.tasks.values())
+    except ImportError as error:
+        hint = 'correct MODULES, or the imports of the module "tasks" of an app'
+        yield _error(2, config.where("MODULES"), f"cannot import the tasks: {error}", hint)
+        return
+    yield from _check_group(config.where(), config.options.group_argument, known)
+    for queue, of_queue in config.per_queue.items():
+        where = config.where("PER_QUEUE", queue)
+        yield from _check_queue(config, where, queue)
+        yield from _check_group(where, of_queue.group_argument, known)
+    for path, of_task in config.per_task.items():
+        where = config.where("PER_TASK", path)
+        if path in config.tasks:
+            yield from _check_group(where, of_task.group_argument, [config.tasks[path]])
+        else:
+            yield _unknown_task(config, where, path)
+    for name, schedule in config.schedules.items():
+        yield from _check_schedule(config, name, schedule)
+
+
+def _unknown_task(config: Config, where: str, path: str) -> Any:
+    close = get_close_matches(path, config.tasks, 1, cutoff=0.9)
+    return _error(3, where, f'unknown task "{path}"', suggestion(path, close) if close else HINT)
+
+
+def _check_queue(config: Config, where: str, queue: str) -> Iterator[Any]:
+    if not config.allows(queue):
+        hint = f"add it to QUEUES, or {suggestion(queue, config.queues)}"
+        yield _error(4, where, f'unknown queue "{queue}"', hint)
+
+
+def _check_group(where: str, argument: str | None, candidates: list[Any]) -> Iterator[Any]:
+    """Yield an error if none of the tasks can have the argument."""
+    parameters = [
+        parameter
+        for task in candidates
+        for parameter in inspect.signature(task.func).parameters.values()
+    ]
+    if argument and not any(
+        one.name == argument or one.kind is one.VAR_KEYWORD for one in parameters
+    ):
+        hint = suggestion(argument, {one.name for one in parameters}) if parameters else "remove it"
+        yield _error(5, where, f'GROUP_ARGUMENT: no task has the argument "{argument}"', hint)
+
+
+def _check_schedule(config: Config, name: str, schedule: ScheduleOptions) -> Iterator[Any]:
+    where = config.where("SCHEDULES", name)
+    most = NAME_BYTES_MAX - len(str(Item("schedule", "")))
+    if not (0 < len(name.encode()) <= most and re.fullmatch(TEXT_PATTERN, name)):
+        yield _error(1, where, "invalid name", f"use 1 to {most} bytes without control characters")
+    if (task := config.tasks.get(schedule.task)) is None:
+        yield _unknown_task(config, where, schedule.task)
+        return
+    if errors := list(_check_queue(config, where, schedule.queue or task.queue_name)):
+        yield from errors
+        return
+    try:
+        size = len(msgspec.json.encode(schedule_for(config, schedule)["data"]))
+        bind(task, schedule.args, schedule.kwargs)
+    except (TypeError, ValueError) as error:
+        hint = f"use JSON values that fit {task.name}{inspect.signature(task.func)}"
+        yield _error(6, where, f"invalid ARGS or KWARGS: {error}", hint)
+        return
+    if size > TASK_DATA_BYTES_MAX:
+        hint = f"use at most {TASK_DATA_BYTES_MAX} bytes"
+        yield _error(7, where, f"ARGS and KWARGS are too large: {size} bytes", hint)

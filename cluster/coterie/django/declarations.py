@@ -1,0 +1,215 @@
+"""Bring the declared schedules, group limits and rates to the cluster.
+
+A deployment makes the cluster match the settings. A worker only creates what is missing, because its
+settings may be those of an older version. For the same reason, a deployment records what it has removed:
+as the ids of the tasks in a second pool, which has no workers.
+"""
+
+from __future__ import annotations
+
+import time
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+
+from coterie.api.schema.durations import ms_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.connection import LOG
+from coterie.client.rpc.payloads import payload_of
+from coterie.client.rpc.responses import TaskView
+from coterie.client.sync.client import Client
+from coterie.django.calls import Call, job_for
+from coterie.django.options import Config, ScheduleOptions
+from coterie.errors import CoterieError, Forbidden, PoolNotFound, Refused
+
+RETRY_S = 1.0
+
+
+class Item(NamedTuple):
+    """A schedule, or a setting of the queue `name`."""
+
+    kind: Literal["schedule", "group limit", "rate"]
+    name: str
+
+    def __str__(self) -> str:
+        return f'{self.kind} "{self.name}"'
+
+
+class Declarations:
+    """The declarations of a backend, whose settings have passed the checks."""
+
+    def __init__(self, config: Config, client: Client) -> None:
+        self._config, self._client = config, client
+        self._schedules = client.pool(config.tube(f"{config.alias}.schedules"))
+        self._removed = client.pool(config.tube(f"{config.alias}.removed"))
+        self._declared: dict[Item, Any] = {
+            Item("schedule", name): schedule_for(config, schedule)
+            for name, schedule in config.schedules.items()
+        }
+        for queue, options in config.per_queue.items():
+            if options.group_limit is not None:
+                self._declared[Item("group limit", queue)] = options.group_limit
+            if options.rate is not None:
+                self._declared[Item("rate", queue)] = _rate(
+                    options.rate, ms_of(options.per or "1s")
+                )
+
+    def changes(self) -> dict[Item, str]:
+        """Return the items that differ in the cluster, each with "create", "change" or "remove"."""
+        declared, current = self._declared, self._current()
+        return {
+            item: "create" if item not in current else "change" if item in declared else "remove"
+            for item in sorted(declared | current)
+            if not _matches(declared.get(item), current.get(item))
+        }
+
+    def apply(self) -> dict[Item, str]:
+        """Make the cluster match the declarations, and return the changes. A paused schedule stays paused."""
+        with self._client.lock(self._schedules.name):
+            changes = self.changes()
+            before = self._removed_items()
+            removed = (before | set(map(str, changes))) - set(map(str, self._declared))
+            if removed != before:
+                self._removed.put(sorted(removed), replace=True)
+            for item in changes:
+                self._set(item)
+            return changes
+
+    def create_missing(self) -> None:
+        """Create the items that do not exist, unless a deployment has removed them.
+
+        This waits for a cluster that cannot be reached. A refusal is only logged, because the token of a
+        worker may lack the rights.
+        """
+        while self._declared:
+            try:
+                if self.changes():
+                    self._create_missing()
+                return
+            except CoterieError as error:
+                LOG.warning("cannot create the declared schedules and limits: %s", error)
+                if isinstance(error, Refused) and not error.retryable:
+                    return
+            time.sleep(RETRY_S)
+
+    def _create_missing(self) -> None:
+        with self._client.lock(self._schedules.name):
+            removed = self._removed_items()
+            for item, change in self.changes().items():
+                if change != "create" or str(item) in removed:
+                    LOG.warning("%s differs from the settings; see manage.py coterie_apply", item)
+                    continue
+                try:
+                    self._set(item)
+                except Forbidden as error:
+                    # A limit needs more rights than the schedules after it.
+                    LOG.warning("cannot create %s: %s", item, error)
+
+    def _set(self, item: Item) -> None:
+        """Give an item its declared value, or remove it."""
+        value, tube = self._declared.get(item), self._client.tube(self._config.tube(item.name))
+        if item.kind == "group limit":
+            tube.configure(group_limit=value)
+        elif item.kind == "rate":
+            tube.configure(**value or {"rate": None})
+        elif value is None:
+            self._schedules.remove(item.name)
+        else:
+            self._schedules.put([{"id": item.name, **_as_request(value)}])
+
+    def _current(self) -> dict[Item, Any]:
+        found: dict[Item, Any] = {
+            Item("schedule", task.id): msgspec.to_builtins(task)
+            for task in self._tasks_of(self._schedules.name)
+        }
+        for queue in self._config.known_queues:
+            tube = self._client.tube(self._config.tube(queue)).show()
+            if tube.group_limit is not None:
+                found[Item("group limit", queue)] = tube.group_limit
+            if tube.rate is not None:
+                found[Item("rate", queue)] = _rate(tube.rate.limit, tube.rate.per_ms)
+        return found
+
+    def _removed_items(self) -> set[str]:
+        return {task.id for task in self._tasks_of(self._removed.name)}
+
+    def _tasks_of(self, pool: str) -> list[TaskView]:
+        tasks: list[TaskView] = []
+        after = None
+        while True:
+            request = operations.get_pool(pool, after=after)
+            try:
+                page = request.decode(self._client.call(request))
+            except PoolNotFound:
+                return []
+            tasks += page.tasks
+            if (after := page.next) is None:
+                return tasks
+
+
+def scheduled_task(config: Config, schedule: ScheduleOptions) -> Any:
+    """Return the task of a schedule, with its queue."""
+    return config.tasks[schedule.task].using(queue_name=schedule.queue, backend=config.alias)
+
+
+def schedule_for(config: Config, schedule: ScheduleOptions) -> dict[str, Any]:
+    """Return a declared schedule with the members of a `TaskView`.
+
+    Raises:
+        TypeError, ValueError: an argument is not a JSON value.
+    """
+    task = scheduled_task(config, schedule)
+    job = job_for(config, task, Call(schedule.task, schedule.args, schedule.kwargs))
+    cron, zone = schedule.cron_and_zone()
+    return {
+        # As it comes back from the cluster, where all keys are texts.
+        "data": payload_of(job["body"]),
+        "schedule": {
+            "every_ms": _ms(schedule.every),
+            "cron": cron,
+            "timezone": zone,
+            "overlap": schedule.overlap,
+            "jitter_ms": _ms(schedule.jitter),
+        },
+        "job": {
+            "tube": config.tube(task.queue_name),
+            **{name: job[name] for name in ("name", "priority", "group", "dead_letter")},
+            "ttr_ms": _ms(job["ttr"]),
+            "keep_ms": _ms(job["keep"]),
+            "retry": {
+                "max_failures": job["max_failures"],
+                "delay_ms": _ms(job["retry_delay"]),
+                "delay_max_ms": _ms(job["retry_delay_max"]),
+            },
+        },
+    }
+
+
+def _rate(limit: int, per_ms: int) -> dict[str, object]:
+    return {"rate": limit, "per": f"{per_ms}ms"}
+
+
+def _ms(length: Any) -> int | None:
+    return None if length is None else ms_of(length)
+
+
+def _matches(declared: Any, current: Any) -> bool:
+    """Return whether a view has the declared values. Its other members, such as `paused`, do not count."""
+    if isinstance(declared, dict) and isinstance(current, dict):
+        return all(
+            value == current.get(name) if name == "data" else _matches(value, current.get(name))
+            for name, value in declared.items()
+        )
+    return bool(declared == current)
+
+
+def _as_request(members: dict[str, Any]) -> dict[str, Any]:
+    """Return members of a view as those of a request, which has the duration `x` for `x_ms`."""
+    request: dict[str, Any] = {}
+    for name, value in members.items():
+        if name.endswith("_ms"):
+            request[name.removesuffix("_ms")] = None if value is None else f"{value}ms"
+        else:
+            is_nested = isinstance(value, dict) and name != "data"
+            request[name] = _as_request(value) if is_nested else value
+    return request

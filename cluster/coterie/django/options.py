@@ -1,0 +1,197 @@
+"""The OPTIONS of a backend. The tutorial describes them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from difflib import get_close_matches
+from functools import cached_property
+from typing import Annotated, Any, ClassVar, TypeVar
+
+import msgspec
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from msgspec import Meta
+
+from coterie.api.jobs import GroupLimit, RateLimit
+from coterie.api.schema.converting import convert
+from coterie.api.schema.durations import ms_of
+from coterie.api.tasks import OverlapRule
+from coterie.django.compat import tasks
+from coterie.django.discovery import find_tasks
+from coterie.node.schedules import parse_cron
+
+S = TypeVar("S", bound="Section")
+
+FAILED_SUFFIX = ".failed"
+
+
+class InvalidOption(ImproperlyConfigured):
+    """A mistake in the OPTIONS. `where` is a Python expression for its place in the settings."""
+
+    def __init__(self, where: str, problem: str, hint: str) -> None:
+        super().__init__(f"{where}: {problem}; {hint}")
+        self.where, self.problem, self.hint = where, problem, hint
+
+
+def suggestion(name: object, known: Iterable[str]) -> str:
+    """Return a hint for an unknown name."""
+    names = sorted(known)
+    close = get_close_matches(str(name).lower(), [one.lower() for one in names], 1)
+    if close:
+        return f'did you mean "{next(one for one in names if one.lower() == close[0])}"?'
+    return f"use one of: {', '.join(names)}"
+
+
+class Section(msgspec.Struct, frozen=True, rename="upper"):
+    """A dict in the settings."""
+
+    # The range of each duration.
+    DURATIONS: ClassVar[Mapping[str, tuple[str, str]]] = {
+        "keep": ("0s", "366d"),
+        "ttr": ("1s", "366d"),
+        "retry_delay": ("1ms", "366d"),
+        "retry_delay_max": ("1ms", "366d"),
+        "time_limit": ("1ms", "366d"),
+        "unknown_task_timeout": ("0s", "366d"),
+        "per": ("1ms", "366d"),
+        "every": ("1s", "366d"),
+        "jitter": ("0s", "1d"),
+    }
+
+    def __post_init__(self) -> None:
+        for field in msgspec.structs.fields(self):
+            value = getattr(self, field.name)
+            if field.name in self.DURATIONS and value is not field.default:
+                least_ms, most_ms = map(ms_of, self.DURATIONS[field.name])
+                ms_of(value, field.encode_name, least_ms=least_ms, most_ms=most_ms)
+
+
+class TaskOptions(Section, frozen=True):
+    """The options that a task, a queue and the backend can have."""
+
+    keep: Any = "1d"
+    ttr: Any = "60s"
+    retries: Annotated[int, Meta(ge=0, le=1_000_000)] = 0
+    retry_delay: Any = None
+    retry_delay_max: Any = None
+    time_limit: Any = None
+    group_argument: str | None = None
+
+
+class QueueOptions(TaskOptions, frozen=True):
+    """An entry of PER_QUEUE."""
+
+    group_limit: GroupLimit | None = None
+    rate: RateLimit | None = None
+    per: Any = None
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if self.per is not None and self.rate is None:
+            raise ValueError("PER requires RATE")
+
+
+class ScheduleOptions(Section, frozen=True):
+    """An entry of SCHEDULES."""
+
+    task: str
+    args: list[Any] = []
+    kwargs: dict[str, Any] = {}
+    queue: str | None = None
+    cron: str | None = None
+    every: Any = None
+    time_zone: str | None = None
+    overlap: OverlapRule = "skip"
+    jitter: Any = 0
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if (self.cron is None) == (self.every is None):
+            raise ValueError("expected either CRON or EVERY")
+        if self.cron is None and self.time_zone is not None:
+            raise ValueError("TIME_ZONE requires CRON")
+        self.cron_and_zone()
+
+    def cron_and_zone(self) -> tuple[str | None, str | None]:
+        """Return both as the cluster stores them; None for an interval."""
+        if self.cron is None:
+            return None, None
+        default = None if "TZ=" in self.cron else settings.TIME_ZONE
+        parsed = parse_cron(self.cron, self.time_zone or default)
+        return parsed.cron, parsed.timezone
+
+
+class Options(TaskOptions, frozen=True):
+    """The OPTIONS themselves."""
+
+    endpoints: str | tuple[str, ...] | None = None
+    tls: Any = None
+    token: Any = None
+    prefix: str = ""
+    modules: tuple[str, ...] = ()
+    unknown_task_timeout: Any = "15m"
+    cluster_in_tests: bool = False
+    per_queue: dict[str, Any] = {}
+    per_task: dict[str, Any] = {}
+    schedules: dict[str, Any] = {}
+
+
+class Config:
+    """The settings of a backend, and its tasks.
+
+    Args:
+        queues: its QUEUES; if there are none, any queue is allowed.
+
+    Raises:
+        InvalidOption: an option is unknown, or has an invalid value.
+    """
+
+    def __init__(self, alias: str, queues: set[str], options: Mapping[str, Any]) -> None:
+        self.alias, self.queues, self._given = alias, queues, options
+        self.options = self._parse(options, Options)
+        self.per_queue = self._parse_all(self.options.per_queue, QueueOptions, "PER_QUEUE")
+        self.per_task = self._parse_all(self.options.per_task, TaskOptions, "PER_TASK")
+        self.schedules = self._parse_all(self.options.schedules, ScheduleOptions, "SCHEDULES")
+
+    @cached_property
+    def tasks(self) -> Mapping[str, Any]:
+        """The tasks that workers can run, by path."""
+        return find_tasks(self.options.modules)
+
+    @property
+    def known_queues(self) -> list[str]:
+        """The QUEUES; without them, the default queue and those with options."""
+        return sorted(self.queues or {tasks.DEFAULT_TASK_QUEUE_NAME, *self.per_queue})
+
+    def allows(self, queue: str) -> bool:
+        """Return whether tasks may use a queue."""
+        return not self.queues or queue in self.queues
+
+    def tube(self, queue: str) -> str:
+        """Return the name of the tube of a queue."""
+        return self.options.prefix + queue
+
+    def options_of(self, task: Any) -> TaskOptions:
+        """Return the options of a task. Its own override those of its queue, and these the backend's."""
+        of_queue = self.options.per_queue.get(task.queue_name, {})
+        of_task = self.options.per_task.get(task.module_path, {})
+        return convert({**self._given, **of_queue, **of_task}, TaskOptions)
+
+    def where(self, *keys: str) -> str:
+        """Return the place of an option in the settings."""
+        return "TASKS" + "".join(f'["{key}"]' for key in (self.alias, "OPTIONS", *keys))
+
+    def _parse_all(self, given: Mapping[str, Any], kind: type[S], key: str) -> dict[str, S]:
+        return {name: self._parse(value, kind, key, name) for name, value in given.items()}
+
+    def _parse(self, given: object, kind: type[S], *keys: str) -> S:
+        where, names = self.where(*keys), kind.__struct_encode_fields__
+        for name in given if isinstance(given, Mapping) else ():
+            if name not in names:
+                raise InvalidOption(where, f'unknown option "{name}"', suggestion(name, names))
+        try:
+            return convert(given, kind)
+        except msgspec.ValidationError as error:
+            problem, _, hint = str(error).partition("; ")
+            hint = hint or "see the options in Coterie's tutorial for Django"
+            raise InvalidOption(where, problem, hint) from None

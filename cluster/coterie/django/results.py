@@ -1,0 +1,190 @@
+"""Make Django's `TaskResult` from a job, and the result of a job from a return value."""
+
+from __future__ import annotations
+
+import json
+import secrets
+import zlib
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Any
+
+import msgspec
+from django.core.exceptions import ImproperlyConfigured
+from django.utils import timezone
+from django.utils.crypto import salted_hmac
+
+from coterie.api.limits import JOB_RESULT_BYTES_MAX
+from coterie.api.schema.converting import convert
+from coterie.client.rpc.payloads import result_of
+from coterie.client.rpc.responses import JobView, LastError
+from coterie.client.sync.client import Job
+from coterie.django.calls import Call, call_in
+from coterie.django.compat import Status, base, tasks
+from coterie.django.discovery import HINT
+from coterie.django.options import Config
+
+_STATUS = {
+    "ready": Status.READY,
+    "delayed": Status.READY,
+    "reserved": Status.RUNNING,
+    "done": Status.SUCCESSFUL,
+    "buried": Status.FAILED,
+    "cancelled": Status.FAILED,
+}
+
+
+class Returned(msgspec.Struct, frozen=True):
+    """The result of a job. If its JSON is too large, the result is that JSON compressed by zlib."""
+
+    value: Any = None
+    worker: str | None = None
+    started_at: datetime | None = None
+    finished_at: datetime | None = None
+
+
+def result_id(job: int, call: Call) -> str:
+    """Return the id of a task's result, which cannot be guessed from the id of its job."""
+    secret = call.secret
+    if secret is None:
+        # All jobs of a schedule have the same body.
+        try:
+            secret = salted_hmac(__name__, str(job), algorithm="sha256").hexdigest()[:32]
+        except ImproperlyConfigured:  # There is no SECRET_KEY.
+            secret = secrets.token_hex(16)
+    return f"{job}-{secret}"
+
+
+def new_result(config: Config, task: Any, job: int, call: Call) -> Any:
+    """Return the `TaskResult` of a task that has not started."""
+    return tasks.TaskResult(
+        task=task,
+        id=result_id(job, call),
+        status=Status.READY,
+        enqueued_at=call.enqueued_at,
+        started_at=None,
+        last_attempted_at=None,
+        finished_at=None,
+        args=call.args,
+        kwargs=call.kwargs,
+        backend=config.alias,
+        errors=[],
+        worker_ids=[],
+    )
+
+
+def task_of(config: Config, job: Job | JobView, tube: str, call: Call) -> Any:
+    """Return the task of a job as it was enqueued into a tube.
+
+    Raises:
+        LookupError: this process does not have the task, or the tube is not a queue of the backend.
+    """
+    queue = tube.removeprefix(config.options.prefix)
+    if config.tube(queue) != tube or not config.allows(queue):
+        raise LookupError(f'tube "{tube}" is not one of the QUEUES of the backend')
+    if call.task not in config.tasks:
+        raise LookupError(f"unknown task {call.task!r}; {HINT}")
+    return config.tasks[call.task].using(
+        priority=max(base.TASK_MIN_PRIORITY, min(-job.priority, base.TASK_MAX_PRIORITY)),
+        queue_name=queue,
+        run_after=call.run_after,
+        backend=config.alias,
+    )
+
+
+def job_result(result: Any) -> object:
+    """Return the result of the job for a successful `TaskResult`.
+
+    Raises:
+        ValueError: the return value is too large.
+    """
+    times = result.started_at, result.finished_at
+    returned = msgspec.to_builtins(Returned(None, result.worker_ids[-1], *times))
+    returned["value"] = result.return_value
+    with suppress(ValueError):
+        return result_of(returned)
+    compressed = zlib.compress(json.dumps(returned, separators=(",", ":")).encode())
+    if len(compressed) > JOB_RESULT_BYTES_MAX:
+        raise ValueError(
+            f"the return value is too large: {len(compressed)} bytes after compression, and at most "
+            f"{JOB_RESULT_BYTES_MAX} fit; store it elsewhere, and return its key"
+        )
+    return compressed
+
+
+def stored_result(config: Config, job: JobView) -> Any:
+    """Return the `TaskResult` for the current state of a job.
+
+    Raises:
+        LookupError, ValueError: the job is not a task of this backend.
+    """
+    call, error, stored = call_in(job.body), job.last_error, job.result or {}
+    task = task_of(config, job, job.came_from or job.tube, call)
+    if isinstance(stored, bytes):
+        stored = json.loads(zlib.decompress(stored))
+    returned = convert(stored, Returned)
+    status = Status.FAILED if job.came_from else _STATUS[job.state]
+    enqueued_at = call.enqueued_at or timezone.now() - timedelta(milliseconds=job.age_ms)
+    started_at, finished_at = returned.started_at, returned.finished_at
+    worker = returned.worker or job.worker or (error.worker if error else None)
+    # Not `job.attempts`, which also counts the workers that did not know the task.
+    attempts = job.failures + (status in {Status.RUNNING, Status.SUCCESSFUL})
+    # These times are from other clocks, and must still be in order.
+    if started_at is None and attempts and job.started_at_ms is not None:
+        started_at = max(enqueued_at, _moment(job.started_at_ms))
+    if status == Status.FAILED and error is not None:
+        finished_at = max(started_at or enqueued_at, _moment(error.at_ms))
+    result = replace(
+        new_result(config, task, job.job, call),
+        status=status,
+        enqueued_at=min(enqueued_at, started_at or enqueued_at),
+        started_at=started_at,
+        last_attempted_at=started_at,
+        finished_at=finished_at,
+        errors=[] if error is None else [_error_of(error, job.traceback)],
+        worker_ids=worker_ids(attempts, worker),
+    )
+    return with_value(result, returned.value)
+
+
+def with_value(result: Any, value: object) -> Any:
+    """Set the return value of a `TaskResult`, for which Django has no public way, and return the result."""
+    object.__setattr__(result, "_return_value", value)
+    return result
+
+
+def worker_ids(attempts: int, last: str | None) -> list[str]:
+    """Return an id for each attempt, because Django counts them. Only the last one is known."""
+    return [""] * (attempts - 1) + [last or ""] if attempts else []
+
+
+def path_of(kind: type) -> str:
+    """Return the path by which Django imports a class."""
+    return f"{kind.__module__}.{kind.__qualname__}"
+
+
+def _error_of(error: LastError, traceback: str | None) -> Any:
+    """Return a `TaskError`. Only the traceback has the module of the exception.
+
+    Django imports the path, and a message can forge lines of a traceback. So only loaded classes count.
+    """
+    text = traceback or f"{error.type}: {error.message}\n"
+    paths = [path_of(one) for one in _with_subclasses(BaseException) if one.__name__ == error.type]
+    positions = {path: f"\n{text}".rfind("\n" + path.removeprefix("builtins.")) for path in paths}
+    path = max(positions, key=positions.__getitem__, default="")
+    return base.TaskError(
+        exception_class_path=path if positions.get(path, -1) >= 0 else "builtins.Exception",
+        traceback=text,
+    )
+
+
+def _with_subclasses(kind: type[BaseException]) -> Iterator[type]:
+    yield kind
+    for subclass in kind.__subclasses__():
+        yield from _with_subclasses(subclass)
+
+
+def _moment(ms: int) -> datetime:
+    return datetime.fromtimestamp(ms / 1_000, timezone.now().tzinfo)

@@ -1,0 +1,153 @@
+"""Schedules and limits in the settings: their checks, and what a deployment and a worker do with them."""
+
+from __future__ import annotations
+
+import io
+from datetime import UTC, datetime
+from decimal import Decimal
+from typing import Any
+
+import pytest
+from django.core import checks
+from django.core.management import CommandError, call_command
+
+from coterie.django.declarations import Declarations
+from coterie.testing import ProcessCluster, VirtualCluster
+from tests.django.working import finished, working
+
+ADD = "tests.django.shop_tasks.add"
+NIGHTLY = {"TASK": ADD, "ARGS": [1], "KWARGS": {"tenant": 7}, "CRON": "0 3 * * *"}
+OLD = {
+    "SCHEDULES": {"nightly": NIGHTLY, "often": {"TASK": ADD, "ARGS": [{1: 2}], "EVERY": "5m"}},
+    "PER_QUEUE": {"default": {"GROUP_LIMIT": 1, "RATE": 20}, "mail": {"RATE": 5, "PER": "1m"}},
+}
+NEW = {
+    "SCHEDULES": {"nightly": NIGHTLY | {"CRON": "@daily", "QUEUE": "mail"}},
+    "PER_QUEUE": {"default": {"GROUP_LIMIT": 2}, "mail": {"RATE": 5, "PER": "1m"}},
+}
+
+
+def nightly(**changes: object) -> dict[str, object]:
+    return {"SCHEDULES": {"nightly": NIGHTLY | changes}}
+
+
+def apply(*arguments: str) -> list[str]:
+    output = io.StringIO()
+    call_command("coterie_apply", *arguments, stdout=output, skip_checks=False)
+    return output.getvalue().splitlines()
+
+
+def start_worker(backend: Any) -> None:
+    Declarations(backend.config, backend.client).create_missing()
+
+
+@pytest.mark.parametrize(
+    ("options", "problem", "hint"),
+    [
+        ({"RETRYS": 1}, 'unknown option "RETRYS"', '"RETRIES"'),
+        ({"RETRIES": -1}, "RETRIES", "tutorial"),
+        ({"TIME_LIMIT": "soon"}, "TIME_LIMIT", "30s"),
+        ({"KEEP": None}, "KEEP", "30s"),
+        ({"MODULES": ["no_module"]}, "no_module", "MODULES"),
+        ({"GROUP_ARGUMENT": "tenat"}, "tenat", '"tenant"'),
+        ({"PER_QUEUE": {"mial": {}}}, 'unknown queue "mial"', '"mail"'),
+        ({"PER_QUEUE": {"mail": {"PER": "1m"}}}, "PER requires RATE", "tutorial"),
+        ({"PER_QUEUE": {"mail": {"group_limit": 1}}}, "group_limit", '"GROUP_LIMIT"'),
+        ({"PER_TASK": {ADD + "d": {}}}, "unknown task", f'"{ADD}"'),
+        ({"PER_TASK": {ADD: {"RATE": 1}}}, 'unknown option "RATE"', "TIME_LIMIT"),
+        ({"PER_TASK": {ADD: {"GROUP_ARGUMENT": "number"}}}, "number", "tenant"),
+        ({"SCHEDULES": {"": NIGHTLY}}, "invalid name", "bytes"),
+        (nightly(TASK="os.getpid"), "unknown task", "MODULES"),
+        (nightly(QUEUE="reports"), "unknown queue", "QUEUES"),
+        (nightly(CRON="0 25 * * *"), "hour", "0-23"),
+        (nightly(TIME_ZONE="Mars"), "Mars", ""),
+        (nightly(EVERY="1h"), "either CRON or EVERY", "tutorial"),
+        (nightly(CRON=None, EVERY="1ms"), "EVERY", "1s"),
+        (nightly(OVERLAP="never"), "OVERLAP", "tutorial"),
+        (nightly(ARGS=[]), "first", "add(first"),
+        (nightly(ARGS=[Decimal(1)]), "Decimal", "JSON"),
+        (nightly(ARGS=["x" * 5_000]), "too large", "4096"),
+    ],
+)
+def test_a_mistake_is_found_without_a_cluster(
+    make: Any, options: dict[str, object], problem: str, hint: str
+) -> None:
+    make(ENDPOINTS="nowhere.invalid:1", **options)
+    (error,) = checks.run_checks()
+    assert error.obj.startswith('TASKS["default"]["OPTIONS"]')
+    assert problem in error.msg
+    assert hint in error.hint
+    with pytest.raises(CommandError, match=error.id):
+        apply()
+
+
+def test_a_deployment_makes_the_cluster_match(make: Any, coterie: VirtualCluster) -> None:
+    client = coterie.client()
+    pool, tube = client.pool("shop/default.schedules"), client.tube("shop/default")
+    make(**OLD)
+    assert len(apply()) == 5
+    assert apply() == ["No changes"]
+    pool.pause("nightly")
+    make(**NEW)
+    assert apply("--dry-run") == [
+        'Would change group limit "default"',
+        'Would remove rate "default"',
+        'Would change schedule "nightly"',
+        'Would remove schedule "often"',
+    ]
+    assert (tube.show().group_limit, pool.show().task_count) == (1, 2)
+    assert apply()[-1] == 'Removed schedule "often"'
+    assert (tube.show().group_limit, tube.show().rate) == (2, None)
+    assert [(task.id, task.state) for task in pool.show().tasks] == [("nightly", "paused")]
+    assert apply() == ["No changes"]
+    make(**nightly(CRON=None, EVERY="1h"))
+    assert 'Changed schedule "nightly"' in apply()
+    assert apply() == ["No changes"]
+
+
+def test_a_worker_creates_what_is_missing_and_cannot_undo_a_deployment(make: Any) -> None:
+    start_worker(make(**OLD))
+    assert apply() == ["No changes"]
+    make(**NEW)
+    apply()
+    apply()
+    start_worker(make(**OLD))
+    make(**NEW)
+    assert apply() == ["No changes"]
+    start_worker(make(SCHEDULES={"other": NIGHTLY}))
+    make(**NEW)
+    assert apply() == ['Removed schedule "other"']
+    # A rollback.
+    make(**OLD)
+    assert 'Created schedule "often"' in apply()
+
+
+def test_a_schedule_has_the_time_zone_and_the_options_of_the_project(
+    make: Any, coterie: VirtualCluster
+) -> None:
+    backend, tube = (
+        make(GROUP_ARGUMENT="tenant", **nightly()),
+        coterie.client().tube("shop/default"),
+    )
+    apply()
+    coterie.advance_to(datetime(2026, 1, 1, 17, 59, tzinfo=UTC))
+    assert tube.show().ready == 0
+    coterie.advance("2m")
+    (run,) = coterie.client().pool("shop/default.schedules").task("nightly").runs
+    with working(backend):
+        job = tube.job(run.job or 0, wait="1m")
+    assert (job.name, job.group, job.result["value"]) == (ADD, "7", 1)
+
+
+@pytest.mark.coterie_nodes(1)
+@pytest.mark.coterie_access(True)
+def test_the_rights_that_the_tutorial_names(
+    shop: Any, make: Any, coterie_fresh_cluster: ProcessCluster
+) -> None:
+    cluster = coterie_fresh_cluster
+    backend = make(ENDPOINTS=cluster.urls, TOKEN=cluster.token("use */shop/"), **OLD)
+    with backend.client:
+        start_worker(backend)
+        assert finished(backend, shop.fail.enqueue()).status == "FAILED"
+    with make(ENDPOINTS=cluster.urls, TOKEN=cluster.token("admin */shop/"), **NEW).client:
+        assert apply()[-1] == 'Removed schedule "often"'
