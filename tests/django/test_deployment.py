@@ -1,0 +1,163 @@
+"""A project on three nodes, through a failing run, a rolling deployment, and the death of the leader."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from coterie.testing import ProcessCluster
+from tests.django.working import until
+
+SETTINGS = """
+SECRET_KEY = "secret"
+INSTALLED_APPS = ["coterie.django", "shop"]
+OPTIONS = {
+    "GROUP_ARGUMENT": "customer",
+    "PER_QUEUE": {"default": {"GROUP_LIMIT": 1}},
+    "SCHEDULES": {"report": {"TASK": "shop.tasks.report", "EVERY": "1s"}},
+}
+TASKS = {"default": {"BACKEND": "coterie.django.CoterieBackend", "OPTIONS": OPTIONS}}
+"""
+OLD_SETTINGS = """
+OPTIONS["SCHEDULES"]["obsolete"] = {"TASK": "shop.tasks.book", "ARGS": ["eve", 0], "CRON": "@yearly"}
+"""
+TASKS = """
+import time
+from pathlib import Path
+from coterie.django.compat import tasks
+
+def write(name, text):
+    with open(f"../{name}.log", "a") as file:
+        print(text, file=file)
+
+@tasks.task
+def report():
+    write("report", "start")
+    try:
+        if not Path("../failed").exists():
+            Path("../failed").touch()
+            raise OSError("the first run fails")
+        time.sleep(1.5)  # Longer than its interval.
+    finally:
+        write("report", "end")
+
+@tasks.task
+def book(customer, number):
+    if number < 0:
+        raise ValueError(number)
+    while number == 5 and not Path("../leader_is_dead").exists():
+        write("waiting", customer)
+        time.sleep(0.1)
+    write(customer, number)
+"""
+NEW_TASKS = """
+@tasks.task
+def refund(customer, number):
+    write(customer, number)
+"""
+
+
+class Release:
+    """One version of the project, in its own folder."""
+
+    def __init__(self, folder: Path, cluster: ProcessCluster, settings: str, tasks: str) -> None:
+        (folder / "shop").mkdir(parents=True)
+        for name, text in {"__init__": "", "settings": settings, "tasks": tasks}.items():
+            (folder / f"shop/{name}.py").write_text(text)
+        self._folder = folder
+        self._variables = os.environ | {
+            "COTERIE_ENDPOINTS": ",".join(cluster.urls),
+            "DJANGO_SETTINGS_MODULE": "shop.settings",
+        }
+
+    def manage(self, *arguments: str) -> list[str]:
+        """Run a command, and return the lines of its output."""
+        with self._start(*arguments) as process:
+            output = process.communicate()[0]
+        assert process.returncode == 0
+        return output.splitlines()
+
+    def shell(self, code: str) -> list[str]:
+        return self.manage("shell", "-v", "0", "-c", f"from shop.tasks import *\n{code}")
+
+    @contextmanager
+    def worker(self) -> Iterator[None]:
+        """Run a worker, which must end cleanly on SIGTERM."""
+        with self._start("coterie_worker", "--concurrency", "4") as process:
+            try:
+                assert process.stdout is not None
+                assert process.stdout.readline().startswith("Running")
+                yield
+            finally:
+                process.terminate()
+        assert process.returncode == 0
+
+    def _start(self, *arguments: str) -> subprocess.Popen[str]:
+        command = [sys.executable, "-m", "django", *arguments]
+        return subprocess.Popen(
+            command, cwd=self._folder, env=self._variables, stdout=subprocess.PIPE, text=True
+        )
+
+
+def test_nothing_is_lost_overlaps_or_stays_blocked(
+    coterie_fresh_cluster: ProcessCluster, tmp_path: Path
+) -> None:
+    cluster, client = coterie_fresh_cluster, coterie_fresh_cluster.client()
+    tube, pool = client.tube("default"), client.pool("default.schedules")
+    old = Release(tmp_path / "old", cluster, SETTINGS + OLD_SETTINGS, TASKS)
+    new = Release(tmp_path / "new", cluster, SETTINGS, TASKS + NEW_TASKS)
+
+    def log(name: str) -> list[str]:
+        path = tmp_path / f"{name}.log"
+        return path.read_text().split() if path.exists() else []
+
+    def until_two_more_reports() -> None:
+        count = log("report").count("end")
+        until(lambda: log("report").count("end") >= count + 2)
+
+    with ExitStack() as old_workers, ExitStack() as new_workers:
+        # The first worker creates the schedules. The first run fails, and so does a task of Ann.
+        old_workers.enter_context(old.worker())
+        ids = old.shell("for n in (1, -1, 2): print(book.enqueue('ann', n).id)")
+        until_two_more_reports()
+        until(lambda: log("ann") == ["1", "2"])
+
+        # The deployment begins. An old worker is restarted, and the new task reaches only old workers.
+        assert new.manage("coterie_apply") == ['Removed schedule "obsolete"']
+        old_workers.enter_context(old.worker())
+        ids += new.shell(
+            "for customer in ('ann', 'bob'):\n"
+            "    print(refund.enqueue(customer, 3).id)\n"
+            "    for n in range(4, 20): print(book.enqueue(customer, n).id)"
+        )
+        until(lambda: tube.job(int(ids[3].partition("-")[0])).releases)
+        assert (log("ann"), log("bob")) == (["1", "2"], [])
+        new_workers.enter_context(new.worker())
+        old_workers.close()
+        new_workers.enter_context(new.worker())
+
+        # The leader dies while a task of each customer is running.
+        until(lambda: set(log("waiting")) == {"ann", "bob"})
+        cluster.kill("leader")
+        (tmp_path / "leader_is_dead").touch()
+        until(lambda: log("ann")[-1] == log("bob")[-1] == "19")
+        until_two_more_reports()
+        pool.pause("report")
+        until(lambda: not pool.task("report").runs)
+
+    assert log("ann") == [str(number) for number in range(1, 20)]
+    assert log("bob") == log("ann")[2:]
+    statuses = new.shell(
+        f"for id in {ids}: print(tasks.default_task_backend.get_result(id).status)"
+    )
+    assert statuses == ["SUCCESSFUL", "FAILED"] + ["SUCCESSFUL"] * (len(ids) - 2)
+    (report,) = pool.show().tasks
+    assert report.skipped > 0
+    assert log("report") == ["start", "end"] * report.fired
+    left = tube.show()
+    assert (left.ready, left.delayed, left.reserved, left.buried) == (0, 0, 0, 0)
+    assert client.tube("default.failed").show().dead == 2
