@@ -17,7 +17,7 @@ import asyncio
 import contextlib
 import threading
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from itertools import repeat
 from typing import Any, ClassVar, Self
 
@@ -443,6 +443,7 @@ class AsyncJob(Attempt):
         connection: Connection,
         reserved: Reservation,
         lease: Lease,
+        body_texts: Callable[[], Mapping[int, msgspec.Raw]],
         on_state: OnState | None = None,
         deletes: DeleteBatcher | None = None,
     ):
@@ -450,6 +451,7 @@ class AsyncJob(Attempt):
         self.name: str = reserved.name or self.name
         self._connection = connection
         self._deletes = deletes
+        self._body_texts = body_texts
         self._token = reserved.token
         self.id: int = reserved.job
         self.tube: str = reserved.tube
@@ -483,6 +485,13 @@ class AsyncJob(Attempt):
 
     def __str__(self) -> str:
         return f"job {self.id} of {self.tube}"
+
+    @property
+    def raw_body(self) -> bytes:
+        """The body as it was sent; JSON is not parsed, so its numbers have all their digits."""
+        if isinstance(self.body, str | bytes):
+            return self.body.encode() if isinstance(self.body, str) else self.body
+        return bytes(self._body_texts()[self.id])
 
     def keep(self, owner: asyncio.Task[Any] | threading.Thread | None = None) -> None:
         """Renew the reservation until the job ends, its owner ends, or this object is not used any more.
@@ -714,11 +723,25 @@ async def reserve(
             release_all(connection, [(each.job, each.token) for each in reserved])
         )
         raise
+    body_texts = cache(partial(_body_texts, response.text))
     return [
-        AsyncJob(connection, each, lease, on_state, deletes)
+        AsyncJob(connection, each, lease, body_texts, on_state, deletes)
         for each, lease in zip(reserved, leases, strict=True)
         if lease is not None
     ]
+
+
+class _BodyText(msgspec.Struct):
+    job: int
+    body: msgspec.Raw
+
+
+class _BodyTexts(msgspec.Struct):
+    jobs: list[_BodyText]
+
+
+def _body_texts(response: bytes) -> dict[int, msgspec.Raw]:
+    return {each.job: each.body for each in msgspec.json.decode(response, type=_BodyTexts).jobs}
 
 
 def _lease(ttl_ms: int, sent_ms: int) -> Lease:

@@ -611,3 +611,43 @@ async def test_force_takes_a_job_from_its_worker(any_api: Api) -> None:
         assert (await any_api.post(f"{path}/bury", {"force": True})).body["state"] == "buried"
     assert (await any_api.post(f"{path}/touch", token)).code == "not_reserved"
     assert (await any_api.post("/v1/tubes/t/reserve", {})).body["jobs"] == []
+
+
+async def test_retry_is_changed_member_by_member(api: Api) -> None:
+    async def change(retry: object) -> Any:
+        assert (await api.put("/v1/tubes/mail", {"retry": retry})).status == 200
+        return (await api.get("/v1/tubes/mail")).body["retry"]
+
+    await change({"max_failures": 3, "delay": "5s"})
+    await api.put("/v1/tubes/mail", {"group_limit": 1})
+    expected = {"max_failures": 3, "delay_ms": None, "delay_max_ms": 60_000}
+    assert await change({"delay": None, "delay_max": "1m"}) == expected
+    assert await change({"max_failures": None, "delay_max": None}) is None
+    await change({"max_failures": 0})
+    assert await change(None) is None
+
+
+async def test_a_job_has_one_limit_of_failures(api: Api) -> None:
+    body = {"body": "x", "dead_letter": {"tube": "dead", "after": 2}, "retry": {"max_failures": 3}}
+    got = await api.post("/v1/tubes/mail/jobs", body)
+    assert (got.status, got.body["field"]) == (400, "dead_letter.after")
+
+
+@pytest.mark.parametrize("wanted", ["ready", "done", "cancelled"])
+async def test_jobs_are_listed_by_name(
+    api: Api, wanted: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coterie.machine.primitives.jobs.views.EXAMINED_MAX", 4)
+    jobs = [await put(api, name=name, keep="1h") for name in "aaabbbbbbbbba"]
+    for job in await reserve(api, limit=99) if wanted == "done" else ():
+        await act(api, job["job"], "delete", token=job["token"])
+    for job in jobs if wanted == "cancelled" else ():
+        await api.delete(f"/v1/jobs/{job}")
+    found, after = [], ""
+    while True:
+        page = (await api.get(f"/v1/tubes/mail/jobs?state={wanted}&name=a&limit=2{after}")).body
+        found += [job["job"] for job in page["jobs"]]
+        if "next" not in page:
+            break
+        after = f"&after={page['next']}"
+    assert found == sorted([*jobs[:3], jobs[-1]], reverse=wanted != "ready")

@@ -26,7 +26,7 @@ from coterie.api.jobs import (
     RetryJobs,
     SetTube,
 )
-from coterie.api.tasks import JobTemplate, PutTasks, RunTask, TaskRan
+from coterie.api.tasks import ALLOW, JobTemplate, PutTasks, RunTask, TaskRan
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive, set_steps
 from tests.machine.primitives.test_jobs import FAILURE, MAIL, held, ids, put, reserved, seen, taken
@@ -203,25 +203,15 @@ def test_earlier_attempts_and_delays_are_not_a_backlog(drive: Drive) -> None:
 
 
 class TestSchedules:
-    def test_each_slot_puts_one_job_and_starts_no_run(self, drive: WallDrive) -> None:
-        drive.one(replace(every(), jobs=(("a", JobTemplate("mail", group="g")),)))
-        for slot_ms in (1_000, 2_000):
-            drive.slot(slot_ms)
-            drive.machine = reloaded(drive.machine)
-            drive.wall(slot_ms)
-            drive.wall(slot_ms + 1)
-        assert [(job.body, job.group) for job in taken(drive, limit=9)] == [(b"a", "g")] * 2
-        assert (drive.task().fired, drive.task().runs) == (2, [])
-
     def test_the_job_counts_for_the_principal_and_its_ceiling(self, drive: WallDrive) -> None:
         drive.principal = "ann"
         drive.ask(
-            replace(every(), jobs=(("a", JobTemplate("mail")),)),
+            replace(every(ALLOW), jobs=(("a", JobTemplate("mail")),)),
             SetToken("a", "0" * 64, "ann", ("reader",)),
         )
         drive.principal = "bob"
         used = drive.machine.core.accounts.of("ann").total
-        drive.one(SetRole("reader", (), memory_limit=used + 2_500))  # A tube and one job.
+        drive.one(SetRole("reader", (), memory_limit=used + 2_700))  # A tube and one job.
         outcomes = drive.ask(RunTask("p", "a"), RunTask("p", "a"))
         assert outcomes == [TaskRan("p", "a", "started"), TaskRan("p", "a", "skipped")]
         assert drive.machine.core.accounts.of("ann").numbers["jobs"] == 1

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 import click
 
+from coterie.cli.support import exact_json
 from coterie.cli.support.verbs import CliParameter, Verb, command_alone, option, read_input
 from coterie.client.rpc import operations
 
@@ -35,7 +35,7 @@ def parse_commands(text: str) -> list[Any]:
         ValueError: a line is not valid; the message contains its number.
     """
     try:
-        whole = json.loads(text)
+        whole = exact_json.loads(text)
     except ValueError:
         whole = None
     if isinstance(whole, dict) and "call" not in whole:
@@ -53,7 +53,7 @@ def _parse_line(line: str, number: int) -> dict[str, Any]:
     at = line.find("{")
     head, body = (line, "") if at < 0 else (line[:at], line[at:])
     try:
-        fields = json.loads(body) if body else {}
+        fields = exact_json.loads(body) if body else {}
     except ValueError as error:
         raise ValueError(f"line {number}: {error}") from None
     if not head.strip():
@@ -71,7 +71,7 @@ def numbered(response: dict[str, Any]) -> list[dict[str, Any]]:
     rows = []
     for number, each in enumerate(response["answers"], 1):
         body = each["body"] or {}
-        summary = body.get("detail") or json.dumps(body, ensure_ascii=False)
+        summary = body.get("detail") or exact_json.dumps(body)
         rows.append({"at": number, "status": each["status"], "answer": summary})
     return rows
 

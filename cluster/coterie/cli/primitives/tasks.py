@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import time
 from dataclasses import replace
 from datetime import datetime
@@ -15,6 +14,7 @@ from coterie.api.schema.durations import spell
 from coterie.api.tasks import OPERATIONS, OVERLAP_RULES, SKIP, Schedule
 from coterie.cli.primitives.jobs import ERROR, with_error
 from coterie.cli.primitives.revoking import revoke_verb
+from coterie.cli.support import exact_json
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
 from coterie.cli.support.session_names import name_or_id
@@ -90,7 +90,7 @@ def with_tasks(values: dict[str, Any]) -> dict[str, Any]:
 
 def _read(file: str) -> list[Any]:
     try:
-        found = json.loads(read_input(file, "--file"))
+        found = exact_json.loads(read_input(file, "--file"))
     except ValueError as error:
         raise click.BadParameter(
             f"{file}: is not valid JSON ({error})", param_hint="--file"

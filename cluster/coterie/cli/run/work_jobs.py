@@ -129,7 +129,7 @@ def command(tube: str, on_error: Literal["release", "bury"], **common: Any) -> N
                 "COTERIE_FENCING_TOKEN": str(job.token),
                 "COTERIE_ATTEMPT": str(job.attempt),
             }
-            await commands.run(job, environ, job.body)
+            await commands.run(job, environ, job.raw_body)
 
         return client.worker(tube, handle=handle, on_error=on_error, **limits)
 

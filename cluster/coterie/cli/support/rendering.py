@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import shutil
 import sys
@@ -15,6 +14,7 @@ from typing import Any
 import click
 
 from coterie.api.schema.durations import roughly
+from coterie.cli.support import exact_json
 
 FORMATS = ("table", "json", "yaml", "name")
 TIMESTAMP_FIELDS = frozenset(
@@ -50,7 +50,7 @@ def dump(value: object, output: str) -> str:
         from coterie.cli.support import yaml
 
         return yaml.emit(value)
-    return json.dumps(value, indent=2, ensure_ascii=False)
+    return exact_json.dumps(value, indent=2)
 
 
 def echo(output: str | None, value: object, *, name: object, text: str) -> None:
@@ -191,7 +191,7 @@ def cell(value: object, width: int = CELL_WIDTH_MAX) -> str:
     elif isinstance(value, str):
         text = value
     else:
-        text = json.dumps(value, ensure_ascii=False)
+        text = exact_json.dumps(value)
     if not text.isprintable():
         text = "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
     return text if len(text) <= width else f"{text[: width - 1]}…"

@@ -6,7 +6,6 @@ A `Verb` declares the operation, its parameters and the output. The code here ru
 from __future__ import annotations
 
 import base64
-import json
 import re
 import sys
 import threading
@@ -19,12 +18,13 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeAlias
 from urllib.parse import quote
 
 import click
+import msgspec
 from msgspec.structs import replace
 
 from coterie.api.schema.durations import roughly
 from coterie.api.sessions import id_of
 from coterie.cli.admin.status import check_one_cluster
-from coterie.cli.support import exits, rendering
+from coterie.cli.support import exact_json, exits, rendering
 from coterie.cli.support.completion import NameSource, completer
 from coterie.cli.support.options import (
     Duration,
@@ -43,7 +43,7 @@ from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.session_names import add_session_names
 from coterie.cli.support.waiting import showing_wait
 from coterie.client.rpc import batches, operations
-from coterie.client.rpc.requests import Operation, Request
+from coterie.client.rpc.requests import Operation, Request, Response, ResponseBody
 from coterie.client.rpc.retry import error_of
 from coterie.client.rpc.slots import new_slot
 from coterie.errors import BatchRefused, CoterieError, RateLimited
@@ -492,7 +492,7 @@ def send(client: BlockingClient, request: Request, verb: Verb, values: FieldValu
     answer = client.call(request)
     if answer.stale_ms is not None:
         echo_err(f"state of {answer.endpoint}, up to {roughly(answer.stale_ms)} old")
-    response = answer.body
+    response = _exact(answer)
     if not verb.has_pages or verb.items is None:
         return response
     # A page can end before the limit, and those of a search can be empty.
@@ -501,7 +501,7 @@ def send(client: BlockingClient, request: Request, verb: Verb, values: FieldValu
         after := response.pop("next", None)
     ) is not None:
         rest = None if limit is None else limit - len(items)
-        page = client.call(_page(request, str(after), rest)).body
+        page = _exact(client.call(_page(request, str(after), rest)))
         items += page[verb.items]
         if "next" in page:
             response["next"] = page["next"]
@@ -568,15 +568,17 @@ def _rest(verb: Verb, responses: Sequence[FieldValues], form: str) -> str:
     return f"\n… more after {following}" if following is not None and form == "table" else ""
 
 
+def _exact(answer: Response) -> dict[str, Any]:
+    return ResponseBody(exact_json.loads(answer.text))
+
+
 def parse_json(text: str | bytes) -> object:
     """Return the value of a payload that was given with `--json`."""
     try:
-        value = json.loads(text)
-        # Python also reads NaN and Infinity.
-        json.dumps(value, allow_nan=False)
+        value = exact_json.loads(text)
     except (ValueError, RecursionError) as error:
         raise click.BadParameter(f"invalid JSON: {error}", param_hint="--json") from None
-    return value
+    return value if value is None or isinstance(value, str) else msgspec.Raw(text.strip())
 
 
 def with_json_data(values: FieldValues, name: str = "data") -> FieldValues:

@@ -8,6 +8,8 @@ import re
 
 import yaml
 
+from coterie.cli.support import exact_json
+
 # PyYAML quotes only what YAML 1.1 would misread. Parsers of YAML 1.2 also read `12e3` as a number.
 _PLAIN = re.compile(r"(?![yn]\Z)[a-z][a-z0-9_./@ -]*", re.IGNORECASE | re.ASCII)
 
@@ -28,6 +30,6 @@ _Dumper.add_representer(str, _text)
 def emit(value: object) -> str:
     """Return a JSON value as a YAML document without a final newline."""
     # PyYAML refuses subclasses of dict, and writes aliases for objects that occur twice.
-    plain = json.loads(json.dumps(value))
+    plain = json.loads(exact_json.dumps(value))
     text = yaml.dump(plain, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=math.inf)
     return text.removesuffix("\n...\n").removesuffix("\n")

@@ -135,6 +135,7 @@ class Response(msgspec.Struct, frozen=True):
             take effect earlier.
         last_sent_ms: when the successful attempt was sent.
         stale_ms: maximum age of the data in a response to `?consistency=stale`, otherwise None.
+        text: the body as the node has sent it.
     """
 
     status: int
@@ -144,6 +145,7 @@ class Response(msgspec.Struct, frozen=True):
     first_sent_ms: int
     last_sent_ms: int
     stale_ms: int | None = None
+    text: bytes = b"{}"
 
 
 class Result(msgspec.Struct, frozen=True):

@@ -438,6 +438,7 @@ class Call(msgspec.Struct, eq=False):
             Response(
                 status=status,
                 body=ResponseBody(decoded),
+                text=bytes(body) or b"{}",
                 index=_number(headers.get("Coterie-Index", "")),
                 endpoint=sent.endpoint,
                 first_sent_ms=first_sent_ms,

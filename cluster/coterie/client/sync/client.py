@@ -2182,6 +2182,11 @@ class Job(JobMixin, SyncAttempt):
         """Whether the job stays with its result after it is done."""
         return self._inner.is_kept
 
+    @property
+    def raw_body(self) -> bytes:
+        """The body as it was sent; JSON is not parsed, so its numbers have all their digits."""
+        return self._inner.raw_body
+
     def touch(self) -> None:
         """Renew the reservation once.
 

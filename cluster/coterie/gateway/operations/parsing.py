@@ -24,6 +24,7 @@ from coterie.api.limits import (
 from coterie.api.schema import durations
 from coterie.api.schema.operations import Query
 from coterie.gateway.credentials.principals import ANYBODY, Principal
+from coterie.gateway.operations import as_sent
 from coterie.gateway.replies import JSON, Problem
 from coterie.wire import cbor
 
@@ -64,11 +65,13 @@ class ParsedRequest(msgspec.Struct, frozen=True, gc=False):
 class BodyReader(Generic[B]):
     """Parses the bodies of a route."""
 
-    __slots__ = ("_decoder", "_kind")
+    __slots__ = ("_decoder", "_kind", "_members")
 
     def __init__(self, kind: type[B]):
         self._kind = kind
         self._decoder = msgspec.json.Decoder(kind)
+        # None for a dict.
+        self._members: Any = getattr(kind, "__struct_fields__", None)
 
     def read(self, data: bytes, content_type: str | None) -> B:
         """Parse a body.
@@ -88,11 +91,14 @@ class BodyReader(Generic[B]):
         elif len(data) > VALUES_MAX and _values_in_json(data) > VALUES_MAX:
             raise bad_request("body", TOO_MANY_VALUES)
         try:
-            return self._decoder.decode(data)
+            body = self._decoder.decode(data)
         except msgspec.ValidationError as error:
             raise self._explain(error) from None
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise bad_request("body", f"is not JSON ({error})") from None
+        if body and not as_sent.NAMES.isdisjoint(body if self._members is None else self._members):
+            as_sent.keep_payloads(body, data)
+        return body
 
     def _cbor(self, data: bytes) -> B:
         if cbor.has_more_values(data, VALUES_MAX):
@@ -346,7 +352,7 @@ def json_text(value: object, field: str) -> bytes:
     Raises:
         Problem: JSON or CBOR does not support it, or it nests too deep.
     """
-    _check_plain(value, JSON_DEPTH_MAX, field)
+    check_plain(value, JSON_DEPTH_MAX, field)
     try:
         return _canonical.encode(value)
     except UnicodeEncodeError:
@@ -475,7 +481,7 @@ def path_segment(raw: str, field: str) -> str:
         raise bad_request(field, "is not UTF-8") from None
 
 
-def _check_plain(value: object, depth: int, field: str) -> None:
+def check_plain(value: object, depth: int, field: str) -> None:
     """Refuse values that JSON would change or CBOR does not support, and deep nesting."""
     if depth == 0:
         raise bad_request(field, f"nests deeper than {JSON_DEPTH_MAX}")
@@ -483,14 +489,12 @@ def _check_plain(value: object, depth: int, field: str) -> None:
         for key, item in value.items():
             if not isinstance(key, str):
                 raise bad_request(field, "has a key that is not text; JSON needs text keys")
-            _check_plain(item, depth - 1, field)
+            check_plain(item, depth - 1, field)
     elif isinstance(value, list):
         for item in value:
-            _check_plain(item, depth - 1, field)
+            check_plain(item, depth - 1, field)
     elif isinstance(value, bytes):
         raise bad_request(field, "contains bytes, which JSON does not support; write them as text")
-    elif isinstance(value, int) and not -(2**63) <= value < 2**64:
-        raise bad_request(field, "contains a number of more than 64 bits; write it as text")
     elif isinstance(value, float) and not math.isfinite(value):
         raise bad_request(field, "contains a number that JSON does not support; write it as text")
 

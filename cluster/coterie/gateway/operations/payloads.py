@@ -1,7 +1,7 @@
 """Payloads: data of clients, as text, bytes or JSON.
 
 In JSON, a string is text, and bytes are `{"base64": "…"}`. CBOR has both types, and also accepts the
-base64 form. A payload is returned as it was sent: text, bytes, or the same JSON value. The state
+base64 form. A payload is returned as it was sent: text, bytes, or JSON byte for byte. The state
 machine stores bytes; clients of other protocols get JSON as text.
 
 Standard: RFC 4648, section 4 (base64 with padding).
@@ -18,8 +18,10 @@ from coterie.api.batch import Batched
 from coterie.api.jobs import OneReserved, Reserved
 from coterie.api.tasks import Worked
 from coterie.api.tickets import TicketClaimed
-from coterie.gateway.operations.parsing import bad_request, json_text
+from coterie.gateway.operations.as_sent import AsSent
+from coterie.gateway.operations.parsing import JSON_DEPTH_MAX, bad_request, check_plain
 from coterie.gateway.replies import Problem
+from coterie.gateway.replies.base import encode_json
 from coterie.node.pending import Reply, RequestAnswered
 
 _LARGE_BYTES: Final = 16 * 1024
@@ -55,6 +57,9 @@ def to_bytes(payload: object, field: str, bytes_max: int) -> tuple[bytes, bool |
         Problem: `bad_request` if the payload is null or invalid, `too_large` if it is too large.
     """
     is_text: bool | None
+    sent = None
+    if isinstance(payload, AsSent):
+        payload, sent = payload.value, payload.text
     if isinstance(payload, str):
         try:
             data, is_text = payload.encode(), True
@@ -67,7 +72,8 @@ def to_bytes(payload: object, field: str, bytes_max: int) -> tuple[bytes, bool |
     elif payload is None:
         raise bad_request(field, "is null; expected text, another JSON value, or bytes as base64")
     else:
-        data, is_text = json_text(payload, field), None
+        check_plain(payload, JSON_DEPTH_MAX, field)
+        data, is_text = sent or encode_json(payload), None
     if len(data) > bytes_max:
         raise Problem("too_large", f"{field} has {len(data)} bytes; at most {bytes_max}")
     return data, is_text

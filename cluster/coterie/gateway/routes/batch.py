@@ -30,6 +30,7 @@ from coterie.api.schema.base import Command, TooMuchWork
 from coterie.api.tasks import PutTasks, Work
 from coterie.api.tickets import ClaimTicket
 from coterie.gateway.credentials.passes import Passes
+from coterie.gateway.operations.as_sent import AsSent, keep_payloads
 from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request, parse_query
 from coterie.gateway.operations.route import Route, Write
@@ -225,9 +226,13 @@ def _with_passes(answer: Response, passes: Passes) -> Response:
 def _ungrouped(route: Write, fields: dict[str, Any]) -> dict[str, Any]:
     """Return the fields of a command. Those of its body may be grouped under `body`."""
     members = route.body.__struct_encode_fields__
-    if "body" in members or not isinstance(fields.get("body"), dict):
+    given = fields.get("body")
+    body = given.value if isinstance(given, AsSent) else given
+    if "body" in members or not isinstance(body, dict):
         return fields
-    body: dict[str, Any] = fields.pop("body")
+    del fields["body"]
+    if isinstance(given, AsSent):
+        keep_payloads(body, given.text)
     for name in fields:
         if name in members or name in body:
             raise bad_request(name[:80], "is not under `body`; put all fields there, or none")

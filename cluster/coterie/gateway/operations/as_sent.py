@@ -1,0 +1,77 @@
+"""Keep the text of JSON payloads. Decoding and encoding would round numbers and rewrite escapes.
+
+A request is decoded as usual. Only if it has a payload that is not text, a second pass finds that
+payload's place in the request.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import force_setattr
+
+_PAYLOADS: Final = ("body", "data", "result")
+_LISTS: Final = ("tasks", "commands")
+NAMES: Final = frozenset((*_PAYLOADS, *_LISTS))
+"""The members of a request that are payloads, or can contain some."""
+
+_SIMPLE: Final = frozenset({str, type(None), type(msgspec.UNSET)})
+
+
+class AsSent(msgspec.Struct, frozen=True):
+    """A JSON payload, and its text in the request."""
+
+    value: Any
+    text: bytes
+
+
+class _Texts(msgspec.Struct):
+    body: msgspec.Raw = msgspec.Raw()
+    data: msgspec.Raw = msgspec.Raw()
+    result: msgspec.Raw = msgspec.Raw()
+    tasks: list[_Texts] | None = None
+    commands: list[_Texts] | None = None
+
+
+_decode_texts: Final = msgspec.json.Decoder(_Texts).decode
+
+
+def keep_payloads(request: Any, text: bytes) -> None:
+    """Replace the JSON payloads in a request, which was decoded from `text`, by `AsSent`."""
+    if _has_json(request):
+        # An invalid request gets its error when it is converted.
+        with suppress(msgspec.ValidationError):
+            _replace(request, _decode_texts(text))
+
+
+def _getter(item: Any) -> Callable[[str, None], Any]:
+    return item.get if type(item) is dict else partial(getattr, item)
+
+
+def _has_json(item: Any) -> bool:
+    get = _getter(item)
+    for name in _PAYLOADS:
+        if type(get(name, None)) not in _SIMPLE:
+            return True
+    for name in _LISTS:
+        if type(items := get(name, None)) is list and any(map(_has_json, items)):
+            return True
+    return False
+
+
+def _replace(item: Any, texts: _Texts) -> None:
+    get = _getter(item)
+    for name in _PAYLOADS:
+        if type(value := get(name, None)) not in _SIMPLE:
+            sent = AsSent(value, bytes(getattr(texts, name)))
+            if type(item) is dict:
+                item[name] = sent
+            else:
+                force_setattr(item, name, sent)
+    for name in _LISTS:
+        for inner, its_texts in zip(get(name, None) or (), getattr(texts, name) or (), strict=True):
+            _replace(inner, its_texts)
