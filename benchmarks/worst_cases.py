@@ -467,7 +467,7 @@ def a_large_tube(s: State) -> None:
     s.send(jobs.DeleteJob(*one) for one in held)
     s.send(jobs.ReturnJob(*one) for one in held)
     s.send(jobs.ReleaseJob(*one, error=ERROR) for one in held)
-    s.send(jobs.BuryJob(*one, error=ERROR) for one in held)
+    s.send(jobs.BuryJob(*one, error=ERROR, force=one[0] % 2 == 0) for one in held)
     s.batches(jobs.ReleaseJob(*one, error=Failure("E")) for one in held)
     s.batches(map(_job, count(MANY)))
     s.send([jobs.KickTube("t", limits.JOBS_PER_KICK_MAX)])
@@ -494,6 +494,17 @@ def waits_for_many_tubes(s: State) -> None:
     s.send(jobs.PutJob(name, b"") for name in names)
     s.origin = Origin("n1", 2)
     s.send([Abandon(0)], "after a restart")
+
+
+@case()
+def suspects(s: State) -> None:
+    total = len(s.range(MANY))
+    s.build([jobs.PutJob("t", b"", ttr_ms=HOUR, retry=jobs.Retry(2))] * total)
+    s.build([jobs.ReserveJobs(("t",), limit=1_000, worker="dies")] * (1 + total // 1_000))
+    s.wait("their worker dies", HOUR)
+    reserve = jobs.ReserveJobs(("t",), limit=1_000, wait_ms=LONG, worker="next")
+    s.send([reserve] * 3, "with a suspect")
+    s.wait("deferred suspects are due", HOUR // 2)
 
 
 @case()
@@ -590,6 +601,23 @@ def many_schedules(s: State) -> None:
     s.send([_put(some[: getattr(outcome, "most", 1)], schedule=HOURLY, paused=True)], "paused")
     s.send(tasks.PauseTask("p", name, False) for name in some)
     s.send([tasks.RemovePool("p")])
+
+
+@case()
+def schedules_that_put_jobs(s: State) -> None:
+    names, schedule = s.names(limits.TASKS_PER_POOL_MAX), HOURLY._replace(overlap=tasks.BUFFER)
+    template = tasks.JobTemplate("t", group="g" * 200, keep_ms=HOUR, retry=jobs.Retry(1))
+    put = _put(names, schedule=schedule)
+    s.build([tasks.PutTasks("p", put.tasks, jobs=tuple((name, template) for name in names))])
+    s.send(tasks.RunTask("p", name) for name in names)
+    s.build(tasks.RunTask("p", name) for name in names * 2)
+    reserved = s.build([jobs.ReserveJobs(("t",), limit=1_000)] * (1 + len(names) // 1_000))
+    held = ((one.job, one.token) for each in reserved for one in each.jobs)
+    s.send(jobs.DeleteJob(*one) for one in islice(held, len(names) // 4))
+    s.batches(jobs.DeleteJob(*one) for one in islice(held, len(names) // 4))
+    s.wait("all are given up", HOUR)
+    s.send([jobs.RetryJobs("t")] * 3)
+    s.send([jobs.PurgeTube("t")] * 3)
 
 
 # Administration.

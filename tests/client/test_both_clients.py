@@ -349,7 +349,7 @@ async def test_a_failed_job_keeps_its_error_and_goes_to_its_dead_letter(
 ) -> None:
     """With release, bury, and an exception in the block. A cancellation is not a failure."""
     tube, jobs = client.tube("mail"), served.node.machine.jobs.views
-    put = await tube.put("hello", dead_letter={"tube": "failed", "after": 4})
+    put = await tube.put("hello", dead_letter={"tube": "failed"}, max_failures=4, retry_delay=0)
 
     def failed() -> Any:
         info = jobs.job(put.job, 0)
@@ -370,12 +370,12 @@ async def test_a_failed_job_keeps_its_error_and_goes_to_its_dead_letter(
     await job.bury(error=OSError("a name that is no text: \udcff" + "." * 2_000))
     _, failures, (kind, message) = failed()
     assert (failures, kind, len(message)) == (2, "OSError", 1_000)
-    assert await tube.kick() == 1
+    assert await tube.retry(dead_letter="failed") == 1
     [job] = await tube.reserve()
     await job.release(error=Unprintable())
     assert failed()[2][0] == "Unprintable"
     [job] = await tube.reserve()
-    assert (job.failures, job.dead_letter) == (1, {"tube": "failed", "after": 4})
+    assert (job.failures, job.max_failures) == (1, 4)
     for _ in range(2):
         await job.release(error=ValueError("no"))
         [job] = await tube.reserve()
@@ -383,7 +383,7 @@ async def test_a_failed_job_keeps_its_error_and_goes_to_its_dead_letter(
     assert failed() == ("failed", 6, ("ValueError", "no"))
 
 
-@pytest.mark.parametrize("letter", [("failed", 4), {"tube": "failed"}, {"tube": "x", "count": 1}])
+@pytest.mark.parametrize("letter", [("failed", 4), {"after": 4}, {"tube": "x", "count": 1}])
 async def test_an_invalid_dead_letter_is_rejected(client: Any, letter: Any) -> None:
     """The message has a valid example."""
     with pytest.raises(ValueError, match='dead_letter: .*expected a dict such as {"tube": '):
@@ -498,11 +498,11 @@ async def test_a_worker_processes_all_jobs(client: Any) -> None:
         if job.body == "bad":
             worker.stop()
 
+    await client.tube("work").configure(retry_delay="10ms")
     worker = client.worker(
         "work",
         handle=handle,
         concurrency=2,
-        retry="10ms",
         on_error=lambda job, error: "bury" if isinstance(error, LookupError) else "release",
     )
     await asyncio.wait_for(worker.run(), 60)

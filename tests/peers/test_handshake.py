@@ -434,10 +434,10 @@ def test_bytes_before_the_welcome_are_refused() -> None:
 
 def test_another_version_is_refused_by_its_number() -> None:
     """The version is at the same position in all versions, so both sides can report the reason."""
-    future = b"coterie\x01\x00\x05\x00\x09new"
+    future = b"coterie\x01\x00\x05\x00\x63new"
     refused = refusal(lambda: Listener(admission("n2"), NONCE_L).receive(future))
     assert refused.reason is Reason.VERSION
-    assert "version 9" in str(refused)
+    assert "version 99" in str(refused)
     dialler = Dialler(admission(), "n2", NONCE_D)
     dialler.hello()
     assert refusal(lambda: dialler.receive(refused.final_bytes)).reason is Reason.VERSION

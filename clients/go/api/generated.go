@@ -1606,7 +1606,7 @@ type SetTube struct {
 	Rate       *RateRule `json:"rate,omitzero"`
 	// how long new jobs stay after they are done or cancelled; default: 0s
 	Keep  *time.Duration `json:"keep,omitzero"`
-	Retry *RetryRule     `json:"retry,omitzero"`
+	Retry *TubeRetryRule `json:"retry,omitzero"`
 	// settings to remove, or to give their defaults: "group_limit", "rate", "keep", "retry"
 	Unset []string `json:"-"`
 }
@@ -3393,7 +3393,8 @@ type PoolSession struct {
 // PoolSummary is a schema of the API. One pool.
 //
 // Of its `run_count` runs, `free_count` can be assigned now and `delayed_count` later; `failed_count`
-// were given up. `share` is that of a worker that can do all tasks.
+// were given up. Runs that are jobs in progress count in their tube instead. `share` is that of a
+// worker that can do all tasks.
 type PoolSummary struct {
 	Pool         string `json:"pool"`
 	Cap          *int64 `json:"cap"`
@@ -3544,12 +3545,7 @@ type Retry struct {
 	DelayMaxMs  *int64 `json:"delay_max_ms"`
 }
 
-// RetryRule is a schema of the API. What happens after a failed attempt. The members that a job leaves
-// out are those of its tube.
-//
-// An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if
-// the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or
-// else buried.
+// RetryRule is a schema of the API. Overrides members of the tube's `retry` for one job.
 type RetryRule struct {
 	// failed attempts after which a job is given up; 0: no limit; default: 25
 	MaxFailures *int64 `json:"max_failures,omitzero"`
@@ -3557,14 +3553,12 @@ type RetryRule struct {
 	Delay time.Duration `json:"delay,omitzero"`
 	// longest back-off, unless `delay` is longer; default: 1h
 	DelayMax time.Duration `json:"delay_max,omitzero"`
-	// settings to remove, or to give their defaults: "max_failures", "delay", "delay_max"
-	Unset []string `json:"-"`
 }
 
 // MarshalJSON implements [json.Marshaler].
 func (o RetryRule) MarshalJSON() ([]byte, error) {
 	type plain RetryRule
-	return withNulls(o.Unset, struct {
+	return json.Marshal(struct {
 		plain
 		Delay    duration `json:"delay,omitzero"`
 		DelayMax duration `json:"delay_max,omitzero"`
@@ -4432,6 +4426,32 @@ type TubePurged struct {
 	Tube   string `json:"tube"`
 	Purged int64  `json:"purged"`
 	Left   int64  `json:"left"`
+}
+
+// TubeRetryRule is a schema of the API. What happens after a failed attempt.
+//
+// An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if
+// the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or
+// else buried.
+type TubeRetryRule struct {
+	// failed attempts after which a job is given up; 0: no limit; default: 25
+	MaxFailures *int64 `json:"max_failures,omitzero"`
+	// back-off after the first error; it doubles with each one; default: 1s
+	Delay time.Duration `json:"delay,omitzero"`
+	// longest back-off, unless `delay` is longer; default: 1h
+	DelayMax time.Duration `json:"delay_max,omitzero"`
+	// settings to remove, or to give their defaults: "max_failures", "delay", "delay_max"
+	Unset []string `json:"-"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o TubeRetryRule) MarshalJSON() ([]byte, error) {
+	type plain TubeRetryRule
+	return withNulls(o.Unset, struct {
+		plain
+		Delay    duration `json:"delay,omitzero"`
+		DelayMax duration `json:"delay_max,omitzero"`
+	}{plain(o), duration(o.Delay), duration(o.DelayMax)})
 }
 
 // TubeSet is a schema of the API. The tube has these settings.

@@ -1265,7 +1265,7 @@ export type DeadLetterRule = {
   tube: string;
   after?: number | null;
 };
-/** What happens after a failed attempt. The members that a job leaves out are those of its tube. An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or else buried. */
+/** Overrides members of the tube's `retry` for one job. */
 export type RetryRule = {
   /** failed attempts after which a job is given up; 0: no limit; default: 25 */
   max_failures?: number | null;
@@ -1575,13 +1575,22 @@ export type SetTubeBody = {
   rate?: RateRule | null;
   /** how long new jobs stay after they are done or cancelled; default: 0s */
   keep?: string | null;
-  retry?: RetryRule | null;
+  retry?: TubeRetryRule | null;
 };
 /** At most `limit` jobs are reserved in any period of the length `per`, by all workers together. A new rate requires `limit`. */
 export type RateRule = {
   limit?: number;
   /** length of the period; default: 1s */
   per?: string | null;
+};
+/** What happens after a failed attempt. An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or else buried. */
+export type TubeRetryRule = {
+  /** failed attempts after which a job is given up; 0: no limit; default: 25 */
+  max_failures?: number | null;
+  /** back-off after the first error; it doubles with each one; default: 1s */
+  delay?: string | null;
+  /** longest back-off, unless `delay` is longer; default: 1h */
+  delay_max?: string | null;
 };
 /** The tube has these settings. */
 export type TubeSet = {
@@ -1958,7 +1967,7 @@ export type PoolPage = {
   pools: Array<PoolSummary>;
   next?: string | null;
 };
-/** One pool. Of its `run_count` runs, `free_count` can be assigned now and `delayed_count` later; `failed_count` were given up. `share` is that of a worker that can do all tasks. */
+/** One pool. Of its `run_count` runs, `free_count` can be assigned now and `delayed_count` later; `failed_count` were given up. Runs that are jobs in progress count in their tube instead. `share` is that of a worker that can do all tasks. */
 export type PoolSummary = {
   pool: string;
   cap: number | null;
@@ -2772,7 +2781,7 @@ export type SetTubeCommand = {
   rate?: RateRule | null;
   /** how long new jobs stay after they are done or cancelled; default: 0s */
   keep?: string | null;
-  retry?: RetryRule | null;
+  retry?: TubeRetryRule | null;
 };
 /** Pause a tube for a time; 0 ends the pause. */
 export type PauseTubeCommand = {

@@ -128,6 +128,10 @@ NewPriority = Annotated[
     ),
 ]
 Delay = Annotated[Any, length_of("time until the job is ready; default: 0s")]
+RetryDelay = Annotated[
+    Any, length_of("back-off after the first error; it doubles with each one; default: 1s")
+]
+RetryDelayMax = Annotated[Any, length_of("longest back-off, unless `delay` is longer; default: 1h")]
 Ttr = Annotated[Any, length_of("how long a reservation lasts; default: 60s")]
 ReadyAt = Annotated[
     Any,
@@ -454,7 +458,15 @@ class DeadLetterRule(Body, frozen=True):
 
 
 class RetryRule(Body, frozen=True):
-    """What happens after a failed attempt. The members that a job leaves out are those of its tube.
+    """Overrides members of the tube's `retry` for one job."""
+
+    max_failures: MaxFailures | None = None
+    delay: RetryDelay | None = None
+    delay_max: RetryDelayMax | None = None
+
+
+class TubeRetryRule(Body, frozen=True):
+    """What happens after a failed attempt.
 
     An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if
     the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or else
@@ -462,15 +474,8 @@ class RetryRule(Body, frozen=True):
     """
 
     max_failures: MaxFailures | None = KEEP
-    delay: (
-        Annotated[
-            Any, length_of("back-off after the first error; it doubles with each one; default: 1s")
-        ]
-        | None
-    ) = KEEP
-    delay_max: (
-        Annotated[Any, length_of("longest back-off, unless `delay` is longer; default: 1h")] | None
-    ) = KEEP
+    delay: RetryDelay | None = KEEP
+    delay_max: RetryDelayMax | None = KEEP
 
 
 class PutJobBody(Body, frozen=True):
@@ -524,7 +529,7 @@ class SetTubeBody(Body, frozen=True):
         ]
         | None
     ) = KEEP
-    retry: RetryRule | None = KEEP
+    retry: TubeRetryRule | None = KEEP
 
 
 class DeleteJobBody(Body, frozen=True):

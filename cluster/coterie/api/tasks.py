@@ -840,7 +840,7 @@ class PoolSummary(PoolCounts, frozen=True, kw_only=True):
     """One pool.
 
     Of its `run_count` runs, `free_count` can be assigned now and `delayed_count` later; `failed_count`
-    were given up. `share` is that of a worker that can do all tasks.
+    were given up. Runs that are jobs in progress count in their tube instead. `share` is that of a worker that can do all tasks.
     """
 
     session_count: int

@@ -731,17 +731,11 @@ async def reserve(
     ]
 
 
-class _BodyText(msgspec.Struct):
-    job: int
-    body: msgspec.Raw
-
-
-class _BodyTexts(msgspec.Struct):
-    jobs: list[_BodyText]
-
-
 def _body_texts(response: bytes) -> dict[int, msgspec.Raw]:
-    return {each.job: each.body for each in msgspec.json.decode(response, type=_BodyTexts).jobs}
+    """Return the bodies in the response to a reserve, by job."""
+    jobs = msgspec.json.decode(response, type=dict[str, msgspec.Raw])["jobs"]
+    decoded = msgspec.json.decode(jobs, type=list[dict[str, msgspec.Raw]])
+    return {int(bytes(each["job"])): each["body"] for each in decoded}
 
 
 def _lease(ttl_ms: int, sent_ms: int) -> Lease:

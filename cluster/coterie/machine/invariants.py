@@ -382,7 +382,8 @@ def _tasks(machine: Machine, pool: TaskPool) -> Rules:
         subject = f'task "{task.id}" of pool "{pool.name}"'
         yield subject, {"it has a schedule or a run": bool(task.timing or task.runs)}
         if (timing := task.timing) is not None:
-            slot, is_busy = timing.slot, timing.paused or bool(task.runs)
+            slot = timing.slot
+            is_busy = timing.paused or bool(task.runs) or machine.tasks.slots.jobs.has_work(task)
             rules = {
                 "a stopped schedule has no slot": not (slot and (timing.paused or timing.is_over)),
                 "its slot is after the last one": slot is None

@@ -56,10 +56,11 @@ def test_a_command_runs_for_each_job(shell: Shell) -> None:
 
 def test_a_json_body_is_passed_as_json(shell: Shell) -> None:
     """Other bodies are passed unchanged."""
-    with Client(shell.endpoint) as client:
-        client.tube("mail").put({"to": ["ann", "bö"]})
+    body = '{"to": ["bö"], "sum":12345678901234567.89}'
+    shell.run("jobs", "put", "mail", "--json", body)
+    assert "12345678901234567.89" in shell.run("jobs", "peek", "mail", "-o", "json").out
     code, out, _ = run(*work(shell, "--count", "1", "--", "cat"))
-    assert (code, out) == (0, '{"to": ["ann", "bö"]}')
+    assert (code, out) == (0, body)
 
 
 def test_payloads_can_be_given_as_json(shell: Shell) -> None:
@@ -80,8 +81,8 @@ def test_payloads_can_be_given_as_json(shell: Shell) -> None:
 
 def test_after_a_failure_a_job_is_released_or_buried(shell: Shell) -> None:
     """With a delay before the next attempt."""
-    shell.run("jobs", "put", "mail", "one")
-    code, _, err = run(*work(shell, "--count", "1", "--retry", "1h", "--", "sh", "-c", "exit 3"))
+    shell.run("jobs", "put", "mail", "one", "--retry-delay", "1h")
+    code, _, err = run(*work(shell, "--count", "1", "--", "sh", "-c", "exit 3"))
     what = "job 1 of mail failed at attempt 1; retried in TIME"
     assert (code, without_jitter(err)) == (0, f"{what}: the command ended with exit code 3\n")
     assert counts(shell) == ["0", "1", "0", "0"]
@@ -105,7 +106,8 @@ def test_a_command_that_takes_too_long_is_killed(shell: Shell) -> None:
     os.mkfifo(shell.folder / "open")
     # Reading ends when all writers have closed the pipe.
     script = f"exec 9> {shell.folder}/open; sleep 600 & wait"
-    limits = ("--count", "1", "--max-run-time", "500ms", "--retry", "1h")
+    shell.run("jobs", "set", "mail", "--retry-delay", "1h")
+    limits = ("--count", "1", "--max-run-time", "500ms")
 
     async def killed() -> bytes:
         words = work(shell, *limits, "--", "sh", "-c", script)
@@ -264,7 +266,10 @@ def test_a_command_gets_sigterm_first(shell: Shell, why: str) -> None:
     shell.run("jobs", "put", "mail", "one")
     shell.run("tasks", "put", "reports", "one")
     limit = {"grace": ("--grace", "0"), "max-run-time": ("--max-run-time", "1s")}.get(why, ())
-    words = (work if limit else work_tasks)(shell, *limit, "--retry", "1h", "--kill-after", "1m")
+    shell.run("jobs", "set", "mail", "--retry-delay", "1h")
+    words = (work if limit else work_tasks)(
+        shell, *(limit or ("--retry", "1h")), "--kill-after", "1m"
+    )
 
     async def stopped() -> None:
         async with coterie(*words, "--", "sh", "-c", CLEANS_UP) as process:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import random
+from unittest.mock import ANY
 
 import pytest
 from hypothesis import given
@@ -234,7 +235,7 @@ class TestSuccess:
         call, _ = begun()
         call.failed("lost", "reset", 5)
         step = call.answered(200, {"Coterie-Index": "17"}, b'{"token": 3}', 9)
-        assert step == Done(Response(200, {"token": 3}, 17, "http://b:1", 0, 5))
+        assert step == Done(Response(200, {"token": 3}, 17, "http://b:1", 0, 5, None, ANY))
 
     def test_attempts_without_effect_do_not_count_as_the_first(self) -> None:
         """Such as those to a cluster without a leader."""

@@ -11,12 +11,10 @@ from typing import Any
 import pytest
 
 from coterie import Client
-from coterie.api.jobs import ReleaseJob
 from coterie.api.tasks import ReleaseTasks
 from coterie.client.aio import AsyncClient
 from coterie.client.rpc import operations
-from coterie.client.workers import attempts, service
-from coterie.client.workers.runner import AsyncRunner
+from coterie.client.workers import attempts, retries, service
 from coterie.testing.served_node import ServedNode
 from tests.polling import until
 
@@ -119,8 +117,8 @@ async def test_a_suspect_does_not_wait_for_tasks_that_run_forever(
     served: ServedNode, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It cannot be alone, so it does not keep new tasks away either."""
-    monkeypatch.setattr(AsyncRunner, "_SUSPECT_WAIT_S", 0.01)
-    monkeypatch.setattr(AsyncRunner, "_SUSPECT_ALONE_S", 3_600)
+    monkeypatch.setattr(retries, "SUSPECT_WAIT_S", 0.01)
+    monkeypatch.setattr(retries, "SUSPECT_ALONE_S", 3_600)
     await put(client, "runner", "suspect", limit=2)
     await crash(served, client, "runner")
     await put(client, "runner", "other")
@@ -150,21 +148,20 @@ async def test_a_task_that_is_given_up_keeps_its_error(
     assert (shown.state, shown.last_error.type) == ("failed", "session_expired")
 
 
-@pytest.mark.parametrize("kind", KINDS)
-async def test_those_that_fail_together_return_at_different_times(
-    served: ServedNode, client: AsyncClient, kind: str
+async def test_tasks_that_fail_together_return_at_different_times(
+    served: ServedNode, client: AsyncClient
 ) -> None:
     """A `retry` above the usual cap is the cap."""
-    await put(client, kind, *"abcdefgh")
+    await put(client, "runner", *"abcdefgh")
 
     async def handle(_: object) -> None:
         worker.stop()
         raise OSError
 
-    worker = service_of(client, kind, handle, concurrency=8, retry="4h")
+    worker = service_of(client, "runner", handle, concurrency=8, retry="4h")
     await worker.run()
     taken = served.node.taken
-    delays = {each.delay_ms for each in taken if isinstance(each, ReleaseJob | ReleaseTasks)}
+    delays = {each.delay_ms for each in taken if isinstance(each, ReleaseTasks)}
     assert len(delays) == 8
     assert 2 * 3_600_000 <= min(delays) <= max(delays) <= 4 * 3_600_000
 
@@ -188,7 +185,11 @@ async def test_blocked_threads(
         return "release"
 
     await put(client, kind, "blocks")
-    options = {"concurrency": 2, "max_run_time": "200ms", "retry": "1ms", "on_error": on_error}
+    options = {"concurrency": 2, "max_run_time": "200ms", "on_error": on_error}
+    if kind == "worker":
+        await client.tube("x").configure(retry_delay="1ms")
+    else:
+        options["retry"] = "1ms"
     running = asyncio.create_task(service_of(client, kind, handle, **options).run())
     try:
         await until(lambda: len(errors) >= 3)

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any, Literal
 
 import pytest
@@ -260,7 +261,7 @@ class TestWorker:
         """Its job is released, but no other is started before the thread has ended."""
         monkeypatch.setattr(service, "INTERRUPT_S", 0.01)
         tube = client.tube("t")
-        await tube.put("hangs", ttr="1h")
+        await tube.put("hangs", ttr="1h", retry_delay="1ms")
         begun, may_end = threading.Event(), threading.Event()
         done: list[object] = []
 
@@ -272,7 +273,7 @@ class TestWorker:
                     job.ensure_held()
             done.append(job.body)
 
-        worker = client.worker("t", handle=handle, max_run_time="20ms", retry="1ms")
+        worker = client.worker("t", handle=handle, max_run_time="20ms")
         working = asyncio.create_task(worker.run())
         await asyncio.to_thread(begun.wait, 60)
 
@@ -311,7 +312,8 @@ class TestWorker:
         def handle(job: AsyncJob) -> None:
             raise ValueError(job.body)
 
-        worker = client.worker("t", handle=handle, retry="1ms", max_failures=3)
+        await tube.configure(max_failures=3, retry_delay="1ms")
+        worker = client.worker("t", handle=handle)
         working = asyncio.create_task(worker.run())
 
         async def is_over() -> bool:
@@ -324,31 +326,26 @@ class TestWorker:
         shown = (await client.call(Request("GET", f"/v1/jobs/{put.job}"))).body
         assert (shown["failures"], shown["last_error"]["type"]) == (3, "ValueError")
         reported = {record.getMessage().rpartition("; ")[2] for record in caplog.records}
-        assert {"buried after 3 failures", "moved to failed after 4 failures"} <= reported
+        assert {"given up, and buried", "given up, and moved to failed"} <= reported
 
-    async def test_a_job_that_killed_its_workers_is_buried(self, client: AsyncClient) -> None:
-        """It keeps its error, and the handler is not called again before a kick."""
-        tube = client.tube("t")
-        await tube.put("x")
-        for _ in range(2):
-            [job] = await tube.reserve()
-            await job.release(error=MemoryError())
-        await tube.put("y")
-        seen: list[str | bytes] = []
+    async def test_a_handler_that_returns_after_a_loss_lets_the_token_decide(
+        self, client: AsyncClient
+    ) -> None:
+        """The client gives a reservation up before the cluster does."""
+        tube, lost = client.tube("t"), []
+        put = await tube.put("x", keep="1h")
 
-        def handle(job: AsyncJob) -> None:
-            seen.append(job.body)
+        async def handle(job: AsyncJob) -> str:
             worker.stop()
+            asyncio.get_running_loop().call_soon(job._hold.lose, "not renewed in time")
+            with suppress(asyncio.CancelledError):
+                await asyncio.Future()
+            return "sent"
 
-        worker = client.worker("t", handle=handle, max_failures=2)
+        worker = client.worker("t", handle=handle, on_lost=lost.append)
         await worker.run()
-        assert seen == ["y"]
-        shown = (await client.call(Request("GET", f"/v1/jobs/{job.id}"))).body
-        assert (shown["state"], shown["last_error"]["type"]) == ("buried", "MemoryError")
-        await tube.kick()
-        worker = client.worker("t", handle=handle, max_failures=2)
-        await worker.run()
-        assert seen == ["y", "x"]
+        shown = await tube.job(put.job)
+        assert (shown.state, shown.result, lost) == ("done", "sent", [])
 
     async def test_exceptions_of_handlers_are_logged(
         self, client: AsyncClient, caplog: pytest.LogCaptureFixture
@@ -360,7 +357,7 @@ class TestWorker:
             worker.stop()
             next(iter(()))
 
-        worker = client.worker("t", handle=handle, retry="4s")
+        worker = client.worker("t", handle=handle)
         await worker.run()
         [record] = caplog.records
         assert (record.name, record.levelname) == ("coterie", "ERROR")

@@ -94,9 +94,10 @@ FIELDS = {
     },
     "use jobs": {
         "PutJob": "@tube body is_text priority delay_ms ttr_ms key @dead_letter.tube "
-        "dead_letter.after by_due overdue_ms is_id at_ms counts_downtime group keep_ms replace",
-        "ReserveJobs": "@tubes $session limit wait_ms hold_ms worker",
-        "ReserveJob": "@job $session",
+        "dead_letter.after by_due overdue_ms is_id at_ms counts_downtime group keep_ms replace "
+        "name retry.max_failures retry.delay_ms retry.delay_max_ms",
+        "ReserveJobs": "@tubes $session limit wait_ms hold_ms worker is_front",
+        "ReserveJob": "@job $session is_front",
         "DeleteJob": "@job token result is_text",
         "ReleaseJob": "@job token priority delay_ms error at_ms counts_downtime traceback",
         "BuryJob": "@job token priority error traceback !force",
@@ -112,11 +113,13 @@ FIELDS = {
     "admin jobs": {
         "PauseTube": "@tube for_ms",
         "PurgeTube": "@tube state",
-        "SetTube": "@tube group_limit rate.limit rate.per_ms keep_ms kept",
+        "SetTube": "@tube group_limit rate.limit rate.per_ms keep_ms kept "
+        "retry.max_failures retry.delay_ms retry.delay_max_ms",
     },
     "use tasks": {
         "PutTasks": "@pool tasks.id tasks.data tasks.is_text !tasks.paused tasks.max_failures !replace "
         "!cap !give_back @jobs.tube jobs.priority jobs.ttr_ms jobs.key jobs.group jobs.keep_ms "
+        "jobs.name jobs.retry.max_failures jobs.retry.delay_ms jobs.retry.delay_max_ms "
         "@jobs.dead_letter.tube jobs.dead_letter.after tasks.kept "
         + re.sub(r"(\w+)", r"tasks.schedule.\1", _SCHEDULE),
         "Work": "$session @pool limit wait_ms only revoked stops_at_once",

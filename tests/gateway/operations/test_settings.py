@@ -58,6 +58,8 @@ JOB = {
     "group": ("a", "b"),
     "keep": ("1s", "2s"),
     "dead_letter": ({"tube": "b", "after": 1}, {"tube": "c", "after": 2}),
+    "name": ("a", "b"),
+    "retry": ({"delay": "1s"}, {"delay_max": "2s"}),
 }
 CASES = [
     Case(
@@ -67,6 +69,7 @@ CASES = [
             "group_limit": (1, 2),
             "rate": {"limit": (5, 6), "per": ("1m", "2m")},
             "keep": ("1h", "2h"),
+            "retry": {"max_failures": (1, 2), "delay": ("1s", "2s"), "delay_max": ("3s", "4s")},
         },
     ),
     Case(
@@ -97,6 +100,9 @@ CASES = [
 ]
 NOT_SETTINGS = {
     (TASKS, ("replace",)),
+    # Parts of values that are replaced as a whole.
+    (TASKS, ("tasks", "job", "dead_letter", "after")),
+    *((TASKS, ("tasks", "job", "retry", one)) for one in ("max_failures", "delay", "delay_max")),
     ("PUT /v1/semaphores/{name}", ("only_new",)),
     # A token is a new credential, which must not inherit the expiry of an old one.
     ("PUT /v1/tokens/{id}", ("ttl",)),

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import re
 from typing import Any
+from unittest.mock import ANY
 
+import cbor2
 import pytest
 
 from tests.gateway.conftest import Api, ApiResponse
@@ -73,6 +76,8 @@ async def test_put_reserve_and_delete_a_job(any_api: Api) -> None:
         "dead_letter": None,
         "group": None,
         "keep_ms": 0,
+        "name": None,
+        "max_failures": 25,
     }
     got = await act(any_api, job, "delete", token=taken["token"])
     assert (got.status, got.body) == (200, {"job": job, "tube": "mail", "state": "deleted"})
@@ -165,7 +170,7 @@ async def test_release_bury_and_kick_a_job(any_api: Api) -> None:
     """The responses have the new state."""
     job, token = await reserved(any_api)
     got = await act(any_api, job, "release", token=token, priority=3, delay="1m")
-    assert got.body == {"job": job, "tube": "mail", "state": "delayed"}
+    assert got.body == {"job": job, "tube": "mail", "state": "delayed", "ready_in_ms": ANY}
     got = await act(any_api, job, "kick")
     assert got.body == {"job": job, "tube": "mail", "state": "ready", "kicked": True}
     assert (await act(any_api, job, "kick")).body["kicked"] is False
@@ -259,11 +264,11 @@ async def test_a_job_moves_to_its_dead_letter_tube(any_api: Api) -> None:
     assert (again["attempt"], again["failures"], again["dead_letter"]) == (2, 1, letter)
     # A release without an error is not a failed attempt.
     got = await act(any_api, job, "release", token=again["token"])
-    assert got.body == {"job": job, "tube": "mail", "state": "ready"}
+    assert got.body == {"job": job, "tube": "mail", "state": "ready", "ready_in_ms": 0}
     (last,) = await reserve(any_api)
     error = {"type": "ValueError", "message": "no such address", "worker": "pod 7"}
     got = await act(any_api, job, "release", token=last["token"], delay="1h", error=error)
-    assert got.body == {"job": job, "tube": "dead", "state": "ready"}
+    assert got.body == {"job": job, "tube": "dead", "state": "ready", "ready_in_ms": 0}
     seen = (await any_api.get(f"/v1/jobs/{job}")).body
     assert (seen["came_from"], seen["dead_letter"]) == ("mail", None)
     assert (seen["attempts"], seen["failures"]) == (3, 2)
@@ -373,6 +378,8 @@ async def test_show_a_job(any_api: Api) -> None:
         "dead_letter": None,
         "session": session,
         "reserved_for_ms": 500,
+        "started_at_ms": ANY,
+        **dict.fromkeys(("name", "retry", "blocked_by", "schedule")),
     }
 
 
@@ -391,6 +398,7 @@ async def test_show_and_list_tubes(any_api: Api) -> None:
         "keep_ms": 0,
         "groups": 0,
         "throttled_for_ms": 0,
+        "retry": None,
         "ready": 1,
         "delayed": 1,
         "reserved": 0,
@@ -517,7 +525,8 @@ async def waiting_for(api: Api, job: int) -> asyncio.Task[ApiResponse]:
     [
         ("delete", {"result": {"sum": 3}}, {"state": "done", "result": {"sum": 3}}),
         ("delete", {"result": {"base64": "/w=="}}, {"result": {"base64": "/w=="}}),
-        ("bury", {}, {"state": "buried", "result": None}),
+        ("bury", {}, {"tube": "failed", "result": None}),
+        ("bury", {"token": None, "force": True}, {"state": "buried"}),
         (
             "release",
             {"error": {"type": "E"}, "traceback": "first" + "x" * 4_000},
@@ -533,7 +542,7 @@ async def test_wait_for_a_job(any_api: Api, what: str, fields: Any, shown: Any) 
     assert any_api.node.machine.index == index
     (taken,) = await reserve(any_api)
     assert (await any_api.get(f"/v1/jobs/{job}?wait=20ms")).body["state"] == "reserved"
-    assert (await act(any_api, job, what, token=taken["token"], **fields)).status == 200
+    assert (await act(any_api, job, what, **{"token": taken["token"], **fields})).status == 200
     assert shown.items() <= (await waiting).body.items()
     assert not len(any_api.gateway._context.hub)
 
@@ -548,7 +557,12 @@ async def test_a_wait_for_a_job_that_is_not_kept_ends_with_404(api: Api) -> None
 async def test_settings_of_a_tube(api: Api) -> None:
     """They keep the tube until all are removed."""
     body = {"group_limit": 2, "rate": {"limit": 5, "per": "1m"}, "keep": "1s"}
-    settings = {"group_limit": 2, "rate": {"limit": 5, "per_ms": 60_000}, "keep_ms": 1_000}
+    settings = {
+        "group_limit": 2,
+        "rate": {"limit": 5, "per_ms": 60_000},
+        "keep_ms": 1_000,
+        "retry": None,
+    }
     assert (await api.call("PUT", "/v1/tubes/mail", body=body)).body == {"tube": "mail", **settings}
     (tube,) = (await api.get("/v1/tubes")).body["tubes"]
     assert settings.items() <= tube.items()
@@ -615,11 +629,11 @@ async def test_force_takes_a_job_from_its_worker(any_api: Api) -> None:
 
 async def test_retry_is_changed_member_by_member(api: Api) -> None:
     async def change(retry: object) -> Any:
-        assert (await api.put("/v1/tubes/mail", {"retry": retry})).status == 200
+        assert (await api.call("PUT", "/v1/tubes/mail", {"retry": retry})).status == 200
         return (await api.get("/v1/tubes/mail")).body["retry"]
 
     await change({"max_failures": 3, "delay": "5s"})
-    await api.put("/v1/tubes/mail", {"group_limit": 1})
+    await api.call("PUT", "/v1/tubes/mail", {"group_limit": 1})
     expected = {"max_failures": 3, "delay_ms": None, "delay_max_ms": 60_000}
     assert await change({"delay": None, "delay_max": "1m"}) == expected
     assert await change({"max_failures": None, "delay_max": None}) is None
@@ -651,3 +665,43 @@ async def test_jobs_are_listed_by_name(
             break
         after = f"&after={page['next']}"
     assert found == sorted([*jobs[:3], jobs[-1]], reverse=wanted != "ready")
+
+
+AS_SENT = [b'{"z": 12345678901234567.89,\n "a":[1.10, 1e20, "\\u00e9"]}', b"100000000000000000000"]
+
+
+@pytest.mark.parametrize("text", AS_SENT)
+@pytest.mark.parametrize(
+    ("call", "template", "view"),
+    [
+        ("POST /v1/tubes/t/jobs", b'{"body": %b}', "/v1/jobs/2"),
+        ("POST /v1/jobs/1/delete", b'{"token": TOKEN, "result": %b}', "/v1/jobs/1"),
+        (
+            "PUT /v1/pools/p/tasks",
+            b'{"tasks": [{"id": "a"}, {"id": "b", "data": %b}]}',
+            "/v1/pools/p",
+        ),
+        (
+            "POST /v1/resources/r/tickets",
+            b'{"ticket": "t", "permanent": true, "data": %b}',
+            "/v1/resources/r",
+        ),
+    ],
+)
+@pytest.mark.parametrize("way", ["alone", "in a batch", "under body"])
+async def test_json_is_delivered_as_it_was_sent(
+    api: Api, text: bytes, call: str, template: bytes, view: str, way: str
+) -> None:
+    _, token = await reserved(api, keep="1h")
+    data = template.replace(b"TOKEN", b"%d" % token) % text
+    if way != "alone":
+        fields = b'"body": %b' % data if way == "under body" else data[1:-1]
+        call, data = (
+            "POST /v1/batch",
+            b'{"commands": [{"call": "%b", %b}]}' % (call.encode(), fields),
+        )
+    await api.call(*call.split(), data=data)
+    assert text in (await api.get(view)).raw
+    url = f"http://{api.host}:{api.port}{view}"
+    async with api.session.get(url, headers={"Accept": "application/cbor"}) as response:
+        assert repr(json.loads(text)) in repr(cbor2.loads(await response.read()))

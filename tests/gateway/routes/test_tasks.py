@@ -73,7 +73,6 @@ class TestPut:
         [
             ({"id": ""}, "tasks[0].id"),
             ({"id": "a\n"}, "tasks[0].id"),
-            ({"id": "a", "data": 2**64}, "tasks[0].data"),
             ({"id": "a", "schedule": {}}, "tasks[0].schedule"),
             ({"id": "a", "schedule": ""}, "tasks[0].schedule"),
             ({"id": "a", "schedule": "10ms"}, "tasks[0].schedule"),
@@ -502,6 +501,7 @@ class TestReading:
                 "delayed_for_ms": None,
                 "attempts": 1,
                 "failures": 0,
+                "job": None,
             }
         ]
         assert (c["state"], c["holder"], c["token"]) == ("free", None, None)

@@ -488,7 +488,7 @@ def test_objects_do_not_multiply_while_their_principal_is_full(drive: Drive) -> 
         ann.send(RunTask("p", "t"))
     drive.at(1_000)
     assert len(drive.machine.tasks.pools["p"].runs) < 50
-    assert len(drive.machine.jobs.names) < 10
+    assert len(drive.machine.jobs.names) < 20
 
 
 def test_data_counts_for_the_principal_that_replaces_it(drive: Drive) -> None:

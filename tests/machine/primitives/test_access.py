@@ -73,7 +73,7 @@ def test_roles_and_tokens_can_be_set_read_and_deleted() -> None:
 def puts(drive: Drive, principal: str) -> int:
     """Put up to 20 jobs of about 1,000 bytes after a restart, and return how many were accepted."""
     drive.machine, drive.principal = load_checked(drive.machine.dump()), principal
-    return sum(isinstance(one, JobPut) for one in drive.ask(*[PutJob("mail", b"x" * 550)] * 20))
+    return sum(isinstance(one, JobPut) for one in drive.ask(*[PutJob("mail", b"x" * 500)] * 20))
 
 
 def test_the_lowest_ceiling_of_all_tokens_of_a_principal_applies() -> None:

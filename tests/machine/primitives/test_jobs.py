@@ -279,7 +279,7 @@ class TestReservation:
         """It is counted."""
         drive = Drive()
         job, token = held(drive)
-        assert drive.one(ReleaseJob(job, token, 7, 100)) == JobMoved(job, "mail", "delayed")
+        assert drive.one(ReleaseJob(job, token, 7, 100)) == JobMoved(job, "mail", "delayed", 100)
         info = seen(drive, job)
         assert (info.priority, info.delay_ms, info.releases) == (7, 100, 1)
         drive.at(100)
@@ -429,16 +429,17 @@ class TestDeadLetter:
         (again,) = taken(drive, "dead")
         assert again.attempt == 3
 
-    def test_a_job_stays_if_its_dead_letter_tube_is_full(
+    def test_a_job_is_buried_if_its_dead_letter_tube_is_full(
         self, monkeypatch: pytest.MonkeyPatch
     ) -> None:
-        """It is retried, and moves after the next failure."""
+        """After a kick, it moves at its next failure."""
         monkeypatch.setattr(limits, "TUBES_MAX", 2)
         drive = Drive()
         job, _ = held(drive, dead_letter=DeadLetter("dead", 1), ttr_ms=1000)
         drive.one(put("other"))
         drive.at(1000)
-        assert (seen(drive, job).tube, seen(drive, job).state) == ("mail", "ready")
+        assert (seen(drive, job).tube, seen(drive, job).state) == ("mail", "buried")
+        drive.one(KickJob(job))
         taken(drive)
         drive.one(DeleteJob(2))
         drive.at(2000)
@@ -489,7 +490,7 @@ class TestFailures:
             (named.session, FAILURE._replace(worker="pod 7")),
         ):
             (job,) = taken(drive, session=session)
-            drive.one(ReleaseJob(job.job, job.token, error=error))
+            drive.one(ReleaseJob(job.job, job.token, delay_ms=0, error=error))
             last = seen(drive, 1).last_error
             assert last is not None
             assert last[:2] == FAILURE[:2]
@@ -517,12 +518,12 @@ class TestFailures:
         """The job still shows all of them, and its last error."""
         drive = Drive()
         job, token = held(drive, dead_letter=DeadLetter("dead", 2))
-        drive.one(BuryJob(job, token, error=FAILURE))
+        drive.one(BuryJob(job, token, error=FAILURE, force=True))
         drive.one(KickJob(job))
         for failures in (0, 1):
             (again,) = taken(drive)
             assert again.failures == failures
-            drive.one(ReleaseJob(job, again.token, error=FAILURE))
+            drive.one(ReleaseJob(job, again.token, delay_ms=0, error=FAILURE))
         dead = drive.one(ReserveJob(job))
         assert isinstance(dead, OneReserved)
         assert (dead.reservation.tube, dead.reservation.failures) == ("dead", 0)
@@ -530,9 +531,8 @@ class TestFailures:
         assert (info.failures, info.last_error) == (3, LastError(*FAILURE, 0))
 
     def test_a_buried_job_keeps_its_error(self) -> None:
-        """It does not move to its dead letter tube."""
         drive = Drive()
-        job, token = held(drive, dead_letter=DeadLetter("dead", 1))
+        job, token = held(drive)
         drive.one(BuryJob(job, token, error=FAILURE))
         info = seen(drive, job)
         assert (info.tube, info.state, info.failures) == ("mail", "buried", 1)
@@ -543,7 +543,7 @@ class TestFailures:
         job, token = held(drive)
         empty = drive.machine.jobs.store.bytes
         for message in ("é" * 500, "e" * 10):
-            drive.one(ReleaseJob(job, token, error=Failure("E", message)))
+            drive.one(ReleaseJob(job, token, delay_ms=0, error=Failure("E", message)))
             assert drive.machine.jobs.store.bytes == empty + 1 + len(message.encode())
             (one,) = taken(drive)
             token = one.token

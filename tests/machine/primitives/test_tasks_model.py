@@ -242,6 +242,7 @@ class Tasks:
     def __init__(self, clock: Clock, runs: Runs) -> None:
         # Keys and bodies of the jobs that schedules have put.
         self.jobs: list[tuple[str | None, bytes]] = []
+        self.job_slots: list[tuple[str, str, int]] = []
         self.clock = clock
         self.runs = runs
         self.all: list[MTask] = []
@@ -286,23 +287,28 @@ class Tasks:
             task.ran_ms = slot_ms
             self.fire(task, slot_ms)
 
+    def slots_of_jobs(self, task: MTask) -> list[int]:
+        """Return the slots of its jobs. No walk reserves one, so they stay in progress."""
+        return [slot_ms for *of, slot_ms in self.job_slots if of == [task.pool, task.id]]
+
     def fire(self, task: MTask, slot_ms: int) -> str:
         assert task.schedule is not None
-        if task.job is not None:
-            task.buffered_ms = None
-            self.runs.all = [run for run in self.runs.all if run.task is not task or run.session]
-            if task.job.key and any(key == task.job.key for key, _ in self.jobs):
+        self.runs.all = [
+            run
+            for run in self.runs.all
+            if run.task is not task or not (run.given_up or (task.job and not run.session))
+        ]
+        running = len(self.runs.of_task(task)) + len(self.slots_of_jobs(task))
+        if not running or (task.schedule.overlap == ALLOW and running < limits.RUNS_PER_TASK_MAX):
+            if task.job is None:
+                self.runs.all.append(MRun(task, slot_ms))
+            elif task.job.key and any(key == task.job.key for key, _ in self.jobs):
                 task.counts["s"] += 1
                 return "skipped"
+            else:
+                self.jobs.append((task.job.key, task.data or task.id.encode()))
+                self.job_slots.append((task.pool, task.id, slot_ms))
             task.counts["f"] += 1
-            self.jobs.append((task.job.key, task.data or task.id.encode()))
-            return "started"
-        self.runs.all = [run for run in self.runs.all if run.task is not task or not run.given_up]
-        runs = self.runs.of_task(task)
-        beside = task.schedule.overlap == ALLOW and len(runs) < limits.RUNS_PER_TASK_MAX
-        if not runs or beside:
-            task.counts["f"] += 1
-            self.runs.all.append(MRun(task, slot_ms))
             return "started"
         if task.schedule.overlap == BUFFER and task.buffered_ms is None:
             task.buffered_ms = slot_ms
@@ -333,7 +339,7 @@ class Tasks:
             self.ended(task)
 
     def ended(self, task: MTask) -> None:
-        if task.buffered_ms is not None and not task.paused:
+        if task.buffered_ms is not None and not task.paused and not self.slots_of_jobs(task):
             slot_ms, task.buffered_ms = task.buffered_ms, None
             self.fire(task, slot_ms)
 
@@ -370,7 +376,7 @@ class Tasks:
             for run in idle:
                 run.attempts = run.failures = 0
         again = [run for run in idle if run.given_up or (has_new_data and run.retry)]
-        is_new |= self.runs.retry(again)
+        is_new |= job is None and self.runs.retry(again)
         if new.schedule is None:
             if task.schedule is not None:
                 self.clear_schedule(task)
@@ -735,9 +741,13 @@ class Model:
             self.tasks.drop(task)
             return TaskRemoved(task.pool, task.id, holders)
         resting = {"delayed", "failed", "blocked"} if task.paused else {"delayed", "failed"}
-        if isinstance(command, RunTask) and self.runs.retry(
-            [run for run in self.runs.of_task(task) if self.runs.state(run) in resting],
-            by_hand=True,
+        if (
+            isinstance(command, RunTask)
+            and task.job is None
+            and self.runs.retry(
+                [run for run in self.runs.of_task(task) if self.runs.state(run) in resting],
+                by_hand=True,
+            )
         ):
             return TaskRan(task.pool, task.id, "started")
         if task.schedule is None:
@@ -1119,7 +1129,7 @@ def assert_same_views(machine: Machine, model: Model) -> None:
             ] == [
                 (r.slot_ms, r.session, r.token, r.attempts, r.failures, model.runs.state(r))
                 for r in model.runs.of_task(task)
-            ]
+            ] + [(slot_ms, None, 0, 0, 0, "free") for slot_ms in model.tasks.slots_of_jobs(task)]
     assert [(job.key, job.body) for job in machine.jobs.store.jobs.values()] == model.tasks.jobs
     wanted = [(w.pool, w.task, w.revision, w.after_ms) for w in tasks.slot_requests(0, 10**6)]
     assert sorted(wanted) == sorted(
@@ -1178,6 +1188,7 @@ class Invariants:
                 (task.id, run)
                 for task in machine.tasks.tasks_of(info.pool, machine.now_ms)
                 for run in task.runs
+                if run.job is None
             ]
             held = {run.token: (id, run) for id, run in runs if run.holder is not None}
             assert info.run_count == len(runs)

@@ -77,7 +77,7 @@ export async function tubes(reader, { prefix, after }) {
 }
 
 /** @type {Page} */
-export async function tube(reader, { name = "", state, key, after }) {
+export async function tube(reader, { name = "", state, key, named, after }) {
   const view = await reader.get("/v1/tubes/{tube}", { tube: name });
   if (!state) {
     // Start with the jobs that need attention, and stay there when the numbers change.
@@ -88,6 +88,7 @@ export async function tube(reader, { name = "", state, key, after }) {
     tube: name,
     state,
     key,
+    name: named,
     after,
     limit: 20,
   });
@@ -99,13 +100,14 @@ export async function tube(reader, { name = "", state, key, after }) {
         : `Tube with ${count(view.waiting ?? 0, "waiting worker")}.`,
       [
         filter("key", "Find a job by its key"),
+        filter("named", "Filter by name"),
         view.buried ? retryBuried(name) : null,
         [...new Set(jobs.flatMap((job) => job.came_from ?? []))].map((origin) => retryDead(name, origin)),
         view.paused ? resume(name) : pause(name),
         purge(name, state),
       ],
     ),
-    view.group_limit || view.groups || view.rate || view.keep_ms
+    view.group_limit || view.groups || view.rate || view.keep_ms || view.retry
       ? facts({
           Groups: number(view.groups ?? 0),
           "Limit per group": view.group_limit,
@@ -114,12 +116,14 @@ export async function tube(reader, { name = "", state, key, after }) {
             small(view.throttled_for_ms && `next job in ${duration(view.throttled_for_ms)}`),
           ],
           "Finished jobs stay": view.keep_ms ? duration(view.keep_ms) : null,
+          "Given up": view.retry?.max_failures === 0 ? "never" : afterFailures(view.retry?.max_failures),
+          "First back-off": view.retry?.delay_ms == null ? null : duration(view.retry.delay_ms),
         })
       : null,
     await trendsOf(reader, "tube", name),
     tabs(
-      STATES.map((one) => [
-        `${one} (${number(view[one] ?? 0)})`,
+      /** @type {const} */ ([...STATES, "done", "cancelled"]).map((one) => [
+        one === "done" || one === "cancelled" ? one : `${one} (${number(view[one] ?? 0)})`,
         changed({ state: one, key: null }),
         !key && one === state,
       ]),
@@ -134,7 +138,10 @@ export async function tube(reader, { name = "", state, key, after }) {
         small(job.group && `group ${shorten(job.group, 40)}`),
       ],
       State: stateOf,
-      Body: (job) => code(shorten(payload(job.body), 36)),
+      Body: (job) =>
+        job.name
+          ? [shorten(job.name, 60), small(shorten(payload(job.body), 36))]
+          : code(shorten(payload(job.body), 36)),
       Age: (job) => duration(job.age_ms),
       Attempts: (job) => amount(job.attempts),
       "Last error": ({ last_error }) =>
@@ -164,9 +171,12 @@ export async function job(reader, { id }) {
       Age: duration(job.age_ms),
       Priority: job.priority,
       "Time to run": duration(job.ttr_ms),
+      Name: job.name,
       Key: job.key,
       Group: job.group,
-      "Dead letter tube": rule && [rule.tube, small(`after ${count(rule.after, "failure")}`)],
+      "Dead letter tube": rule && [rule.tube, small(afterFailures(rule.after))],
+      Schedule:
+        job.schedule && link(job.schedule.task, "task", { pool: job.schedule.pool, id: job.schedule.task }),
     }),
     error && lastError(error, job.traceback),
     job.result != null && section("Result", html`<pre class="card">${payload(job.result, 2)}</pre>`),
@@ -174,11 +184,15 @@ export async function job(reader, { id }) {
   ];
 }
 
+/** @param {number | null | undefined} limit */
+const afterFailures = (limit) => (limit ? `after ${count(limit, "failure")}` : null);
+
 /** @param {Api.JobView} job */
-const stateOf = ({ state, came_from, session, worker, time_left_ms }) => [
+const stateOf = ({ state, came_from, session, worker, time_left_ms, blocked_by }) => [
   came_from && state === "ready" ? badge("dead", "bad") : badge(state, TONES[state]),
   small(came_from && `from ${came_from}`),
   small(session ? ["by ", client(session)] : worker && `by ${worker}`),
+  small(blocked_by && ["waits for ", link(`#${blocked_by}`, "job", { id: blocked_by })]),
   small(time_left_ms && `${duration(time_left_ms)} left`),
 ];
 

@@ -98,8 +98,9 @@ export const tasks = ({ pool, tasks }) =>
       ),
       small(job && ["puts a job into ", link(job.tube, "tube", { name: job.tube })]),
     ],
-    State: ({ state, holder, held_for_ms, worker_count, job }) => [
+    State: ({ state, holder, held_for_ms, worker_count, job, runs }) => [
       badge(...STATES[state]),
+      runs.map((run) => small(run.job && link(`job #${run.job}`, "job", { id: run.job }))),
       small(
         holder
           ? ["on ", client(holder), ` for ${duration(held_for_ms)}`]

@@ -27,7 +27,7 @@ export async function task(reader, { pool = "", id = "" }) {
             badge(result, result === "finished" ? "good" : result === "failed" ? "bad" : "warning"),
           Duration: (run) => meter(run.duration_ms / longest, duration(run.duration_ms)),
           Worker: (run) => run.worker,
-        }) ?? empty(view.job ? "This schedule puts jobs, and has no runs." : "No run has ended yet."),
+        }) ?? empty("No run has ended yet."),
         hint("This list is in the memory of this node. After a restart, it may have fewer runs."),
       ),
     view.last_error && lastError(view.last_error),

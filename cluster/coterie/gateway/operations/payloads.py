@@ -73,7 +73,10 @@ def to_bytes(payload: object, field: str, bytes_max: int) -> tuple[bytes, bool |
         raise bad_request(field, "is null; expected text, another JSON value, or bytes as base64")
     else:
         check_plain(payload, JSON_DEPTH_MAX, field)
-        data, is_text = sent or encode_json(payload), None
+        try:
+            data, is_text = sent or encode_json(payload), None
+        except UnicodeEncodeError:
+            raise bad_request(field, "is not UTF-8") from None
     if len(data) > bytes_max:
         raise Problem("too_large", f"{field} has {len(data)} bytes; at most {bytes_max}")
     return data, is_text

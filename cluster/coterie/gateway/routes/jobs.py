@@ -28,8 +28,8 @@ from coterie.api.jobs import (
     RetryRule,
     SetTube,
     TubePage,
+    TubeRetryRule,
 )
-from coterie.api.schema.settings import KEEP
 from coterie.api.tasks import TaskJob
 from coterie.api.watch import END
 from coterie.gateway.events.matching import Filter
@@ -97,18 +97,18 @@ def job_options(body: PutJobBody | TaskJob, tube: str, at: str = "") -> dict[str
     }
 
 
-def _retry(rule: RetryRule | None, field: str) -> Retry | None:
-    """Return a rule with None for the members that it leaves out."""
+def _retry(rule: RetryRule | TubeRetryRule | None, field: str) -> Retry | None:
     if rule is None:
         return None
 
     def length(value: Any, name: str) -> int | None:
-        if value is KEEP or value is None:
+        if value is None:
             return None
         return length_ms(value, f"{field}.{name}", 0, limits.LENGTH_MS_MAX)
 
-    most = None if rule.max_failures is KEEP else rule.max_failures
-    return Retry(most, length(rule.delay, "delay"), length(rule.delay_max, "delay_max"))
+    return Retry(
+        rule.max_failures, length(rule.delay, "delay"), length(rule.delay_max, "delay_max")
+    )
 
 
 def set_tube(request: ParsedRequest) -> SetTube:

@@ -87,7 +87,7 @@ class Workers:
             return
         load = self._loads.get((hold.principal, name))
         if load is None:
-            load = self._loads[hold.principal, name] = _Load(hold)
+            load = self._loads[hold.principal, name] = _Load(None if hold.is_shared else hold)
         else:
             hold.is_shared = True
             if load.first is not None:

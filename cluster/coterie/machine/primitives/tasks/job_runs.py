@@ -47,6 +47,11 @@ class JobRuns:
         """Return the number of jobs of a task that are in progress."""
         return len(self._jobs.store.scheduled.of_task(task.pool.name, task.id))
 
+    def has_work(self, task: Task) -> bool:
+        """Return whether a task has a job in progress, or the start of its buffered slot is pending."""
+        key = _BUFFERED, f"{task.pool.name}\n{task.id}"
+        return bool(self.count(task)) or key in self._core.pending
+
     def of(self, task: Task) -> list[Job]:
         """Return the jobs of a task that are in progress, oldest first."""
         jobs = self._jobs.store.scheduled.of_task(task.pool.name, task.id)
