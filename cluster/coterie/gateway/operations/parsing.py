@@ -91,14 +91,14 @@ class BodyReader(Generic[B]):
         elif len(data) > VALUES_MAX and _values_in_json(data) > VALUES_MAX:
             raise bad_request("body", TOO_MANY_VALUES)
         try:
-            body = self._decoder.decode(data)
+            body: Any = self._decoder.decode(data)
         except msgspec.ValidationError as error:
             raise self._explain(error) from None
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise bad_request("body", f"is not JSON ({error})") from None
         if body and not as_sent.NAMES.isdisjoint(body if self._members is None else self._members):
             as_sent.keep_payloads(body, data)
-        return body
+        return body  # type: ignore[no-any-return]  # `cast` would be a call in each request
 
     def _cbor(self, data: bytes) -> B:
         if cbor.has_more_values(data, VALUES_MAX):

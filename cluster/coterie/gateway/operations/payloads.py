@@ -59,7 +59,7 @@ def to_bytes(payload: object, field: str, bytes_max: int) -> tuple[bytes, bool |
     is_text: bool | None
     sent = None
     if isinstance(payload, AsSent):
-        payload, sent = payload.value, payload.text
+        sent, payload = payload.text, payload.value
     if isinstance(payload, str):
         try:
             data, is_text = payload.encode(), True
