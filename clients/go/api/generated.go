@@ -775,7 +775,7 @@ func (o ReleaseTicket) Request() (Request, *TicketReleased) {
 // DrainTicket is the operation POST /v1/resources/{name}/tickets/{ticket}/drain. Let the holder of a
 // ticket finish, and grant it to no other claim.
 //
-// It stays drained until it is resumed or ends, even if another session takes it over.
+// It stays drained until an administrator resumes or removes it, even if its issuer ends or changes.
 type DrainTicket struct {
 	Name   string `json:"-"`
 	Ticket string `json:"-"`
@@ -4298,7 +4298,8 @@ type TicketRemoved struct {
 //
 // The members of the claim are null while the ticket is free. `data_bytes` is the length of the data.
 // A response with many tickets omits `data` above a total size: request the ticket alone. `issuer` is
-// empty for a permanent ticket. `drained`: no further claim gets it.
+// empty for a permanent ticket. `drained`: no further claim gets it. `orphaned`: its issuer has ended
+// or removed it; it stays only for its drain or its last claim.
 type TicketView struct {
 	Ticket string `json:"ticket"`
 	Issuer string `json:"issuer"`
@@ -4317,6 +4318,7 @@ type TicketView struct {
 	Note      string            `json:"note"`
 	Labels    map[string]string `json:"labels"`
 	Drained   bool              `json:"drained"`
+	Orphaned  bool              `json:"orphaned"`
 }
 
 // TokenChecked is a schema of the API. `valid`: a current grant has the token. `current_token`: of the

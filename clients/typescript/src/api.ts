@@ -934,7 +934,7 @@ export type TicketReleased = {
   revoked: boolean;
   released: boolean;
 };
-/** Let the holder of a ticket finish, and grant it to no other claim. It stays drained until it is resumed or ends, even if another session takes it over. */
+/** Let the holder of a ticket finish, and grant it to no other claim. It stays drained until an administrator resumes or removes it, even if its issuer ends or changes. */
 export type DrainTicket = {
   /** of its issuer, which is stopping: drain it only until it is issued again */
   session?: string | null;
@@ -959,7 +959,7 @@ export type RevokeClaim = {
   /** only this ticket */
   ticket?: string | null;
 };
-/** One ticket: `token` is of its issue, `claim_token` of its claim. The members of the claim are null while the ticket is free. `data_bytes` is the length of the data. A response with many tickets omits `data` above a total size: request the ticket alone. `issuer` is empty for a permanent ticket. `drained`: no further claim gets it. */
+/** One ticket: `token` is of its issue, `claim_token` of its claim. The members of the claim are null while the ticket is free. `data_bytes` is the length of the data. A response with many tickets omits `data` above a total size: request the ticket alone. `issuer` is empty for a permanent ticket. `drained`: no further claim gets it. `orphaned`: its issuer has ended or removed it; it stays only for its drain or its last claim. */
 export type TicketView = {
   ticket: string;
   issuer: string;
@@ -978,6 +978,7 @@ export type TicketView = {
   note: string | null;
   labels: Record<string, string>;
   drained: boolean;
+  orphaned: boolean;
 };
 /** One resource: its tickets in order of their first issue, its waiters in order of the queue. */
 export type ResourceView = {

@@ -148,7 +148,7 @@ class DeleteTicket(Command, frozen=True, tag=47):
 class DrainTicket(Command, frozen=True, tag=48):
     """Let the holder of a ticket finish, and grant it to no other claim.
 
-    It stays drained until it is resumed or ends, even if another session takes it over.
+    It stays drained until an administrator resumes or removes it, even if its issuer ends or changes.
     """
 
     name: Name
@@ -512,7 +512,8 @@ class TicketView(msgspec.Struct, frozen=True):
 
     The members of the claim are null while the ticket is free. `data_bytes` is the length of the
     data. A response with many tickets omits `data` above a total size: request the ticket alone.
-    `issuer` is empty for a permanent ticket. `drained`: no further claim gets it.
+    `issuer` is empty for a permanent ticket. `drained`: no further claim gets it. `orphaned`: its issuer
+    has ended or removed it; it stays only for its drain or its last claim.
     """
 
     ticket: str
@@ -528,6 +529,7 @@ class TicketView(msgspec.Struct, frozen=True):
     note: str | None = None
     labels: dict[str, str] = {}
     drained: bool = False
+    orphaned: bool = False
 
 
 class ClaimWaiter(msgspec.Struct, frozen=True):

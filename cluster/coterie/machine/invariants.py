@@ -201,8 +201,8 @@ def _tickets(machine: Machine) -> Rules:
             "its claims are in order of their tokens": _increase(
                 one.claim.token for one in resource.claimed.values() if one.claim
             ),
-            "tickets without an issuer are claimed or will be swept": resource.is_swept
-            or all(one.claim for one in resource.orphans.values()),
+            "tickets without an issuer are claimed, drained or will be swept": resource.is_swept
+            or all(one.claim or one.is_drained for one in resource.orphans.values()),
             "no claim waits for a free ticket": _is_pending(machine, "ticket", name)
             or all(resource.free_for(one) is None for one in resource.queue),
         }

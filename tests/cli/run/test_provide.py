@@ -96,11 +96,9 @@ async def test_a_second_provider_returns_the_tickets_to_the_first(lab: Lab) -> N
         assert await lab.issuer() == first
 
 
-@pytest.mark.long
 async def test_a_returned_ticket_gets_its_labels_again(lab: Lab) -> None:
-    async with lab.provider("--label", "os=linux", "--ttl", "2s") as provider:
+    async with lab.provider("--label", "os=linux"):
         assert (await finish("provide", "lab", "a", "--", "true", environ=lab.environ))[0] == 0
-        await until_logged(provider, 'offering "a"')
         assert (await lab.client.resource("lab").show()).tickets[0].labels == {"os": "linux"}
 
 
@@ -121,6 +119,10 @@ async def test_a_drain_outlasts_a_restart(lab: Lab) -> None:
         await lab.client.resource("lab").drain("a")
         first.terminate()
         assert await first.wait() == 0
+    assert await lab.tickets() == {"a": True}
+    assert (
+        "away" in (await finish("resources", "show", "lab", "-o", "table", environ=lab.environ))[1]
+    )
     async with lab.provider():
         assert await lab.tickets() == {"a": True, "b": False}
 

@@ -268,6 +268,7 @@ async def test_show_a_resource(any_api: Api) -> None:
                 "note": None,
                 "labels": {},
                 "drained": False,
+                "orphaned": False,
             },
             {
                 "ticket": "a",
@@ -281,6 +282,7 @@ async def test_show_a_resource(any_api: Api) -> None:
                 "note": None,
                 "labels": {},
                 "drained": False,
+                "orphaned": False,
             },
         ],
         "waiters": [

@@ -10,7 +10,7 @@ import pytest
 from coterie.api import limits
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import Abandon, Command, GrantEnded, Queued, QueueFull
-from coterie.api.sessions import CloseSession, KeepAlive
+from coterie.api.sessions import CloseSession, KeepAlive, OpenSession
 from coterie.api.tickets import (
     ClaimTicket,
     DeleteTicket,
@@ -144,6 +144,64 @@ def test_a_ticket_does_not_return_to_an_issuer_that_has_drained_it(drive: Drive)
     drive.ask(IssueTicket(old, LAB, "c"), DrainTicket(LAB, "c", old), IssueTicket(new, LAB, "c"))
     drive.one(CloseSession(new))
     assert drive.machine.tickets.ticket(LAB, "c", 0) is None
+
+
+def without_provider(drive: Drive, end: str = "expire") -> None:
+    """Leave the ticket c drained, after its provider has gone."""
+    (old,) = drive.open(1_000)
+    drive.one(IssueTicket(old, LAB, "c"))
+    holder = claim(drive, ticket="c") if end == "claimed" else None
+    drive.one(DrainTicket(LAB, "c"))
+    if end == "stop":
+        drive.ask(DrainTicket(LAB, "c", old), CloseSession(old))
+    elif end == "remove":
+        drive.one(RemoveTicket(old, LAB, "c"))
+    drive.at(1_000)
+    if holder is not None:
+        release(drive, holder)
+    drive.machine = reloaded(drive.machine)
+
+
+@pytest.mark.parametrize("end", ["expire", "claimed", "stop", "remove"])
+def test_a_drain_outlasts_the_provider(drive: Drive, end: str) -> None:
+    without_provider(drive, end)
+    view = drive.machine.tickets.ticket(LAB, "c", 0)
+    assert view is not None and view.drained and view.orphaned
+    drive.one(IssueTicket(drive.open(HOUR_MS)[0], LAB, "c"))
+    assert isinstance(claim(drive, ticket="c"), NoTicketFree)
+    drive.one(ResumeTicket(LAB, "c"))
+    assert isinstance(claim(drive, ticket="c"), TicketClaimed)
+
+
+@pytest.mark.parametrize("command", [ResumeTicket(LAB, "c"), DeleteTicket(LAB, "c")])
+def test_a_drain_without_a_provider_needs_memory_until_it_ends(command: Command) -> None:
+    drive = Drive()
+    drive.principal = "ann"
+    without_provider(drive, "stop")
+    assert drive.machine.core.accounts.of("ann").numbers["tickets"] == 1
+    assert not getattr(drive.one(command), "drained", False)
+    assert (drive.machine.tickets.view(LAB, 0), drive.machine.core.accounts.total) == (None, 0)
+
+
+@pytest.mark.parametrize("end", ["expire", "close", "remove"])
+def test_only_the_drains_of_ticketd_end_with_their_tickets(drive: Drive, end: str) -> None:
+    without_provider(drive)
+    opened: Any = drive.one(OpenSession("ticketd", 1_000, sweep_ms=500))
+    drive.ask(IssueTicket(opened.session, LAB, "d"), DrainTicket(LAB, "d"))
+    ends = {"close": CloseSession(opened.session), "remove": RemoveTicket(opened.session, LAB, "d")}
+    drive.ask(ends.get(end))
+    drive.at(5_000)
+    assert [*drive.machine.tickets.resources[LAB].tickets] == ["a", "b", "c"]
+
+
+def test_a_ticket_returns_with_its_labels(drive: Drive) -> None:
+    old, new = drive.open(HOUR_MS, HOUR_MS)
+    drive.one(IssueTicket(old, LAB, "c", b"old", labels=(ANDROID,)))
+    drive.one(IssueTicket(new, LAB, "c", b"new", labels=(IOS,)))
+    assert isinstance(claim(drive, labels=(ANDROID,), wait_ms=HOUR_MS), Queued)
+    drive.machine = reloaded(drive.machine)
+    [claimed] = [one for one in drive.ask(CloseSession(new)) if isinstance(one, TicketClaimed)]
+    assert (claimed.data, claimed.pairs) == (b"old", (ANDROID,))
 
 
 def test_a_repeat_gets_all_tickets_or_none(drive: Drive) -> None:

@@ -36,11 +36,13 @@ def ticket_view(
     data: bytes | None,
     is_text: bool,
     claim: tuple[str, int, int] | None,
+    orphaned: bool = False,
 ) -> TicketView:
     """Return the state of a ticket; `claim` is (session, token, held_for_ms)."""
     size = None if data is None else len(data)
+    held = claim or (None, None, None)
     return TicketView(
-        ticket, issuer, token, issued_for_ms, data, is_text, size, *(claim or (None, None, None))
+        ticket, issuer, token, issued_for_ms, data, is_text, size, *held, orphaned=orphaned
     )
 
 
@@ -319,6 +321,7 @@ class TicketModel(PrimitiveModel):
                 t.data,
                 t.is_text,
                 None if t.claim is None else (t.claim[0], t.claim[1], self.time_ms - t.claim[2]),
+                t.is_orphan,
             )
             for t in self.of(name)
         ]

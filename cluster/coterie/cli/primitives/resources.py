@@ -45,7 +45,9 @@ def brief_resource(resource: dict[str, Any]) -> dict[str, Any]:
             "data": ticket["data"],
             "labels": ",".join(map("=".join, ticket.get("labels", {}).items())) or None,
             "state": _state_of(ticket),
-            "issuer": name_or_id(ticket, "issuer") or "permanent",
+            "issuer": "away"
+            if ticket.get("orphaned")
+            else name_or_id(ticket, "issuer") or "permanent",
             "claimant": name_or_id(ticket, "claimant"),
             "claim_token": ticket["claim_token"],
             "held_for_ms": ticket["held_for_ms"],
@@ -177,7 +179,8 @@ GROUP = PrimitiveCommand(
             operation=operations.drain_ticket,
             make_body=lambda _: {},
             parameters=(part("name", RESOURCES), part("ticket")),
-            details='The drain lasts until "coterie resources resume", or until the ticket ends.',
+            details='The drain lasts until "coterie resources resume" or "coterie resources remove --admin", '
+            "also while the provider is away.",
             columns=("name", "ticket", "drained", "claimant"),
             examples=("coterie resources drain gpus gpu-1",),
         ),

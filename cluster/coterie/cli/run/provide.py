@@ -52,10 +52,10 @@ DATA is for the client that claims the ticket, such as an address. With COMMAND,
 it ends or is asked to stop: it gets SIGINT, SIGTERM and SIGHUP, and must end its own children. Without,
 they are offered until SIGINT or SIGTERM.
 
-At the end, the tickets are deleted, or return to a previous provider. If one is claimed or drained, all stay
+At the end, the tickets are deleted, or return to a previous provider. If one is claimed, all stay
 for the TTL, and no further claim gets them. After a crash, they stay for the TTL and can be claimed. A provider
 that starts within this time takes them over, and no holder is disturbed. Otherwise, the holders are stopped.
-Drain a ticket before you stop its provider: a later drain does not keep it.
+A ticket that an operator has drained is still drained when it is offered again.
 
 If the session expires, for example in a long outage, the tickets are offered again in a new one.
 
@@ -82,8 +82,6 @@ class Provider:
     Attributes:
         tickets: data by name.
         unissued: tickets that the present session has yet to issue.
-        revision: of the session's tickets, when their labels were last compared.
-        drained_by_others: tickets that an operator had drained before this provider began to stop.
     """
 
     client: BlockingClient
@@ -93,9 +91,7 @@ class Provider:
     ttl_ms: int
     session: str | None = field(default=None, repr=False)
     unissued: deque[str] = field(default_factory=deque)
-    revision: int | None = None
     is_stopping: bool = False
-    drained_by_others: tuple[str, ...] = ()
 
     def offer(self) -> None:
         """Renew the session or open one, and issue the tickets that it lacks."""
@@ -104,14 +100,7 @@ class Provider:
             return
         if self.session is not None:
             try:
-                if (revision := self._renew()) != self.revision:
-                    # A ticket that returns from another provider has the labels of that one.
-                    self.unissued.extend(
-                        one.ticket
-                        for one in self._own_tickets()
-                        if one.labels != (self.labels or {}) and one.ticket not in self.unissued
-                    )
-                    self.revision = revision
+                self._renew()
             except Refused as error:
                 if error.code not in SESSION_ENDED:
                     raise
@@ -129,11 +118,9 @@ class Provider:
             if self.unissued:
                 self._renew()  # Issuing many tickets can take longer than the TTL.
 
-    def _renew(self) -> int | None:
+    def _renew(self) -> None:
         assert self.session is not None
-        return self.client.send(
-            operations.renew_session(id_of(self.session), session=self.session)
-        ).holds_revision
+        self.client.send(operations.renew_session(id_of(self.session), session=self.session))
 
     def _issue(self, ticket: str) -> None:
         issued = self.client.send(
@@ -156,23 +143,17 @@ class Provider:
         if self.session is None:
             return
         claimed = self.drain()
-        drained = self.drained_by_others
-        if not claimed and not drained:
+        if not claimed:
             self.client.call(operations.close_session(id_of(self.session), session=self.session))
             return
         self._renew()
         restart = f"start again within {roughly(self.ttl_ms)}"
-        if drained:
-            _log(f"still drained: {', '.join(drained)}; {restart}, or the drains are forgotten")
-        if claimed:
-            _log(f"still claimed: {', '.join(claimed)}; {restart}, or their holders are stopped")
+        _log(f"still claimed: {', '.join(claimed)}; {restart}, or their holders are stopped")
 
     def drain(self) -> list[str]:
         """Let no further claim get the tickets. Return those that are claimed."""
         own, claimed = self._own_tickets(), []
-        if not self.is_stopping:
-            self.is_stopping = True
-            self.drained_by_others = tuple(one.ticket for one in own if one.drained)
+        self.is_stopping = True
         for one in own:
             if self._drain(one.ticket):
                 claimed.append(one.ticket)

@@ -330,7 +330,8 @@ class TicketView(Result, frozen=True, kw_only=True):
 
     The members of the claim are null while the ticket is free. `data_bytes` is the length of the
     data. A response with many tickets omits `data` above a total size: request the ticket alone.
-    `issuer` is empty for a permanent ticket. `drained`: no further claim gets it.
+    `issuer` is empty for a permanent ticket. `drained`: no further claim gets it. `orphaned`: its issuer
+    has ended or removed it; it stays only for its drain or its last claim.
     """
 
     ticket: str
@@ -345,6 +346,7 @@ class TicketView(Result, frozen=True, kw_only=True):
     note: str | None = None
     labels: dict[str, str]
     drained: bool
+    orphaned: bool
 
 
 class ClaimWaiter(Result, frozen=True, kw_only=True):

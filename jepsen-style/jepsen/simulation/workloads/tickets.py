@@ -138,6 +138,11 @@ class TicketChecker(Checker):
             # A revoked claim stays until it is released or lost.
             if self._claimed.get(key) != whose:
                 self.complain("tickets", f"{where}, but there was no such claim")
+        elif event.what == "removed" and "by" not in dict(event.more):
+            # An administrator also removes the drain, which may be all that is left of the ticket.
+            if key in self._issued or key not in self._drained:
+                self._end(key, whose, where)
+            self._drained.discard(key)
         elif event.what != "changed":
             self._end(key, whose, where)
             if event.what == "released" and (*key, event.token) not in released:
@@ -151,13 +156,10 @@ class TicketChecker(Checker):
             del self._claimed[key]
         else:
             self.complain("tickets", f"{where}, but there was no such ticket or claim")
-        if key not in self._issued and key not in self._claimed:
-            # A drain lasts as long as the ticket, which a revoked claim keeps after its issue.
-            self._drained.discard(key)
 
     def check(self, machine: Machine) -> None:
         """Compare the machine with the events, and check that no claim waits for a free ticket."""
-        issued, claimed = {}, {}
+        issued, claimed, drained = {}, {}, set()
         for name in (*RESOURCES, LAB):
             info = machine.tickets.view(name, machine.now_ms)
             if info is None:
@@ -165,7 +167,9 @@ class TicketChecker(Checker):
             if name == LAB and _can_serve_first(info):
                 self.complain("no stuck waiter", f"the first claim could be served: {info}")
             for ticket in info.tickets:
-                if (name, ticket.ticket) in self._issued or not _is_revoked(machine, ticket):
+                if ticket.drained:
+                    drained.add((name, ticket.ticket))
+                if not (ticket.orphaned and (ticket.drained or _is_revoked(machine, ticket))):
                     issued[name, ticket.ticket] = (ticket.issuer or None, ticket.token)
                 if ticket.claimant is not None:
                     claimed[name, ticket.ticket] = (ticket.claimant, ticket.claim_token)
@@ -173,11 +177,9 @@ class TicketChecker(Checker):
                     waiter.ticket in {None, ticket.ticket} for waiter in info.waiters
                 ):
                     self.complain("no stuck waiter", f"{ticket} is free, but a claim waits")
-        if (issued, claimed) != (self._issued, self._claimed):
-            self.complain(
-                "tickets",
-                f"found {issued} {claimed}; expected {self._issued} {self._claimed}",
-            )
+        found, expected = (issued, claimed, drained), (self._issued, self._claimed, self._drained)
+        if found != expected:
+            self.complain("tickets", f"found {found}; expected {expected}")
 
 
 def _has(device: str, labels: Labels | None) -> bool:

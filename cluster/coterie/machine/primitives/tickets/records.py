@@ -134,6 +134,7 @@ class _Rows:
         for name, resource in self.resources:
             for ticket in resource.tickets.values():
                 weight = weight_of(size(ticket.data) + sizes(ticket.previous_issues))
+                weight += sum(len(offer.labels) for offer in ticket.previous_issues)
                 yield weight + len(ticket.labels), _TICKET.dump(ticket, resource=name)
 
     def load_tickets(self, records: Iterable[_TicketRecord], restoring: Restoring) -> None:

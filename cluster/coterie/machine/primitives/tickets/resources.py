@@ -50,10 +50,12 @@ class Offer(NamedTuple):
     session: str
     data: bytes | None
     is_text: bool | None
+    labels: Labels = ()
 
 
 def ticket_bytes(data: bytes | None, labels: Labels, previous_issues: tuple[Offer, ...]) -> int:
     """Return `Ticket.data_bytes` for a ticket with these values."""
+    labels = sum(map(_labels, previous_issues), labels)
     return size(data) + label_bytes(labels) + sizes(previous_issues) + 100 * len(previous_issues)
 
 
@@ -68,7 +70,7 @@ class Ticket:
         since_ms: time of the current issue.
         claim: None while the ticket is free.
         is_orphan: it has no issuer any more, and cannot be claimed. It is deleted by the next sweep, or
-            when its revoked claim ends.
+            when its revoked claim ends; but not while `is_drained`.
         previous_issues: previous issues by other sessions, the newest last. When its issuer ends, it
             returns to the last one whose session still exists.
         principal: of its issuer. The previous issues count for it, too.
@@ -554,6 +556,7 @@ def _remove(tickets: list[Ticket], ticket: Ticket) -> None:
 
 
 by_order = attrgetter("order")
+_labels = attrgetter("labels")
 _turn = attrgetter("last_claim", "order")
 _place = attrgetter("priority", "arrival")
 _claim_token = attrgetter("claim.token")

@@ -83,27 +83,35 @@ class TicketStore:
             session.add_grant(owned(resource, ISSUED, ticket), ticket.token)
         self.emit(what, resource, ticket, ticket.issuer, ticket.token)
 
-    def remove(self, resource: Resource, ticket: Ticket, *, by: str | None) -> Outcome:
+    def remove(
+        self, resource: Resource, ticket: Ticket, *, by: str | None, ends_drain: bool = False
+    ) -> Outcome:
         """Remove a ticket, and revoke its claim. `by` is the session that does it, if any."""
         if not ticket.is_orphan:
             if ticket.issuer != PERMANENT:
                 self._core.holder(ticket.issuer).remove_grant(owned(resource, ISSUED, ticket))
             self.emit("removed", resource, ticket, ticket.issuer, ticket.token, by=by)
-        claimant = self.drop(resource, ticket, by=by)
+        elif ticket.is_drained and ends_drain:
+            self.emit("removed", resource, ticket, PERMANENT, ticket.token, by=by)
+        claimant = self.drop(resource, ticket, by=by, ends_drain=ends_drain)
         return TicketRemoved(resource.name, ticket.name, claimant)
 
-    def drop(self, resource: Resource, ticket: Ticket, *, by: str | None) -> str | None:
+    def drop(
+        self, resource: Resource, ticket: Ticket, *, by: str | None, ends_drain: bool = False
+    ) -> str | None:
         """Delete a ticket that its issuer has already lost; return the session of its claimant.
 
-        If the claimant may still use it, the ticket stays as an orphan until the claim ends.
+        It stays as an orphan while the claimant may still use it, and while an operator's drain lasts.
         """
         core, claim = self._core, ticket.claim
+        if ticket.is_drained:
+            self._keep_as_orphan(resource, ticket)
+            ticket.is_drained = not ends_drain
         if claim is not None:
             claimant = core.sessions.get(claim.session)
             # Clients of ticketd lose their claims at once, and do not release them.
             if claimant is not None and not claimant.sweep_ms:
-                self.resources.orphan(resource, ticket)
-                self.resources.change(ticket, ticket.data, ticket.is_text, (), ticket.principal)
+                self._keep_as_orphan(resource, ticket)
                 core.revoke(self.grant_of(resource, ticket), "the ticket has ended")
                 return claim.session
             claimant = core.sessions.owner(claim.session)
@@ -111,14 +119,23 @@ class TicketStore:
                 claimant.remove_grant(owned(resource, CLAIMED, ticket))
             self.resources.unclaim(resource, ticket)
             self.emit("revoked", resource, ticket, claim.session, claim.token, by=by)
-        self.resources.drop(resource, ticket)
-        self.resources.forget_if_empty(resource)
+        if not ticket.is_drained:
+            self.resources.drop(resource, ticket)
+            self.resources.forget_if_empty(resource)
         return None if claim is None else claim.session
 
+    def _keep_as_orphan(self, resource: Resource, ticket: Ticket) -> None:
+        self.resources.orphan(resource, ticket)
+        self.resources.change(ticket, ticket.data, ticket.is_text, (), ticket.principal)
+
     def unclaim(self, resource: Resource, ticket: Ticket) -> None:
-        """Remove the claim of a ticket. An orphan is deleted with it, unless a sweep will do that."""
+        """Remove the claim of a ticket."""
         self.resources.unclaim(resource, ticket)
-        if ticket.is_orphan and not resource.is_swept:
+        self.drop_if_unused(resource, ticket)
+
+    def drop_if_unused(self, resource: Resource, ticket: Ticket) -> None:
+        """Delete an orphan without a claim and a drain, unless a sweep will do that."""
+        if ticket.is_orphan and not (ticket.claim or ticket.is_drained or resource.is_swept):
             self.drop(resource, ticket, by=ticket.issuer)
 
     def grant_of(self, resource: Resource, ticket: Ticket) -> Grant:

@@ -1,8 +1,9 @@
 """What only clients of ticketd expect of tickets. Their sessions have a `sweep_ms`.
 
 What such a session leaves when it is closed (orphaned tickets, resources without tickets) stays until
-the next sweep. A ticket that was taken over from it does not return. And a resource can be a lock: the
-first command decides whether it is a lock or has tickets, until it is deleted.
+the next sweep. A ticket that was taken over from it does not return, and a drain does not keep its
+tickets. And a resource can be a lock: the first command decides whether it is a lock or has tickets, until it
+is deleted.
 
 Two `internal` fields are plain options of native commands: `refresh` also renews the session, and
 `anybody` skips the check of the issuer.
@@ -125,6 +126,7 @@ class Ticketd:
         if not issuer.remains_until_ms:
             return False
         self._store.resources.orphan(resource, ticket)
+        ticket.is_drained = False
         self._sweep_at(resource, issuer.remains_until_ms)
         return True
 
@@ -155,11 +157,18 @@ class Ticketd:
             self._store.resources.forget_if_empty(resource)
 
     def _stays(self, orphan: Ticket) -> bool:
-        """Return whether an orphan only waits for the end of its revoked claim."""
-        if (claim := orphan.claim) is None or orphan.previous_issues:
+        """Return whether an orphan only waits for the end of its revoked claim, or of its drain."""
+        if orphan.previous_issues:
             return False
+        if (claim := orphan.claim) is None:
+            return orphan.is_drained
         session = self._core.sessions.get(claim.session)
         return bool(session and not session.sweep_ms and claim.token in (session.revoked or ()))
+
+
+def ends_drains(session: Session) -> bool:
+    """Return whether the tickets that a session leaves or removes are deleted even if they are drained."""
+    return bool(session.sweep_ms)
 
 
 def can_get_ticket_back(issuer: Session) -> bool:

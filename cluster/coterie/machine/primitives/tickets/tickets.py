@@ -13,7 +13,8 @@ claim for several tickets gets all in one step. Until then, later claims do not 
 accepts, so it cannot starve; unless the resource has too few for it, so it cannot block them for nothing.
 
 When the session of an issuer ends, or a ticket is removed, its claim is revoked. The ticket stays as an
-orphan until that claim ends, so it has no second claimant even if it is issued again.
+orphan until that claim ends, so it has no second claimant even if it is issued again. If an operator has
+drained it, the orphan stays until an operator resumes or deletes it, so its next issue is drained too.
 
 Clients of ticketd expect other rules: see `ticketd.py`.
 Sources: ticketd (turbosquid); Gray & Cheriton (leases); Chubby (sequencers).
@@ -74,7 +75,7 @@ from coterie.machine.primitives.tickets.resources import (
     ticket_bytes,
 )
 from coterie.machine.primitives.tickets.store import TicketStore, owned, target
-from coterie.machine.primitives.tickets.ticketd import Ticketd, can_get_ticket_back
+from coterie.machine.primitives.tickets.ticketd import Ticketd, can_get_ticket_back, ends_drains
 
 AnyIssue: TypeAlias = IssueTicket | IssuePermanentTicket
 
@@ -172,9 +173,10 @@ class Tickets(Primitive):
         resource = self.resources[command.name]
         ticket = resource.tickets[command.ticket]
         if isinstance(command, DeleteTicket):
-            return self._store.remove(resource, ticket, by=None)
-        self._ticketd.keep_until_sweep(resource, self._core.holder(command.session))
-        return self._store.remove(resource, ticket, by=command.session)
+            return self._store.remove(resource, ticket, by=None, ends_drain=True)
+        session = self._core.holder(command.session)
+        self._ticketd.keep_until_sweep(resource, session)
+        return self._store.remove(resource, ticket, by=session.id, ends_drain=ends_drains(session))
 
     def drain(self, command: DrainTicket | ResumeTicket, _: RequestId) -> Outcome:
         """Take a ticket out of service, or put it back."""
@@ -190,7 +192,8 @@ class Tickets(Primitive):
         what = "drained" if isinstance(command, DrainTicket) else "resumed"
         self._store.emit(what, resource, ticket, ticket.issuer, ticket.token)
         claimant = None if ticket.claim is None else ticket.claim.session
-        is_drained = ticket.is_drained or ticket.is_leaving
+        is_drained = ticket.is_drained or (ticket.is_leaving and not ticket.is_orphan)
+        self._store.drop_if_unused(resource, ticket)
         return TicketDrained(resource.name, ticket.name, is_drained, claimant)
 
     def claim(self, command: ClaimTicket, _: RequestId) -> Outcome | Parked:
@@ -251,7 +254,7 @@ class Tickets(Primitive):
             if not self._ticketd.orphan(resource, ticket, session) and not self._return(
                 resource, ticket
             ):
-                self._store.drop(resource, ticket, by=session.id)
+                self._store.drop(resource, ticket, by=session.id, ends_drain=ends_drains(session))
             return
         held = None if resource is None else resource.tickets.get(part.removeprefix(CLAIMED))
         if resource is None or held is None or held.claim is None or held.claim.token != token:
@@ -581,7 +584,7 @@ class Tickets(Primitive):
             return ()
         issuer = None if ticket.is_orphan or ticket.is_leaving else sessions.get(ticket.issuer)
         if issuer is not None and can_get_ticket_back(issuer):
-            offers = (*offers, Offer(issuer.id, ticket.data, ticket.is_text))
+            offers = (*offers, Offer(issuer.id, ticket.data, ticket.is_text, ticket.labels))
         live = [each for each in offers if each.session != session and sessions.get(each.session)]
         return tuple(live[-limits.TICKET_PREVIOUS_ISSUES_MAX :])
 
@@ -613,7 +616,7 @@ class Tickets(Primitive):
                 ticket.previous_issues[:index],
                 session.principal,
             )
-            self.resources.label(resource, ticket, ticket.labels)
+            self.resources.label(resource, ticket, former.labels)
             self._store.assign(resource, ticket, session, "returned")
             return True
         return False
@@ -670,6 +673,7 @@ def _view(ticket: Ticket, now_ms: int, *, with_data: bool = True) -> TicketView:
         note=None if claim is None else claim.note,
         labels=dict(ticket.labels),
         drained=ticket.is_drained or ticket.is_leaving,
+        orphaned=ticket.is_orphan,
     )
 
 
