@@ -600,6 +600,8 @@ def many_schedules(s: State) -> None:
     [outcome] = s.send([_put(some, schedule=HOURLY, paused=True)], "paused")
     s.send([_put(some[: getattr(outcome, "most", 1)], schedule=HOURLY, paused=True)], "paused")
     s.send(tasks.PauseTask("p", name, False) for name in some)
+    s.build([access.SetToken("a", "0" * 64, "p", ())])
+    s.send([access.DeleteToken("a", pause_schedules=True)], "pauses schedules")
     s.send([tasks.RemovePool("p")])
 
 

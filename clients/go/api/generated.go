@@ -2079,13 +2079,15 @@ type DeleteToken struct {
 	ID string `json:"-"`
 	// true: also revoke all sessions of its principal, including those of its other tokens
 	RevokeSessions bool `json:"-"`
+	// true: also pause all schedules of its principal; the response comes when all are paused
+	PauseSchedules bool `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 }
 
 // Request implements [Operation].
-func (o DeleteToken) Request() (Request, *struct{}) {
-	return Request{Method: "DELETE", Path: "/v1/tokens/{id}", Operation: "deleteToken", IdempotencyKey: o.IdempotencyKey}.with(param{"id", o.ID}, param{"revoke_sessions", o.RevokeSessions}), new(struct{})
+func (o DeleteToken) Request() (Request, *TokenDeleted) {
+	return Request{Method: "DELETE", Path: "/v1/tokens/{id}", Operation: "deleteToken", IdempotencyKey: o.IdempotencyKey}.with(param{"id", o.ID}, param{"revoke_sessions", o.RevokeSessions}, param{"pause_schedules", o.PauseSchedules}), new(TokenDeleted)
 }
 
 // ListTokens is the operation GET /v1/tokens. List the tokens by id.
@@ -4327,6 +4329,15 @@ type TokenChecked struct {
 	Valid bool `json:"valid"`
 	// fencing token of the grant
 	CurrentToken *int64 `json:"current_token"`
+}
+
+// TokenDeleted is a schema of the API. The token was deleted. Its `principal` still has this number of
+// `tokens` and `tasks`.
+type TokenDeleted struct {
+	ID        string `json:"id"`
+	Principal string `json:"principal"`
+	Tokens    int64  `json:"tokens"`
+	Tasks     int64  `json:"tasks"`
 }
 
 // TokenPage is a schema of the API. Tokens by id; pass `next` as `after` to get the next page.

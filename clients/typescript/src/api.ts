@@ -2027,6 +2027,13 @@ export type TokenSet = {
   roles: Array<string>;
   expires_ms: number | null;
 };
+/** The token was deleted. Its `principal` still has this number of `tokens` and `tasks`. */
+export type TokenDeleted = {
+  id: string;
+  principal: string;
+  tokens: number;
+  tasks: number;
+};
 /** Tokens by id; pass `next` as `after` to get the next page. */
 export type TokenPage = {
   tokens: Array<TokenView>;
@@ -2907,6 +2914,7 @@ export type DeleteTokenCommand = {
   call: "deleteToken";
   id: string;
   revoke_sessions?: boolean;
+  pause_schedules?: boolean;
 };
 /** A command of a batch. Its `call` is an operation id, or method and path. */
 export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
@@ -4315,8 +4323,10 @@ export interface Operations {
       id: string;
       /** true: also revoke all sessions of its principal, including those of its other tokens */
       revoke_sessions?: boolean;
+      /** true: also pause all schedules of its principal; the response comes when all are paused */
+      pause_schedules?: boolean;
     };
-    response: null;
+    response: TokenDeleted;
   };
   /** List the tokens by id. */
   listTokens: {
@@ -4618,7 +4628,7 @@ export const routes = {
   deleteRole: {"call": "DELETE /v1/roles/{role}"},
   listRoles: {"call": "GET /v1/roles", "query": ["prefix", "after", "limit", "consistency"]},
   setToken: {"call": "PUT /v1/tokens/{id}", "body": true},
-  deleteToken: {"call": "DELETE /v1/tokens/{id}", "query": ["revoke_sessions"]},
+  deleteToken: {"call": "DELETE /v1/tokens/{id}", "query": ["revoke_sessions", "pause_schedules"]},
   listTokens: {"call": "GET /v1/tokens", "query": ["prefix", "after", "limit", "consistency"]},
   getIdentity: {"call": "GET /v1/whoami", "query": ["consistency"]},
   getUsage: {"call": "GET /v1/usage", "query": ["all", "consistency"]},

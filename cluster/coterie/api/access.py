@@ -158,6 +158,7 @@ class DeleteToken(Command, frozen=True, tag=173):
 
     id: Name
     revoke_sessions: bool = False
+    pause_schedules: bool = False
 
 
 class RoleSet(Outcome, frozen=True, tag=170):
@@ -187,11 +188,12 @@ class TokenSet(Outcome, frozen=True, tag=172):
 
 
 class TokenDeleted(Outcome, frozen=True, tag=173):
-    """The token was deleted."""
-
-    http_statuses: ClassVar[tuple[int, ...]] = (204,)
+    """The token was deleted. Its `principal` still has this number of `tokens` and `tasks`."""
 
     id: str
+    principal: str
+    tokens: int
+    tasks: int
 
 
 class RoleNotFound(NotFound, frozen=True, tag=174):
@@ -295,6 +297,13 @@ REVOKE_SESSIONS = Query(
     {"type": "boolean", "default": False},
     "true: also revoke all sessions of its principal, including those of its other tokens",
 )
+PAUSE_SCHEDULES = Query(
+    "pause_schedules",
+    parse_switch,
+    False,
+    {"type": "boolean", "default": False},
+    "true: also pause all schedules of its principal; the response comes when all are paused",
+)
 
 OPERATIONS = (
     write("PUT /v1/roles/{role}", SetRole, RoleSet, QueueFull, body=SetRoleBody),
@@ -309,7 +318,7 @@ OPERATIONS = (
         TokenDeleted,
         AccessTokenNotFound,
         body=Nothing,
-        query=(REVOKE_SESSIONS,),
+        query=(REVOKE_SESSIONS, PAUSE_SCHEDULES),
     ),
     read(
         "GET /v1/tokens", TokenPage, query=(PREFIX, AFTER, LIMIT), summary="List the tokens by id."

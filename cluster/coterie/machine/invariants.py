@@ -22,6 +22,7 @@ from coterie.machine.primitives.fifos.turns import Fifo
 from coterie.machine.primitives.jobs import tubes
 from coterie.machine.primitives.rooms.room import Room
 from coterie.machine.primitives.semaphores import Semaphore
+from coterie.machine.primitives.tasks.pausing import PAUSING
 from coterie.machine.primitives.tasks.pools import TaskPool
 from coterie.machine.primitives.tickets.resources import is_utf8
 
@@ -357,6 +358,9 @@ def _pools(machine: Machine) -> Rules:
     pools: Iterable[TaskPool] = machine.tasks.pools.values()
     revisions = [one.timing.revision for pool in pools for one in pool.tasks.values() if one.timing]
     yield "cluster", {"each schedule has its own token": _own_tokens(machine, revisions)}
+    for principal in machine.tasks.pausing.positions:
+        is_pending = _is_pending(machine, PAUSING, principal)
+        yield f'principal "{principal}"', {"the pause of its schedules continues": is_pending}
     for pool in pools:
         waiting = [pool.workers[entry.session] for _, entry in pool.queue]
         rules = {

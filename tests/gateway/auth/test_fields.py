@@ -30,7 +30,7 @@ FIELDS = {
         "SetRole": "role rights rate memory_limit kept",
         "DeleteRole": "role",
         "SetToken": "id digest principal roles ttl_ms",
-        "DeleteToken": "id revoke_sessions",
+        "DeleteToken": "id revoke_sessions pause_schedules",
     },
     "use sessions": {
         "OpenSession": "nonce ttl_ms name meta sweep_ms ksuid",

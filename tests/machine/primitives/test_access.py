@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from itertools import product
 
 import pytest
 
@@ -13,6 +14,7 @@ from coterie.api.access import (
     RoleNotFound,
     SetRole,
     SetToken,
+    TokenDeleted,
     TokenSet,
 )
 from coterie.api.jobs import (
@@ -22,7 +24,8 @@ from coterie.api.jobs import (
     ReserveJobs,
 )
 from coterie.api.schema.base import Command
-from tests.machine.drive import Drive
+from coterie.api.tasks import SKIP, NewTask, PutTasks, Schedule
+from tests.machine.drive import Drive, set_steps
 from tests.machine.snapshots import load_checked
 
 DIGEST = "0" * 64
@@ -95,6 +98,41 @@ def test_the_lowest_ceiling_of_all_tokens_of_a_principal_applies() -> None:
         ceiling = drive.machine.core.accounts.ceilings.of("ann")
         assert puts(drive, "ann") == more
         assert drive.machine.core.accounts.ceilings.of("ann") == ceiling
+
+
+def test_the_ceiling_outlasts_the_last_token() -> None:
+    """Schedules put jobs without a token."""
+    drive = Drive()
+    drive.ask(PutJob("mail", b""), SetRole("small", (), memory_limit=5_000))
+    drive.one(SetToken("a", DIGEST, "ann", ("small",)))
+    assert 0 < puts(drive, "ann") < 20
+    drive.one(DeleteToken("a"))
+    for number in range(50):
+        drive.ask(SetToken("b", DIGEST, f"job-{number}", ("small",)), DeleteToken("b"))
+    assert puts(drive, "ann") == 0
+    assert len(drive.machine.core.accounts.ceilings.last_roles) < 4
+    drive.one(SetToken("a", DIGEST, "ann", ()))
+    assert puts(drive, "ann") == 20
+
+
+@pytest.mark.parametrize("pauses", [False, True])
+def test_the_deletion_of_a_token_can_pause_schedules_in_steps(
+    pauses: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    drive, hourly = Drive(), Schedule(3_600_000, 0, "", "", SKIP, 0, 0)
+    drive.ask(SetToken("a", DIGEST, "ann", ()), SetToken("b", DIGEST, "ann", ()))
+    for drive.principal, pool in product(("ann", "bob"), "pq"):
+        new = [NewTask(f"{drive.principal}-{number}", schedule=hourly) for number in range(20)]
+        drive.one(PutTasks(pool, (*new, NewTask(f"{drive.principal}-once"))))
+    assert drive.one(DeleteToken("a")) == TokenDeleted("a", "ann", 1, 42)
+    set_steps(monkeypatch, 20)
+    deleted = drive.one(DeleteToken("b", pause_schedules=pauses))
+    assert (deleted, drive.machine.is_closing(deleted)) == (TokenDeleted("b", "ann", 0, 42), pauses)
+    while drive.machine.is_closing(deleted):
+        drive.machine = load_checked(drive.machine.dump())
+        drive.at(0)
+    tasks = [task for pool in "pq" for task in drive.machine.tasks.tasks_of(pool, 0)]
+    assert [task.id[:3] for task in tasks if task.state == "paused"] == ["ann"] * 40 * pauses
 
 
 @pytest.mark.parametrize(("role", "principal"), [("cert:ann", "cert:ann"), ("old", "fronts:old")])

@@ -10,6 +10,7 @@ import {
   filter,
   heading,
   hint,
+  html,
   meter,
   moment,
   nothing,
@@ -98,8 +99,13 @@ const deleteToken = ({ id, principal }) =>
     effect: "All further requests with it are refused, including keepalives. This cannot be undone.",
     needs: ["admin access"],
     isDangerous: true,
-    async run(send) {
-      await send("DELETE /v1/tokens/{id}", { id });
+    fields: html`
+      <label class="notice">
+        <input type="checkbox" name="pause" />
+        <span>Also pause all schedules of ${principal}. Otherwise, they continue.</span>
+      </label>`,
+    async run(send, fields) {
+      await send("DELETE /v1/tokens/{id}", { id, pause_schedules: fields.has("pause") || undefined });
       return `Token “${id}” was deleted.`;
     },
   });

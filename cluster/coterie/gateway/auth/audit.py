@@ -34,7 +34,8 @@ _REVOCATIONS: Final = frozenset(
 # fmt: off
 _SHOWN: Final = frozenset({
     "fifo", "job", "name", "pool", "room", "session", "task", "tube", "tubes", "force", "replace",
-    "id", "objects", "principal", "rate", "revoke_sessions", "rights", "role", "roles",
+    "id", "objects", "pause_schedules", "principal", "rate", "revoke_sessions", "rights", "role",
+    "roles",
 })
 """The fields of commands that are logged. Data of clients and digests of tokens are not."""
 # fmt: on

@@ -53,7 +53,8 @@ def _set_role(request: ParsedRequest) -> SetRole:
 
 
 def _delete_token(request: ParsedRequest) -> DeleteToken:
-    return DeleteToken(check_name(request.path["id"], "id"), request.query["revoke_sessions"])
+    id, query = check_name(request.path["id"], "id"), request.query
+    return DeleteToken(id, query["revoke_sessions"], query["pause_schedules"])
 
 
 def _set_token(request: ParsedRequest) -> Command:

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Callable, Iterable
 
 import msgspec
 from sortedcontainers import SortedDict
@@ -28,7 +29,7 @@ from coterie.api.access import (
 )
 from coterie.api.schema.base import InvalidSetting, Outcome, QueueFull
 from coterie.api.sessions import RevokeSessions
-from coterie.machine.kernel.accounts import Ceilings
+from coterie.machine.kernel.accounts import Accounts, Ceilings
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Handler, Primitive, Record, Table, WeightedRows
@@ -40,6 +41,11 @@ class _RoleRecord(Record):
     rights: tuple[str, ...]
     rate: int | None = None
     memory_limit: int | None = None
+
+
+class _LastRolesRecord(Record):
+    principal: str
+    roles: tuple[str, ...]
 
 
 class AccessToken(Record):
@@ -85,24 +91,42 @@ class Roles:
 
 
 class AccessTokens:
-    """The tokens by id."""
+    """The tokens by id, and their `numbers` by principal."""
 
-    def __init__(self, ceilings: Ceilings) -> None:
+    def __init__(self, accounts: Accounts) -> None:
         self.names: SortedDict[str, AccessToken] = SortedDict()
-        self._ceilings = ceilings
+        self.numbers: Counter[str] = Counter()
+        self._accounts = accounts
+        self._ceilings = accounts.ceilings
 
     def set(self, token: AccessToken) -> None:
         """Create or replace a token."""
         self.delete(token.id)
         self.names[token.id] = token
+        self.numbers[token.principal] += 1
         self._ceilings.count_token(token.principal, token.roles, 1)
+        self._ceilings.last_roles.pop(token.principal, None)
 
     def delete(self, id: str) -> AccessToken | None:
         """Delete a token, and return it if it existed."""
         token: AccessToken | None = self.names.pop(id, None)
         if token is not None:
             self._ceilings.count_token(token.principal, token.roles, -1)
+            self.numbers[token.principal] -= 1
+            if not self.numbers[token.principal]:
+                del self.numbers[token.principal]
+                self._keep_roles(token)
         return token
+
+    def _keep_roles(self, last: AccessToken) -> None:
+        """Keep the ceiling of a principal for the objects that it leaves."""
+        kept = self._ceilings.last_roles
+        # Each new entry examines two old ones, so those of principals without objects cannot pile up.
+        for _ in range(min(2, len(kept))):
+            principal, roles = kept.popitem(last=False)
+            if self._accounts.of(principal).total:
+                kept[principal] = roles
+        kept[last.principal] = last.roles
 
     def view(self, name: str, now_ms: int) -> TokenView:
         """Return a token that exists."""
@@ -119,11 +143,14 @@ class Access(Primitive):
 
     kind = "access"
 
-    def __init__(self, core: Core, revoke_sessions: Handler) -> None:
+    def __init__(
+        self, core: Core, revoke_sessions: Handler, pause_schedules: Callable[[str], None]
+    ) -> None:
         self._core = core
         self._revoke_sessions = revoke_sessions
+        self._pause_schedules = pause_schedules
         self.roles = Roles(core.accounts.ceilings)
-        self.tokens = AccessTokens(core.accounts.ceilings)
+        self.tokens = AccessTokens(core.accounts)
         self.names = self.roles.names
         self.revision = 0
         self.handlers = {
@@ -135,6 +162,7 @@ class Access(Primitive):
         self.tables = (
             Table("roles", _RoleRecord, self._dump_roles, self._load_roles),
             Table("access tokens", AccessToken, self._dump_tokens, self._load_tokens),
+            Table("last roles", _LastRolesRecord, self._dump_last_roles, self._load_last_roles),
         )
 
     def set_role(self, command: SetRole, _: RequestId) -> Outcome:
@@ -185,10 +213,14 @@ class Access(Primitive):
         token = self.tokens.delete(command.id)
         if token is None:
             return AccessTokenNotFound(command.id)
+        principal = token.principal
         if command.revoke_sessions:
-            self._revoke_sessions(RevokeSessions(token.principal, "token deleted"), request)
+            self._revoke_sessions(RevokeSessions(principal, "token deleted"), request)
+        tasks = self._core.accounts.of(principal).numbers["tasks"]
+        if command.pause_schedules and tasks:
+            self._pause_schedules(principal)
         self.revision += 1
-        return TokenDeleted(command.id)
+        return TokenDeleted(command.id, principal, self.tokens.numbers[principal], tasks)
 
     # Snapshots.
 
@@ -207,3 +239,11 @@ class Access(Primitive):
     def _load_tokens(self, records: Iterable[AccessToken], restoring: Restoring) -> None:
         for record in records:
             self.tokens.set(record)
+
+    def _dump_last_roles(self) -> WeightedRows:
+        for principal, roles in self._core.accounts.ceilings.last_roles.items():
+            yield 1 + len(roles), [principal, roles]
+
+    def _load_last_roles(self, records: Iterable[_LastRolesRecord], restoring: Restoring) -> None:
+        for record in records:
+            self._core.accounts.ceilings.last_roles[record.principal] = record.roles

@@ -76,6 +76,7 @@ from coterie.machine.kernel.sessions import Owned, Session
 from coterie.machine.kernel.waits import Parked, QueueEntry
 from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.tasks.merging import growth, merged, saving, steps_to_put
+from coterie.machine.primitives.tasks.pausing import Pausing
 from coterie.machine.primitives.tasks.pools import (
     KIND,
     PoolWorker,
@@ -104,6 +105,7 @@ class Tasks(WallTimePrimitive):
         self._core = core
         self.store = store = TaskStore(core, jobs)
         self.pools, self.runs, self.slots = store.pools, store.runs, store.slots
+        self.pausing = Pausing(core, store)
         self.names = self.pools
         self.handlers = {
             PutTasks: self.put,
@@ -134,7 +136,7 @@ class Tasks(WallTimePrimitive):
         }
         self.growths = {PutTasks: self._growth}
         self.savings = {PutTasks: self._replaced, FinishTasks: self._finished}
-        self.tables = tables(store, core)
+        self.tables = (*tables(store, core), self.pausing.table)
 
     # Commands that change tasks.
 
