@@ -2723,6 +2723,8 @@ type FifoSummary struct {
 	HoldTimes              HoldTimes `json:"hold_times"`
 	// milliseconds
 	DestroyedInMs *int64 `json:"destroyed_in_ms"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
 // FifoTicketView is a schema of the API. One ticket. `ticket` is only its public id. `token` is
@@ -2767,9 +2769,11 @@ type FifoView struct {
 	Length                 int64     `json:"length"`
 	HoldTimes              HoldTimes `json:"hold_times"`
 	// milliseconds
-	DestroyedInMs *int64           `json:"destroyed_in_ms"`
-	Tickets       []FifoTicketView `json:"tickets,omitzero"`
-	Next          string           `json:"next,omitzero"`
+	DestroyedInMs *int64 `json:"destroyed_in_ms"`
+	// its owner; absent if access control was off at its creation
+	Principal string           `json:"principal,omitzero"`
+	Tickets   []FifoTicketView `json:"tickets,omitzero"`
+	Next      string           `json:"next,omitzero"`
 }
 
 // FirstJob is a schema of the API. The first job of the tube in the requested state, or null.
@@ -3032,6 +3036,8 @@ type JobView struct {
 	// id of the job
 	BlockedBy *int64       `json:"blocked_by"`
 	Schedule  *ScheduledBy `json:"schedule"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
 // JobsRetried is a schema of the API. `retried` jobs are ready again; repeat the request if some are
@@ -3407,6 +3413,8 @@ type PoolSummary struct {
 	DelayedCount int64  `json:"delayed_count"`
 	FailedCount  int64  `json:"failed_count"`
 	Share        int64  `json:"share"`
+	// its owner; absent if access control was off at its creation
+	Principal    string `json:"principal,omitzero"`
 	SessionCount int64  `json:"session_count"`
 }
 
@@ -3425,6 +3433,8 @@ type PoolView struct {
 	Sessions     []PoolSession `json:"sessions"`
 	Tasks        []TaskView    `json:"tasks"`
 	Next         string        `json:"next,omitzero"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
 // PrincipalView is a schema of the API. Who sends the request. `principal` is empty if access control
@@ -3536,6 +3546,8 @@ type ResourceView struct {
 	TicketCount int64         `json:"ticket_count"`
 	FreeCount   int64         `json:"free_count"`
 	QueueLength int64         `json:"queue_length"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
 // Retry is a schema of the API. The limit of failed attempts, and the back-off between them. Null: as
@@ -3704,6 +3716,8 @@ type RoomView struct {
 	OpensAtMs     *int64 `json:"opens_at_ms,omitzero"`
 	Paused        bool   `json:"paused,omitzero"`
 	Gated         bool   `json:"gated,omitzero"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
 // RunView is a schema of the API. One run of a task, scheduled for `slot_ms`.
@@ -3854,6 +3868,8 @@ type SemaphoreView struct {
 	// fencing token of the grant
 	CurrentToken *int64 `json:"current_token"`
 	MoreHolders  int64  `json:"more_holders,omitzero"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
 // SemaphoreWaiter is a schema of the API. One request in the queue. It is withdrawn after
@@ -4206,6 +4222,8 @@ type TaskView struct {
 	WorkerCount    int64         `json:"worker_count"`
 	LastRun        *LastRun      `json:"last_run"`
 	Job            *JobTemplate  `json:"job"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
 // TasksFinished is a schema of the API. The ids of the finished tasks, and the refused ones.
@@ -4321,6 +4339,8 @@ type TicketView struct {
 	Labels    map[string]string `json:"labels"`
 	Drained   bool              `json:"drained"`
 	Orphaned  bool              `json:"orphaned"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
 // TokenChecked is a schema of the API. `valid`: a current grant has the token. `current_token`: of the
@@ -4514,6 +4534,8 @@ type TubeView struct {
 	ThrottledForMs int64  `json:"throttled_for_ms"`
 	Retry          *Retry `json:"retry"`
 	Paused         bool   `json:"paused"`
+	// its owner; absent if access control was off at its creation
+	Principal string `json:"principal,omitzero"`
 }
 
 // TurnAccepted is a schema of the API. It is the ticket's turn; `token` is its fencing token.

@@ -807,6 +807,8 @@ export type SemaphoreView = {
   /** fencing token of the grant */
   current_token: number | null;
   more_holders?: number;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
 };
 /** One grant. */
 export type SemaphoreHolder = {
@@ -979,6 +981,8 @@ export type TicketView = {
   labels: Record<string, string>;
   drained: boolean;
   orphaned: boolean;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
 };
 /** One resource: its tickets in order of their first issue, its waiters in order of the queue. */
 export type ResourceView = {
@@ -988,6 +992,8 @@ export type ResourceView = {
   ticket_count: number;
   free_count: number;
   queue_length: number;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
 };
 /** One request in the queue, for any ticket or a certain one. `position` counts from 1, among the requests for the same ticket. The request is withdrawn after `expires_in_ms`. */
 export type ClaimWaiter = {
@@ -1129,6 +1135,8 @@ export type FifoView = {
   hold_times: HoldTimes;
   /** milliseconds */
   destroyed_in_ms: number | null;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
   tickets?: Array<FifoTicketView>;
   next?: string | null;
 };
@@ -1161,6 +1169,8 @@ export type FifoSummary = {
   hold_times: HoldTimes;
   /** milliseconds */
   destroyed_in_ms: number | null;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
 };
 /** Create a waiting room (201), or change its settings (200). While visitors wait, it admits `window_size` of them every `window_interval`. They stay active until `active_windows` further groups were admitted, but at least 15 seconds. With 1, a visitor who joins right before an admission is active for one interval less than others. Visitors who join before `opens_at` get a random order at that time. A later `opens_at` closes an open room again, and its places expire. A new room requires `window_size` and `window_interval`. A setting that is left out stays as it is; null gives it its default. */
 export type SetRoomBody = {
@@ -1229,6 +1239,8 @@ export type RoomView = {
   opens_at_ms?: number | null;
   paused?: boolean;
   gated?: boolean;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
 };
 /** Waiting rooms by name; pass `next` as `after` to get the next page. */
 export type RoomPage = {
@@ -1503,6 +1515,8 @@ export type JobView = {
   /** id of the job */
   blocked_by: number | null;
   schedule: ScheduledBy | null;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
 };
 /** The last failed attempt. `type`: class of the error, or `time_to_run_exceeded` or `session_expired`; `released` or `buried` by a client of beanstalkd's protocol. `worker`: null for a worker without a name or a session. `at_ms`: when, in milliseconds since 1970. */
 export type LastError = {
@@ -1649,6 +1663,8 @@ export type TubeView = {
   throttled_for_ms: number;
   retry: Retry | null;
   paused: boolean;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
 };
 /** Tubes by name; pass `next` as `after` to get the next page. `totals` are those of all tubes, and missing unless the client may read all of them. */
 export type TubePage = {
@@ -1880,6 +1896,8 @@ export type TaskView = {
   worker_count: number;
   last_run: LastRun | null;
   job: JobTemplate | null;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
 };
 /** One run of a task, scheduled for `slot_ms`. A `delayed` run is offered again after `delayed_for_ms`, a `failed` one is not. `blocked`: the schedule is paused, or a worker has not yet stopped a removed task with the same id. `attempts` counts the grants, `failures` those that failed. `job`: the run is this job, and has no token. */
 export type RunView = {
@@ -1953,6 +1971,8 @@ export type PoolView = {
   sessions: Array<PoolSession>;
   tasks: Array<TaskView>;
   next?: string | null;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
 };
 /** A session that works in the pool: the number of tasks that it holds, and its fair share. */
 export type PoolSession = {
@@ -1979,6 +1999,8 @@ export type PoolSummary = {
   delayed_count: number;
   failed_count: number;
   share: number;
+  /** its owner; absent if access control was off at its creation */
+  principal?: string;
   session_count: number;
 };
 /** Create a role, or change its rights or limits. A new role requires `rights`. A setting that is left out stays as it is; null gives it its default. */

@@ -28,7 +28,17 @@ from coterie.api.schema.base import (
     Verb,
 )
 from coterie.api.schema.durations import roughly
-from coterie.api.schema.fields import Count, LengthMs, Ms, Name, Note, Token, WaitMs, length_of
+from coterie.api.schema.fields import (
+    Count,
+    LengthMs,
+    Ms,
+    Name,
+    Note,
+    Owner,
+    Token,
+    WaitMs,
+    length_of,
+)
 from coterie.api.schema.operations import (
     AFTER,
     LIMIT,
@@ -455,6 +465,7 @@ class FifoSummary(msgspec.Struct, frozen=True):
     length: int
     hold_times: HoldTimes
     destroyed_in_ms: Ms | None
+    principal: Owner = msgspec.UNSET
 
 
 class FifoView(FifoSummary, frozen=True, omit_defaults=True):

@@ -36,6 +36,7 @@ from coterie.api.schema.fields import (
     Ms,
     Name,
     OptionalPayload,
+    Owner,
     Payload,
     Priority,
     SessionId,
@@ -929,6 +930,7 @@ class JobView(msgspec.Struct, frozen=True):
     started_at_ms: Ms | None = None
     blocked_by: JobId | None = None
     schedule: ScheduledBy | None = None
+    principal: Owner = msgspec.UNSET
 
 
 class FirstJob(msgspec.Struct, frozen=True):
@@ -978,6 +980,7 @@ class TubeView(msgspec.Struct, frozen=True):
     groups: int = 0
     throttled_for_ms: Ms = 0
     retry: Retry | None = None
+    principal: Owner = msgspec.UNSET
 
     @property
     def paused(self) -> bool:

@@ -20,7 +20,17 @@ from coterie.api.schema.base import (
     Refusal,
     Verb,
 )
-from coterie.api.schema.fields import Count, LengthMs, Ms, Name, Token, WallMs, WallTime, length_of
+from coterie.api.schema.fields import (
+    Count,
+    LengthMs,
+    Ms,
+    Name,
+    Owner,
+    Token,
+    WallMs,
+    WallTime,
+    length_of,
+)
 from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, Body, read, write
 from coterie.api.schema.settings import KEEP, Settings
 
@@ -262,6 +272,7 @@ class RoomView(msgspec.Struct, frozen=True):
     opens_at_ms: int | None = None
     paused: bool = False
     gated: bool = False
+    principal: Owner = msgspec.UNSET
 
 
 class GateView(msgspec.Struct, frozen=True):

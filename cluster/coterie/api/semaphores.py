@@ -32,6 +32,7 @@ from coterie.api.schema.fields import (
     Ms,
     Name,
     Note,
+    Owner,
     OwnTtlMs,
     Priority,
     PublicId,
@@ -349,6 +350,7 @@ class SemaphoreView(msgspec.Struct, frozen=True, omit_defaults=True):
     queue_length: int
     current_token: Token | None
     more_holders: int = 0
+    principal: Owner = msgspec.UNSET
 
 
 class SemaphorePage(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -44,6 +44,7 @@ from coterie.api.schema.fields import (
     Ms,
     Name,
     OptionalPayload,
+    Owner,
     Priority,
     SessionId,
     Token,
@@ -800,6 +801,7 @@ class TaskView(msgspec.Struct, frozen=True):
     worker_count: int
     last_run: LastRun | None
     job: JobTemplate | None
+    principal: Owner = msgspec.UNSET
 
 
 class TaskHistory(msgspec.Struct, frozen=True):
@@ -834,6 +836,7 @@ class PoolCounts(msgspec.Struct, frozen=True, kw_only=True):
     delayed_count: int
     failed_count: int
     share: int
+    principal: Owner = msgspec.UNSET
 
 
 class PoolSummary(PoolCounts, frozen=True, kw_only=True):

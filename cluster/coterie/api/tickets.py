@@ -37,6 +37,7 @@ from coterie.api.schema.fields import (
     Ms,
     Name,
     Note,
+    Owner,
     OwnTtl,
     OwnTtlMs,
     Priority,
@@ -530,6 +531,7 @@ class TicketView(msgspec.Struct, frozen=True):
     labels: dict[str, str] = {}
     drained: bool = False
     orphaned: bool = False
+    principal: Owner = msgspec.UNSET
 
 
 class ClaimWaiter(msgspec.Struct, frozen=True):
@@ -559,6 +561,7 @@ class ResourceView(msgspec.Struct, frozen=True):
     ticket_count: int
     free_count: int
     queue_length: int
+    principal: Owner = msgspec.UNSET
 
 
 class ResourcePage(msgspec.Struct, frozen=True, omit_defaults=True):

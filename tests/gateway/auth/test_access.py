@@ -499,3 +499,28 @@ async def test_sessions_are_listed_and_revoked_by_principal(make_api: MakeApi) -
     got = await root.call("POST /v1/sessions/revoke", {"principal": "ann", "force": True})
     assert got.body == {"principal": "ann", "sessions": 2}
     assert [*api.node.pools()["memory-bytes"].used] == ["bob"]
+
+
+@pytest.mark.parametrize("is_on", [False, True])
+async def test_objects_show_their_principal(make_api: MakeApi, is_on: bool) -> None:
+    api = await make_api(principals=Principals([SECRET], is_on=is_on))
+    root = Caller(api, root_token(SECRET))
+    caller = await client(root, "ann", "admin *") if is_on else root
+    await caller.call("PUT /v1/semaphores/a", {"limit": 1})
+    await caller.call("POST /v1/resources/a/tickets", {"ticket": "a"})
+    await caller.call("POST /v1/fifos", {"name": "a"})
+    await caller.call("PUT /v1/rooms/a", {"window_size": 1, "window_interval": "1s"})
+    await caller.call("POST /v1/tubes/a/jobs", {"body": "x"})
+    await caller.call("PUT /v1/pools/a/tasks", {"tasks": [{"id": "a"}]})
+    kinds = ("semaphores", "resources", "fifos", "rooms", "tubes", "pools")
+    views = [(await root.call(f"GET /v1/{kind}")).body[kind][0] for kind in kinds]
+    for path in (
+        *(f"{kind}/a" for kind in kinds),
+        "resources/a/tickets/a",
+        "jobs/1",
+        "pools/a/tasks/a",
+    ):
+        got = await root.call(f"GET /v1/{path}")
+        assert got.status == 200
+        views.append(got.body)
+    assert {view.get("principal", "absent") for view in views} == {"ann" if is_on else "absent"}

@@ -24,6 +24,12 @@ NAME_SCHEMA: Final = {
 }
 SESSION_ID_SCHEMA: Final = {**NAME_SCHEMA, "maxLength": limits.SESSION_ID_LENGTH_MAX}
 
+Owner = (
+    Annotated[str, Meta(description="its owner; absent if access control was off at its creation")]
+    | msgspec.UnsetType
+)
+"""The principal in the view of an object."""
+
 Name = Annotated[
     str,
     Meta(

@@ -153,6 +153,7 @@ def next_runs(client: BlockingClient, values: dict[str, Any]) -> str:
 
 def brief_pool(pool: dict[str, Any]) -> dict[str, Any]:
     """Return a pool with the main fields of its tasks."""
+    has_owners = any("principal" in task for task in pool["tasks"])
 
     def brief(task: dict[str, Any]) -> dict[str, Any]:
         when = task["schedule"]
@@ -163,7 +164,7 @@ def brief_pool(pool: dict[str, Any]) -> dict[str, Any]:
             "next_slot_ms": task["next_slot_ms"],
             "failures": task["failures"],
             "worker": name_or_id(task, "holder"),
-        }
+        } | ({"principal": task.get("principal")} if has_owners else {})
 
     return pool | {"tasks": [brief(task) for task in pool["tasks"]]}
 

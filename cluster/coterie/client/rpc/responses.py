@@ -270,6 +270,7 @@ class SemaphoreView(Result, frozen=True, kw_only=True):
     queue_length: int
     current_token: int | None = None
     more_holders: int = 0
+    principal: str | None = None
 
 
 class TicketIssued(Result, frozen=True, kw_only=True):
@@ -347,6 +348,7 @@ class TicketView(Result, frozen=True, kw_only=True):
     labels: dict[str, str]
     drained: bool
     orphaned: bool
+    principal: str | None = None
 
 
 class ClaimWaiter(Result, frozen=True, kw_only=True):
@@ -376,6 +378,7 @@ class ResourceView(Result, frozen=True, kw_only=True):
     ticket_count: int
     free_count: int
     queue_length: int
+    principal: str | None = None
 
 
 class FifoCreated(Result, frozen=True, kw_only=True):
@@ -467,6 +470,7 @@ class FifoView(Result, frozen=True, kw_only=True):
     length: int
     hold_times: HoldTimes
     destroyed_in_ms: int | None = None
+    principal: str | None = None
     tickets: list[FifoTicketView] = []
     next: str | None = None
 
@@ -545,6 +549,7 @@ class RoomView(Result, frozen=True, kw_only=True):
     opens_at_ms: int | None = None
     paused: bool = False
     gated: bool = False
+    principal: str | None = None
 
 
 class JobPut(Result, frozen=True, kw_only=True):
@@ -704,6 +709,7 @@ class JobView(Result, frozen=True, kw_only=True):
     started_at_ms: int | None = None
     blocked_by: int | None = None
     schedule: ScheduledBy | None = None
+    principal: str | None = None
 
 
 class TubeKicked(Result, frozen=True, kw_only=True):
@@ -769,6 +775,7 @@ class TubeView(Result, frozen=True, kw_only=True):
     throttled_for_ms: int
     retry: Retry | None = None
     paused: bool
+    principal: str | None = None
 
 
 class TasksPut(Result, frozen=True, kw_only=True):
@@ -939,6 +946,7 @@ class TaskView(Result, frozen=True, kw_only=True):
     worker_count: int
     last_run: LastRun | None = None
     job: JobTemplate | None = None
+    principal: str | None = None
 
 
 class PoolSession(Result, frozen=True, kw_only=True):
@@ -966,6 +974,7 @@ class PoolView(Result, frozen=True, kw_only=True):
     sessions: list[PoolSession]
     tasks: list[TaskView]
     next: str | None = None
+    principal: str | None = None
 
 
 class BlockerView(Result, frozen=True, kw_only=True):

@@ -169,6 +169,7 @@ export async function job(reader, { id }) {
       State: stateOf(job),
       Attempts: [job.attempts, small(`${job.failures} failed, ${job.timeouts} timed out`)],
       Age: duration(job.age_ms),
+      ...(job.principal && { Principal: job.principal }),
       Priority: job.priority,
       "Time to run": duration(job.ttr_ms),
       Name: job.name,

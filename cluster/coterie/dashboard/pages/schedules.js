@@ -87,7 +87,7 @@ const summary = ({ task_count, failed_count, sessions }) =>
 /** @param {Pick<Api.PoolView, "pool" | "tasks">} view */
 export const tasks = ({ pool, tasks }) =>
   table(tasks, (task) => task.id, {
-    Task: ({ id, schedule, job }) => [
+    Task: ({ id, schedule, job, principal }) => [
       link(id, "task", { pool, id }),
       small(
         !schedule
@@ -97,6 +97,7 @@ export const tasks = ({ pool, tasks }) =>
             : `every ${duration(schedule.every_ms)}`,
       ),
       small(job && ["puts a job into ", link(job.tube, "tube", { name: job.tube })]),
+      small(principal && `put by ${principal}`),
     ],
     State: ({ state, holder, held_for_ms, worker_count, job, runs }) => [
       badge(...STATES[state]),

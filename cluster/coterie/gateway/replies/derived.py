@@ -40,7 +40,12 @@ def _members_of(kind: Any) -> dict[str, ResponseMember]:
             members[name] = ResponseMember(payload, _payload_getter(name))
         else:
             members[name] = _member(name, hint)
-    return members
+    # Members that can be absent have a default, so they must be last.
+    return dict(sorted(members.items(), key=lambda item: _can_be_absent(item[1])))
+
+
+def _can_be_absent(member: ResponseMember) -> bool:
+    return msgspec.UnsetType in get_args(member.type)
 
 
 def _payload_getter(name: str) -> Convert:
@@ -95,12 +100,15 @@ def struct_of(kind: Any, *others: type[Refusal]) -> Any:
     members = _members_of(kind)
     config: Any = getattr(kind, "__struct_config__", None)
     is_object = bool(config) and not config.array_like
-    if is_object and _is_plain(members) and (*members,) == kind.__struct_fields__:
+    if is_object and _is_plain(members) and members.keys() == {*kind.__struct_fields__}:
         return kind  # It is the response already.
     fields: dict[str, Any] = {name: (member.type,) for name, member in members.items()}
     if is_object and config.omit_defaults:
         for one in msgspec.structs.fields(kind):
             fields[one.name] += () if one.required else (one.default,)
+    for name, member in members.items():
+        if _can_be_absent(member):
+            fields[name] = member.type, msgspec.UNSET
     for other in others:
         for name, member in _members_of(other).items():
             fields.setdefault(name, (member.type | msgspec.UnsetType, msgspec.UNSET))

@@ -22,6 +22,7 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import ClassVar
 
+from msgspec import UNSET
 from msgspec.structs import replace
 from sortedcontainers import SortedDict
 
@@ -412,6 +413,7 @@ class Semaphores(Primitive):
             queue_length=len(waiters),
             current_token=_newest(semaphore) if holders else None,
             more_holders=len(semaphore.holders) - len(holders),
+            principal=semaphore.principal or UNSET,
         )
 
     # Implementation.

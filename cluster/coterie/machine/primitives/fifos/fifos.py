@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
+from msgspec import UNSET
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
@@ -336,6 +337,7 @@ class Fifos(Primitive):
             length=len(fifo),
             hold_times=fifo.holds.view(),
             destroyed_in_ms=max(0, fifo.deadline_ms - now_ms) if is_watched else None,
+            principal=fifo.principal or UNSET,
         )
 
     def turn(self, name: str, ticket: str, now_ms: int) -> FifoTicketView | None:

@@ -6,6 +6,8 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Any
 
+from msgspec import UNSET
+
 from coterie.api.jobs import FINISHED_STATES, STATES, JobTotals, JobView, TubeView
 from coterie.api.schema.fields import payload_of
 from coterie.machine.primitives.jobs.finished import FinishedJob
@@ -114,6 +116,7 @@ class JobViews:
             rate=tube.rate,
             keep_ms=tube.keep_ms,
             retry=tube.retry,
+            principal=tube.principal or UNSET,
             groups=0 if tube.groups is None else len(tube.groups.by_name),
             throttled_for_ms=0
             if tube.throttle is None
@@ -212,4 +215,5 @@ def _shared(job: Job | FinishedJob, now_ms: int) -> dict[str, Any]:
         "buries": past.buries,
         "kicks": past.kicks,
         "came_from": past.came_from,
+        "principal": job.principal or UNSET,
     }

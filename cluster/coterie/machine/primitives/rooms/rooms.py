@@ -21,6 +21,7 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
+from msgspec import UNSET
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
@@ -267,6 +268,7 @@ class Rooms(Primitive):
             opens_at_ms=room.opens_at_ms,
             paused=room.paused,
             gated=room.gate is not None,
+            principal=room.principal or UNSET,
         )
 
     # Implementation.

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from msgspec import UNSET
+
 from coterie.api.tasks import (
     BLOCKED,
     DELAYED,
@@ -56,6 +58,7 @@ def _counts(pool: TaskPool) -> dict[str, Any]:
         "delayed_count": pool.counts[DELAYED],
         "failed_count": pool.counts[FAILED],
         "share": pool.share,
+        "principal": pool.principal or UNSET,
     }
 
 
@@ -89,6 +92,7 @@ def view_of_task(task: Task, jobs: Sequence[Job], now_ms: int) -> TaskView:
         worker_count=task.pool.workers_for(task.id),
         last_run=task.last_run,
         job=task.job,
+        principal=task.principal or UNSET,
     )
 
 

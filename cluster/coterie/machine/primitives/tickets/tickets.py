@@ -26,6 +26,8 @@ from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import TypeAlias
 
+from msgspec import UNSET
+
 from coterie.api import limits
 from coterie.api.schema.base import Command, NotHolder, Outcome, QueueFull, Refusal, StaleToken
 from coterie.api.tickets import (
@@ -429,8 +431,8 @@ class Tickets(Primitive):
             )
             for entry in resource.queue
         ]
-        free = len(resource.free)
-        return ResourceView(name, tickets, waiters, len(tickets), free, len(waiters))
+        free, principal = len(resource.free), resource.principal or UNSET
+        return ResourceView(name, tickets, waiters, len(tickets), free, len(waiters), principal)
 
     # Implementation. The methods `_refuse_…` return the refusal of a command, or None.
 
@@ -674,6 +676,7 @@ def _view(ticket: Ticket, now_ms: int, *, with_data: bool = True) -> TicketView:
         labels=dict(ticket.labels),
         drained=ticket.is_drained or ticket.is_leaving,
         orphaned=ticket.is_orphan,
+        principal=ticket.principal or UNSET,
     )
 
 
