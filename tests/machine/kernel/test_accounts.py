@@ -55,6 +55,7 @@ from coterie.api.sessions import (
 )
 from coterie.api.tasks import (
     ALLOW,
+    TASK_SETTINGS,
     FinishTasks,
     JobTemplate,
     NewTask,
@@ -62,6 +63,8 @@ from coterie.api.tasks import (
     RemovePool,
     RunTask,
     Schedule,
+    TaskSchedule,
+    TaskToPut,
     Work,
 )
 from coterie.api.tickets import ClaimTicket, DeleteTicket, IssueTicket
@@ -499,6 +502,28 @@ def test_data_counts_for_the_principal_that_replaces_it(drive: Drive) -> None:
         client.send(IssueTicket(client.session, "r", "t", data))
     assert ann.used < before
     assert bob.used > 8_000
+
+
+def test_a_schedule_counts_for_the_principal_that_adds_it(drive: Drive) -> None:
+    ann, bob = Client(drive, "ann"), Client(drive, "bob")
+    ann.send(PutTasks("p", (NewTask("t", b"x"),)))
+    before = ann.used, bob.used
+    kept = TASK_SETTINGS.split(TaskToPut("t", schedule=TaskSchedule(every="1h")))[1]
+    hourly = EVERY_HOUR._replace(timezone="")
+    bob.send(PutTasks("p", (NewTask("t", schedule=hourly, kept=kept),)))
+    assert drive.machine.tasks.pools["p"].tasks["t"].data == b"x"
+    assert ann.used < before[0] and bob.used > before[1]
+
+
+def test_the_saving_of_a_replace_is_the_same_after_a_restart(drive: Drive) -> None:
+    """It is estimated from the first tasks, and a snapshot does not keep the order of their puts."""
+    ann, bob = Client(drive, "ann"), Client(drive, "bob")
+    bob.send(PutTasks("p", tuple(NewTask(f"z{number}") for number in range(20))))
+    ann.send(PutTasks("p", (NewTask("a", DATA),)))
+    set_ceiling(drive, "ann", 1)
+    put, machines = PutTasks("p", (NewTask("b"),), replace=True), [drive.machine]
+    machines.append(load_checked(drive.machine.dump()))
+    assert [one.core.accounts.refusal("ann", put, POOL) for one in machines] == [None, None]
 
 
 def test_keys_get_a_quarter_of_the_pool(drive: Drive, monkeypatch: pytest.MonkeyPatch) -> None:

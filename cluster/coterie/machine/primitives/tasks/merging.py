@@ -47,8 +47,13 @@ def settings_after(new: NewTask, job: JobTemplate | None, task: Task | None) -> 
     return after
 
 
-def takes_over(new: NewTask) -> bool:
-    """Return whether a put makes its principal the owner of a task: it names the data or the job."""
+def takes_over(new: NewTask, task: Task) -> bool:
+    """Return whether a put makes its principal the owner: it names the data or the job, or adds a schedule.
+
+    No other change enlarges a task, so only its owner can.
+    """
+    if new.schedule is not None and task.timing is None:
+        return True
     return not (TASK_SETTINGS.keeps(new.kept, "data") and TASK_SETTINGS.keeps(new.kept, "job"))
 
 
@@ -88,7 +93,8 @@ def saving(command: PutTasks, pool: TaskPool | None, principal: str) -> int:
         named = {new.id: new for new in command.tasks}
         # Examine tasks in proportion to the request, so that a small request cannot take long.
         enough = sum(2 + len(new.data or b"") // OBJECT_BYTES["tasks"] for new in command.tasks)
-        removed = (old for id, old in pool.tasks.items() if id not in named)
+        # By id: the order of `pool.tasks` differs on a node that has loaded a snapshot.
+        removed = (pool.tasks[id] for id in pool.ids if id not in named)
         for old in islice(removed, enough):
             total += own_bytes(principal, old, *old.runs[:1])
     return total
@@ -110,7 +116,7 @@ def _changes(command: PutTasks, pool: TaskPool | None, principal: str) -> Iterat
             size -= settings_bytes(task.data, task.job, is_scheduled=task.timing is not None)
             if after.schedule is None and not task.runs:
                 size += OBJECT_BYTES["runs"]
-            if task.principal != principal and takes_over(new):
+            if task.principal != principal and takes_over(new, task):
                 runs = len(task.runs)
                 size += OBJECT_BYTES["tasks"] + runs * OBJECT_BYTES["runs"] + task.data_bytes
         yield size if task is None or task.principal == principal else max(0, size)
@@ -130,11 +136,11 @@ def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks
         if conflict := conflict_in(schedule, job):
             return InvalidSetting(f"tasks[{at}].{conflict[0]}", conflict[1])
         # The node that checked the rights for the tubes may not have known this job yet.
-        is_foreign = task is not None and principal not in {task.principal, ROOT, ""}
         if (
-            is_foreign
+            task is not None
+            and principal not in {task.principal, ROOT, ""}
             and job
-            and takes_over(new)
+            and takes_over(new, task)
             and not (given and tubes_of(given) == tubes_of(job))
         ):
             why = "was set by another principal; name its tube, and its dead_letter if it has one"

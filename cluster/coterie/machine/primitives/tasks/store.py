@@ -101,7 +101,7 @@ class TaskStore:
         if task.principal == core.principal and (not task.principal or is_same(new, job, task)):
             return self._update(task, new, job)
         with core.accounts.changing(task):
-            if task.principal != core.principal and takes_over(new):
+            if task.principal != core.principal and takes_over(new, task):
                 with core.accounts.changing(*task.runs):
                     task.principal = core.principal
             return self._update(task, new, job)
