@@ -486,7 +486,7 @@ _ACCESS: Final = (
     ExampleRequest(
         "revoke the sessions of a principal", "POST /v1/sessions/revoke", {"principal": "billing"}
     ),
-    ExampleRequest("delete the token", "DELETE /v1/tokens/a7"),
+    ExampleRequest("delete the token", "DELETE /v1/tokens/a7", status=204),
     ExampleRequest("delete the role", "DELETE /v1/roles/orders", status=204),
 )
 

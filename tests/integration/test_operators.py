@@ -372,16 +372,13 @@ async def test_the_operator_decides_about_restored_access_tokens(tmp_path: Path)
         assert await cluster.succeeds("tokens", "list", "-o", "name") == "kept\n"
 
 
-async def test_the_schedules_of_a_deleted_token_are_reported_and_paused(tmp_path: Path) -> None:
+async def test_the_schedules_of_a_deleted_token_can_be_paused(tmp_path: Path) -> None:
     async with started(tmp_path, access=True) as cluster:
         create = ("tokens", "create", "ann", "--id", "a", "--role", "all", "-o", "name")
         await cluster.succeeds("roles", "set", "all", "admin *")
         token = (await cluster.succeeds(*create)).strip()
         async with AsyncClient(cluster.members["n1"].url, token=token) as client:
             await client.pool("reports").put([{"id": "sales", "schedule": "1h"}])
-        code, _, err = await cluster.run("tokens", "delete", "a")
-        assert (code, "schedules continue" in err) == (0, True)
-        await cluster.succeeds(*create)
-        assert (await cluster.run("tokens", "delete", "a", "--pause-schedules"))[::2] == (0, "")
+        await cluster.succeeds("tokens", "delete", "a", "--pause-schedules")
         shown = await cluster.succeeds("tasks", "show", "reports", "-o", "table")
         assert re.search(r"sales +paused .* ann", shown), shown

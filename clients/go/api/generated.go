@@ -2086,8 +2086,8 @@ type DeleteToken struct {
 }
 
 // Request implements [Operation].
-func (o DeleteToken) Request() (Request, *TokenDeleted) {
-	return Request{Method: "DELETE", Path: "/v1/tokens/{id}", Operation: "deleteToken", IdempotencyKey: o.IdempotencyKey}.with(param{"id", o.ID}, param{"revoke_sessions", o.RevokeSessions}, param{"pause_schedules", o.PauseSchedules}), new(TokenDeleted)
+func (o DeleteToken) Request() (Request, *struct{}) {
+	return Request{Method: "DELETE", Path: "/v1/tokens/{id}", Operation: "deleteToken", IdempotencyKey: o.IdempotencyKey}.with(param{"id", o.ID}, param{"revoke_sessions", o.RevokeSessions}, param{"pause_schedules", o.PauseSchedules}), new(struct{})
 }
 
 // ListTokens is the operation GET /v1/tokens. List the tokens by id.
@@ -4349,15 +4349,6 @@ type TokenChecked struct {
 	Valid bool `json:"valid"`
 	// fencing token of the grant
 	CurrentToken *int64 `json:"current_token"`
-}
-
-// TokenDeleted is a schema of the API. The token was deleted. Its `principal` still has this number of
-// `tokens` and `tasks`.
-type TokenDeleted struct {
-	ID        string `json:"id"`
-	Principal string `json:"principal"`
-	Tokens    int64  `json:"tokens"`
-	Tasks     int64  `json:"tasks"`
 }
 
 // TokenPage is a schema of the API. Tokens by id; pass `next` as `after` to get the next page.

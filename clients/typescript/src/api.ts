@@ -2049,13 +2049,6 @@ export type TokenSet = {
   roles: Array<string>;
   expires_ms: number | null;
 };
-/** The token was deleted. Its `principal` still has this number of `tokens` and `tasks`. */
-export type TokenDeleted = {
-  id: string;
-  principal: string;
-  tokens: number;
-  tasks: number;
-};
 /** Tokens by id; pass `next` as `after` to get the next page. */
 export type TokenPage = {
   tokens: Array<TokenView>;
@@ -4348,7 +4341,7 @@ export interface Operations {
       /** true: also pause all schedules of its principal; the response comes when all are paused */
       pause_schedules?: boolean;
     };
-    response: TokenDeleted;
+    response: null;
   };
   /** List the tokens by id. */
   listTokens: {

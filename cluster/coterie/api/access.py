@@ -188,12 +188,12 @@ class TokenSet(Outcome, frozen=True, tag=172):
 
 
 class TokenDeleted(Outcome, frozen=True, tag=173):
-    """The token was deleted. Its `principal` still has this number of `tokens` and `tasks`."""
+    """The token was deleted."""
+
+    http_statuses: ClassVar[tuple[int, ...]] = (204,)
 
     id: str
     principal: str
-    tokens: int
-    tasks: int
 
 
 class RoleNotFound(NotFound, frozen=True, tag=174):

@@ -493,7 +493,7 @@ async def test_sessions_are_listed_and_revoked_by_principal(make_api: MakeApi) -
     for caller in (ann, bob, ann):
         await caller.call("POST /v1/sessions", {"ttl": "30s"})
     assert (await bob.call("POST /v1/sessions/revoke", {"principal": "ann"})).status == 403
-    assert (await root.call("DELETE /v1/tokens/ann?revoke_sessions=true")).status == 200
+    assert (await root.call("DELETE /v1/tokens/ann?revoke_sessions=true")).status == 204
     listed = (await root.call("GET /v1/sessions?principal=ann")).body["sessions"]
     assert [(one["principal"], len(one["revoked"])) for one in listed] == [("ann", 1)] * 2
     got = await root.call("POST /v1/sessions/revoke", {"principal": "ann", "force": True})

@@ -124,10 +124,10 @@ def test_the_deletion_of_a_token_can_pause_schedules_in_steps(
     for drive.principal, pool in product(("ann", "bob"), "pq"):
         new = [NewTask(f"{drive.principal}-{number}", schedule=hourly) for number in range(20)]
         drive.one(PutTasks(pool, (*new, NewTask(f"{drive.principal}-once"))))
-    assert drive.one(DeleteToken("a")) == TokenDeleted("a", "ann", 1, 42)
+    assert drive.one(DeleteToken("a")) == TokenDeleted("a", "ann")
     set_steps(monkeypatch, 20)
     deleted = drive.one(DeleteToken("b", pause_schedules=pauses))
-    assert (deleted, drive.machine.is_closing(deleted)) == (TokenDeleted("b", "ann", 0, 42), pauses)
+    assert (deleted, drive.machine.is_closing(deleted)) == (TokenDeleted("b", "ann"), pauses)
     while drive.machine.is_closing(deleted):
         drive.machine = load_checked(drive.machine.dump())
         drive.at(0)

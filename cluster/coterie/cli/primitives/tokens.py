@@ -4,15 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import secrets
-import shlex
 from typing import TYPE_CHECKING, Any
 
-import click
 from msgspec.structs import replace
 
 from coterie.api.access import OPERATIONS
 from coterie.cli.support.derived import derived
-from coterie.cli.support.options import echo_err
 from coterie.cli.support.verbs import CliParameter, PrimitiveCommand, Verb, option
 from coterie.client.rpc import operations
 from coterie.client.rpc.requests import Request
@@ -31,19 +28,6 @@ def _create(client: BlockingClient, request: Request) -> dict[str, Any]:
     digest = hashlib.sha256(secret.encode()).hexdigest()
     made = client.call(replace(request, body={**(request.body or {}), "digest": digest})).body
     return {"token": f"ct_{made['id']}_{secret}", **made}
-
-
-def _delete(client: BlockingClient, request: Request) -> dict[str, Any]:
-    """Delete a token; warn if its principal has no other one, and leaves tasks."""
-    deleted, context = client.call(request).body, click.get_current_context()
-    if deleted["tasks"] and not deleted["tokens"] and not context.params["pause_schedules"]:
-        principal = shlex.quote(deleted["principal"])
-        echo_err(
-            f"{context.command_path}: {principal} has no token left, but still has tasks, and their "
-            f"schedules continue; to pause them: coterie tokens create {principal} --id ID && "
-            "coterie tokens delete ID --pause-schedules"
-        )
-    return deleted
 
 
 GROUP = PrimitiveCommand(
@@ -93,13 +77,12 @@ GROUP = PrimitiveCommand(
                 ),
                 option(
                     "pause_schedules",
-                    "Also pause all schedules of its principal, including those of its other tokens.",
+                    "Also pause all schedules of its principal, which continue otherwise.",
                     location="query",
                     kind="switch",
                 ),
             ),
-            run=_delete,
-            columns=("id", "principal", "tokens", "tasks"),
+            done_text="deleted",
             examples=("coterie tokens delete a7",),
         ),
     ),

@@ -91,11 +91,11 @@ class Roles:
 
 
 class AccessTokens:
-    """The tokens by id, and their `numbers` by principal."""
+    """The tokens by id."""
 
     def __init__(self, accounts: Accounts) -> None:
         self.names: SortedDict[str, AccessToken] = SortedDict()
-        self.numbers: Counter[str] = Counter()
+        self._numbers: Counter[str] = Counter()
         self._accounts = accounts
         self._ceilings = accounts.ceilings
 
@@ -103,7 +103,7 @@ class AccessTokens:
         """Create or replace a token."""
         self.delete(token.id)
         self.names[token.id] = token
-        self.numbers[token.principal] += 1
+        self._numbers[token.principal] += 1
         self._ceilings.count_token(token.principal, token.roles, 1)
         self._ceilings.last_roles.pop(token.principal, None)
 
@@ -112,9 +112,9 @@ class AccessTokens:
         token: AccessToken | None = self.names.pop(id, None)
         if token is not None:
             self._ceilings.count_token(token.principal, token.roles, -1)
-            self.numbers[token.principal] -= 1
-            if not self.numbers[token.principal]:
-                del self.numbers[token.principal]
+            self._numbers[token.principal] -= 1
+            if not self._numbers[token.principal]:
+                del self._numbers[token.principal]
                 self._keep_roles(token)
         return token
 
@@ -216,11 +216,10 @@ class Access(Primitive):
         principal = token.principal
         if command.revoke_sessions:
             self._revoke_sessions(RevokeSessions(principal, "token deleted"), request)
-        tasks = self._core.accounts.of(principal).numbers["tasks"]
-        if command.pause_schedules and tasks:
+        if command.pause_schedules and self._core.accounts.of(principal).numbers["tasks"]:
             self._pause_schedules(principal)
         self.revision += 1
-        return TokenDeleted(command.id, principal, self.tokens.numbers[principal], tasks)
+        return TokenDeleted(command.id, principal)
 
     # Snapshots.
 
