@@ -197,7 +197,7 @@ func (c *Client) insist(ctx context.Context, request api.Request) (*Response, er
 func (c *Client) repeat(ctx context.Context, request api.Request) (*Response, error) {
 	for {
 		response, err := c.send(ctx, request, attemptTimeout)
-		problem, ok := errors.AsType[*Error](err)
+		problem, ok := asError(err)
 		if !ok || problem.isFinal() || c.ctx.Err() != nil || !sleep(ctx, longestPause/2) {
 			return response, err
 		}
@@ -220,7 +220,7 @@ func (c *Client) settle(ctx context.Context, request, withoutWait api.Request) (
 		short, cancel := context.WithTimeout(ctx, min(2*time.Since(began), attemptTimeout)+backoff(2*firstPause, c.config.Timeout, failures))
 		response, err = c.insist(short, request)
 		cancel()
-		if problem, ok := errors.AsType[*Error](err); !ok || problem.isFinal() {
+		if problem, ok := asError(err); !ok || problem.isFinal() {
 			return response, err
 		}
 	}

@@ -1,3 +1,5 @@
+//go:build go1.26
+
 package coterie
 
 import (
@@ -73,7 +75,7 @@ func TestAnUnsentAttemptDoesNotAdoptTheErrorOfAnotherCall(t *testing.T) {
 		return http.StatusNotFound, ""
 	})
 	_, err := Call(ctx, c, api.PutJob{Tube: "a", Body: "b"})
-	if problem, ok := errors.AsType[*Error](err); !ok || problem.Code != "" {
+	if problem, ok := asError(err); !ok || problem.Code != "" {
 		t.Errorf("got %#v", err)
 	}
 }

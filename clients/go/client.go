@@ -76,7 +76,7 @@ func (c *Client) Close() error {
 		s.lease.cancel(ErrClosed)
 		// A handler that has not returned may still use the session of its service.
 		if !s.isOfService {
-			closes.Go(func() { errs[i] = s.close() })
+			spawn(&closes, func() { errs[i] = s.close() })
 		}
 	}
 	closes.Wait()

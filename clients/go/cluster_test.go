@@ -1,3 +1,5 @@
+//go:build go1.26
+
 package coterie_test
 
 // These tests need a cluster, like the examples. They cover what the conformance suite cannot see.

@@ -57,6 +57,15 @@ func (g *group) stop(timeout time.Duration) error {
 	}
 }
 
+// spawn is WaitGroup.Go, which needs Go 1.25.
+func spawn(wg *sync.WaitGroup, f func()) {
+	wg.Add(1)
+	go func() {
+		defer wg.Done()
+		f()
+	}()
+}
+
 // A signal wakes one goroutine. Signals that it has not received yet count as one.
 type signal chan struct{}
 

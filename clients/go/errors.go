@@ -104,14 +104,19 @@ func problemOf(status int, body []byte) *Error {
 
 // noResponse returns the error for an attempt that no node has responded to.
 func noResponse(reason error, wasSent bool) *Error {
-	if problem, ok := errors.AsType[*Error](reason); ok && !wasSent {
+	if problem, ok := asError(reason); ok && !wasSent {
 		return problem
 	}
 	return &Error{Detail: reason.Error(), Definite: !wasSent, Retryable: true}
 }
 
+func asError(err error) (problem *Error, ok bool) {
+	ok = errors.As(err, &problem)
+	return problem, ok
+}
+
 func isDefinite(err error) bool {
-	problem, ok := errors.AsType[*Error](err)
+	problem, ok := asError(err)
 	return !ok || problem.Definite
 }
 
@@ -122,7 +127,7 @@ func isAny(err error, targets ...error) bool {
 // hasCode reports whether the response had one of these codes. Unlike errors.Is, it ignores the cause
 // of a cancellation, which can be the error of another call.
 func hasCode(err error, codes ...api.Code) bool {
-	problem, ok := errors.AsType[*Error](err)
+	problem, ok := asError(err)
 	return ok && slices.Contains(codes, problem.Code)
 }
 
@@ -132,7 +137,7 @@ func hasSessionEnded(err error) bool {
 
 // detailsOf returns the details of a refusal if it has this code.
 func detailsOf[D any](err error, code api.Code) (details D, ok bool) {
-	problem, ok := errors.AsType[*Error](err)
+	problem, ok := asError(err)
 	ok = ok && problem.Code == code && problem.Decode(&details) == nil
 	return details, ok
 }

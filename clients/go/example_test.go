@@ -252,8 +252,9 @@ func ExampleError() {
 	}
 	_, err = other.Lock(ctx, "deploy", coterie.MaxWait(0))
 
+	var refusal *coterie.Error
 	var held api.LockHeld
-	if refusal, ok := errors.AsType[*coterie.Error](err); ok && refusal.Decode(&held) == nil {
+	if errors.As(err, &refusal) && refusal.Decode(&held) == nil {
 		fmt.Println(refusal.Code, refusal.Definite, held.HolderNote)
 	}
 	// Output: lock_held true release 812

@@ -1,5 +1,7 @@
 module coterie
 
-go 1.26
+// Older versions of encoding/json ignore omitzero. Tests may need a newer one, and then have a build tag.
+go 1.24
 
-require github.com/coder/websocket v1.8.16
+// Later versions need Go 1.26.
+require github.com/coder/websocket v1.8.15

@@ -75,7 +75,7 @@ func (w *worker) run(ctx, accepting context.Context) error {
 		jobs, err := w.reserve(accepting, min(cap(busy)-len(busy), 1000))
 		for _, job := range jobs {
 			busy <- struct{}{}
-			attempts.Go(func() {
+			spawn(&attempts, func() {
 				defer func() { <-busy }()
 				w.process(ctx, job, sent)
 			})

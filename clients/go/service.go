@@ -89,7 +89,7 @@ func (c *Client) pauseAfter(ctx context.Context, err error) error {
 	if ctx.Err() != nil || errors.Is(err, ErrClosed) {
 		return nil
 	}
-	if problem, ok := errors.AsType[*Error](err); ok && problem.Code != "" && !problem.Retryable &&
+	if problem, ok := asError(err); ok && problem.Code != "" && !problem.Retryable &&
 		problem.Status < 500 && !errors.Is(err, ErrLost) {
 		return err
 	}

@@ -202,7 +202,7 @@ func (r *runner) start(ctx context.Context, a api.AssignedTask) {
 	}
 	done := make(chan struct{})
 	r.runs[a.Token] = &run{done: done}
-	r.attempts.Go(func() {
+	spawn(&r.attempts, func() {
 		defer r.ended.send()
 		defer close(done)
 		outcome := Permanent(errExhausted)

@@ -302,7 +302,7 @@ func (t *transport) serve(l *link) error {
 		began := time.Now()
 		ch, err := t.dial(l)
 		// A busy node closes handshakes for which it has no time. HTTP would need even more of them.
-		_, hasNoResponse := errors.AsType[*url.Error](err)
+		hasNoResponse := errors.As(err, new(*url.Error))
 		if errors.Is(err, context.DeadlineExceeded) || hasNoResponse && time.Since(began) > attemptTimeout {
 			return fmt.Errorf("%s: %w", l.url, errTimeout)
 		}
@@ -340,7 +340,7 @@ func (t *transport) compareClusters(l *link) error {
 	var hasResponse atomic.Bool
 	var probes sync.WaitGroup
 	for i, base := range t.config.Endpoints {
-		probes.Go(func() {
+		spawn(&probes, func() {
 			if response, problem := t.open(ctx, base, message{method: http.MethodGet, path: livenessPath}); problem == nil {
 				hasResponse.Store(true)
 				ids[i] = response.Header.Get(clusterHeader)

@@ -73,7 +73,7 @@ func (w *watch) run(ctx context.Context) error {
 	for i := slices.Index(nodes, t.current().url); ctx.Err() == nil; i++ {
 		err := w.read(ctx, nodes[i%len(nodes)])
 		w.failures++
-		problem, ok := errors.AsType[*Error](err)
+		problem, ok := asError(err)
 		isWrongCluster := errors.Is(err, api.ErrWrongCluster)
 		if err == errBreak || ok && !problem.Retryable && (!isWrongCluster || w.failures >= int64(len(nodes))) {
 			return err

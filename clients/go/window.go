@@ -83,7 +83,7 @@ func (w *window) wait(ctx context.Context, p *place, timeout time.Duration) (tim
 }
 
 func wasServed(err error) bool {
-	problem, ok := errors.AsType[*Error](err)
+	problem, ok := asError(err)
 	return !ok || problem.isFinal()
 }
 

@@ -5,7 +5,7 @@
 //
 // An optional field with its zero value is not sent, so the cluster uses its default. A field of
 // the type any takes a string, a []byte, or a value that encoding/json can encode. A number or
-// a duration is a pointer if 0 differs from leaving it out: write Keep: new(time.Hour).
+// a duration is a pointer if 0 differs from leaving it out; since Go 1.26, write Keep: new(time.Hour).
 //
 // A setting of an existing object stays as it is if it is not sent. To remove it, name it in Unset:
 //

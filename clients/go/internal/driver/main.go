@@ -189,7 +189,8 @@ func execute(ctx context.Context, c command) (object, error) {
 		jobs := jobsOf(c)
 		errs := make([]error, len(jobs))
 		for i, job := range jobs {
-			puts.Go(func() { _, errs[i] = coterie.Call(ctx, client, job) })
+			puts.Add(1)
+			go func() { defer puts.Done(); _, errs[i] = coterie.Call(ctx, client, job) }()
 		}
 		puts.Wait()
 		return nil, cmp.Or(errs...)
@@ -323,7 +324,8 @@ func asLost(err error) error {
 }
 
 func describe(err error) object {
-	problem, isRequest := errors.AsType[*coterie.Error](err)
+	var problem *coterie.Error
+	isRequest := errors.As(err, &problem)
 	code := "invalid"
 	switch {
 	case errors.Is(err, coterie.ErrLost):
