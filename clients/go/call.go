@@ -57,7 +57,7 @@ func (c *Client) Do(ctx context.Context, request api.Request) (*Response, error)
 }
 
 func (c *Client) do(ctx context.Context, request api.Request, timeout time.Duration) (_ *Response, err error) {
-	encode, isWindowed := c.encode, request.Operation != "" && request.Wait == 0 && !request.Urgent
+	encode, isWindowed := c.encode, request.Operation != "" && request.Wait <= 0 && !request.Urgent
 	if isWindowed {
 		encode = c.encodeInTurn
 	}
@@ -246,7 +246,7 @@ func (c *Client) encodeInTurn(request api.Request) (message, error) {
 
 func (c *Client) encode(request api.Request) (m message, err error) {
 	m = message{method: request.Method, path: request.Path, key: request.IdempotencyKey,
-		wait: request.Wait, authorization: request.Authorization,
+		wait: max(request.Wait, 0), authorization: request.Authorization,
 		operation: request.Operation, params: request.Params, isUrgent: request.Urgent, renews: request.Renews}
 	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' }
 	if m.method == "" || !strings.HasPrefix(m.path, "/") || strings.ContainsFunc(m.method+m.path, isInvalid) {

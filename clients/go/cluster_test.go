@@ -280,7 +280,7 @@ func TestReleaseAfterOutlastsTheSession(t *testing.T) {
 	client, name := setUp(t)
 	session := must(client.NewSession(t.Context(), time.Minute))
 	lock, ticket := must(session.Lock(t.Context(), name)), must(session.Issue(t.Context(), name, "a", nil))
-	if lock.ReleaseAfter(-1) == nil || lock.ReleaseAfter(31*24*time.Hour) == nil || ticket.ReleaseAfter(time.Hour) == nil {
+	if lock.ReleaseAfter(31*24*time.Hour) == nil || ticket.ReleaseAfter(time.Hour) == nil {
 		t.Error("an invalid call was accepted")
 	}
 	if err := errors.Join(lock.Err(), ticket.Err(), lock.ReleaseAfter(time.Hour), lock.Release(), session.Close()); err != nil {
@@ -288,5 +288,66 @@ func TestReleaseAfterOutlastsTheSession(t *testing.T) {
 	}
 	if _, err := client.Lock(t.Context(), name, coterie.MaxWait(0)); !errors.Is(err, api.ErrLockHeld) {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestANegativeDelayMeansNow(t *testing.T) {
+	client, name := setUp(t)
+	if put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: name, Body: "a", Delay: -time.Hour})); put.State != "ready" {
+		t.Errorf("the job is %s", put.State)
+	}
+	must(coterie.Call(t.Context(), client, api.ReserveFromTubes{Tubes: []string{name}, Wait: -time.Hour}))
+	if err := must(client.Lock(t.Context(), name)).ReleaseAfter(-time.Hour); err != nil {
+		t.Error(err)
+	}
+	must(client.Lock(t.Context(), name, coterie.MaxWait(0)))
+}
+
+type key struct{}
+
+func TestAGrantHasTheValuesOfItsCallerButNotItsCancellation(t *testing.T) {
+	client, name := setUp(t)
+	session := must(client.NewSession(t.Context(), time.Minute))
+	must(coterie.Call(t.Context(), client, api.SetSemaphore{Name: name, Limit: 1}))
+	ctx, cancel := context.WithTimeout(context.WithValue(t.Context(), key{}, "trace"), time.Minute)
+	grants := []*coterie.Grant{
+		must(client.Lock(ctx, name)), must(session.Acquire(ctx, name, 1)),
+		must(session.Issue(ctx, name, "a", nil)), must(client.Claim(ctx, name)).Grant,
+	}
+	cancel()
+	for i, grant := range grants {
+		_, hasDeadline := grant.Context().Deadline()
+		if value := grant.Context().Value(key{}); value != "trace" || hasDeadline || grant.Err() != nil {
+			t.Errorf("grant %d: value %v, deadline %v, error %v", i, value, hasDeadline, grant.Err())
+		}
+	}
+	session.Close()
+	if cause := context.Cause(grants[1].Context()); cause != coterie.ErrClosed {
+		t.Errorf("the cause is %v", cause)
+	}
+}
+
+func TestAHandlerCanBeTestedWithoutACluster(t *testing.T) {
+	if err := errors.Join((&coterie.Job{ID: 1}).Err(), (&coterie.Task{ID: "a"}).Err(), new(coterie.Grant).Err()); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestWorkUnderAGrantAndItsCaller(t *testing.T) {
+	client, name := setUp(t)
+	lock := must(client.Lock(t.Context(), name))
+	request, cancel := context.WithCancel(t.Context())
+	first, stop := lock.WithContext(request)
+	cancel()
+	<-first.Done()
+	stop()
+	if !must(coterie.Call(t.Context(), client, api.CheckLock{Name: name, Token: lock.Token()})).Valid || lock.Err() != nil {
+		t.Fatal("the cancellation has ended the grant")
+	}
+	second, stop := lock.WithContext(t.Context())
+	defer stop()
+	must(coterie.Call(t.Context(), client, api.RevokeLock{Name: name}))
+	if <-second.Done(); !errors.Is(context.Cause(second), coterie.ErrLost) {
+		t.Errorf("the cause is %v", context.Cause(second))
 	}
 }

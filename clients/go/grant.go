@@ -44,8 +44,15 @@ type Grant struct {
 func (g *Grant) Token() int64 { return g.details.Token }
 
 // Context returns a context that is cancelled when the work under the grant has to stop. Its cause
-// matches [ErrLost], [ErrReleased] or [ErrClosed].
+// matches [ErrLost], [ErrReleased] or [ErrClosed]. It has the values of the context that the grant
+// was acquired with, but not its deadline or its cancellation.
 func (g *Grant) Context() context.Context { return g.ctx }
+
+// WithContext returns a child of ctx that is also cancelled with [Grant.Context], for work that must
+// stop with its caller too. Call cancel when the work has ended. Neither ctx nor cancel releases the grant.
+func (g *Grant) WithContext(ctx context.Context) (_ context.Context, cancel context.CancelFunc) {
+	return either(ctx, g.ctx)
+}
 
 // Release gives up the grant. Call it when the work has stopped, also after a loss: the cluster
 // keeps a revoked grant until then, or for the rest of the TTL.
@@ -59,13 +66,14 @@ func (g *Grant) Release() error { return g.release(0) }
 // process ends. If the cluster refuses that, the lock is released at once, and the error is the refusal.
 // It waits for a response for [Config.Timeout]; after [ErrUnavailable], the lock may be free earlier.
 //
-// It fails and releases nothing unless the grant is a lock, and d is between 0 and 30 days.
+// It fails and releases nothing unless the grant is a lock, and d is at most 30 days. A negative d
+// means now.
 func (g *Grant) ReleaseAfter(d time.Duration) error {
 	if !g.isLock {
 		return fmt.Errorf("coterie: %s is not a lock; use Release", g.name)
 	}
-	if d < 0 || d > afterMax {
-		return fmt.Errorf("coterie: invalid delay %v; expected 0 to 30 days", d)
+	if d > afterMax {
+		return fmt.Errorf("coterie: invalid delay %v; expected at most 30 days", d)
 	}
 	return g.release(d)
 }
@@ -110,7 +118,7 @@ func (s *Session) acquire(ctx context.Context, w want) (*Grant, error) {
 
 // acquireHold acquires with a new number, and releases that number unless the caller gets the grant.
 func (s *Session) acquireHold(ctx context.Context, w want) (*Grant, error) {
-	grant := s.track(w.name, s.numbers.Add(1))
+	grant := s.track(ctx, w.name, s.numbers.Add(1))
 	grant.isLock = w.isLock
 	giveBack := func(after time.Duration) error { return s.giveBackAfter(grant, w, after) }
 	result, mayExist, err := s.poll(ctx, w, grant)

@@ -11,7 +11,8 @@ import (
 	"coterie/api"
 )
 
-// A Job is an attempt at a job, which [api.PutJob] has put into a tube.
+// A Job is an attempt at a job, which [api.PutJob] has put into a tube. A unit test can pass a
+// literal to a handler.
 type Job struct {
 	held
 	ID   int64
@@ -138,7 +139,7 @@ func (w *worker) process(ctx context.Context, r api.Reservation, sent time.Time)
 		outcome = errExhausted
 	} else if first, err := c.renewBeforeUse(ctx, first, first.interval(), touch); err == nil {
 		l := c.startLease(context.WithoutCancel(ctx), name, first, touch)
-		job := &Job{held: l.hold(), ID: r.Job, Tube: r.Tube, Body: r.Body, Token: r.Token,
+		job := &Job{held: l.hold(ctx), ID: r.Job, Tube: r.Tube, Body: r.Body, Token: r.Token,
 			Attempt: r.Attempt, Failures: r.Failures, Group: r.Group}
 		outcome = job.attempt(ctx, func(ctx context.Context) error { return w.handle(ctx, job) })
 		l.cancel(ErrReleased)

@@ -152,15 +152,32 @@ type held struct {
 	cancel context.CancelCauseFunc
 }
 
-func (l *lease) hold() held {
-	ctx, cancel := context.WithCancelCause(l.ctx)
+// hold returns a state that ends with the lease, and whose context also has these values.
+func (l *lease) hold(values context.Context) held {
+	ctx, cancel := context.WithCancelCause(withValues{l.ctx, context.WithoutCancel(values)})
 	return held{l, ctx, cancel}
+}
+
+// withValues is a context that looks for a value in another one first.
+type withValues struct {
+	context.Context
+	values context.Context
+}
+
+func (c withValues) Value(key any) any {
+	if value := c.values.Value(key); value != nil {
+		return value
+	}
+	return c.Context.Value(key)
 }
 
 // Err returns nil while the work may continue, and otherwise the cause of its context. It sends no
 // request, but it reads the clock, so it is right even if the process was suspended a moment ago and
 // the context is not cancelled yet. Call it before a step that cannot be undone.
 func (h held) Err() error {
+	if h.lease == nil {
+		return nil // a literal in a unit test
+	}
 	if err := h.lease.err(); err != nil {
 		h.cancel(err)
 	}

@@ -81,7 +81,7 @@ func TestALeaseIsRenewedRegularlyUntilItIsRefused(t *testing.T) {
 // Without watch, no timer ends the lease, as in a process that was suspended.
 func TestALeaseEndsWithoutItsTimer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		h := newLease(t.Context(), "test", term{time.Now(), ttl}, nil).hold()
+		h := newLease(t.Context(), "test", term{time.Now(), ttl}, nil).hold(t.Context())
 		time.Sleep(9 * time.Second)
 		if err := h.Err(); !errors.Is(err, ErrLost) || context.Cause(h.ctx) != err {
 			t.Errorf("Err is %v, and the cause is %v", err, context.Cause(h.ctx))

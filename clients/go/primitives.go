@@ -208,7 +208,7 @@ func (s *Session) Issue(ctx context.Context, resource, ticket string, data any, 
 		return nil, cmp.Or(s.check(err), err)
 	}
 	done()
-	grant := s.track(name, -result.Token)
+	grant := s.track(ctx, name, -result.Token)
 	s.handOver(grant, *result, func(time.Duration) error {
 		defer s.issued.Delete(name)
 		remove, done := c.slots.withKey(remove)

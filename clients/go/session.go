@@ -251,10 +251,10 @@ func (s *Session) revokedNumbers() (numbers []int64) {
 }
 
 // track returns the grant for a number. It can be lost even before its response arrives.
-func (s *Session) track(name string, number int64) *Grant {
+func (s *Session) track(values context.Context, name string, number int64) *Grant {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.grants[number] = &Grant{held: s.lease.hold(), name: name, number: number}
+	s.grants[number] = &Grant{held: s.lease.hold(values), name: name, number: number}
 	return s.grants[number]
 }
 

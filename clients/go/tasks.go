@@ -13,7 +13,8 @@ import (
 // tick is how often a busy runner asks for more tasks, and for those that it has to give back.
 const tick = time.Second
 
-// A Task is an attempt at a task, which [api.PutTasks] has put into a pool.
+// A Task is an attempt at a task, which [api.PutTasks] has put into a pool. A unit test can
+// pass a literal to a handler.
 type Task struct {
 	held
 	ID   string
@@ -194,7 +195,7 @@ func (r *runner) giveBack(ctx context.Context, task api.HeldTask) {
 
 func (r *runner) start(ctx context.Context, a api.AssignedTask) {
 	s := r.session
-	grant := s.track(fmt.Sprintf("task %q", a.ID), -a.Token)
+	grant := s.track(ctx, fmt.Sprintf("task %q", a.ID), -a.Token)
 	s.beginUse(grant, grantOf(a.Token))
 	task := &Task{held: grant.held, ID: a.ID, Data: a.Data, Token: a.Token, Attempt: a.Attempt, Failures: a.Failures}
 	if a.SlotMs != nil {

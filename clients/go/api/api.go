@@ -6,6 +6,7 @@
 // An optional field with its zero value is not sent, so the cluster uses its default. A field of
 // the type any takes a string, a []byte, or a value that encoding/json can encode. A number or
 // a duration is a pointer if 0 differs from leaving it out; since Go 1.26, write Keep: new(time.Hour).
+// A negative duration is sent as 0.
 //
 // A setting of an existing object stays as it is if it is not sent. To remove it, name it in Unset:
 //
@@ -165,11 +166,12 @@ func (p payload) MarshalJSON() ([]byte, error) {
 	return json.Marshal(p.value)
 }
 
-// duration is rounded up to milliseconds, the resolution of the cluster.
+// duration is rounded up to milliseconds, the resolution of the cluster. A negative one means now,
+// as for a timer.
 type duration time.Duration
 
 func (d duration) String() string {
-	return fmt.Sprintf("%dms", (time.Duration(d) + time.Millisecond - 1).Milliseconds())
+	return fmt.Sprintf("%dms", (max(time.Duration(d), 0) + time.Millisecond - 1).Milliseconds())
 }
 
 func (d duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
