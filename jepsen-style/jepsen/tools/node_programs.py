@@ -16,7 +16,7 @@ from pathlib import Path
 from jepsen.tools.go_programs import ROOT, TOOLS
 
 CLIENT = ROOT / "clients" / "typescript"
-CLIENT_FOLDERS = ("src", "test", "examples")
+CLIENT_FOLDERS = ("src", "test", "examples", "commonjs")
 
 
 def packages(source: Path) -> Path:
@@ -36,8 +36,7 @@ def packages(source: Path) -> Path:
 
 def client() -> Path:
     """Build the TypeScript client with its tests and examples; return the folder of the package."""
-    modules = packages(CLIENT)
-    folder = modules.parent
+    folder = packages(CLIENT).parent
 
     def build() -> None:
         for name in (*CLIENT_FOLDERS, "dist"):
@@ -45,9 +44,9 @@ def client() -> Path:
         for name in CLIENT_FOLDERS:
             shutil.copytree(CLIENT / name, folder / name)
         shutil.copy(CLIENT / "tsconfig.json", folder)
-        subprocess.run([modules / ".bin/tsc"], cwd=folder, check=True)
+        subprocess.run(["npm", "run", "--silent", "build"], cwd=folder, check=True)
 
-    sources = [file for name in CLIENT_FOLDERS for file in sorted((CLIENT / name).rglob("*.ts"))]
+    sources = [file for name in CLIENT_FOLDERS for file in sorted((CLIENT / name).rglob("*.*"))]
     _once(folder / "built", [*sorted(CLIENT.glob("*.json")), *sources], build)
     return folder
 

@@ -64,7 +64,9 @@ def test_the_readme_works(
     environment: dict[str, str], coterie: VirtualCluster, tmp_path: Path
 ) -> None:
     """Its commands install the client in an empty module, where its example runs."""
-    install, example, *_ = blocks_of("README.md", (CLIENT / "README.md").read_text(encoding="utf-8"))
+    install, example, *_ = blocks_of(
+        "README.md", (CLIENT / "README.md").read_text(encoding="utf-8")
+    )
     (tmp_path / "main.go").write_text(example.text, encoding="utf-8")
     variables = environment | {"CHECKOUT": str(ROOT), "COTERIE_ENDPOINTS": coterie.url}
     for command in ("go mod init example", *(each.text for each in commands_of(install))):

@@ -2,10 +2,13 @@ import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import { hostname } from "node:os";
+import { restoreEnvironment } from "./ws-addon.js"; // before ws
 import { WebSocket } from "ws";
 import { onAbort } from "../signals.js";
 import { parseEndpoints, shuffled } from "./endpoints.js";
 import type { ConnectionOptions, Platform } from "./types.js";
+
+restoreEnvironment();
 
 const DEFAULT_ENDPOINTS = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
 
