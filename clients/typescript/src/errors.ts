@@ -3,7 +3,7 @@ import type { ProblemDocument, Problems } from "./api.js";
 /** The base class of all errors of this library, except those for invalid arguments. */
 export class CoterieError extends Error {
   override name = "CoterieError";
-  /** The code of the problem document, or `unavailable`, `lost` or `closed`. */
+  /** The code of the problem document, or `unavailable`, `lost`, `closed` or `client_failed`. */
   readonly code: string;
   /** True if the operation certainly had no effect. */
   readonly definite: boolean;
@@ -78,7 +78,7 @@ export function isProblem<Code extends keyof Problems>(
  * wraps both errors in a `SuppressedError`, so `instanceof LostError` is not enough.
  */
 export function isLost(error: unknown): boolean {
-  if (error instanceof Error && "suppressed" in error && "error" in error)
+  if (isError(error) && "suppressed" in error && "error" in error)
     return isLost(error.error) || isLost(error.suppressed);
   return error instanceof LostError;
 }
@@ -96,10 +96,39 @@ export function isRefusal(error: unknown): boolean {
   return !byOneNode && [404, 409, 410].includes(error.problem.status);
 }
 
+/** Run a step that does not depend on the network. If it throws, no other node can help. */
+export function locally<T>(step: () => T): T {
+  try {
+    return step();
+  } catch (cause) {
+    const message = `the client cannot send requests: ${messageOf(cause)}; if the program is bundled, make "ws" an external package`;
+    throw new CoterieError(message, { code: "client_failed", definite: false, retryable: false, cause });
+  }
+}
+
+export function isClientFailure(error: unknown): boolean {
+  return error instanceof CoterieError && error.code === "client_failed";
+}
+
+/** Also recognize the errors of another realm, such as those of Node.js in Jest. */
+export function isError(value: unknown): value is Error {
+  return value instanceof Error || Object.prototype.toString.call(value) === "[object Error]";
+}
+
 export function messageOf(error: unknown): string {
   try {
-    return String(error instanceof Error ? error.message : error);
+    if (!isError(error)) return String(error);
+    // A failed connection to a host with several addresses has no message of its own.
+    return String(error.message || (error as AggregateError).errors?.map(messageOf).join(", ") || "");
   } catch {
     return "(the error cannot be converted to text)";
   }
+}
+
+/** Return the stack of an error, and those of its first causes. */
+export function stackOf(error: unknown, causes = 4): string {
+  if (!isError(error)) return messageOf(error);
+  const stack = String(error.stack ?? error.message);
+  const next: unknown = error.cause ?? (error as AggregateError).errors?.[0];
+  return next === undefined || causes === 0 ? stack : `${stack}\nCaused by: ${stackOf(next, causes - 1)}`;
 }

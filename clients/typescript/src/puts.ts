@@ -41,7 +41,12 @@ export async function putAll(
     } catch (error) {
       if (!(error instanceof CoterieError) || error === signal?.reason) throw error;
       const message = "the job was not sent, because an earlier request failed";
-      const unsent = new CoterieError(message, { code: "not_sent", definite: true, retryable: true });
+      const unsent = new CoterieError(message, {
+        code: "not_sent",
+        definite: true,
+        retryable: true,
+        cause: error,
+      });
       for (let at = 0; results.length < jobs.length; at++) results.push(at < count ? error : unsent);
       break;
     }

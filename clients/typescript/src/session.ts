@@ -357,8 +357,8 @@ function afterMsOf(options: unknown): number {
   if (!Object.keys(options ?? {}).some((name) => name.startsWith("after"))) return 0;
   checkOptions("release", options);
   const { afterMs = 0 } = options as { afterMs?: number };
-  if (afterMs >= 0 && afterMs <= AFTER_MAX_MS) return afterMs;
-  throw new RangeError(`invalid afterMs: ${afterMs}; expected 0 to 30 days in milliseconds`);
+  if (afterMs <= AFTER_MAX_MS) return Math.max(0, afterMs);
+  throw new RangeError(`invalid afterMs: ${afterMs}; expected at most 30 days in milliseconds`);
 }
 
 function refusePart(parts = 1): (part: unknown) => number {

@@ -1,5 +1,5 @@
 import type { WatchEvent, WatchOpened, WatchResync } from "./api.js";
-import { isProblem, isTemporary, ProblemError } from "./errors.js";
+import { isClientFailure, isProblem, isTemporary, ProblemError } from "./errors.js";
 import { rawOperation } from "./operations.js";
 import { type Connection, throwIfError } from "./rpc/connection.js";
 import type { Push } from "./rpc/transport.js";
@@ -106,7 +106,7 @@ export async function* watch(
       .send({ call, authorization, onPush }, stream.signal)
       .then(throwIfError)
       .catch((error: unknown) => {
-        const isForGood = error instanceof ProblemError && !isTemporary(error);
+        const isForGood = error instanceof ProblemError ? !isTemporary(error) : isClientFailure(error);
         if (isForGood && (!isProblem(error, "wrong_cluster") || failures >= nodes.count)) refusal = error;
       })
       .finally(() => {

@@ -5,6 +5,7 @@ import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
+import { WebSocket } from "ws";
 import { Client, ClosedError, type Held, isLost, isProblem, type Job, LostError } from "@coterie/client";
 
 process.on("warning", (warning) => assert.fail(warning));
@@ -217,10 +218,34 @@ test("a release with afterMs outlasts the session", async () => {
   {
     await using session = await client.session(patient.session);
     await using lock = await session.lock("after");
-    for (const afterMs of [-1, NaN, 31 * 86_400_000])
-      await assert.rejects(lock.release({ afterMs }), RangeError);
+    for (const afterMs of [NaN, 31 * 86_400_000]) await assert.rejects(lock.release({ afterMs }), RangeError);
     await assert.rejects(lock.release({ after: "1h" } as never), /use afterMs/);
     await lock.release({ afterMs: 3_600_000 });
   }
   await assert.rejects(client.lock("after", { waitMs: 0 }), { code: "lock_held" });
+});
+
+test("a negative delay means now", async () => {
+  await using client = new Client(patient);
+  assert.equal((await client.put("negative", "a", { delayMs: -5000 })).state, "ready");
+  await (await client.lock("negative")).release({ afterMs: -5000 });
+  await client.lock("negative", { waitMs: 0 });
+});
+
+test("a failure in the client is not blamed on a node", { timeout: 20_000 }, async (t) => {
+  await using client = new Client(patient);
+  const cause = new TypeError("b.mask is not a function");
+  t.mock.method(WebSocket.prototype, "send", () => assert.fail(cause));
+  await assert.rejects(client.lock("broken"), { code: "client_failed", cause });
+  await assert.rejects(client.watch().next(), { code: "client_failed", cause });
+  assert.throws(() => new Client({ tls: { cert: "x", key: "x" } }), /invalid tls/);
+});
+
+test("the traceback of a job has the causes of its error", { timeout: 20_000 }, async () => {
+  await using client = new Client({ ...patient, onError() {} });
+  const { job } = await client.put("causes", "a");
+  const error = new Error("fetch failed", { cause: new AggregateError([new Error("ECONNREFUSED")]) });
+  client.worker("causes", () => Promise.reject(error));
+  await until(async () => (await client.call("getJob", { job })).failures > 0);
+  assert.match((await client.call("getJob", { job })).traceback ?? "", /fetch failed.*ECONNREFUSED/s);
 });

@@ -1,3 +1,4 @@
+import { locally } from "../errors.js";
 import { onAbort } from "../signals.js";
 import { parseEndpoints, shuffled } from "./endpoints.js";
 import type { ConnectionOptions, Platform } from "./types.js";
@@ -14,7 +15,9 @@ export function createPlatform({ endpoints = location.origin, token, tls }: Conn
       // the cluster, and shows that HTTP works.
       const { headers } = await fetch(`${endpoint}/livez`, { signal, cache: "no-store" });
       const clusterId = headers.get("coterie-cluster") ?? undefined;
-      const socket = new WebSocket(`${endpoint.replace("http", "ws")}/v1/channel`, "coterie.v1.json");
+      const socket = locally(
+        () => new WebSocket(`${endpoint.replace("http", "ws")}/v1/channel`, "coterie.v1.json"),
+      );
       onAbort(signal, () => socket.close());
       return new Promise((resolve) => {
         socket.onopen = () => resolve({ socket, clusterId });

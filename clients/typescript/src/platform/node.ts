@@ -2,8 +2,10 @@ import { readFileSync } from "node:fs";
 import http from "node:http";
 import https from "node:https";
 import { hostname } from "node:os";
+import { createSecureContext } from "node:tls";
 import { restoreEnvironment } from "./ws-addon.js"; // before ws
 import { WebSocket } from "ws";
+import { locally, messageOf } from "../errors.js";
 import { onAbort } from "../signals.js";
 import { parseEndpoints, shuffled } from "./endpoints.js";
 import type { ConnectionOptions, Platform } from "./types.js";
@@ -19,6 +21,14 @@ export function createPlatform({
 }: ConnectionOptions): Platform {
   // If the program has chosen HTTP, the variables are for another cluster.
   if (!String(endpoints).includes("http://")) tls ??= tlsOfEnvironment();
+  try {
+    if (tls) createSecureContext(tls);
+  } catch (cause) {
+    throw new TypeError(
+      `invalid tls: ${messageOf(cause)}; expected a certificate and its key in PEM format`,
+      { cause },
+    );
+  }
   const agents = {
     http: new http.Agent({ keepAlive: true }),
     https: new https.Agent({ keepAlive: true, ...tls }),
@@ -36,7 +46,9 @@ export function createPlatform({
     connect: (endpoint, headers, signal) =>
       new Promise((resolve, reject) => {
         const url = `${endpoint.replace("http", "ws")}/v1/channel`;
-        const socket = new WebSocket(url, "coterie.v1.json", { ...tls, headers, perMessageDeflate: false });
+        const socket = locally(
+          () => new WebSocket(url, "coterie.v1.json", { ...tls, headers, perMessageDeflate: false }),
+        );
         // A closing handshake could keep the process alive for a long time.
         onAbort(signal, () => socket.terminate());
         socket.on("error", reject);

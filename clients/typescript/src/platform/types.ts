@@ -21,6 +21,7 @@ export interface ConnectionOptions {
 export interface Socket {
   send(message: string): void;
   addEventListener(type: "message", listener: (event: { data: unknown }) => void): void;
+  addEventListener(type: "error", listener: (event: object) => void): void;
   addEventListener(type: "close", listener: () => void): void;
 }
 

@@ -1,3 +1,4 @@
+import { locally } from "../errors.js";
 import type { Socket } from "../platform/types.js";
 import { abortable } from "../signals.js";
 import type { Attempt, Push, Reply, Transport } from "./transport.js";
@@ -24,14 +25,18 @@ type Item = [
 /** The channel protocol: many operations at the same time on one WebSocket. */
 export class Channel implements Transport {
   readonly #socket: Socket;
+  readonly #onBroken: (error: unknown) => void;
   readonly #pending = new Map<number, { resolve(reply: Reply): void; onPush?(push: Push): void }>();
-  #outbox: string[] = [];
+  readonly #outbox: string[] = [];
   #outboxLength = 0;
   #lastId = 0;
 
   constructor(socket: Socket, onPush: (push: Push) => void, onBroken: (error: unknown) => void) {
     this.#socket = socket;
-    socket.addEventListener("close", () => onBroken(new Error("the connection was closed")));
+    this.#onBroken = onBroken;
+    let cause: unknown;
+    socket.addEventListener("error", (event) => (cause = "error" in event ? event.error : undefined));
+    socket.addEventListener("close", () => onBroken(new Error("the connection was closed", { cause })));
     socket.addEventListener("message", ({ data }) => {
       try {
         for (const [id, kind, body, index, headers] of JSON.parse(String(data)) as Item[]) {
@@ -84,8 +89,12 @@ export class Channel implements Transport {
   }
 
   #flush(): void {
-    if (this.#outbox.length > 0) this.#socket.send(`[${this.#outbox.join(",")}]`);
-    this.#outbox = [];
+    const items = this.#outbox.splice(0);
     this.#outboxLength = 0;
+    try {
+      if (items.length > 0) locally(() => this.#socket.send(`[${items.join(",")}]`));
+    } catch (error) {
+      this.#onBroken(error);
+    }
   }
 }

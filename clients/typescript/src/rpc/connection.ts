@@ -1,6 +1,7 @@
 import type { ProblemDocument } from "../api.js";
 import {
   ClosedError,
+  isClientFailure,
   isProblem,
   isRefusal,
   isTemporary,
@@ -176,7 +177,7 @@ export class Connection {
         };
       } catch (error) {
         if (!reply) scope.signal.throwIfAborted();
-        if (error instanceof RangeError) throw error;
+        if (error instanceof RangeError || isClientFailure(error)) throw error;
         failure = error;
       }
 

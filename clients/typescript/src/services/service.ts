@@ -1,5 +1,5 @@
 import type { AttemptError } from "../api.js";
-import { isTemporary, LostError, messageOf } from "../errors.js";
+import { isError, isTemporary, LostError, messageOf } from "../errors.js";
 import type { Hold } from "../lease.js";
 import { checkOptions } from "../options.js";
 import type { Connection } from "../rpc/connection.js";
@@ -143,6 +143,6 @@ export class Retries {
 
 /** Describe an error for the cluster, which shows it with the job or the task. */
 export function attemptError(error: unknown, worker: string | undefined): AttemptError {
-  const type = (error instanceof Error && String(error.name).replace(/\W/g, "").slice(0, 100)) || "Error";
+  const type = (isError(error) && String(error.name).replace(/\W/g, "").slice(0, 100)) || "Error";
   return { type, message: messageOf(error).slice(0, 1000).toWellFormed(), worker };
 }

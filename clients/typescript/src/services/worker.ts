@@ -1,5 +1,5 @@
 import type { Reservation, Reserved } from "../api.js";
-import { isProblem } from "../errors.js";
+import { isError, isProblem, stackOf } from "../errors.js";
 import { type Held, Hold, intervalMs, Lease } from "../lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "../operations.js";
 import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
@@ -141,8 +141,12 @@ export async function work<Body>(
   /** Return the end with the result of a kept job, or with the traceback of a failure. */
   function detailedEndOf(reservation: Reservation, outcome: Outcome): Operation | undefined {
     const { job, token, keep_ms: keepMs } = reservation;
-    if (outcome.is === "failed" && outcome.error instanceof Error && typeof outcome.error.stack === "string")
-      return endOf(reservation, outcome, outcome.error.stack.slice(0, TRACEBACK_LENGTH_MAX).toWellFormed());
+    if (outcome.is === "failed" && isError(outcome.error))
+      return endOf(
+        reservation,
+        outcome,
+        stackOf(outcome.error).slice(0, TRACEBACK_LENGTH_MAX).toWellFormed(),
+      );
     if (outcome.is !== "done" || !keepMs || outcome.result === undefined) return undefined;
     try {
       const end = operation("deleteJob", { job, token, result: toPayload(outcome.result) });
