@@ -113,7 +113,8 @@ func TestFailingJobsAreBuried(t *testing.T) {
 		client, tube := setUp(t)
 		body := bytes.Repeat([]byte{255}, 20_000)
 		put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: body}))
-		config := coterie.WorkerConfig{Tubes: []string{tube}, Retries: coterie.Retries{Delay: time.Millisecond, MaxFailures: 3}}
+		must(coterie.Call(t.Context(), client, api.SetTube{Tube: tube, Retry: &api.RetryRule{Delay: -1, MaxFailures: new(int64(3))}}))
+		config := coterie.WorkerConfig{Tubes: []string{tube}}
 		go client.NewWorker(config, func(context.Context, *coterie.Job) error { return test.fail() }).Run(t.Context())
 		var job *api.JobView
 		until(t, func() bool {
@@ -148,7 +149,7 @@ func TestAKeptJobHasItsResultUnlessThatCannotBeStored(t *testing.T) {
 func TestAFailingTaskIsGivenUp(t *testing.T) {
 	client, pool := setUp(t)
 	must(coterie.Call(t.Context(), client, api.PutTasks{Pool: pool, Tasks: []api.TaskToPut{{ID: "a"}}}))
-	config := coterie.RunnerConfig{Pool: pool, Retries: coterie.Retries{Delay: time.Millisecond, MaxFailures: 2}}
+	config := coterie.RunnerConfig{Pool: pool, Retries: coterie.Retries{Delay: -1, MaxFailures: 2}}
 	var calls atomic.Int64
 	go client.NewRunner(config, func(context.Context, *coterie.Task) error { panic(calls.Add(1)) }).Run(t.Context())
 	until(t, func() bool {
@@ -168,7 +169,7 @@ func TestCloseEndsEverything(t *testing.T) {
 	pprof.Do(t.Context(), pprof.Labels("client", name), func(ctx context.Context) {
 		client, _ := setUp(t)
 		var started, ended sync.WaitGroup
-		block := func(ctx context.Context) error { started.Done(); <-ctx.Done(); return nil }
+		block := func(ctx context.Context) error { started.Done(); <-ctx.Done(); return ctx.Err() }
 		expectClosed := func(f func() error) {
 			started.Add(1)
 			ended.Go(func() {
@@ -221,8 +222,8 @@ func TestCloseEndsEverything(t *testing.T) {
 
 func TestAHandlerThatExitsItsGoroutineHasFailed(t *testing.T) {
 	client, tube := setUp(t)
-	put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: "a"}))
-	config := coterie.WorkerConfig{Tubes: []string{tube}, Retries: coterie.Retries{MaxFailures: 1}}
+	put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: "a", Retry: &api.RetryRule{MaxFailures: new(int64(1))}}))
+	config := coterie.WorkerConfig{Tubes: []string{tube}}
 	go client.NewWorker(config, func(context.Context, *coterie.Job) error { runtime.Goexit(); return nil }).Run(t.Context())
 	until(t, func() bool {
 		return must(coterie.Call(t.Context(), client, api.GetJob{Job: put.Job})).State == "buried"
@@ -349,5 +350,87 @@ func TestWorkUnderAGrantAndItsCaller(t *testing.T) {
 	must(coterie.Call(t.Context(), client, api.RevokeLock{Name: name}))
 	if <-second.Done(); !errors.Is(context.Cause(second), coterie.ErrLost) {
 		t.Errorf("the cause is %v", context.Cause(second))
+	}
+}
+
+// services returns a worker and a runner of one tube and pool, which call handle with the text of their work.
+func services(client *coterie.Client, name string, concurrency int, limit time.Duration, handle func(context.Context, string) error) []*coterie.Service {
+	return []*coterie.Service{
+		client.NewWorker(coterie.WorkerConfig{Tubes: []string{name}, Concurrency: concurrency, MaxRunTime: limit},
+			func(ctx context.Context, job *coterie.Job) error { return handle(ctx, job.Body.String()) }),
+		client.NewRunner(coterie.RunnerConfig{Pool: name, Concurrency: concurrency, MaxRunTime: limit, Retries: coterie.Retries{Delay: -1}},
+			func(ctx context.Context, task *coterie.Task) error { return handle(ctx, task.ID) }),
+	}
+}
+
+// putWork puts a job and a task for these services, and returns the id of the job.
+func putWork(t *testing.T, client *coterie.Client, name, text string) int64 {
+	must(coterie.Call(t.Context(), client, api.PutTasks{Pool: name, Tasks: []api.TaskToPut{{ID: text}}}))
+	return must(coterie.Call(t.Context(), client, api.PutJob{Tube: name, Body: text, Retry: &api.RetryRule{Delay: -1}})).Job
+}
+
+func TestShutdownAndRunReturnAlthoughHandlersHang(t *testing.T) {
+	t.Parallel()
+	client, name := setUp(t)
+	job := putWork(t, client, name, "a")
+	started, resume, ended := make(chan bool), make(chan bool), make(chan error)
+	hang := func(context.Context, string) error { started <- true; <-resume; return nil }
+	all := append(services(client, name, 1, 0, hang), client.NewCandidate(coterie.CandidateConfig{Group: name},
+		func(ctx context.Context, _ *coterie.Grant) error { return hang(ctx, "") }))
+	for _, service := range all {
+		go func() { ended <- service.Run(t.Context()) }()
+		<-started
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		if err := service.Shutdown(ctx); err != context.DeadlineExceeded {
+			t.Errorf("Shutdown returned %v", err)
+		}
+		cancel()
+	}
+	for range all {
+		if err := <-ended; err == nil || !strings.Contains(err.Error(), "still in progress") {
+			t.Errorf("Run returned %v", err)
+		}
+	}
+	if _, err := client.Lock(t.Context(), "election/"+name, coterie.MaxWait(0)); !errors.Is(err, api.ErrLockHeld) {
+		t.Errorf("the leader has resigned: %v", err)
+	}
+
+	// They have kept their work, so it is done now.
+	close(resume)
+	for _, service := range all {
+		service.Shutdown(t.Context())
+	}
+	_, jobErr := coterie.Call(t.Context(), client, api.GetJob{Job: job})
+	_, taskErr := coterie.Call(t.Context(), client, api.GetTask{Pool: name, Task: "a"})
+	if !errors.Is(jobErr, api.ErrJobNotFound) || !errors.Is(taskErr, api.ErrTaskNotFound) {
+		t.Errorf("job: %v, task: %v", jobErr, taskErr)
+	}
+}
+
+func TestAHandlerThatIgnoresItsTimeLimitBlocksOneSlot(t *testing.T) {
+	t.Parallel()
+	client, name := setUp(t)
+	var calls atomic.Int64
+	ended := make(chan error)
+	for _, service := range services(client, name, 2, time.Millisecond, func(context.Context, string) error {
+		calls.Add(1)
+		<-t.Context().Done()
+		return nil
+	}) {
+		go func() { ended <- service.Run(t.Context()) }()
+	}
+	job := putWork(t, client, name, "a")
+	until(t, func() bool {
+		return must(coterie.Call(t.Context(), client, api.GetJob{Job: job})).State == "buried" &&
+			must(coterie.Call(t.Context(), client, api.GetTask{Pool: name, Task: "a"})).State == "failed"
+	})
+	if calls.Load() != 2 {
+		t.Errorf("%d calls", calls.Load())
+	}
+	putWork(t, client, name, "b")
+	for range 2 {
+		if err := <-ended; err == nil || !strings.Contains(err.Error(), "all handlers hang") {
+			t.Errorf("Run returned %v", err)
+		}
 	}
 }

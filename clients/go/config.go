@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 )
 
@@ -134,8 +135,9 @@ func tlsFromEnvironment() (*tls.Config, error) {
 	return config, nil
 }
 
-func processName() string {
+// processName is unique for the process, unlike a [Config.Name] that the program has chosen.
+var processName = sync.OnceValue(func() string {
 	program, _ := os.Executable()
 	host, _ := os.Hostname()
 	return fmt.Sprintf("%.30s@%.64s:%d", filepath.Base(program), host, os.Getpid())
-}
+})

@@ -159,7 +159,7 @@ func ExampleClient_NewWorker() {
 	worker := client.NewWorker(config, func(ctx context.Context, job *coterie.Job) error {
 		var mail Mail
 		if err := job.Body.Decode(&mail); err != nil {
-			return coterie.Permanent(err) // buries the job; after other errors, it is retried
+			return coterie.Permanent(err) // gives the job up; after other errors, the tube retries it
 		}
 		sent <- mail.To
 		return nil // deletes the job

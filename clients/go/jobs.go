@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"coterie/api"
@@ -17,11 +18,16 @@ type Job struct {
 	held
 	ID   int64
 	Tube string
+	// Name is what the job does, or empty.
+	Name string
+	// Body has the bytes of a JSON body as they were put.
 	Body api.Payload
 	// Token is the fencing token of this attempt.
 	Token int64
 	// Attempt is the number of this attempt, from 1. Failures is the number of failed ones.
 	Attempt, Failures int64
+	// MaxFailures is the number of failures after which the job is given up; 0 means no limit.
+	MaxFailures int64
 	// Group is the group of the job, or empty.
 	Group string
 	// Result is set by the handler: text, bytes, or a value that encoding/json can encode, of at most
@@ -36,64 +42,68 @@ type WorkerConfig struct {
 	Tubes []string
 	// Concurrency is the number of jobs at the same time. The default is 1.
 	Concurrency int
-	Retries     Retries
+	// MaxRunTime limits each attempt; by default, there is no limit. At the limit, the context is
+	// cancelled, and the attempt has failed unless the handler returns nil within five seconds. A handler
+	// that hangs keeps its slot. If all slots hang, [Service.Run] returns an error.
+	MaxRunTime time.Duration
 }
 
 // NewWorker returns a service that reserves jobs, and calls handle for each in a goroutine. The
 // reservation is renewed until handle returns; if it is lost, the context is cancelled.
 //
-// If handle returns nil, the job is deleted. If it returns an error or panics, the job is attempted
-// again after a pause. It is buried after a [Permanent] error or too many failures; a job with a
-// dead letter has its own limit. If the context was cancelled, the result does not count, and the
-// job is released for another attempt.
+// If handle returns nil, the job is done, even if the context was cancelled. After an error or a panic,
+// the tube decides when there is another attempt; see [api.RetryRule]. [Permanent] gives the job up
+// now, and [Postpone] delays it. An error after the worker was stopped does not count as a failure.
 func (c *Client) NewWorker(config WorkerConfig, handle func(context.Context, *Job) error) *Service {
-	if config.Concurrency < 0 || config.Retries.Delay < 0 {
-		return c.newService(refuseNegative)
-	}
-	config.Concurrency = max(config.Concurrency, 1)
-	return c.newService((&worker{c, config, handle}).run)
+	return c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
+		(&worker{h, c, config.Tubes, handle}).run(ctx, accepting)
+		return nil
+	})
 }
 
 type worker struct {
+	*handlers
 	client *Client
-	config WorkerConfig
+	tubes  []string
 	handle func(context.Context, *Job) error
 }
 
-func (w *worker) run(ctx, accepting context.Context) error {
+func (w *worker) run(ctx, accepting context.Context) {
 	var attempts sync.WaitGroup
 	defer attempts.Wait()
-	busy := make(chan struct{}, w.config.Concurrency)
+	var running atomic.Int64
 	for accepting.Err() == nil {
-		// Wait for a free slot. Only this goroutine fills slots.
-		select {
-		case busy <- struct{}{}:
-			<-busy
-		case <-accepting.Done():
-			return nil
+		free := w.free(int(running.Load()))
+		if free == 0 {
+			select {
+			case <-w.ended:
+			case <-accepting.Done():
+			}
+			continue
 		}
 		sent := time.Now()
-		jobs, err := w.reserve(accepting, min(cap(busy)-len(busy), 1000))
+		jobs, err := w.reserve(accepting, min(free, 1000))
 		for _, job := range jobs {
-			busy <- struct{}{}
+			running.Add(1)
 			spawn(&attempts, func() {
-				defer func() { <-busy }()
+				defer w.ended.send()
+				defer running.Add(-1)
 				w.process(ctx, job, sent)
 			})
 		}
 		if err != nil && !isAny(err, api.ErrWithdrawn, api.ErrGrantEnded) {
 			if err := w.client.pauseAfter(accepting, err); err != nil {
-				return err
+				w.fail(err)
+				return
 			}
 		}
 	}
-	return nil
 }
 
 // reserve waits for jobs until ctx is done.
 func (w *worker) reserve(ctx context.Context, limit int) ([]api.Reservation, error) {
 	c := w.client
-	op := api.ReserveFromTubes{Tubes: w.config.Tubes, Limit: int64(limit), Wait: pollMax}
+	op := api.ReserveFromTubes{Tubes: w.tubes, Limit: int64(limit), Wait: pollMax, Worker: processName()}
 	request, done := c.slots.withKey(requestOf(op))
 	defer done()
 	response, err := c.send(ctx, request, attemptTimeout)
@@ -120,8 +130,6 @@ func (w *worker) reserve(ctx context.Context, limit int) ([]api.Reservation, err
 // process runs an attempt at a job whose request was first sent at sent.
 func (w *worker) process(ctx context.Context, r api.Reservation, sent time.Time) {
 	c, name := w.client, fmt.Sprintf("job %d", r.Job)
-	cleanup, cancel := linger(ctx)
-	defer cancel()
 	touch := func(ctx context.Context, timeout time.Duration) (term, error) {
 		response, err := c.send(ctx, requestOf(api.TouchJob{Job: r.Job, Token: r.Token}), timeout)
 		touched, err := decode(response, err, new(api.Touched))
@@ -135,22 +143,22 @@ func (w *worker) process(ctx context.Context, r api.Reservation, sent time.Time)
 	first := term{sent, milliseconds(r.TTRMs)}
 	outcome, timeout := errInterrupted, c.config.Timeout
 	var result any
-	if r.DeadLetter == nil && w.config.Retries.isExhausted(r.Failures) {
-		outcome = errExhausted
-	} else if first, err := c.renewBeforeUse(ctx, first, first.interval(), touch); err == nil {
-		l := c.startLease(context.WithoutCancel(ctx), name, first, touch)
-		job := &Job{held: l.hold(ctx), ID: r.Job, Tube: r.Tube, Body: r.Body, Token: r.Token,
-			Attempt: r.Attempt, Failures: r.Failures, Group: r.Group}
-		outcome = job.attempt(ctx, func(ctx context.Context) error { return w.handle(ctx, job) })
+	if first, err := c.renewBeforeUse(ctx, first, first.interval(), touch); err == nil {
+		l := c.startLease(context.Background(), name, first, touch)
+		job := &Job{held: l.hold(ctx), ID: r.Job, Tube: r.Tube, Name: r.Name, Body: r.Body, Token: r.Token,
+			Attempt: r.Attempt, Failures: r.Failures, MaxFailures: r.MaxFailures, Group: r.Group}
+		outcome = w.call(ctx, name, &job.held, func(ctx context.Context) error { return w.handle(ctx, job) })
 		l.cancel(ErrReleased)
-		if r.KeepMs > 0 {
-			result = job.Result
+		if outcome == nil {
+			result = job.Result // an abandoned handler could still write it
 		}
 		timeout = max(timeout, l.current().left())
 	}
+	cleanup, cancel := linger(ctx)
+	defer cancel()
 	cleanup, cancel = context.WithTimeout(cleanup, timeout)
 	defer cancel()
-	if err := w.end(cleanup, w.conclusion(r, outcome), result, outcome); err != nil && outcome != errInterrupted {
+	if err := w.report(cleanup, r, outcome, result); err != nil && outcome != errInterrupted {
 		c.config.Logger.Warn("coterie: cannot end an attempt; there may be another", "job", r.Job, "error", err)
 	}
 }
@@ -158,26 +166,37 @@ func (w *worker) process(ctx context.Context, r api.Reservation, sent time.Time)
 // resultJSONMax is the length of the largest result in JSON, where a byte can take six.
 const resultJSONMax = 6*16*1024 + 1024
 
+// report sends the outcome of an attempt. The tube decides what follows from a failure.
+func (w *worker) report(ctx context.Context, r api.Reservation, outcome error, result any) error {
+	if outcome == nil {
+		op := api.DeleteJob{Job: r.Job, Token: &r.Token}
+		plain := requestOf(op)
+		op.Result = result
+		return w.end(ctx, plain, requestOf(op), result != nil && r.KeepMs > 0)
+	}
+	var later PostponeError
+	if errors.As(outcome, &later) {
+		_, err := w.client.insist(ctx, requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Delay: later.Delay}))
+		return err
+	}
+	w.client.config.Logger.Error("coterie: a job has failed", "job", r.Job, "tube", r.Tube, "error", outcome,
+		"failures", r.Failures+1, "max_failures", r.MaxFailures, "permanent", isPermanent(outcome))
+	failure := w.client.describe(outcome)
+	failed := func(stack string) api.Request {
+		if isPermanent(outcome) {
+			return requestOf(api.BuryJob{Job: r.Job, Token: &r.Token, Error: failure, Traceback: stack})
+		}
+		return requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Error: failure, Traceback: stack})
+	}
+	panicked, hasStack := outcome.(panicError)
+	// The cluster keeps the end of a traceback, but a Go stack starts with the cause.
+	return w.end(ctx, failed(""), failed(fmt.Sprintf("%.4000s", panicked.stack)), hasStack)
+}
+
 // end sends the request that ends an attempt, with its result or the stack of its panic. If these
 // cannot be stored, it is sent without them, because finished work must not be repeated.
-func (w *worker) end(ctx context.Context, plain api.Request, result any, outcome error) error {
-	var panicked panicError
-	errors.As(outcome, &panicked)
-	// The cluster keeps the end of a traceback, but a Go stack starts with the cause.
-	stack := fmt.Sprintf("%.4000s", panicked.stack)
-	detailed := plain
-	switch op := plain.Body.(type) {
-	case api.DeleteJob:
-		op.Result = result
-		detailed.Body = op
-	case api.ReleaseJob:
-		op.Traceback = stack
-		detailed.Body = op
-	case api.BuryJob:
-		op.Traceback = stack
-		detailed.Body = op
-	}
-	if outcome == nil && result != nil || stack != "" {
+func (w *worker) end(ctx context.Context, plain, detailed api.Request, hasDetails bool) error {
+	if hasDetails {
 		encoded, err := json.Marshal(detailed.Body)
 		if len(encoded) > resultJSONMax {
 			err = api.ErrTooLarge
@@ -190,32 +209,4 @@ func (w *worker) end(ctx context.Context, plain api.Request, result any, outcome
 	}
 	_, err := w.client.insist(ctx, plain)
 	return err
-}
-
-// errExhausted is the outcome of an attempt that does not start, because too many have failed. They
-// may have killed their processes.
-var errExhausted = errors.New("too many attempts have failed")
-
-// conclusion logs the outcome of an attempt, and returns the request that ends it.
-func (w *worker) conclusion(r api.Reservation, outcome error) api.Request {
-	switch outcome {
-	case nil:
-		return requestOf(api.DeleteJob{Job: r.Job, Token: &r.Token})
-	case errInterrupted:
-		return requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token})
-	}
-	c, retries := w.client, w.config.Retries
-	log := c.config.Logger.With("job", r.Job, "tube", r.Tube, "attempt", r.Attempt, "error", outcome)
-	if outcome == errExhausted {
-		// Without an error, the job keeps that of its last attempt.
-		log.Error("coterie: buried a job")
-		return requestOf(api.BuryJob{Job: r.Job, Token: &r.Token})
-	}
-	if isPermanent(outcome) || r.DeadLetter == nil && retries.isExhausted(r.Failures+1) {
-		log.Error("coterie: buried a job")
-		return requestOf(api.BuryJob{Job: r.Job, Token: &r.Token, Error: c.describe(outcome)})
-	}
-	delay := retries.delay(r.Failures, time.Hour)
-	log.Error("coterie: a job has failed", "retry_in", delay)
-	return requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Delay: delay, Error: c.describe(outcome)})
 }

@@ -36,7 +36,7 @@ func TestErrorsNameTheMistake(t *testing.T) {
 		{errorOf(new(Session).Issue(ctx, "a", "b", nil, MaxWait(0))), "MaxWait"},
 		{errorOf(new(Session).Issue(ctx, "a", "b", nil, Priority(1))), "Priority"},
 		{c.NewWorker(WorkerConfig{Concurrency: -1}, nil).Run(ctx), "Concurrency"},
-		{c.NewRunner(RunnerConfig{Retries: Retries{Delay: -1}}, nil).Run(ctx), "Retries.Delay"},
+		{c.NewRunner(RunnerConfig{MaxRunTime: -1}, nil).Run(ctx), "MaxRunTime"},
 	} {
 		if test.err == nil || !strings.Contains(test.err.Error(), test.want) {
 			t.Errorf("got %v, want %q", test.err, test.want)

@@ -5,11 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"runtime/debug"
 	"sync/atomic"
 	"time"
-
-	"coterie/api"
 )
 
 // retryPause is the pause of a service after a failed request or a lost session.
@@ -23,51 +20,63 @@ type Service struct {
 	// run takes new work until accepting is done, and cancels its handlers when ctx is done.
 	run func(ctx, accepting context.Context) error
 
-	isStarted            atomic.Bool
-	accepting, running   context.Context
-	stopAccepting, abort context.CancelFunc
-	done                 chan struct{}
+	isStarted          atomic.Bool
+	accepting, running context.Context
+	stopAccepting      context.CancelFunc
+	abort              context.CancelCauseFunc // its cause is the error of Run, unless it is context.Canceled
+	done               chan struct{}
 }
 
 func (c *Client) newService(run func(ctx, accepting context.Context) error) *Service {
 	s := &Service{client: c, run: run, done: make(chan struct{})}
 	s.accepting, s.stopAccepting = context.WithCancel(context.Background())
-	s.running, s.abort = context.WithCancel(context.Background())
+	s.running, s.abort = context.WithCancelCause(context.Background())
 	return s
-}
-
-// refuseNegative is the run function of a service with an invalid configuration.
-func refuseNegative(_, _ context.Context) error {
-	return errors.New("coterie: negative Concurrency or Retries.Delay; use 0 for the default")
 }
 
 // Run runs the service until ctx is done, [Service.Shutdown] is called, or the client is closed.
 // It returns when all handlers have returned. Their contexts have the values of ctx, and are
 // cancelled with it. A service runs only once.
 //
-// Run returns nil if it was stopped, [ErrClosed] if the client was closed, or a refusal that
-// retries cannot solve, such as [api.ErrForbidden].
+// Run returns nil if it was stopped, [ErrClosed] if the client was closed, or an error that retries
+// cannot solve, such as [api.ErrForbidden]. After such an error, the close of the client, or the
+// deadline of Shutdown, it waits only a few seconds for handlers, and then returns an error.
 func (s *Service) Run(ctx context.Context) error {
 	if s.isStarted.Swap(true) {
 		return errors.New("coterie: the service was already run; create another one")
 	}
-	defer close(s.done)
 	if !s.client.services.enter() {
+		close(s.done)
 		return ErrClosed
 	}
-	defer s.client.services.leave()
-	ctx, cancel := either(ctx, s.client.closing)
+	aborted, cancel := either(s.running, s.client.closing)
 	defer cancel()
-	ctx, cancel = either(ctx, s.running)
+	ctx, cancel = either(ctx, aborted)
 	defer cancel()
 	accepting, cancel := either(ctx, s.accepting)
 	defer cancel()
-	return cmp.Or(s.run(ctx, accepting), context.Cause(s.client.closing))
+	var err error
+	go func() {
+		defer close(s.done)
+		defer s.client.services.leave()
+		err = s.run(ctx, accepting)
+	}()
+	waiting, cancel := linger(aborted)
+	defer cancel()
+	select {
+	case <-s.done:
+	case <-waiting.Done():
+		return fmt.Errorf("coterie: work is still in progress %v after its cancellation: %w", closeTimeout, context.Cause(aborted))
+	}
+	if failure := context.Cause(s.running); failure != context.Canceled {
+		err = cmp.Or(failure, err)
+	}
+	return cmp.Or(err, context.Cause(s.client.closing))
 }
 
 // Shutdown stops the service gracefully: it takes no new work, and waits for the handlers in
-// progress. If ctx is done first, it cancels their contexts, still waits for them, and returns the
-// error of ctx.
+// progress. If ctx is done first, it cancels their contexts, and returns the error of ctx at once.
+// Each handler keeps its job, task or leadership until it returns, or the client is closed.
 func (s *Service) Shutdown(ctx context.Context) error {
 	s.stopAccepting()
 	if !s.isStarted.Load() {
@@ -77,8 +86,7 @@ func (s *Service) Shutdown(ctx context.Context) error {
 	case <-s.done:
 		return nil
 	case <-ctx.Done():
-		s.abort()
-		<-s.done
+		s.abort(context.Canceled)
 		return ctx.Err()
 	}
 }
@@ -135,77 +143,4 @@ func (h held) cancelWith(ctx context.Context) (stop func() bool) {
 		h.cancel(context.Cause(ctx))
 	}
 	return context.AfterFunc(ctx, func() { h.cancel(context.Cause(ctx)) })
-}
-
-// Retries configures what happens when the handler of a job or a task fails.
-type Retries struct {
-	// Delay is the longest pause after the first failure. It doubles with each further one, up to an
-	// hour for jobs and five minutes for tasks. The default is a second.
-	Delay time.Duration
-	// MaxFailures is the number of failed attempts after which there is no further one. The default
-	// is 25; a negative number means no limit.
-	MaxFailures int64
-}
-
-func (r Retries) isExhausted(failures int64) bool {
-	return r.MaxFailures >= 0 && failures >= cmp.Or(r.MaxFailures, 25)
-}
-
-func (r Retries) delay(earlierFailures int64, longest time.Duration) time.Duration {
-	return backoff(cmp.Or(r.Delay, time.Second), longest, earlierFailures)
-}
-
-// Permanent wraps the error of a handler, so that its job or task is not attempted again.
-func Permanent(err error) error {
-	if err == nil {
-		return nil
-	}
-	return permanentError{err}
-}
-
-type permanentError struct{ error }
-
-func (e permanentError) Unwrap() error { return e.error }
-
-func isPermanent(err error) bool { return errors.As(err, new(permanentError)) }
-
-type panicError struct {
-	value any
-	stack []byte
-}
-
-func (e panicError) Error() string { return fmt.Sprintf("panic: %v\n\n%s", e.value, e.stack) }
-
-// errInterrupted is the outcome of an attempt that was told to stop. It has neither succeeded nor
-// failed, whatever its handler returns: handlers often return nil when their context is done.
-var errInterrupted = errors.New("interrupted")
-
-// attempt calls a handler, and turns a panic or [runtime.Goexit] into an error.
-func (h held) attempt(ctx context.Context, handle func(context.Context) error) error {
-	defer h.cancelWith(ctx)()
-	if h.Err() != nil {
-		return errInterrupted
-	}
-	outcome := make(chan error)
-	go func() {
-		err := errors.New("the handler has called runtime.Goexit")
-		defer func() {
-			if value := recover(); value != nil {
-				err = panicError{value, debug.Stack()}
-			} else if h.Err() != nil || ctx.Err() != nil {
-				err = errInterrupted
-			}
-			outcome <- err
-		}()
-		err = handle(h.ctx)
-	}()
-	return <-outcome
-}
-
-// describe returns an error as the cluster stores it.
-func (c *Client) describe(err error) *api.AttemptError {
-	if permanent, ok := err.(permanentError); ok {
-		err = permanent.error
-	}
-	return &api.AttemptError{Type: fmt.Sprintf("%T", err), Message: fmt.Sprintf("%.1000s", err), Worker: c.config.Name}
 }

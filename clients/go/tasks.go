@@ -1,6 +1,7 @@
 package coterie
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -36,25 +37,41 @@ type RunnerConfig struct {
 	// Concurrency is the number of tasks at the same time. The default is 1.
 	Concurrency int
 	// TTL is that of the runner's session. The default is [Config.TTL].
-	TTL     time.Duration
-	Retries Retries
+	TTL time.Duration
+	// MaxRunTime limits each attempt; see [WorkerConfig.MaxRunTime].
+	MaxRunTime time.Duration
+	Retries    Retries
 }
+
+// Retries configures what happens when the handler of a task fails.
+type Retries struct {
+	// Delay is the longest pause after the first failure. It doubles with each further one, up to
+	// five minutes. The default is a second; a negative delay means now.
+	Delay time.Duration
+	// MaxFailures is the number of failed attempts after which there is no further one. The default
+	// is 25; a negative number means no limit.
+	MaxFailures int64
+}
+
+func (r Retries) isExhausted(failures int64) bool {
+	return r.MaxFailures >= 0 && failures >= cmp.Or(r.MaxFailures, 25)
+}
+
+// errExhausted is the outcome of an attempt that does not start, because too many have failed. They
+// may have killed their processes.
+var errExhausted = Permanent(errors.New("too many attempts have failed"))
 
 // NewRunner returns a service that takes its share of the tasks of a pool, and calls handle for each
 // in a goroutine. If a task is removed, revoked or moved to another runner, the context is
 // cancelled; the other runner gets the task when handle has returned.
 //
-// If handle returns nil, the run is finished. If it returns an error or panics, the task is attempted
-// again after a pause. It is given up after a [Permanent] error or too many failures. If the context
-// was cancelled, the result does not count, and the task is released for another attempt.
+// If handle returns nil, the run is finished, even if the context was cancelled. After an error or a
+// panic, the task is attempted again after a pause. It is given up after a [Permanent] error or too
+// many failures. [Postpone], and an error after the task was told to stop, do not count as failures.
 func (c *Client) NewRunner(config RunnerConfig, handle func(context.Context, *Task) error) *Service {
-	if config.Concurrency < 0 || config.Retries.Delay < 0 {
-		return c.newService(refuseNegative)
-	}
-	config.Concurrency = max(config.Concurrency, 1)
-	return c.newService(func(ctx, accepting context.Context) error {
+	return c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
 		return c.inSessions(accepting, config.TTL, func(s *Session) (bool, error) {
-			r := &runner{session: s, config: config, handle: handle, ended: newSignal(), runs: map[int64]*run{}}
+			r := &runner{handlers: h, session: s, config: config, handle: handle, runs: map[int64]*run{}}
 			return false, r.run(ctx, accepting)
 		})
 	})
@@ -62,11 +79,11 @@ func (c *Client) NewRunner(config RunnerConfig, handle func(context.Context, *Ta
 
 // A runner takes tasks with one session.
 type runner struct {
+	*handlers
 	session  *Session
 	config   RunnerConfig
 	handle   func(context.Context, *Task) error
 	attempts sync.WaitGroup
-	ended    signal
 	// runs has each token until the cluster stops listing it: a response that was made before the
 	// task was finished must not start it again.
 	runs map[int64]*run
@@ -105,7 +122,7 @@ func (r *runner) run(ctx, accepting context.Context) error {
 		op := api.TakeTasks{Pool: r.config.Pool, Session: s.secret, Only: r.config.Only, Revoked: s.revokedNumbers(), Limit: new(int64)}
 		limit, stopped := ctx, accepting.Done()
 		if accepting.Err() == nil {
-			*op.Limit = int64(max(r.config.Concurrency-stopping, 0))
+			*op.Limit = int64(r.free(stopping))
 		} else if stopped = nil; running == 0 {
 			return nil
 		}
@@ -158,7 +175,10 @@ func (r *runner) take(ctx, limit context.Context, op api.TakeTasks) error {
 	if errors.Is(err, api.ErrPoolNotFound) {
 		work = &api.Worked{}
 	} else if err != nil {
-		return s.client.pauseAfter(limit, err)
+		if err = s.client.pauseAfter(limit, err); err != nil {
+			r.fail(err)
+		}
+		return err
 	}
 	for _, run := range r.runs {
 		run.isListed = false
@@ -206,9 +226,9 @@ func (r *runner) start(ctx context.Context, a api.AssignedTask) {
 	spawn(&r.attempts, func() {
 		defer r.ended.send()
 		defer close(done)
-		outcome := Permanent(errExhausted)
+		outcome := errExhausted
 		if !r.config.Retries.isExhausted(a.Failures) {
-			outcome = task.attempt(ctx, func(ctx context.Context) error { return r.handle(ctx, task) })
+			outcome = r.call(ctx, grant.name, &task.held, func(ctx context.Context) error { return r.handle(ctx, task) })
 		}
 		s.endUse(grant)
 		defer s.forget(grant)
@@ -229,10 +249,11 @@ func (r *runner) start(ctx context.Context, a api.AssignedTask) {
 func (r *runner) conclusion(a api.AssignedTask, outcome error) api.Request {
 	c, retries := r.session.client, r.config.Retries
 	op := api.ReleaseTasks{Pool: r.config.Pool, Session: r.session.secret, Tasks: []api.HeldTask{{ID: a.ID, Token: a.Token}}}
-	switch outcome {
-	case nil:
+	var later PostponeError
+	if outcome == nil {
 		return requestOf(api.FinishTasks{Pool: op.Pool, Session: op.Session, Tasks: op.Tasks})
-	case errInterrupted:
+	} else if errors.As(outcome, &later) {
+		op.Delay = later.Delay
 		return requestOf(op)
 	}
 	log := c.config.Logger.With("task", a.ID, "pool", op.Pool, "attempt", a.Attempt, "error", outcome)
@@ -240,7 +261,7 @@ func (r *runner) conclusion(a api.AssignedTask, outcome error) api.Request {
 	if op.Final = isPermanent(outcome) || retries.isExhausted(a.Failures+1); op.Final {
 		log.Error("coterie: gave up a task")
 	} else {
-		op.Delay = retries.delay(a.Failures, 5*time.Minute)
+		op.Delay = backoff(max(cmp.Or(retries.Delay, time.Second), 0), 5*time.Minute, a.Failures)
 		log.Error("coterie: a task has failed", "retry_in", op.Delay)
 	}
 	return requestOf(op)

@@ -30,15 +30,18 @@ type command struct {
 	Token, Body, Data                                       any
 	Sizes                                                   []int
 	Keys                                                    []string
-	Shared                                                  bool
+	Shared, Permanent                                       bool
 	Concurrency                                             int
-	Timeout                                                 ms `json:"timeout_ms"`
-	TTL                                                     ms `json:"ttl_ms"`
-	Wait                                                    ms `json:"wait_ms"`
-	TTR                                                     ms `json:"ttr_ms"`
-	Delay                                                   ms `json:"delay_ms"`
-	Every                                                   ms `json:"every_ms"`
-	Grace                                                   ms `json:"grace_ms"`
+	Timeout                                                 ms     `json:"timeout_ms"`
+	TTL                                                     ms     `json:"ttl_ms"`
+	Wait                                                    ms     `json:"wait_ms"`
+	TTR                                                     ms     `json:"ttr_ms"`
+	Delay                                                   *ms    `json:"delay_ms"`
+	Retry                                                   ms     `json:"retry_ms"`
+	MaxRun                                                  ms     `json:"max_run_ms"`
+	MaxFailures                                             *int64 `json:"max_failures"`
+	Every                                                   ms     `json:"every_ms"`
+	Grace                                                   ms     `json:"grace_ms"`
 }
 
 type ms int64
@@ -178,7 +181,8 @@ func execute(ctx context.Context, c command) (object, error) {
 		return nil, grant.Release()
 	case "put":
 		put, err := coterie.Call(ctx, client, api.PutJob{
-			Tube: c.Tube, Body: c.Body, TTR: c.TTR.duration(), Delay: c.Delay.duration(), Key: c.Key,
+			Tube: c.Tube, Body: c.Body, TTR: c.TTR.duration(), Delay: cmp.Or(c.Delay, new(ms)).duration(), Key: c.Key,
+			Name: c.Name, Retry: &api.RetryRule{MaxFailures: c.MaxFailures, Delay: c.Retry.duration()},
 		})
 		if err != nil {
 			return nil, err
@@ -215,12 +219,12 @@ func execute(ctx context.Context, c command) (object, error) {
 		_, err := coterie.Call(ctx, client, api.PutTasks{Pool: c.Pool, Tasks: []api.TaskToPut{task}})
 		return nil, err
 	case "work":
-		config := coterie.WorkerConfig{Tubes: []string{c.Tube}, Concurrency: c.Concurrency, Retries: retries}
+		config := coterie.WorkerConfig{Tubes: []string{c.Tube}, Concurrency: c.Concurrency, MaxRunTime: c.MaxRun.duration()}
 		serve(ctx, c, client.NewWorker(config, func(ctx context.Context, job *coterie.Job) error {
-			return handle(ctx, c, job.Token, job.Err, object{"job": job.ID, "body": job.Body})
+			return handle(ctx, c, job.Token, job.Err, object{"job": job.ID, "body": job.Body, "name": job.Name, "max_failures": job.MaxFailures})
 		}))
 	case "run":
-		config := coterie.RunnerConfig{Pool: c.Pool, Concurrency: c.Concurrency, TTL: c.TTL.duration(), Retries: retries}
+		config := coterie.RunnerConfig{Pool: c.Pool, Concurrency: c.Concurrency, TTL: c.TTL.duration(), MaxRunTime: c.MaxRun.duration(), Retries: retries}
 		serve(ctx, c, client.NewRunner(config, func(ctx context.Context, task *coterie.Task) error {
 			return handle(ctx, c, task.Token, task.Err, object{"task": task.ID, "data": task.Data})
 		}))
@@ -231,7 +235,11 @@ func execute(ctx context.Context, c command) (object, error) {
 		}))
 	case "finish":
 		a, _ := find[attempt](&attempts, c.Token)
-		if c.Error != "" {
+		if c.Delay != nil {
+			a.result <- coterie.Postpone(c.Delay.duration())
+		} else if c.Permanent {
+			a.result <- coterie.Permanent(errors.New(c.Error))
+		} else if c.Error != "" {
 			a.result <- errors.New(c.Error)
 		}
 		close(a.result)
@@ -240,6 +248,7 @@ func execute(ctx context.Context, c command) (object, error) {
 			grace, cancel := context.WithTimeout(ctx, c.Grace.duration())
 			defer cancel()
 			service.Shutdown(grace)
+			service.Shutdown(ctx) // waits for the handlers
 		}
 		cancel, _ := find[context.CancelFunc](&cancels, c.Of)
 		cancel()
@@ -306,7 +315,7 @@ func handle(ctx context.Context, c command, token int64, check func() error, sta
 		return err
 	case <-ended:
 		<-ctx.Done()
-		return nil
+		return ctx.Err()
 	}
 }
 
