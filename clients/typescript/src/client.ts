@@ -14,17 +14,11 @@ import {
 import { checkOptions, checkType } from "./options.js";
 import type { ConnectionOptions } from "./platform/types.js";
 import { putAll } from "./puts.js";
-import { type CallOptions, CLEAN_UP_MS, Connection } from "./rpc/connection.js";
+import { type CallOptions, Connection } from "./rpc/connection.js";
+import { type AttemptOptions, Attempts } from "./services/attempts.js";
 import { elect, type ElectionOptions, type Leader, observe } from "./services/election.js";
 import { runInSession, type RunnerOptions, type Task } from "./services/runner.js";
-import {
-  type AttemptOptions,
-  type Handler,
-  Retries,
-  type Service,
-  ServiceLoop,
-  type ServiceOptions,
-} from "./services/service.js";
+import { type Handler, type Service, ServiceLoop, type ServiceOptions } from "./services/service.js";
 import { type Job, work } from "./services/worker.js";
 import { type SessionOptions, SessionState } from "./session-state.js";
 import {
@@ -38,7 +32,7 @@ import {
   Session,
   type WaitOptions,
 } from "./session.js";
-import { abortable, onAbort, Scope, settled } from "./signals.js";
+import { abortable, onAbort, Scope } from "./signals.js";
 import { now, toDuration } from "./time.js";
 import { type Resync, watch, type WatchOptions } from "./watch.js";
 
@@ -62,8 +56,15 @@ export interface PutOptions extends CallOptions {
   ttrMs?: number;
   /** While the tube has a job with this key, another one is refused with `duplicate_key`. */
   key?: string;
-  /** Move the job to another tube after this many failed attempts. */
-  deadLetter?: { tube: string; after: number };
+  /** What the job does, such as a function. Lists show it, and filter by it. */
+  name?: string;
+  /**
+   * Overrides the settings of the tube: the job is given up after `maxFailures` (0: no limit), and its back-off doubles
+   * from `delayMs` up to `delayMaxMs`.
+   */
+  retry?: { maxFailures?: number; delayMs?: number; delayMaxMs?: number };
+  /** Move the job to another tube when it is given up. `after` means the same as `retry.maxFailures`. */
+  deadLetter?: { tube: string; after?: number };
   /** Such as a tenant or an account. The groups of a tube take turns; `setTube` limits them. */
   group?: string;
   /** How long the job stays after it is done, with the return value of its handler, for `getJob`. */
@@ -193,8 +194,8 @@ export class Client implements AsyncDisposable {
   }
 
   /**
-   * Start a worker. If the handler returns, its job is deleted. If it throws, the job is retried later, or buried
-   * after `maxFailures`. If its signal was aborted, the job runs again.
+   * Start a worker. If the handler returns, its job is done, even if its signal was aborted. If it throws, the tube
+   * decides when there is another attempt. `PermanentError` gives the job up now, and `PostponeError` delays it.
    */
   worker<Body = unknown>(
     tubes: string | readonly string[],
@@ -203,9 +204,9 @@ export class Client implements AsyncDisposable {
   ): Service {
     checkOptions("worker", options);
     checkType("handler", handler, "function");
-    const [names, retries] = [[tubes].flat(), new Retries(options)];
+    const [names, attempts] = [[tubes].flat(), new Attempts(options)];
     return this.#start(`the worker of "${names.join('", "')}"`, options, (loop) =>
-      work(loop, names, handler, retries),
+      work(loop, names, handler, attempts),
     );
   }
 
@@ -224,14 +225,17 @@ export class Client implements AsyncDisposable {
 
   /**
    * Start a runner, which gets a share of the tasks of a pool. If the handler returns, the run is finished. If it
-   * throws, the task is retried later, or given up after `maxFailures`. If its signal was aborted, it runs again.
+   * throws, the task is retried later, or given up after `maxFailures`. The rest is as for {@link worker}.
    */
   runner<Data = unknown>(pool: string, handler: Handler<Task<Data>>, options: RunnerOptions = {}): Service {
     checkOptions("runner", options);
     checkType("handler", handler, "function");
-    const retries = new Retries(options);
+    const { maxFailures = 1, retryMs = 0 } = options;
+    if (!(maxFailures >= 1)) throw new RangeError(`invalid maxFailures: ${maxFailures}; use 1 or more`);
+    toDuration(retryMs);
+    const attempts = new Attempts(options);
     return this.#start(`the runner of "${pool}"`, options, (loop) =>
-      loop.repeat(() => runInSession(loop, pool, handler, retries, options)),
+      loop.repeat(() => runInSession(loop, pool, handler, attempts, options)),
     );
   }
 
@@ -275,7 +279,7 @@ export class Client implements AsyncDisposable {
   async #close(): Promise<void> {
     const stopped = [...this.#services].map((service) => service.stop({ graceMs: 0 }));
     this.#closed.abort(new ClosedError("the client is closed"));
-    await settled(Promise.all(stopped), CLEAN_UP_MS);
+    await Promise.all(stopped);
     await this.#connection.close();
   }
 
@@ -290,9 +294,8 @@ export class Client implements AsyncDisposable {
   #start(subject: string, options: ServiceOptions, run: (loop: ServiceLoop) => Promise<void>): Service {
     this.#closed.signal.throwIfAborted();
     const service = new ServiceLoop(this.#connection, subject, options, run);
-    const forget = () => this.#services.delete(service);
     this.#services.add(service);
-    service.done.then(forget, forget);
+    void service.ended.then(() => this.#services.delete(service));
     return service;
   }
 
@@ -342,21 +345,26 @@ export class Client implements AsyncDisposable {
 }
 
 function jobOf(tube: string, body: unknown, options: PutOptions): RequestOf<"putJob"> {
-  const { priority, key, deadLetter, delayMs, ttrMs, at, group, keepMs, replace } = options;
-  const [delay, ttr, keep] = [delayMs, ttrMs, keepMs].map((ms) =>
-    ms === undefined ? undefined : toDuration(ms),
-  );
+  const { priority, key, deadLetter, delayMs, ttrMs, at, group, keepMs, replace, name, retry } = options;
+  checkOptions("retry", retry);
+  const duration = (ms?: number) => (ms === undefined ? undefined : toDuration(ms));
   return {
     tube,
     body: toPayload(body),
     priority,
     key,
     dead_letter: deadLetter,
-    delay,
-    ttr,
+    delay: duration(delayMs),
+    ttr: duration(ttrMs),
     at: at?.toISOString(),
     group,
-    keep,
+    keep: duration(keepMs),
     replace,
+    name,
+    retry: retry && {
+      max_failures: retry.maxFailures,
+      delay: duration(retry.delayMs),
+      delay_max: duration(retry.delayMaxMs),
+    },
   };
 }

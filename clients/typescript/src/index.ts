@@ -21,9 +21,10 @@ export type { Held } from "./lease.js";
 export type { OperationName, RequestOf, ResponseOf } from "./operations.js";
 export { PutIncompleteError } from "./puts.js";
 export type { CallOptions } from "./rpc/connection.js";
+export { type AttemptOptions, PermanentError, PostponeError } from "./services/attempts.js";
 export type { ElectionOptions, Leader } from "./services/election.js";
 export type { RunnerOptions, Task } from "./services/runner.js";
-export type { AttemptOptions, Handler, Service } from "./services/service.js";
+export type { Handler, Service } from "./services/service.js";
 export type { Job } from "./services/worker.js";
 export type { SessionOptions } from "./session-state.js";
 export type {

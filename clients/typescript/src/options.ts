@@ -2,9 +2,9 @@
 
 import type { ClientOptions, PutManyOptions, PutOptions } from "./client.js";
 import type { CallOptions } from "./rpc/connection.js";
+import type { AttemptOptions } from "./services/attempts.js";
 import type { ElectionOptions } from "./services/election.js";
 import type { RunnerOptions } from "./services/runner.js";
-import type { AttemptOptions } from "./services/service.js";
 import type { SessionOptions } from "./session-state.js";
 import type { ClaimOptions, IssueOptions, LockOptions, SemaphoreOptions } from "./session.js";
 import type { WatchOptions } from "./watch.js";
@@ -23,14 +23,10 @@ const job = {
   group: 1,
   keepMs: 1,
   replace: 1,
+  name: 1,
+  retry: 1,
 } as const;
-const worker = {
-  signal: 1,
-  graceMs: 1,
-  concurrency: 1,
-  retryMs: 1,
-  maxFailures: 1,
-} satisfies Names<AttemptOptions>;
+const worker = { signal: 1, graceMs: 1, concurrency: 1, maxRunMs: 1 } satisfies Names<AttemptOptions>;
 
 const OPTIONS = {
   Client: {
@@ -51,8 +47,16 @@ const OPTIONS = {
   issue: { labels: 1, signal: 1 } satisfies Names<IssueOptions>,
   put: { ...job, key: 1, ...call } satisfies Names<PutOptions>,
   putMany: { ...job, keys: 1, signal: 1, timeoutMs: 1, token: 1 } satisfies Names<PutManyOptions>,
+  retry: { maxFailures: 1, delayMs: 1, delayMaxMs: 1 } satisfies Names<Required<PutOptions>["retry"]>,
   worker,
-  runner: { ...worker, ttlMs: 1, name: 1, only: 1 } satisfies Names<RunnerOptions>,
+  runner: {
+    ...worker,
+    ttlMs: 1,
+    name: 1,
+    only: 1,
+    retryMs: 1,
+    maxFailures: 1,
+  } satisfies Names<RunnerOptions>,
   election: { signal: 1, graceMs: 1, ttlMs: 1, name: 1, value: 1 } satisfies Names<ElectionOptions>,
   release: { afterMs: 1 },
   stop: { graceMs: 1 },

@@ -1,6 +1,7 @@
 /** What the conformance suite does not cover. These tests use the cluster of the environment variables. */
 
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
 import { test } from "node:test";
@@ -118,9 +119,9 @@ test("a ticket is issued once in a session, and withdrawn after a cancel", async
 test("a job is buried after maxFailures, with its last error", async () => {
   const causes: unknown[] = [];
   await using client = new Client({ ...patient, onError: (error) => causes.push(error.cause) });
-  const { job } = await client.put("failing", "a");
+  const { job } = await client.put("failing", "a", { retry: { maxFailures: 2, delayMs: 1, delayMaxMs: 1 } });
   const fail = ({ attempt }: Job) => Promise.reject(new RangeError(`attempt ${attempt} \ud800`));
-  client.worker("failing", fail, { maxFailures: 2, retryMs: 1 });
+  client.worker("failing", fail);
   await until(async () => (await client.call("getJob", { job })).state === "buried");
   const { last_error: error } = await client.call("getJob", { job });
   assert.deepEqual([error?.type, error?.message], ["RangeError", "attempt 2 \ufffd"]);
@@ -248,4 +249,58 @@ test("the traceback of a job has the causes of its error", { timeout: 20_000 }, 
   client.worker("causes", () => Promise.reject(error));
   await until(async () => (await client.call("getJob", { job })).failures > 0);
   assert.match((await client.call("getJob", { job })).traceback ?? "", /fetch failed.*ECONNREFUSED/s);
+});
+
+test("a service that has failed ends the process, unless the program handles that", () => {
+  for (const start of ["worker", "runner", "election"]) {
+    const statuses = ["", ".done.catch(() => process.exit(0))"].map((handling) => {
+      const program = `
+        setInterval(() => {}, 1000);
+        new (require("@coterie/client").Client)().${start}("invalid\\u0001", () => {})${handling}`;
+      return spawnSync(process.execPath, ["--eval", program], { timeout: 20_000 }).status;
+    });
+    assert.deepEqual(statuses, [1, 0]);
+  }
+});
+
+test("stop returns although handlers hang, and they keep their work", { timeout: 60_000 }, async () => {
+  await using client = new Client({ ...patient, onError() {} });
+  await client.put("hanging", "a");
+  await client.putTasks("hanging", [{ id: "a" }]);
+  const resumes: (() => void)[] = [];
+  const hang = () => new Promise<void>((resume) => resumes.push(resume));
+  const services = [
+    client.worker("hanging", hang),
+    client.runner("hanging", hang),
+    client.election("hanging", hang),
+  ];
+  await until(async () => resumes.length === 3);
+  await Promise.all(services.map((service) => service.stop({ graceMs: 1 })));
+  await assert.rejects(client.lock("election/hanging", { waitMs: 0 }), { code: "lock_held" });
+  for (const resume of resumes) resume();
+  await until(
+    async () => (await client.call("listJobs", { tube: "hanging", state: "reserved" })).jobs.length === 0,
+  );
+  assert.deepEqual((await client.call("listJobs", { tube: "hanging", state: "ready" })).jobs, []);
+});
+
+test("a handler that ignores its time limit blocks one slot", { timeout: 60_000 }, async () => {
+  await using client = new Client({ ...patient, onError() {} });
+  let calls = 0;
+  const hang = () => new Promise(() => calls++);
+  const options = { concurrency: 2, maxRunMs: 1 };
+  const services = [
+    client.worker("late", hang, options),
+    client.runner("late", hang, { ...options, retryMs: 0 }),
+  ];
+  const put = async (id: string) => {
+    await client.putTasks("late", [{ id }]);
+    return client.put("late", id, { retry: { delayMs: 0 } });
+  };
+  const { job } = await put("a");
+  await until(async () => (await client.call("getJob", { job })).state === "buried");
+  await until(async () => (await client.call("getTask", { pool: "late", task: "a" })).state === "failed");
+  assert.equal(calls, 2);
+  await put("b");
+  await Promise.all(services.map(({ done }) => assert.rejects(done, /all handlers hang/)));
 });

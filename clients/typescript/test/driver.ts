@@ -5,9 +5,12 @@ import { createInterface } from "node:readline";
 import {
   Client,
   CoterieError,
+  PermanentError,
+  PostponeError,
   PutIncompleteError,
   type Grant,
   type Held,
+  type Job,
   type Service,
   type Session,
 } from "@coterie/client";
@@ -21,7 +24,7 @@ const grants = new Map<number, Grant>();
 const services = new Map<number, Service>();
 const cancels = new Map<number, AbortController>();
 /** The functions in progress, by their token. */
-const functions = new Map<number, { held: Held; finish(error?: string): void }>();
+const functions = new Map<number, { held: Held; finish(how: Record<string, any>): void }>();
 /** Ends the events `lost` of a command. */
 const silencers = new Map<number, () => void>();
 
@@ -51,9 +54,10 @@ async function handle(id: number, held: Held, members: object): Promise<void> {
   const { token } = held;
   const silence = onLost(held.signal, { id, token });
   print({ id, event: "started", token, ...members });
-  const error = await new Promise<string | undefined>((finish) => functions.set(token, { held, finish }));
+  const how = await new Promise<Record<string, any>>((finish) => functions.set(token, { held, finish }));
   silence();
-  if (error) throw new Error(error);
+  if (how.delay_ms !== undefined) throw new PostponeError(how.delay_ms);
+  if (how.error) throw how.permanent ? new PermanentError(how.error) : new Error(how.error);
 }
 
 function start(id: number, service: Service): void {
@@ -78,7 +82,7 @@ function orderOf(puts: { job: number }[]): object {
 }
 
 async function execute(command: Command, signal: AbortSignal): Promise<object | void> {
-  const { id, name, of, wait_ms: waitMs, ttl_ms: ttlMs, concurrency } = command;
+  const { id, name, of, wait_ms: waitMs, ttl_ms: ttlMs, max_run_ms: maxRunMs, concurrency } = command;
   const owner = sessions.get(command.session) ?? client;
   switch (command.do) {
     case "connect": {
@@ -122,7 +126,15 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
       silencers.get(of)?.();
       return grants.get(of)?.[Symbol.asyncDispose]() ?? sessions.get(of)?.close();
     case "put": {
-      const options = { ttrMs: command.ttr_ms, delayMs: command.delay_ms, key: command.key, signal };
+      const retry = { maxFailures: command.max_failures, delayMs: command.retry_ms };
+      const options = {
+        ttrMs: command.ttr_ms,
+        delayMs: command.delay_ms,
+        key: command.key,
+        name,
+        retry,
+        signal,
+      };
       return { job: (await client.put(command.tube, command.body, options)).job };
     }
     case "burst":
@@ -143,14 +155,19 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
       }));
     }
     case "work": {
-      const options = { concurrency, retryMs: 100 };
+      const describe = (job: Job) => ({
+        job: job.id,
+        body: job.body,
+        name: job.name,
+        max_failures: job.maxFailures,
+      });
       return start(
         id,
-        client.worker(command.tube, (job) => handle(id, job, { job: job.id, body: job.body }), options),
+        client.worker(command.tube, (job) => handle(id, job, describe(job)), { concurrency, maxRunMs }),
       );
     }
     case "run": {
-      const options = { concurrency, ttlMs, retryMs: 100 };
+      const options = { concurrency, ttlMs, maxRunMs, retryMs: 100 };
       return start(
         id,
         client.runner(command.pool, (task) => handle(id, task, { task: task.id, data: task.data }), options),
@@ -162,7 +179,7 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         client.election(command.group, (held) => handle(id, held, {}), { ttlMs, value: command.value }),
       );
     case "finish":
-      return functions.get(command.token)?.finish(command.error);
+      return functions.get(command.token)?.finish(command);
     case "stop":
       cancels.get(of)?.abort("cancelled");
       return services.get(of)?.stop({ graceMs: command.grace_ms ?? 0 });
@@ -191,5 +208,5 @@ for await (const line of createInterface({ input: process.stdin })) {
   );
 }
 const closed = client!.close();
-for (const { finish } of functions.values()) finish();
+for (const { finish } of functions.values()) finish({ error: "closed" });
 await closed;

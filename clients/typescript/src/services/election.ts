@@ -30,7 +30,6 @@ export async function elect(
 ): Promise<void> {
   const { ttlMs, name, value: note } = options;
   const resigned = new AbortController();
-  let failure: { error: unknown } | undefined;
   await loop.repeat(async (signal) => {
     const session = new Session(await SessionState.open(loop.connection, { ttlMs, name, signal }));
     // The outcome of the handler reports a loss.
@@ -38,12 +37,11 @@ export async function elect(
     const grant = await session.lock(lockOf(group), { note, signal });
     const lease = { signal: grant.signal, isHeld: () => !session.signal.aborted && !grant.signal.aborted };
     const hold = new Hold(lease, `the leadership of "${group}"`, [grant.token]);
-    const outcome = await loop.call(hold, lead, hold.expose({}));
-    if (outcome.is === "stopped") throw hold.signal.reason;
-    if (outcome.is === "failed") failure = outcome;
+    const ending = await loop.call(hold, lead, hold.expose({}));
+    if (!ending?.isHeld) throw hold.signal.reason;
+    if ("error" in ending) loop.fail(ending.error);
     resigned.abort();
   }, resigned.signal);
-  if (failure) throw failure.error;
 }
 
 /** Yield the current leader, and then each change. */

@@ -4,15 +4,16 @@ import type { Held, Hold } from "../lease.js";
 import { fromPayload, type Operation, operation } from "../operations.js";
 import { CLEAN_UP_MS } from "../rpc/connection.js";
 import { type SessionOptions, SessionState } from "../session-state.js";
-import { settled, Wakeup } from "../signals.js";
+import { settled } from "../signals.js";
+import { backoffMs, toDuration } from "../time.js";
 import {
-  type AttemptOptions,
   attemptError,
-  type Handler,
+  type AttemptOptions,
+  type Attempts,
   type Outcome,
-  type Retries,
-  type ServiceLoop,
-} from "./service.js";
+  PermanentError,
+} from "./attempts.js";
+import type { Handler, ServiceLoop } from "./service.js";
 
 const TICK_MS = 1000;
 const RETRY_MAX_MS = 300_000;
@@ -35,6 +36,10 @@ export interface RunnerOptions extends AttemptOptions, Pick<SessionOptions, "nam
   ttlMs?: number;
   /** The ids of the tasks that the handler can do. Default: all. */
   only?: string[];
+  /** The longest pause before the first retry. It doubles with each failure. Default: 1,000. */
+  retryMs?: number;
+  /** There is no further attempt after this many failures. Default: 25. */
+  maxFailures?: number;
 }
 
 /** Take a share of the tasks of a pool, and call the handler with each, until the session is lost. */
@@ -42,20 +47,19 @@ export async function runInSession<Data>(
   loop: ServiceLoop,
   pool: string,
   handler: Handler<Task<Data>>,
-  retries: Retries,
-  { ttlMs = 30_000, name, only }: RunnerOptions,
+  attempts: Attempts,
+  { ttlMs = 30_000, name, only, retryMs = 1000, maxFailures = 25 }: RunnerOptions,
 ): Promise<void> {
   const { connection } = loop;
   const session = await SessionState.open(connection, { ttlMs, name, signal: loop.stopping });
   const target = { pool, session: session.secret };
   /** By token. A task stays here until a response no longer lists it, so that it is not started twice. */
   const started = new Map<number, { hold: Hold; isRunning: boolean; ended: Promise<void> }>();
-  const taskEnded = new Wakeup();
 
   async function update(signal: AbortSignal): Promise<void> {
     // Handlers that were told to stop still take their slots.
     const stopping = [...started.values()].filter(({ hold, isRunning }) => isRunning && !hold.isHeld());
-    const limit = Math.max(0, retries.concurrency - stopping.length);
+    const limit = attempts.free(stopping.length);
     const wait = started.size > 0 ? undefined : "10s";
     try {
       const take = operation("takeTasks", { ...target, limit, only, wait, revoked: session.revoked });
@@ -71,7 +75,7 @@ export async function runInSession<Data>(
         );
       } else if (!isProblem(error, "pool_not_found", "withdrawn")) throw error;
     }
-    await taskEnded.sleep(TICK_MS, signal);
+    await attempts.ended.sleep(TICK_MS, signal);
   }
 
   function assign(tasks: AssignedTask[]): void {
@@ -88,7 +92,7 @@ export async function runInSession<Data>(
       started.set(task.token, entry);
       void entry.ended.then(() => {
         entry.isRunning = false;
-        taskEnded.wake();
+        attempts.ended.wake();
       });
     }
   }
@@ -110,8 +114,8 @@ export async function runInSession<Data>(
     const slot = slotMs === null ? null : new Date(slotMs);
     const task = hold.expose({ id, pool, data: fromPayload(data) as Data, slot, attempt, failures });
     const outcome: Outcome =
-      failures < retries.maxFailures
-        ? await loop.call(hold, handler, task)
+      failures < maxFailures
+        ? await attempts.run(loop, hold, handler, task)
         : { is: "failed", error: new Error(`${failures} attempts have failed`) };
     if (outcome.is === "failed") connection.report(`${hold.subject} has failed`, outcome.error);
     session.drop(hold);
@@ -121,13 +125,13 @@ export async function runInSession<Data>(
 
   function endOf({ id, token, failures }: AssignedTask, outcome: Outcome): Operation {
     const request = { ...target, tasks: [{ id, token }] };
-    if (outcome.is !== "failed")
-      return operation(outcome.is === "done" ? "finishTasks" : "releaseTasks", request);
+    if (outcome.is === "done") return operation("finishTasks", request);
+    if (outcome.is === "postponed") return operation("releaseTasks", { ...request, delay: outcome.delay });
     return operation("releaseTasks", {
       ...request,
       error: attemptError(outcome.error, connection.platform.processName),
-      delay: retries.delay(failures, RETRY_MAX_MS),
-      final: failures + 1 >= retries.maxFailures,
+      delay: toDuration(backoffMs(failures, retryMs, RETRY_MAX_MS)),
+      final: outcome.error instanceof PermanentError || failures + 1 >= maxFailures,
     });
   }
 

@@ -1,20 +1,22 @@
-import type { AttemptError } from "../api.js";
-import { isError, isTemporary, LostError, messageOf } from "../errors.js";
+import { isTemporary, LostError } from "../errors.js";
 import type { Hold } from "../lease.js";
 import { checkOptions } from "../options.js";
-import type { Connection } from "../rpc/connection.js";
+import { CLEAN_UP_MS, type Connection } from "../rpc/connection.js";
 import { onAbort, Scope, sleep } from "../signals.js";
-import { after, backoffMs, toDuration } from "../time.js";
+import { after } from "../time.js";
 
 const PAUSE_MS = 500;
 
 /** A worker, a runner or an election. It continues through outages until it is stopped. */
 export interface Service extends AsyncDisposable {
-  /** Resolved when it has ended, and rejected if the cluster has refused it for good. */
+  /**
+   * Resolved when it was stopped, and rejected if it has failed for good. Unless the program handles this rejection,
+   * Node.js ends the process.
+   */
   readonly done: Promise<void>;
   /**
-   * Start nothing new, and wait until the handlers in progress have returned. After `graceMs`, their signals are
-   * aborted. Do not await this in a handler.
+   * Start nothing new, and wait until the handlers in progress have returned. After `graceMs`, abort their signals, and
+   * wait only 3 s more. A handler keeps its work until it returns, or the client is closed. Do not await this in a handler.
    */
   stop(options?: { graceMs?: number }): Promise<void>;
 }
@@ -26,27 +28,21 @@ export interface ServiceOptions {
   graceMs?: number;
 }
 
-export interface AttemptOptions extends ServiceOptions {
-  /** The number of handlers at the same time. Default: 1. */
-  concurrency?: number;
-  /** The longest pause before the first retry. It doubles with each failure. Default: 1,000. */
-  retryMs?: number;
-  /** There is no further attempt after this many failures. Default: 25. */
-  maxFailures?: number;
-}
-
 export type Handler<T> = (held: T) => unknown;
 
-/** How a handler has ended. After `stopped`, its work may be incomplete, even if it has returned normally. */
-export type Outcome = { is: "done"; result: unknown } | { is: "stopped" } | { is: "failed"; error: unknown };
+/** What a handler has returned or thrown, and whether it still held its grant then. */
+export type Ending = ({ result: unknown } | { error: unknown }) & { isHeld: boolean };
 
 /** The life cycle that all services share. */
 export class ServiceLoop implements Service {
   readonly done: Promise<void>;
+  /** Resolved with `done`. It is never rejected, so waiting for it does not hide a failure from the program. */
+  readonly ended: Promise<void>;
   readonly #stopping = new AbortController();
   readonly #interrupted = new AbortController();
   readonly #graceTimers: (() => void)[] = [];
   readonly #graceMs: number;
+  #failure?: { error: unknown };
   #hasEnded = false;
 
   constructor(
@@ -57,12 +53,22 @@ export class ServiceLoop implements Service {
   ) {
     this.#graceMs = graceMs;
     const unsubscribe = signal && onAbort(signal, () => this.#beginStop(graceMs));
-    this.done = run(this).finally(() => {
+    const overdue = new Promise<void>((resolve) => {
+      const giveUp = () => {
+        connection.report(`${subject} has ended`, new Error("its work is still in progress"));
+        resolve();
+      };
+      onAbort(this.#interrupted.signal, () => this.#graceTimers.push(after(CLEAN_UP_MS, giveUp)));
+    });
+    const running = run(this).catch((error: unknown) => this.fail(error));
+    this.ended = Promise.race([running, overdue]).then(() => {
       this.#hasEnded = true;
       unsubscribe?.();
       for (const cancel of this.#graceTimers) cancel();
     });
-    this.done.catch((error: unknown) => connection.report(`${subject} has failed`, error));
+    this.done = this.ended.then(() => {
+      if (this.#failure) throw this.#failure.error;
+    });
   }
 
   get stopping(): AbortSignal {
@@ -72,11 +78,18 @@ export class ServiceLoop implements Service {
   async stop(options: { graceMs?: number } = {}): Promise<void> {
     checkOptions("stop", options);
     this.#beginStop(options.graceMs ?? this.#graceMs);
-    await this.done.catch(() => {});
+    await this.ended;
   }
 
   [Symbol.asyncDispose](): Promise<void> {
     return this.stop();
+  }
+
+  /** End the service for good, and reject `done`. */
+  fail(error: unknown): void {
+    if (!this.#failure) this.connection.report(`${this.subject} has failed`, error);
+    this.#failure ??= { error };
+    this.#beginStop(0);
   }
 
   /** Repeat a step until the service is stopped or `ended` is aborted. Pause after outages and losses. */
@@ -89,7 +102,7 @@ export class ServiceLoop implements Service {
         isReported = false;
       } catch (error) {
         if (scope.signal.aborted) return;
-        if (!isTemporary(error) && !(error instanceof LostError)) throw error;
+        if (!isTemporary(error) && !(error instanceof LostError)) return this.fail(error);
         if (!isReported) this.connection.report(`${this.subject} will try again`, error);
         isReported = true;
         await sleep(PAUSE_MS, scope.signal);
@@ -98,14 +111,13 @@ export class ServiceLoop implements Service {
   }
 
   /** Call a handler, unless its grant is lost or the service is stopping. The hold ends with the call. */
-  async call<T>(hold: Hold, handler: Handler<T>, held: T): Promise<Outcome> {
+  async call<T>(hold: Hold, handler: Handler<T>, held: T): Promise<Ending | undefined> {
     const unsubscribe = onAbort(this.#interrupted.signal, () => hold.lose(`${this.subject} was stopped`));
     try {
-      if (!hold.isHeld() || this.stopping.aborted) return { is: "stopped" };
-      const result = await handler(held);
-      return hold.isHeld() ? { is: "done", result } : { is: "stopped" };
+      if (!hold.isHeld() || this.stopping.aborted) return undefined;
+      return { result: await handler(held), isHeld: hold.isHeld() };
     } catch (error) {
-      return hold.isHeld() ? { is: "failed", error } : { is: "stopped" };
+      return { error, isHeld: hold.isHeld() };
     } finally {
       unsubscribe();
       hold.lose("its handler has returned");
@@ -113,36 +125,9 @@ export class ServiceLoop implements Service {
   }
 
   #beginStop(graceMs: number): void {
+    if (this.#hasEnded) return;
     this.#stopping.abort();
     if (graceMs <= 0) this.#interrupted.abort();
-    else if (!this.#hasEnded) this.#graceTimers.push(after(graceMs, () => this.#interrupted.abort()));
+    else this.#graceTimers.push(after(graceMs, () => this.#interrupted.abort()));
   }
-}
-
-/** The limits for the attempts at jobs and tasks. */
-export class Retries {
-  readonly concurrency: number;
-  readonly maxFailures: number;
-  readonly #retryMs: number;
-
-  constructor({ concurrency = 1, retryMs = 1000, maxFailures = 25 }: AttemptOptions) {
-    if (!Number.isInteger(concurrency) || concurrency < 1)
-      throw new RangeError(`invalid concurrency: ${concurrency}; use 1 or more`);
-    if (!(maxFailures >= 1)) throw new RangeError(`invalid maxFailures: ${maxFailures}; use 1 or more`);
-    toDuration(retryMs);
-    this.concurrency = concurrency;
-    this.maxFailures = maxFailures;
-    this.#retryMs = retryMs;
-  }
-
-  /** Return the `delay` before the next attempt. */
-  delay(earlierFailures: number, maxMs: number): string {
-    return toDuration(backoffMs(earlierFailures, this.#retryMs, maxMs));
-  }
-}
-
-/** Describe an error for the cluster, which shows it with the job or the task. */
-export function attemptError(error: unknown, worker: string | undefined): AttemptError {
-  const type = (isError(error) && String(error.name).replace(/\W/g, "").slice(0, 100)) || "Error";
-  return { type, message: messageOf(error).slice(0, 1000).toWellFormed(), worker };
 }

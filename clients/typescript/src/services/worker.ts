@@ -4,22 +4,26 @@ import { type Held, Hold, intervalMs, Lease } from "../lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "../operations.js";
 import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
 import { poll } from "../rpc/waits.js";
-import { settled, Wakeup } from "../signals.js";
+import { settled } from "../signals.js";
 import { now } from "../time.js";
-import { attemptError, type Handler, type Outcome, type Retries, type ServiceLoop } from "./service.js";
+import { attemptError, type Attempts, type Outcome, PermanentError } from "./attempts.js";
+import type { Handler, ServiceLoop } from "./service.js";
 
 const WAIT_MS = 10_000;
 const RESERVE_MAX = 100;
 const MARGIN_MAX_MS = 5000;
-const RETRY_MAX_MS = 3_600_000;
 /** A result has at most 16 KiB, and a byte can take six characters in JSON. */
 const RESULT_JSON_MAX = 6 * 16 * 1024 + 1024;
 const TRACEBACK_LENGTH_MAX = 4000;
+/** Stands for the name of the process in a browser. */
+const PAGE_NAME = `page:${Math.random().toString(36).slice(2)}`;
 
 /** An attempt at a job. Its reservation is renewed while the handler runs. */
 export interface Job<Body = unknown> extends Held {
   readonly id: number;
   readonly tube: string;
+  /** What the job does. */
+  readonly name: string | null;
   readonly body: Body;
   readonly key: string | null;
   readonly group: string | null;
@@ -27,6 +31,8 @@ export interface Job<Body = unknown> extends Held {
   readonly attempt: number;
   /** The number of earlier attempts that have failed. */
   readonly failures: number;
+  /** The job is given up after this many failures; 0 means no limit. */
+  readonly maxFailures: number;
 }
 
 /** Reserve jobs for the free slots, and call the handler with each. */
@@ -34,18 +40,18 @@ export async function work<Body>(
   loop: ServiceLoop,
   tubes: string[],
   handler: Handler<Job<Body>>,
-  retries: Retries,
+  attempts: Attempts,
 ): Promise<void> {
   const { connection } = loop;
   const running = new Set<Promise<void>>();
-  const slotFreed = new Wakeup();
+  const worker = connection.platform.processName ?? PAGE_NAME;
 
   async function reserve(signal: AbortSignal): Promise<void> {
-    const limit = Math.min(retries.concurrency - running.size, RESERVE_MAX);
-    if (limit === 0) return slotFreed.sleep(Infinity, signal);
+    const limit = Math.min(attempts.free(running.size), RESERVE_MAX);
+    if (limit === 0) return attempts.ended.sleep(Infinity, signal);
     try {
       const { body, firstSentAt } = await poll(connection, {
-        operation: (wait) => operation("reserveFromTubes", { tubes, limit, wait }),
+        operation: (wait) => operation("reserveFromTubes", { tubes, limit, wait, worker }),
         until: now() + WAIT_MS,
         signal,
         onAbandoned: (outcome) =>
@@ -54,7 +60,7 @@ export async function work<Body>(
       for (const reservation of body.jobs) {
         const attempt = process(reservation, firstSentAt).finally(() => {
           running.delete(attempt);
-          slotFreed.wake();
+          attempts.ended.wake();
         });
         running.add(attempt);
       }
@@ -71,26 +77,25 @@ export async function work<Body>(
   }
 
   async function process(reservation: Reservation, sentAt: number): Promise<void> {
-    const { job: id, tube, token, key, attempt, failures } = reservation;
+    const { job: id, tube, token, name, key, attempt, failures, max_failures: maxFailures } = reservation;
     const subject = `job ${id} of "${tube}"`;
     const lease = await leaseOf(reservation, sentAt);
     let end: Operation = operation("releaseJob", { job: id, token });
     let detailed: Operation | undefined;
-    if (isLast(reservation, failures)) {
-      // Earlier attempts have ended their processes, or have run out of time.
-      end = operation("buryJob", { job: id, token });
-    } else if (lease) {
+    if (lease) {
       const hold = new Hold(lease, subject, [token]);
       const job = hold.expose({
         id,
         tube,
+        name,
         body: fromPayload(reservation.body) as Body,
         key,
         group: reservation.group ?? null,
         attempt,
         failures,
+        maxFailures,
       });
-      const outcome = await loop.call(hold, handler, job);
+      const outcome = await attempts.run(loop, hold, handler, job);
       if (outcome.is === "failed") connection.report(`${subject} has failed`, outcome.error);
       end = endOf(reservation, outcome);
       detailed = detailedEndOf(reservation, outcome);
@@ -123,19 +128,12 @@ export async function work<Body>(
     });
   }
 
-  function endOf(reservation: Reservation, outcome: Outcome, traceback?: string): Operation {
-    const { job, token, failures } = reservation;
-    if (outcome.is !== "failed")
-      return operation(outcome.is === "done" ? "deleteJob" : "releaseJob", { job, token });
-    const error = attemptError(outcome.error, connection.platform.processName);
-    if (isLast(reservation, failures + 1)) return operation("buryJob", { job, token, error, traceback });
-    return operation("releaseJob", {
-      job,
-      token,
-      error,
-      traceback,
-      delay: retries.delay(failures, RETRY_MAX_MS),
-    });
+  /** Return the report of an outcome. The tube decides what follows from a failure. */
+  function endOf({ job, token }: Reservation, outcome: Outcome, traceback?: string): Operation {
+    if (outcome.is === "done") return operation("deleteJob", { job, token });
+    if (outcome.is === "postponed") return operation("releaseJob", { job, token, delay: outcome.delay });
+    const request = { job, token, error: attemptError(outcome.error, worker), traceback };
+    return operation(outcome.error instanceof PermanentError ? "buryJob" : "releaseJob", request);
   }
 
   /** Return the end with the result of a kept job, or with the traceback of a failure. */
@@ -169,14 +167,6 @@ export async function work<Body>(
     return connection.persist(end);
   }
 
-  /** The cluster itself moves a job that has a dead letter tube. */
-  function isLast(reservation: Reservation, failures: number): boolean {
-    return !reservation.dead_letter && failures >= retries.maxFailures;
-  }
-
-  try {
-    await loop.repeat(reserve);
-  } finally {
-    await Promise.all(running);
-  }
+  await loop.repeat(reserve);
+  await Promise.all(running);
 }
