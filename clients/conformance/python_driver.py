@@ -60,6 +60,20 @@ def seconds(command: Command, name: str, default: int | None = None) -> float | 
     return None if ms is None else ms / 1_000
 
 
+def end(held: Any, finish: Command) -> Any:
+    """End a function as the command `finish` asks. Return the result of the library's call, if any."""
+    if "delay_ms" in finish:
+        return held.release(delay=seconds(finish, "delay_ms"))
+    if "error" not in finish:
+        return None
+    error = RuntimeError(finish["error"])
+    if not finish.get("permanent"):
+        raise error
+    return (
+        held.bury(error=error) if hasattr(held, "bury") else held.release(error=error, final=True)
+    )
+
+
 class Driver:
     """Runs commands with the asyncio client. The method `do_X` runs the command `X`."""
 
@@ -72,7 +86,7 @@ class Driver:
         self.services: dict[int, asyncio.Task[None]] = {}
         # By token.
         self.held: dict[int, Any] = {}
-        self.finished: dict[int, Future[str | None]] = {}
+        self.finished: dict[int, Future[Command]] = {}
 
     # What the sync client does differently.
 
@@ -98,8 +112,8 @@ class Driver:
                 while not waiting.done():
                     with suppress(asyncio.CancelledError):
                         await asyncio.wait({waiting})
-            if error := finished.result():
-                raise RuntimeError(error)
+            if ending := end(held, finished.result()):
+                await ending
 
         return function
 
@@ -127,7 +141,7 @@ class Driver:
 
     def start(
         self, id: int, held: Any, describe: Callable[[Any], dict[str, Any]]
-    ) -> tuple[int, Future[str | None]]:
+    ) -> tuple[int, Future[Command]]:
         token = held.token
         self.held[token], self.finished[token] = held, Future()
         emit(id, event="started", token=token, **describe(held))
@@ -220,6 +234,9 @@ class Driver:
             ttr=seconds(command, "ttr_ms"),
             delay=seconds(command, "delay_ms", 0),
             key=command.get("key"),
+            name=command.get("name"),
+            max_failures=command.get("max_failures"),
+            retry_delay=seconds(command, "retry_ms"),
         )
         return {"job": put.job}
 
@@ -246,9 +263,19 @@ class Driver:
         await self.call(self.client.pool(command["pool"]).put, [task])
 
     async def do_work(self, id: int, command: Command) -> None:
-        handle = self.function(id, lambda job: {"job": job.id, "body": job.body})
+        def describe(job: Any) -> dict[str, Any]:
+            return {
+                "job": job.id,
+                "body": job.body,
+                "name": job.name,
+                "max_failures": job.max_failures,
+            }
+
         worker = self.client.worker(
-            command["tube"], handle=handle, concurrency=command["concurrency"], retry="100ms"
+            command["tube"],
+            handle=self.function(id, describe),
+            concurrency=command["concurrency"],
+            max_run_time=seconds(command, "max_run_ms"),
         )
         self.run_service(id, worker)
 
@@ -258,6 +285,7 @@ class Driver:
             concurrency=command["concurrency"],
             ttl=seconds(command, "ttl_ms"),
             retry="100ms",
+            max_run_time=seconds(command, "max_run_ms"),
         )
         runner.task(self.function(id, lambda task: {"task": task.id, "data": task.data}))
         self.run_service(id, runner)
@@ -269,7 +297,7 @@ class Driver:
         self.run_service(id, election, self.function(id, lambda _: {}))
 
     async def do_finish(self, _: int, command: Command) -> None:
-        self.finished[command["token"]].set_result(command.get("error"))
+        self.finished[command["token"]].set_result(command)
 
     async def do_stop(self, _: int, command: Command) -> None:
         running = self.services[command["of"]]
@@ -343,8 +371,7 @@ class SyncDriver(Driver):
                         finished.result(timeout=0.02)
             except LockLost:
                 emit(id, event="lost", token=token)
-            if error := finished.result():
-                raise RuntimeError(error)
+            end(held, finished.result())
 
         return function
 

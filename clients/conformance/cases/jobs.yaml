@@ -91,6 +91,105 @@
     - {do: finish, token: $job.token}
     - {use: job-is-deleted}
 
+- name: job-has-its-own-name-and-limit
+  rule: J4
+  steps:
+    - {do: put, tube: $name, body: x, name: resize, max_failures: 7, retry_ms: 3000, as: put}
+    - {cluster: GET /v1/jobs/$put.job, expect: {retry: {max_failures: 7, delay_ms: 3000}}}
+    - {do: work, tube: $name, concurrency: 1}
+    - {event: started, expect: {name: resize, max_failures: 7}}
+
+- name: tube-chooses-the-back-off
+  rule: J4
+  steps:
+    - {cluster: PUT /v1/tubes/$name, body: {retry: {delay: 1h}}}
+    - {use: client-has-job, ttr_ms: 300000}
+    - {do: finish, token: $job.token, error: broken}
+    - {poll: GET /v1/jobs/$job.job, expect: {state: delayed, failures: 1, time_left_ms: {above: 3000000}}}
+
+- name: tube-limits-the-failures
+  rule: J4
+  steps:
+    - {cluster: PUT /v1/tubes/$name, body: {retry: {max_failures: 2, delay: 1ms}}}
+    - {use: client-has-job, ttr_ms: 300000}
+    - {do: finish, token: $job.token, error: broken}
+    - {event: started, as: job}
+    - {do: finish, token: $job.token, error: broken}
+    - {poll: GET /v1/jobs/$job.job, expect: {state: buried, failures: 2, last_error: {message: broken}}}
+
+- name: job-fails-for-good
+  rule: J4
+  steps:
+    - {cluster: PUT /v1/tubes/$name, body: {group_limit: 1}}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: first, group: ann, dead_letter: {tube: $name/dead}}}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: second, group: ann}}
+    - {do: work, tube: $name, concurrency: 2}
+    - {event: started, expect: {body: first}, as: job}
+    - {do: finish, token: $job.token, error: broken, permanent: true}
+    - {event: started, expect: {body: second}}
+    - {cluster: GET /v1/jobs/$job.job, expect: {tube: $name/dead, failures: 1, last_error: {message: broken}}}
+
+- name: postponed-job-has-not-failed
+  rule: J4
+  steps:
+    - {cluster: PUT /v1/tubes/$name, body: {retry: {max_failures: 1}}}
+    - {use: client-has-job, ttr_ms: 300000}
+    - {do: finish, token: $job.token, delay_ms: 3600000}
+    - {poll: GET /v1/jobs/$job.job, expect: {state: delayed, failures: 0, time_left_ms: {above: 3000000}}}
+
+- name: job-succeeds-after-it-was-told-to-stop
+  rule: J4
+  steps:
+    - {use: client-has-job, ttr_ms: 300000}
+    - {do: stop, of: $worker.id, as: stop, background: true}
+    - {event: lost, token: $job.token}
+    - {do: finish, token: $job.token}
+    - {reply: stop}
+    - {use: job-is-deleted}
+
+- name: job-succeeds-after-its-lease
+  rule: J4
+  steps:
+    - {use: client-has-job, ttr_ms: 5000}
+    - {fault: respond, match: /touch, code: no_leader, times: all}
+    - {fault: count, match: /delete}
+    - {event: lost, token: $job.token}
+    - {do: finish, token: $job.token}
+    - {triggered: count}
+
+- name: job-kills-its-process
+  rule: J7
+  steps:
+    - {cluster: PUT /v1/tubes/$name, body: {retry: {max_failures: 1}}}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: deadly, ttr: 5s, dead_letter: {tube: $name/dead}}, as: deadly}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: healthy, ttr: 5s, dead_letter: {tube: $name/dead}}}
+    - {do: work, tube: $name, concurrency: 2}
+    - {event: started}
+    - {event: started}
+    - {signal: SIGKILL}
+    - {poll: GET /v1/tubes/$name, expect: {ready: 2}}
+    - {do: connect}
+    - {do: work, tube: $name, concurrency: 2}
+    - {event: started, expect: {body: deadly}}
+    - {no_event: started, for_ms: 500}
+    - {signal: SIGKILL}
+    - {poll: GET /v1/jobs/$deadly.job, expect: {tube: $name/dead}}
+    - {do: connect}
+    - {do: work, tube: $name, concurrency: 2}
+    - {event: started, expect: {body: healthy}, as: job}
+    - {do: finish, token: $job.token}
+    - {use: job-is-deleted}
+
+- name: time-limit-of-a-job
+  rule: J8
+  steps:
+    - {do: put, tube: $name, body: x, ttr_ms: 300000}
+    - {do: work, tube: $name, concurrency: 1, max_run_ms: 500}
+    - {event: started, as: job}
+    - {event: lost, token: $job.token}
+    - {do: finish, token: $job.token, error: stopped}
+    - {poll: GET /v1/jobs/$job.job, expect: {failures: {above: 0}}}
+
 - name: worker-reserves-for-free-slots
   rule: J5
   steps:

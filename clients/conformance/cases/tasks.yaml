@@ -107,6 +107,49 @@
     - {event: started, expect: {task: first, token: {above: $task.token}}}
     - {cluster: GET /v1/pools/$name/tasks/first, expect: {failures: 1}}
 
+- name: task-fails-for-good
+  rule: T5
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {do: finish, token: $task.token, error: broken, permanent: true}
+    - {poll: GET /v1/pools/$name/tasks/first, expect: {state: failed, failures: 1}}
+
+- name: postponed-task-has-not-failed
+  rule: T5
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {do: finish, token: $task.token, delay_ms: 3600000}
+    - {poll: GET /v1/pools/$name/tasks/first, expect: {state: delayed, failures: 0}}
+
+- name: task-succeeds-after-it-was-told-to-stop
+  rule: T5
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {do: stop, of: $runner.id, as: stop, background: true}
+    - {event: lost, token: $task.token}
+    - {do: finish, token: $task.token}
+    - {reply: stop}
+    - {use: task-is-finished}
+
+- name: revoked-task-succeeds
+  rule: T5
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {cluster: POST /v1/pools/$name/revoke}
+    - {event: lost, token: $task.token}
+    - {do: finish, token: $task.token}
+    - {use: task-is-finished}
+
+- name: time-limit-of-a-task
+  rule: T7
+  steps:
+    - {do: schedule, pool: $name, task: first}
+    - {do: run, pool: $name, concurrency: 1, ttl_ms: 300000, max_run_ms: 500}
+    - {event: started, as: task}
+    - {event: lost, token: $task.token}
+    - {do: finish, token: $task.token, error: stopped}
+    - {poll: GET /v1/pools/$name/tasks/first, expect: {failures: {above: 0}}}
+
 - name: pool-is-created-later
   rule: T6
   steps:
