@@ -465,6 +465,13 @@ class AsyncRunner(AttemptService):
                 failure = {"type": last.type, "message": last.message, "worker": last.worker}
         await held._end(operations.release_tasks, error=failure, final=True)
 
+    async def _succeeded(self, held: AsyncTask, result: Any) -> None:
+        if held.state == "lost":
+            # The work is done, and the token decides whether that counts.
+            finish = operations.finish_tasks(self._pool, **held._fields)
+            with suppress(CoterieError):
+                await self._connection.call(finish, timeout_ms=RELEASE_TIMEOUT_MS)
+
     async def _lost(self, held: AsyncTask, loss: LockLost, results: list[Any]) -> None:
         # The loss of the session is reported once, not for each task.
         if held.session.state != "lost":
