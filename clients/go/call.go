@@ -256,7 +256,7 @@ func (c *Client) encode(request api.Request) (m message, err error) {
 		return m, fmt.Errorf("coterie: invalid idempotency key %q; expected up to 255 visible ASCII characters", m.key)
 	}
 	if request.Body != nil {
-		if m.body, err = json.Marshal(request.Body); err != nil {
+		if m.body, err = api.Marshal(request.Body); err != nil {
 			return m, fmt.Errorf("coterie: invalid request: %w", err)
 		}
 	}

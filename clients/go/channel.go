@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+	"unicode/utf8"
 
 	"github.com/coder/websocket"
 
@@ -30,7 +31,8 @@ var escapedSurrogate = regexp.MustCompile(`(?i)\\ud[89a-f]`)
 // mayCloseChannel reports whether a node may fail to decode a body that is valid JSON for Go. It
 // would close the channel for all operations; over HTTP, it refuses only this one.
 func mayCloseChannel(body []byte) bool {
-	return escapedSurrogate.Match(body) || bytes.Count(body, []byte("["))+bytes.Count(body, []byte("{")) > nestingMax
+	return !utf8.Valid(body) || escapedSurrogate.Match(body) ||
+		bytes.Count(body, []byte("["))+bytes.Count(body, []byte("{")) > nestingMax
 }
 
 // A channel is a WebSocket connection that carries many operations at the same time.
@@ -83,7 +85,7 @@ func (m message) onChannel() (string, json.RawMessage) {
 		return m.operation, m.body
 	}
 	fields, _ := json.Marshal(m.params)
-	if len(m.body) > len("{}") {
+	if bytes.ContainsRune(m.body, '"') { // it has members
 		fields = slices.Concat(fields[:len(fields)-1], []byte(","), m.body[1:])
 	}
 	return m.operation, fields
@@ -147,12 +149,19 @@ func (ch *channel) await(ctx context.Context, result chan *reply, m message, tim
 }
 
 func (ch *channel) enqueue(elements ...any) {
-	item, _ := json.Marshal(elements) // cannot fail: the body is valid JSON
+	encoded := make([][]byte, len(elements))
+	for i, element := range elements {
+		encoded[i], _ = api.Marshal(element) // cannot fail: the body is valid JSON
+	}
+	item := array(encoded)
 	ch.mu.Lock()
 	ch.queue = append(ch.queue, item)
 	ch.mu.Unlock()
 	ch.queued.send()
 }
+
+// array returns the JSON array of encoded values, and keeps their bytes.
+func array(values [][]byte) []byte { return fmt.Appendf(nil, "[%s]", bytes.Join(values, []byte(","))) }
 
 // serve reads and writes until the connection fails or its link is dropped.
 func (ch *channel) serve() error {
@@ -188,8 +197,7 @@ func (ch *channel) write() {
 		ch.queue = nil
 		ch.mu.Unlock()
 		for items := range slices.Chunk(queue, itemsPerMessage) {
-			data := fmt.Appendf(nil, "[%s]", bytes.Join(items, []byte(",")))
-			if err := ch.conn.Write(ch.link.ctx, websocket.MessageText, data); err != nil {
+			if err := ch.conn.Write(ch.link.ctx, websocket.MessageText, array(items)); err != nil {
 				ch.transport.drop(ch.link, err)
 				return
 			}

@@ -232,7 +232,7 @@ func TestAHandlerThatExitsItsGoroutineHasFailed(t *testing.T) {
 
 func TestAnInvalidBodyIsRefusedAlone(t *testing.T) {
 	client, tube := setUp(t)
-	for _, body := range []string{`"\ud83d"`, `"\uD83D"`, strings.Repeat("[", 3000) + strings.Repeat("]", 3000)} {
+	for _, body := range []string{`"\ud83d"`, `"\uD83D"`, "\"\xff\"", strings.Repeat("[", 3000) + strings.Repeat("]", 3000)} {
 		_, err := coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: json.RawMessage(body)})
 		if !errors.Is(err, api.ErrBadRequest) {
 			t.Errorf("%.10s: got %v", body, err)
@@ -431,6 +431,28 @@ func TestAHandlerThatIgnoresItsTimeLimitBlocksOneSlot(t *testing.T) {
 	for range 2 {
 		if err := <-ended; err == nil || !strings.Contains(err.Error(), "all handlers hang") {
 			t.Errorf("Run returned %v", err)
+		}
+	}
+}
+
+func TestRawBodiesArriveUnchanged(t *testing.T) {
+	client, tube := setUp(t)
+	bodies := make(chan string)
+	go client.NewWorker(coterie.WorkerConfig{Tubes: []string{tube}}, func(_ context.Context, job *coterie.Job) error {
+		bodies <- string(job.Body)
+		return nil
+	}).Run(t.Context())
+	small := "{\"z\": 12345678901234567.89,\n \"a\": [1e20, \"<&\\u00e9\"]}"
+	// The large one is sent over HTTP.
+	for _, body := range []string{small, "[" + strings.Repeat(small+", ", 300) + "1]"} {
+		put := api.PutJob{Tube: tube, Body: json.RawMessage(body)}
+		must(coterie.Call(t.Context(), client, put))
+		must(client.PutMany(t.Context(), []api.PutJob{{Tube: tube, Body: api.Payload(body)}}))
+		must(coterie.Call(t.Context(), client, api.RunBatch{Commands: []api.BatchCommand{api.Batched(put)}}))
+		for i := range 3 {
+			if got := <-bodies; got != body {
+				t.Errorf("put %d: got %.100s", i, got)
+			}
 		}
 	}
 }

@@ -58,7 +58,7 @@ func (c *Client) PutMany(ctx context.Context, jobs []api.PutJob) ([]PutResult, e
 }
 
 // split returns the encoded commands of each batch.
-func split(jobs []api.PutJob) (batches [][]json.RawMessage, _ error) {
+func split(jobs []api.PutJob) (batches [][][]byte, _ error) {
 	last, size := -1, 0
 	for i, job := range jobs {
 		command, err := api.Batched(job).MarshalJSON()
@@ -74,9 +74,9 @@ func split(jobs []api.PutJob) (batches [][]json.RawMessage, _ error) {
 	return batches, nil
 }
 
-func (c *Client) putBatch(ctx context.Context, commands []json.RawMessage, timeout time.Duration) ([]PutResult, error) {
+func (c *Client) putBatch(ctx context.Context, commands [][]byte, timeout time.Duration) ([]PutResult, error) {
 	request := requestOf(api.RunBatch{})
-	request.Body = map[string]any{"commands": commands}
+	request.Body = json.RawMessage(fmt.Appendf(nil, `{"commands":%s}`, array(commands)))
 	response, err := c.do(ctx, request, timeout)
 	done, err := decode(response, err, new(struct{ Answers []Response }))
 	if err != nil {

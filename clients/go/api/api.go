@@ -14,10 +14,13 @@
 package api
 
 import (
+	"bytes"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/url"
 	"reflect"
+	"slices"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -34,7 +37,7 @@ type Request struct {
 	Method string
 	// Path starts with /v1/ and includes the query. Names in it are percent-encoded.
 	Path string
-	// Body is encoded as JSON, unless it is nil.
+	// Body is encoded by [Marshal], unless it is nil.
 	Body any
 	// Wait is the wait in Body or Path. The client adds it to its timeouts.
 	Wait time.Duration
@@ -67,15 +70,9 @@ func (c BatchCommand) MarshalJSON() ([]byte, error) {
 	if c.request.IdempotencyKey != "" {
 		return nil, fmt.Errorf("%s: IdempotencyKey has no effect in a batch; set that of the batch", c.request.Path)
 	}
-	body, err := json.Marshal(c.request.Body)
+	members, err := membersOf(Marshal(c.request.Body))
 	if err != nil {
 		return nil, err
-	}
-	members := map[string]json.RawMessage{}
-	if c.request.Body != nil {
-		if err := json.Unmarshal(body, &members); err != nil {
-			return nil, err
-		}
 	}
 	call := c.request.Method + " " + c.request.Path
 	if c.request.Operation != "" {
@@ -85,7 +82,67 @@ func (c BatchCommand) MarshalJSON() ([]byte, error) {
 		}
 	}
 	members["call"], _ = json.Marshal(call)
-	return json.Marshal(members)
+	return object(members), nil
+}
+
+// Marshal encodes the Body of a [Request]. It keeps the bytes of a [json.RawMessage] or a [Payload],
+// also as the body of a job; [json.Marshal] would compact and escape them.
+func Marshal(value any) ([]byte, error) {
+	switch value := value.(type) {
+	case Payload:
+		return Marshal(json.RawMessage(value))
+	case json.RawMessage:
+		if json.Valid(value) {
+			return bytes.TrimSpace(value), nil
+		}
+	case PutJob:
+		switch body := value.Body.(type) {
+		case json.RawMessage, Payload:
+			value.Body = nil
+			return withMember(value, "body", body)
+		}
+	case RunBatch:
+		commands := value.Commands
+		value.Commands = nil
+		return withMember(value, "commands", commands)
+	case []BatchCommand:
+		items := make([][]byte, len(value))
+		for i, command := range value {
+			var err error
+			if items[i], err = command.MarshalJSON(); err != nil {
+				return nil, err
+			}
+		}
+		return fmt.Appendf(nil, "[%s]", bytes.Join(items, []byte(","))), nil
+	}
+	return json.Marshal(value)
+}
+
+// withMember encodes a struct, and replaces one of its members.
+func withMember(value any, name string, member any) ([]byte, error) {
+	members, err := membersOf(json.Marshal(value))
+	if err == nil {
+		members[name], err = Marshal(member)
+	}
+	return object(members), err
+}
+
+// membersOf returns the members of an encoded object; null has none.
+func membersOf(encoded []byte, err error) (map[string]json.RawMessage, error) {
+	members := map[string]json.RawMessage{}
+	if err == nil && string(encoded) != "null" {
+		err = json.Unmarshal(encoded, &members)
+	}
+	return members, err
+}
+
+// object is the reverse of membersOf.
+func object(members map[string]json.RawMessage) []byte {
+	var items [][]byte
+	for _, name := range slices.Sorted(maps.Keys(members)) {
+		items = append(items, fmt.Appendf(nil, "%q:%s", name, members[name]))
+	}
+	return fmt.Appendf(nil, "{%s}", bytes.Join(items, []byte(",")))
 }
 
 // A Code is the code of a problem document. Use it with [errors.Is]:
@@ -143,8 +200,8 @@ func withNulls(names []string, value any) ([]byte, error) {
 	if err != nil || len(names) == 0 {
 		return body, err
 	}
-	var members map[string]json.RawMessage
-	if err := json.Unmarshal(body, &members); err != nil {
+	members, err := membersOf(body, nil)
+	if err != nil {
 		return nil, err
 	}
 	for _, name := range names {
