@@ -57,7 +57,7 @@ func (c *Client) Do(ctx context.Context, request api.Request) (*Response, error)
 }
 
 func (c *Client) do(ctx context.Context, request api.Request, timeout time.Duration) (_ *Response, err error) {
-	encode, isWindowed := c.encode, request.Operation != "" && request.Wait == 0 && !request.Urgent
+	encode, isWindowed := c.encode, request.Operation != "" && request.Wait <= 0 && !request.Urgent
 	if isWindowed {
 		encode = c.encodeInTurn
 	}
@@ -197,7 +197,7 @@ func (c *Client) insist(ctx context.Context, request api.Request) (*Response, er
 func (c *Client) repeat(ctx context.Context, request api.Request) (*Response, error) {
 	for {
 		response, err := c.send(ctx, request, attemptTimeout)
-		problem, ok := errors.AsType[*Error](err)
+		problem, ok := asError(err)
 		if !ok || problem.isFinal() || c.ctx.Err() != nil || !sleep(ctx, longestPause/2) {
 			return response, err
 		}
@@ -220,7 +220,7 @@ func (c *Client) settle(ctx context.Context, request, withoutWait api.Request) (
 		short, cancel := context.WithTimeout(ctx, min(2*time.Since(began), attemptTimeout)+backoff(2*firstPause, c.config.Timeout, failures))
 		response, err = c.insist(short, request)
 		cancel()
-		if problem, ok := errors.AsType[*Error](err); !ok || problem.isFinal() {
+		if problem, ok := asError(err); !ok || problem.isFinal() {
 			return response, err
 		}
 	}
@@ -246,7 +246,7 @@ func (c *Client) encodeInTurn(request api.Request) (message, error) {
 
 func (c *Client) encode(request api.Request) (m message, err error) {
 	m = message{method: request.Method, path: request.Path, key: request.IdempotencyKey,
-		wait: request.Wait, authorization: request.Authorization,
+		wait: max(request.Wait, 0), authorization: request.Authorization,
 		operation: request.Operation, params: request.Params, isUrgent: request.Urgent, renews: request.Renews}
 	isInvalid := func(r rune) bool { return r <= ' ' || r > '~' }
 	if m.method == "" || !strings.HasPrefix(m.path, "/") || strings.ContainsFunc(m.method+m.path, isInvalid) {
@@ -256,7 +256,7 @@ func (c *Client) encode(request api.Request) (m message, err error) {
 		return m, fmt.Errorf("coterie: invalid idempotency key %q; expected up to 255 visible ASCII characters", m.key)
 	}
 	if request.Body != nil {
-		if m.body, err = json.Marshal(request.Body); err != nil {
+		if m.body, err = api.Marshal(request.Body); err != nil {
 			return m, fmt.Errorf("coterie: invalid request: %w", err)
 		}
 	}

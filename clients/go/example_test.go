@@ -159,7 +159,7 @@ func ExampleClient_NewWorker() {
 	worker := client.NewWorker(config, func(ctx context.Context, job *coterie.Job) error {
 		var mail Mail
 		if err := job.Body.Decode(&mail); err != nil {
-			return coterie.Permanent(err) // buries the job; after other errors, it is retried
+			return coterie.Permanent(err) // gives the job up; after other errors, the tube retries it
 		}
 		sent <- mail.To
 		return nil // deletes the job
@@ -252,8 +252,9 @@ func ExampleError() {
 	}
 	_, err = other.Lock(ctx, "deploy", coterie.MaxWait(0))
 
+	var refusal *coterie.Error
 	var held api.LockHeld
-	if refusal, ok := errors.AsType[*coterie.Error](err); ok && refusal.Decode(&held) == nil {
+	if errors.As(err, &refusal) && refusal.Decode(&held) == nil {
 		fmt.Println(refusal.Code, refusal.Definite, held.HolderNote)
 	}
 	// Output: lock_held true release 812
