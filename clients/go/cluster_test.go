@@ -113,7 +113,7 @@ func TestFailingJobsAreBuried(t *testing.T) {
 		client, tube := setUp(t)
 		body := bytes.Repeat([]byte{255}, 20_000)
 		put := must(coterie.Call(t.Context(), client, api.PutJob{Tube: tube, Body: body}))
-		must(coterie.Call(t.Context(), client, api.SetTube{Tube: tube, Retry: &api.RetryRule{Delay: -1, MaxFailures: new(int64(3))}}))
+		must(coterie.Call(t.Context(), client, api.SetTube{Tube: tube, Retry: &api.TubeRetryRule{Delay: -1, MaxFailures: new(int64(3))}}))
 		config := coterie.WorkerConfig{Tubes: []string{tube}}
 		go client.NewWorker(config, func(context.Context, *coterie.Job) error { return test.fail() }).Run(t.Context())
 		var job *api.JobView

@@ -44,12 +44,11 @@ def a_failed_job_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     """Jobs are not moved to the dead letter tube."""
     give_up = JobStore.give_up
 
-    def careless(self: JobStore, job: Job) -> bool:
-        if not give_up(self, job):
-            return False
-        self.dequeue(job)
-        del self.jobs[job.id]
-        return True
+    def careless(self: JobStore, job: Job, hold: Hold | None, *, may_move: bool = True) -> None:
+        give_up(self, job, hold, may_move=may_move)
+        if job.is_dead:
+            self.dequeue(job)
+            del self.jobs[job.id]
 
     monkeypatch.setattr(JobStore, "give_up", careless)
 
