@@ -503,8 +503,10 @@ def suspects(s: State) -> None:
     s.build([jobs.ReserveJobs(("t",), limit=1_000, worker="dies")] * (1 + total // 1_000))
     s.wait("their worker dies", HOUR)
     reserve = jobs.ReserveJobs(("t",), limit=1_000, wait_ms=LONG, worker="next")
-    s.send([reserve] * 3, "with a suspect")
-    s.wait("deferred suspects are due", HOUR // 2)
+    [first] = s.send([reserve], "a suspect")
+    s.build([reserve] * len(s.range(limits.WAITERS_PER_TUBE_MAX)))
+    s.send([jobs.PutJob("t", b"")] * 20, "for blocked waiters")
+    s.send([jobs.DeleteJob(first.jobs[0].job, first.jobs[0].token)], "of a suspect")
 
 
 @case()

@@ -141,3 +141,12 @@ var processName = sync.OnceValue(func() string {
 	host, _ := os.Hostname()
 	return fmt.Sprintf("%.30s@%.64s:%d", filepath.Base(program), host, os.Getpid())
 })
+
+// workerName also differs from that of the previous process. In a container, each start has the same
+// small process id.
+var workerName = sync.OnceValue(func() string {
+	if os.Getpid() >= 1000 {
+		return processName()
+	}
+	return fmt.Sprintf("%s#%06x", processName(), time.Now().UnixMicro()&0xffffff)
+})

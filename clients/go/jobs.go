@@ -103,7 +103,7 @@ func (w *worker) run(ctx, accepting context.Context) {
 // reserve waits for jobs until ctx is done.
 func (w *worker) reserve(ctx context.Context, limit int) ([]api.Reservation, error) {
 	c := w.client
-	op := api.ReserveFromTubes{Tubes: w.tubes, Limit: int64(limit), Wait: pollMax, Worker: processName()}
+	op := api.ReserveFromTubes{Tubes: w.tubes, Limit: int64(limit), Wait: pollMax, Worker: workerName()}
 	request, done := c.slots.withKey(requestOf(op))
 	defer done()
 	response, err := c.send(ctx, request, attemptTimeout)

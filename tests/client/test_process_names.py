@@ -73,7 +73,7 @@ async def test_a_reserved_job_names_its_worker(client: Any) -> None:
     await client.tube("mail").put("x")
     [job] = await client.tube("mail").reserve()
     shown = (await client.call(operations.get_job(job.id))).body
-    assert shown["worker"] == process_name()
+    assert shown["worker"].startswith(process_name())
 
 
 async def test_observe_follows_the_leader(client: Any) -> None:

@@ -447,7 +447,7 @@ async def test_hostile_names_on_a_phone_through_a_proxy(
     await page.set_viewport_size(PHONE)
     async with _proxy(api, aiohttp_server) as url:
         await page.goto(url)
-        for menu, cell in (("Jobs", '{"props"'), ("Sessions", evil), ("Locks", evil)):
+        for menu, cell in (("Jobs", '"props"'), ("Sessions", evil), ("Locks", evil)):
             await page.get_by_role("banner").get_by_role("link", name=menu).click()
             await expect(page.locator("h1")).to_have_text(menu)
             await page.get_by_role("link", name=evil).first.click()

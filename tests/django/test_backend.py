@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from collections.abc import Iterator
 from datetime import timedelta
@@ -149,6 +150,19 @@ def test_the_group_is_the_value_of_an_argument(
     assert groups == ["7", "8", None, "ann", "nobody", "9", None]
 
 
+def test_any_value_can_be_a_group(shop: Any, make: Any, coterie: VirtualCluster) -> None:
+    make(GROUP_ARGUMENT="tenant")
+    results = [shop.add.enqueue(1, tenant=value) for value in ("", "a\nb", "x" * 300, "")]
+    groups = [coterie.client().tube("").job(job_of(result)).group for result in results]
+    assert (len(set(groups)), groups[0]) == (3, groups[3])
+
+
+def test_a_deep_value_is_stored(shop: Any, make: Any) -> None:
+    backend, deep = make(), json.loads("[" * 95 + "]" * 95)
+    assert finished(backend, shop.add.enqueue(deep, [])).return_value == deep
+    assert isinstance(backend.client.tube("").job(1).result, bytes)
+
+
 def test_signals(shop: Any, make: Any) -> None:
     seen = []
 
@@ -253,11 +267,14 @@ def test_an_unknown_task_or_argument_is_given_up_at_last(
     tube = coterie.client().tube("shop/default")
     job = tube.put({"task": f"{shop.__name__}.{task}", "kwargs": kwargs}).job
     with working(make(UNKNOWN_TASK_TIMEOUT="4s")):
-        for _ in range(2):
-            until(lambda: tube.show().delayed)
-            assert tube.job(job).failures == 0
-            coterie.advance("2s")
-        last_error = tube.job(job, wait="1m").last_error
+        for failures in range(2):
+            # A retry by an operator allows the whole time again.
+            tube.retry()
+            for delay_ms in (2_000, 4_000):
+                until(lambda: tube.show().delayed)
+                assert (tube.job(job).failures, tube.job(job).delay_ms) == (failures, delay_ms)
+                coterie.advance(delay_ms / 1_000)
+            last_error = tube.job(job, wait="1m").last_error
     assert last_error is not None
     assert last_error.type == error
 

@@ -102,6 +102,8 @@ def test_a_deployment_makes_the_cluster_match(make: Any, coterie: VirtualCluster
     assert apply() == ["No changes"]
     make(**nightly(CRON=None, EVERY="1h"))
     assert 'Changed schedule "nightly"' in apply()
+    make(**nightly(CRON=None, EVERY="1h", ARGS=[True]))
+    assert apply() == ['Changed schedule "nightly"']
     assert apply() == ["No changes"]
 
 

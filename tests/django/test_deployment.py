@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+import pytest
+
 from coterie.testing import ProcessCluster
 from tests.django.working import until
 
@@ -85,9 +87,9 @@ class Release:
         return self.manage("shell", "-v", "0", "-c", f"from shop.tasks import *\n{code}")
 
     @contextmanager
-    def worker(self) -> Iterator[None]:
+    def worker(self, *options: str) -> Iterator[None]:
         """Run a worker, which must end cleanly on SIGTERM."""
-        with self._start("coterie_worker", "--concurrency", "4") as process:
+        with self._start("coterie_worker", "--concurrency", "4", *options) as process:
             try:
                 assert process.stdout is not None
                 assert process.stdout.readline().startswith("Running")
@@ -161,3 +163,25 @@ def test_nothing_is_lost_overlaps_or_stays_blocked(
     left = tube.show()
     assert (left.ready, left.delayed, left.reserved, left.buried) == (0, 0, 0, 0)
     assert client.tube("default.failed").show().dead == 2
+
+
+ASYNC_TASK = """
+import asyncio
+
+@tasks.task
+async def stream():
+    write("stream", "start")
+    await asyncio.Future()
+"""
+
+
+@pytest.mark.coterie_nodes(1)
+def test_a_worker_exits_although_an_async_task_does_not_end(
+    coterie_fresh_cluster: ProcessCluster, tmp_path: Path
+) -> None:
+    settings = SETTINGS + 'del OPTIONS["SCHEDULES"]'
+    release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS + ASYNC_TASK)
+    release.shell("stream.enqueue()")
+    with release.worker("--grace", "0s"):
+        until((tmp_path / "stream.log").exists)
+    assert coterie_fresh_cluster.client().tube("default").show().ready == 1

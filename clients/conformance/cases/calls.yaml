@@ -125,7 +125,7 @@
     - {do: put, tube: $name, body: x, as: put}
     - {cluster: GET /v1/jobs/$put.job, expect: {tube: $name}}
 
-- name: back-off
+- name: backoff
   rule: C6
   steps:
     - {do: connect, timeout_ms: 3000}

@@ -99,7 +99,7 @@
     - {do: work, tube: $name, concurrency: 1}
     - {event: started, expect: {name: resize, max_failures: 7}}
 
-- name: tube-chooses-the-back-off
+- name: tube-chooses-the-backoff
   rule: J4
   steps:
     - {cluster: PUT /v1/tubes/$name, body: {retry: {delay: 1h}}}

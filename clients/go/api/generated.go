@@ -1427,7 +1427,7 @@ type ReleaseJob struct {
 	Token int64 `json:"token"`
 	// new priority; smaller numbers are served first; default: as before
 	Priority *int64 `json:"priority,omitzero"`
-	// time until the job is ready; default: the back-off after an error, else 0s
+	// time until the job is ready; default: the backoff after an error, else 0s
 	Delay time.Duration `json:"delay,omitzero"`
 	Error *AttemptError `json:"error,omitzero"`
 	// time at which the job is ready, with its zone: "2026-03-01T08:00:00Z"
@@ -3550,7 +3550,7 @@ type ResourceView struct {
 	Principal string `json:"principal,omitzero"`
 }
 
-// Retry is a schema of the API. The limit of failed attempts, and the back-off between them. Null: as
+// Retry is a schema of the API. The limit of failed attempts, and the backoff between them. Null: as
 // the tube, or the default.
 type Retry struct {
 	// failed attempts after which a job is given up; 0: no limit; default: 25
@@ -3563,9 +3563,9 @@ type Retry struct {
 type RetryRule struct {
 	// failed attempts after which a job is given up; 0: no limit; default: 25
 	MaxFailures *int64 `json:"max_failures,omitzero"`
-	// back-off after the first error; it doubles with each one; default: 1s
+	// backoff after the first error; it doubles with each one; default: 1s
 	Delay time.Duration `json:"delay,omitzero"`
-	// longest back-off, unless `delay` is longer; default: 1h
+	// longest backoff, unless `delay` is longer; default: 1h
 	DelayMax time.Duration `json:"delay_max,omitzero"`
 }
 
@@ -4460,9 +4460,9 @@ type TubePurged struct {
 type TubeRetryRule struct {
 	// failed attempts after which a job is given up; 0: no limit; default: 25
 	MaxFailures *int64 `json:"max_failures,omitzero"`
-	// back-off after the first error; it doubles with each one; default: 1s
+	// backoff after the first error; it doubles with each one; default: 1s
 	Delay time.Duration `json:"delay,omitzero"`
-	// longest back-off, unless `delay` is longer; default: 1h
+	// longest backoff, unless `delay` is longer; default: 1h
 	DelayMax time.Duration `json:"delay_max,omitzero"`
 	// settings to remove, or to give their defaults: "max_failures", "delay", "delay_max"
 	Unset []string `json:"-"`

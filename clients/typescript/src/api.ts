@@ -1282,9 +1282,9 @@ export type DeadLetterRule = {
 export type RetryRule = {
   /** failed attempts after which a job is given up; 0: no limit; default: 25 */
   max_failures?: number | null;
-  /** back-off after the first error; it doubles with each one; default: 1s */
+  /** backoff after the first error; it doubles with each one; default: 1s */
   delay?: string | null;
-  /** longest back-off, unless `delay` is longer; default: 1h */
+  /** longest backoff, unless `delay` is longer; default: 1h */
   delay_max?: string | null;
 };
 /** The job is in its tube, or already reserved by a waiting worker. */
@@ -1396,7 +1396,7 @@ export type ReleaseJobBody = {
   token: number;
   /** new priority; smaller numbers are served first; default: as before */
   priority?: number | null;
-  /** time until the job is ready; default: the back-off after an error, else 0s */
+  /** time until the job is ready; default: the backoff after an error, else 0s */
   delay?: string | null;
   error?: AttemptError | null;
   /** time at which the job is ready, with its zone: "2026-03-01T08:00:00Z" */
@@ -1526,7 +1526,7 @@ export type LastError = {
   /** milliseconds */
   at_ms: number;
 };
-/** The limit of failed attempts, and the back-off between them. Null: as the tube, or the default. */
+/** The limit of failed attempts, and the backoff between them. Null: as the tube, or the default. */
 export type Retry = {
   /** failed attempts after which a job is given up; 0: no limit; default: 25 */
   max_failures: number | null;
@@ -1602,9 +1602,9 @@ export type RateRule = {
 export type TubeRetryRule = {
   /** failed attempts after which a job is given up; 0: no limit; default: 25 */
   max_failures?: number | null;
-  /** back-off after the first error; it doubles with each one; default: 1s */
+  /** backoff after the first error; it doubles with each one; default: 1s */
   delay?: string | null;
-  /** longest back-off, unless `delay` is longer; default: 1h */
+  /** longest backoff, unless `delay` is longer; default: 1h */
   delay_max?: string | null;
 };
 /** The tube has these settings. */
@@ -2725,7 +2725,7 @@ export type ReleaseJobCommand = {
   token: number;
   /** new priority; smaller numbers are served first; default: as before */
   priority?: number | null;
-  /** time until the job is ready; default: the back-off after an error, else 0s */
+  /** time until the job is ready; default: the backoff after an error, else 0s */
   delay?: string | null;
   error?: AttemptError | null;
   /** time at which the job is ready, with its zone: "2026-03-01T08:00:00Z" */

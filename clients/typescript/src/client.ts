@@ -59,7 +59,7 @@ export interface PutOptions extends CallOptions {
   /** What the job does, such as a function. Lists show it, and filter by it. */
   name?: string;
   /**
-   * Overrides the settings of the tube: the job is given up after `maxFailures` (0: no limit), and its back-off doubles
+   * Overrides the settings of the tube: the job is given up after `maxFailures` (0: no limit), and its backoff doubles
    * from `delayMs` up to `delayMaxMs`.
    */
   retry?: { maxFailures?: number; delayMs?: number; delayMaxMs?: number };

@@ -130,9 +130,9 @@ NewPriority = Annotated[
 ]
 Delay = Annotated[Any, length_of("time until the job is ready; default: 0s")]
 RetryDelay = Annotated[
-    Any, length_of("back-off after the first error; it doubles with each one; default: 1s")
+    Any, length_of("backoff after the first error; it doubles with each one; default: 1s")
 ]
-RetryDelayMax = Annotated[Any, length_of("longest back-off, unless `delay` is longer; default: 1h")]
+RetryDelayMax = Annotated[Any, length_of("longest backoff, unless `delay` is longer; default: 1h")]
 Ttr = Annotated[Any, length_of("how long a reservation lasts; default: 60s")]
 ReadyAt = Annotated[
     Any,
@@ -151,7 +151,7 @@ class DeadLetter(NamedTuple):
 
 
 class Retry(NamedTuple):
-    """The limit of failed attempts, and the back-off between them. Null: as the tube, or the default."""
+    """The limit of failed attempts, and the backoff between them. Null: as the tube, or the default."""
 
     max_failures: MaxFailures | None = None
     delay_ms: JobLengthMs | None = None
@@ -284,7 +284,7 @@ class ReleaseJob(Command, frozen=True, tag=84):
     `at_ms` and `counts_downtime` are as in PutJob.
 
     Attributes:
-        delay_ms: None: the back-off if there is an `error`, else 0.
+        delay_ms: None: the backoff if there is an `error`, else 0.
     """
 
     is_urgent: ClassVar[bool] = True
@@ -575,7 +575,7 @@ class ReleaseJobBody(Body, frozen=True):
     delay: (
         Annotated[
             Any,
-            length_of("time until the job is ready; default: the back-off after an error, else 0s"),
+            length_of("time until the job is ready; default: the backoff after an error, else 0s"),
         ]
         | None
     ) = None

@@ -43,7 +43,7 @@ from coterie.client.rpc.payloads import (
     result_of,
     traceback_of,
 )
-from coterie.client.rpc.process_name import process_name
+from coterie.client.rpc.process_name import worker_name
 from coterie.client.rpc.requests import ApiRequest, Operation, setting
 from coterie.client.rpc.responses import (
     DeadLetter,
@@ -324,8 +324,8 @@ class AsyncTube(BaseObject):
             per: the period of `rate`; a second for a new rate.
             keep: how long new jobs stay after they are done or cancelled.
             max_failures: failed attempts after which a job is given up; 0: no limit. By default, 25.
-            retry_delay: back-off after the first error; it doubles with each one. By default, a second.
-            retry_delay_max: longest back-off, unless `retry_delay` is longer. By default, an hour.
+            retry_delay: backoff after the first error; it doubles with each one. By default, a second.
+            retry_delay_max: longest backoff, unless `retry_delay` is longer. By default, an hour.
 
         Examples:
             >>> await client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
@@ -552,7 +552,7 @@ class AsyncJob(Attempt):
         """Release the job for another attempt, and return its state. After too many failures, it is given up.
 
         Args:
-            delay: time until the job is ready again; by default, the back-off after an error, else 0.
+            delay: time until the job is ready again; by default, the backoff after an error, else 0.
             at: the time when the job is ready again, instead of `delay`.
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.
@@ -703,7 +703,7 @@ async def reserve(
     """
     check_callbacks(on_state=on_state)
     request = operations.reserve_from_tubes(
-        tubes=list(tubes), limit=limit, wait_ms=wait_ms_of(wait), worker=process_name()
+        tubes=list(tubes), limit=limit, wait_ms=wait_ms_of(wait), worker=worker_name()
     )
     try:
         response = await connection.long_poll(request, undo=partial(_release_unknown, connection))

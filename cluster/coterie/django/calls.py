@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import inspect
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -9,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.schema.converting import convert
 from coterie.django.compat import normalize_json
 from coterie.django.options import FAILED_SUFFIX, Config
@@ -53,6 +55,13 @@ def bind(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str,
     return {**bound.arguments, **kwargs}
 
 
+def _group_name(value: str) -> str:
+    """Return a value, or its digest if it is not a valid name."""
+    data = value.encode(errors="surrogatepass")
+    is_valid = value.isprintable() and 0 < len(data) <= NAME_BYTES_MAX
+    return value if is_valid else hashlib.sha256(data).hexdigest()
+
+
 def job_for(config: Config, task: Any, call: Call) -> dict[str, Any]:
     """Return the arguments of `Tube.put` for a call.
 
@@ -73,7 +82,7 @@ def job_for(config: Config, task: Any, call: Call) -> dict[str, Any]:
         "body": body,
         "name": task.module_path,
         "priority": -int(task.priority),
-        "group": None if group is None else str(group),
+        "group": None if group is None else _group_name(str(group)),
         "ttr": options.ttr,
         "keep": options.keep,
         "dead_letter": {"tube": config.tube(task.queue_name) + FAILED_SUFFIX},

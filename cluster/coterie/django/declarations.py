@@ -197,7 +197,10 @@ def _matches(declared: Any, current: Any) -> bool:
     """Return whether a view has the declared values. Its other members, such as `paused`, do not count."""
     if isinstance(declared, dict) and isinstance(current, dict):
         return all(
-            value == current.get(name) if name == "data" else _matches(value, current.get(name))
+            # Not `==`, for which 1, 1.0 and True are equal.
+            repr(value) == repr(current.get(name))
+            if name == "data"
+            else _matches(value, current.get(name))
             for name, value in declared.items()
         )
     return bool(declared == current)

@@ -26,6 +26,9 @@ from coterie.django.compat import Status, base, tasks
 from coterie.django.discovery import HINT
 from coterie.django.options import Config
 
+# The cluster refuses JSON with more than 100 levels.
+DEPTH_MAX = 90
+
 _STATUS = {
     "ready": Status.READY,
     "delayed": Status.READY,
@@ -37,7 +40,7 @@ _STATUS = {
 
 
 class Returned(msgspec.Struct, frozen=True):
-    """The result of a job. If its JSON is too large, the result is that JSON compressed by zlib."""
+    """The result of a job. If its JSON is too large or too deep, the result is that JSON compressed by zlib."""
 
     value: Any = None
     worker: str | None = None
@@ -103,8 +106,9 @@ def job_result(result: Any) -> object:
     times = result.started_at, result.finished_at
     returned = msgspec.to_builtins(Returned(None, result.worker_ids[-1], *times))
     returned["value"] = result.return_value
-    with suppress(ValueError):
-        return result_of(returned)
+    if _depth(returned) < DEPTH_MAX:
+        with suppress(ValueError):
+            return result_of(returned)
     compressed = zlib.compress(json.dumps(returned, separators=(",", ":")).encode())
     if len(compressed) > JOB_RESULT_BYTES_MAX:
         raise ValueError(
@@ -112,6 +116,11 @@ def job_result(result: Any) -> object:
             f"{JOB_RESULT_BYTES_MAX} fit; store it elsewhere, and return its key"
         )
     return compressed
+
+
+def _depth(value: object) -> int:
+    items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    return 1 + max(map(_depth, items), default=0)
 
 
 def stored_result(config: Config, job: JobView) -> Any:

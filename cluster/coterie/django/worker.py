@@ -28,6 +28,7 @@ from coterie.django.options import Config, suggestion
 from coterie.django.time_limits import LimitedCall
 from coterie.errors import CoterieError
 
+# It doubles, so that unknown tasks soon leave the rate and the workers to the others.
 UNKNOWN_TASK_DELAY_MS = 2_000
 # In addition to the concurrency. Each of them may have a database connection.
 BLOCKED_THREADS_MAX = 10
@@ -54,6 +55,7 @@ class TaskWorker:
         self._config, self._client, self._sender = config, client, sender
         # The calls that have exceeded their time limit, and whose thread has not ended.
         self._blocked: set[LimitedCall] = set()
+        self._running: set[Job] = set()
         self._blocked_lock = threading.Lock()
         self._blocked_max = concurrency + BLOCKED_THREADS_MAX
         self._worker = client.worker(
@@ -72,6 +74,11 @@ class TaskWorker:
                 f"{len(self._blocked)} tasks still block their threads after their TIME_LIMIT; "
                 "restart the worker"
             )
+
+    @property
+    def has_running_tasks(self) -> bool:
+        """Whether a task is in progress. After `run`, another worker may get its job."""
+        return bool(self._running) or any(call.is_alive() for call in list(self._blocked))
 
     def stop(self) -> None:
         """Start no further task; `run` returns when the running ones have ended."""
@@ -101,9 +108,11 @@ class TaskWorker:
             worker_ids=results.worker_ids(self._earlier_attempts(job) + 1, process_name()),
         )
         close_old_connections()
+        self._running.add(job)
         try:
             return self._attempt(job, result)
         finally:
+            self._running.discard(job)
             close_old_connections()
 
     def _earlier_attempts(self, job: Job) -> int:
@@ -116,13 +125,19 @@ class TaskWorker:
     def _postpone(self, job: Job, error: Exception) -> None:
         """Leave a job to the workers of another version, unless it has waited too long for them."""
         # Not the age of the job, which includes its time in a backlog.
+        timeout_ms = ms_of(self._config.options.unknown_task_timeout)
+        most = (-(-timeout_ms // UNKNOWN_TASK_DELAY_MS)).bit_length()
         delays = job.attempt - job.failures - 1
-        if delays * UNKNOWN_TASK_DELAY_MS >= ms_of(self._config.options.unknown_task_timeout):
+        if delays:
+            # Each retry by an operator allows the whole time again.
+            view = self._client.tube(job.tube).job(job.id)
+            delays = max(0, job.attempt - view.failures - 1 - view.kicks * most)
+        if delays >= most:
             _give_up(job, error)
             return
         if not delays:
             LOG.warning("%s waits for a worker of another version: %s", job, error)
-        job.release(delay=UNKNOWN_TASK_DELAY_MS / 1_000)
+        job.release(delay=(UNKNOWN_TASK_DELAY_MS << delays) / 1_000)
 
     def _attempt(self, job: Job, result: Any) -> object:
         options = self._config.options_of(result.task)

@@ -311,8 +311,12 @@ def _tubes(machine: Machine) -> Rules:
             "its groups have jobs and turns": all(
                 one.size and _issued(machine, one.turn) for one in groups
             ),
-            "no worker waits while a job is ready": _is_pending(machine, "tube", name)
-            or not (tube.waiters and tube.is_available),
+            # Other workers may have been blocked by a suspect.
+            "no worker without a name or a session is first while a job is ready": _is_pending(
+                machine, "tube", name
+            )
+            or not (tube.waiters and tube.is_available)
+            or bool(tube.waiters[0].worker or tube.waiters[0].session),
             "no worker waits twice": _increase(one.arrival for one in tube.waiters),
             "its waiters want jobs for some time": all(
                 one.limit > 0 and (one.hold_ms is None or one.hold_ms > 0) for one in tube.waiters

@@ -683,7 +683,7 @@ AS_SENT = [b'{"z": 12345678901234567.89,\n "a":[1.10, 1e20, "\\u00e9"]}', b"1000
         ),
         (
             "POST /v1/resources/r/tickets",
-            b'{"ticket": "t", "permanent": true, "data": %b}',
+            b'{"ticket": "t", "data": %b}',
             "/v1/resources/r",
         ),
     ],
@@ -705,3 +705,9 @@ async def test_json_is_delivered_as_it_was_sent(
     url = f"http://{api.host}:{api.port}{view}"
     async with api.session.get(url, headers={"Accept": "application/cbor"}) as response:
         assert repr(json.loads(text)) in repr(cbor2.loads(await response.read()))
+
+
+@pytest.mark.parametrize(("depth", "status"), [(98, 201), (100, 400), (970, 400), (5_000, 400)])
+async def test_a_repeated_key_cannot_hide_deep_nesting(api: Api, depth: int, status: int) -> None:
+    body = b'{"body": {"a": %b, "a": "[[[\\"[["}}' % (b"[" * depth + b"]" * depth)
+    assert (await api.call("POST", "/v1/tubes/t/jobs", data=body)).status == status

@@ -67,7 +67,7 @@ def reports_the_last_error(_: Any, call: Call, error: CoterieError) -> CoterieEr
     return error
 
 
-@mistake("C6", "back-off", "triggered", Backoff, "next_ms")
+@mistake("C6", "backoff", "triggered", Backoff, "next_ms")
 def does_not_pause(_: Any, backoff: Backoff) -> int:
     return 0
 

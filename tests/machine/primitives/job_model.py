@@ -55,6 +55,7 @@ from coterie.api.schema.fields import payload_of
 from tests.machine.naive import NaiveSession, NaiveWait, PrimitiveModel
 
 NOBODY = ""
+WORKER = "worker "
 
 
 @dataclass
@@ -98,7 +99,7 @@ class ModelJob:
     retry: Retry | None = None
     started_ms: int | None = None
     deaths: int = 0
-    is_deferred: bool = False
+    deferred_for: str | None = None
     # Of its reservation.
     is_front: bool = False
     is_suspect: bool = False
@@ -145,6 +146,8 @@ class JobTables(PrimitiveModel):
     burials: int = 0
     timeouts: int = 0
     is_expiring: bool = False
+    # Workers that may get jobs again, each as `WORKER` and its session.
+    unblocked_workers: list[str] = field(default_factory=list)
     wall_ms: int = 0  # For the next entry.
 
     def job(self, job_id: int) -> ModelJob | None:
@@ -199,11 +202,24 @@ class JobTables(PrimitiveModel):
 
     def suspect(self, job: ModelJob) -> bool:
         """Return whether a job may have killed its workers."""
-        return job.deaths >= (1 if self.limit(job) in {1, 2} else 2)
+        return job.deaths >= (1 if 0 < self.limit(job) <= job.recent_failures + 1 else 2)
 
     def jobs_of(self, session: str) -> list[ModelJob]:
         """Return the native reservations of a worker. The walks name their workers only by sessions."""
         return [job for job in self.jobs if job.session == session and not job.is_front]
+
+    def is_blocked(self, session: str) -> bool:
+        """Return whether a worker runs a suspect, or has to become idle for one."""
+        is_awaited = any(job.deferred_for == session for job in self.jobs)
+        return is_awaited or any(job.is_suspect for job in self.jobs_of(session))
+
+    def next_waiter(self, tube: str) -> NaiveWait | None:
+        """Return the waiter that is offered the next job of a tube."""
+        job = self.next_job(tube)
+        free = [w for w in self.queue(tube) if w.wants[3] or not self.is_blocked(w.session)]
+        if job is not None and self.suspect(job):
+            free = [w for w in free if w.wants[3] or not self.jobs_of(w.session)] or free
+        return free[0] if job is not None and free else None
 
     def blocker(self, job: ModelJob) -> int | None:
         """Return the job that a ready job waits for."""
@@ -218,16 +234,23 @@ class JobTables(PrimitiveModel):
         return head.id if limit == 1 and head.state != "ready" else None
 
     def unblocked(self, job: ModelJob) -> list[str]:
-        """Return the tube in which other jobs may run if this one changes."""
-        return [job.tube] if job.group and job.state != "ready" and self.queue(job.tube) else []
+        """Return the worker and the tube that may continue if this job changes."""
+        freed = self.leave_worker(job)
+        if job.state == "reserved" and job.session and not job.is_front:
+            is_last = self.jobs_of(job.session) == [job] and self.is_blocked(job.session)
+            freed += [WORKER + job.session] if job.is_suspect or is_last else []
+        if job.group and job.state != "ready" and self.queue(job.tube):
+            freed.append(job.tube)
+        return freed
+
+    def leave_worker(self, job: ModelJob) -> list[str]:
+        """Return the worker that a suspect has waited for, and end this wait."""
+        session, job.deferred_for = job.deferred_for, None
+        return [WORKER + session] if session else []
 
     def queue(self, tube: str) -> list[NaiveWait]:
         """Return the waiters of a tube, in order."""
         return sorted((w for w in self.waits if tube in w.wants[0]), key=lambda w: w.arrival)
-
-    def is_available(self, tube: str) -> bool:
-        """Return whether it has a job for a waiter."""
-        return self.next_job(tube) is not None
 
     def size(self, job: ModelJob) -> int:
         """Return the size of the body and of the texts of the last error."""
@@ -413,7 +436,7 @@ class JobModel(JobTables):
                 Failure("time_to_run_exceeded", f"not finished after {lasted_ms} ms"),
                 is_death=True,
             )
-            freed = self.unblocked(job) + self.undefer(job)
+            freed = self.unblocked(job)
             self.back(job, has_failed=True)
             self.hand_out([*freed, job.tube])
         else:
@@ -493,7 +516,8 @@ class JobModel(JobTables):
     def enqueue(self, job: ModelJob, delay_ms: int, date_ms: int | None = None) -> None:
         """Make a job ready or delayed."""
         job.date_ms = date_ms if delay_ms > 0 else None
-        job.session, job.token, job.is_deferred = None, 0, False
+        self.unblocked_workers += self.leave_worker(job)
+        job.session, job.token = None, 0
         job.state = "delayed" if delay_ms > 0 else "ready"
         job.at = self.time_ms + delay_ms
         self.note_ready(job)
@@ -523,7 +547,7 @@ class JobModel(JobTables):
         self, job: ModelJob, delay_ms: int = 0, date_ms: int | None = None, *, has_failed: bool
     ) -> None:
         """End a reservation, without deleting the job."""
-        may_be_innocent = job.deaths and job.is_shared and not job.is_suspect
+        may_be_innocent = job.deaths and job.is_shared
         is_over = 0 < self.limit(job, is_front=job.is_front) <= self.counted(job)
         if has_failed and is_over and not may_be_innocent:
             self.give_up(job, job.letter)
@@ -542,26 +566,14 @@ class JobModel(JobTables):
             self.enqueue(job, 0)
             job.state, job.at = "buried", self.burials
 
-    def deferred(self) -> list[ModelJob]:
-        """Return the suspects that wait for a worker without one."""
-        return [job for job in self.jobs if job.is_deferred]
-
-    def undefer(self, ended: ModelJob) -> list[str]:
-        """Make a deferred job ready if the reservation of a suspect ends; return its tube."""
-        if ended.state == "reserved" and ended.is_suspect:
-            for job in self.deferred():
-                if job.tube == ended.tube:
-                    self.enqueue(job, 0)
-                    return [job.tube]
-        return []
-
     def reserve(
         self, job: ModelJob, session: str, hold_ms: int | None, is_front: bool
     ) -> Reservation:
         """Reserve a job."""
+        self.unblocked_workers += self.leave_worker(job)
         others = [] if is_front else self.jobs_of(session)
         job.is_front, job.is_suspect, job.is_shared = is_front, self.suspect(job), False
-        job.is_deferred, job.started_ms = False, self.wall_ms
+        job.started_ms = self.wall_ms
         for one in [*others, job] if others else ():
             one.is_shared = True
         lasts_ms = hold_ms or job.ttr_ms
@@ -603,17 +615,18 @@ class JobModel(JobTables):
         if session:
             limit = min(limit, max(1, limits.OWNED_PER_SESSION_MAX - self.session_size(session)))
         taken: list[Reservation] = []
-        while len(taken) < limit:
+        is_known = bool(session) and not is_front
+        while len(taken) < limit and not (is_known and self.is_blocked(session)):
             ready = [job for name in tubes if (job := self.next_job(name))]
             if not ready:
                 break
             turns = {job.id: 0 if is_front else self.tubes[job.tube].served for job in ready}
             best = min(ready, key=lambda job: (job.priority, turns[job.id], job.rank))
-            has_suspect = any(job.is_suspect for job in self.jobs_of(session))
-            if self.suspect(best) and has_suspect and not is_front:
-                self.enqueue(best, 1_000 + 10 * len(self.deferred()))
-                best.is_deferred = True
-                continue
+            if is_known and self.suspect(best) and self.jobs_of(session):
+                if not taken:
+                    self.enqueue(best, 3_600_000)
+                    best.deferred_for = session
+                break
             size = sum(len(one.body) for one in taken) + len(best.body)
             if taken and size > limits.RESERVED_BYTES_MAX:
                 break
@@ -629,7 +642,7 @@ class JobModel(JobTables):
         mine = sorted((j for j in self.jobs if j.session == session), key=lambda job: job.token)
         freed = []
         for job in mine:
-            freed += self.unblocked(job) + self.undefer(job)
+            freed += self.unblocked(job)
             if self.is_expiring:
                 self.fail(
                     job,
@@ -643,9 +656,12 @@ class JobModel(JobTables):
         return freed
 
     def hand_out(self, names: list[str]) -> None:
+        names, self.unblocked_workers = [*self.unblocked_workers, *names], []
         for name in names:
-            while self.is_available(name) and (queue := self.queue(name)):
-                wait = queue[0]
+            if name.startswith(WORKER):
+                names += self.unblock(name.removeprefix(WORKER))
+                continue
+            while wait := self.next_waiter(name):
                 tubes, limit, hold_ms, is_front = wait.wants
                 if wait.session:
                     session = self.find(wait.session)
@@ -655,13 +671,27 @@ class JobModel(JobTables):
                         continue
                 if taken := self.take(tubes, limit, wait.session, hold_ms, is_front):
                     self.resolve(wait, Reserved(taken))
+                    names += [
+                        one for one in tubes if self.queue(one) and self.ordered(one, "ready")
+                    ]
+
+    def unblock(self, session: str) -> list[str]:
+        """Make the suspect of an idle worker ready, or else return the tubes that it waits for."""
+        for job in self.jobs:
+            if job.deferred_for == session and not self.jobs_of(session):
+                freed = self.unblocked(job)
+                self.enqueue(job, 0)
+                return [*freed, job.tube] if self.queue(job.tube) else freed
+        waits = [] if self.is_blocked(session) else [w for w in self.waits if w.session == session]
+        waits = sorted((wait for wait in waits if not wait.wants[3]), key=lambda w: w.arrival)
+        return [name for wait in waits for name in wait.wants[0] if self.ordered(name, "ready")]
 
     def position(self, wait: NaiveWait) -> int:
         return 1 + [w.order for w in self.queue(wait.name)].index(wait.order)
 
     def remove(self, job: ModelJob, freed: list[str], end: str | None = None) -> None:
         """Remove a job, and keep it in the state `end`."""
-        freed += self.unblocked(job) + self.undefer(job)
+        freed += self.unblocked(job)
         self.jobs.remove(job)
         self.regroup(job.tube)
         if end and job.keep_ms:
@@ -858,7 +888,7 @@ class JobModel(JobTables):
         if isinstance(command, TouchJob):
             job.until_ms = max(job.until_ms, self.time_ms + job.ttr_ms)
             return Touched(job.id, job.tube, self.promised_ms(job))
-        freed += self.unblocked(job) + self.undefer(job)
+        freed += self.unblocked(job)
         if isinstance(command, (ReleaseJob, BuryJob)) and command.priority is not None:
             job.priority = command.priority
         if isinstance(command, (ReleaseJob, BuryJob)) and command.error is not None:

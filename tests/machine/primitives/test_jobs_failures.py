@@ -1,7 +1,8 @@
-"""Jobs: back-off, the limit of failures, suspects, turns of tubes, and the runs of schedules."""
+"""Jobs: backoff, the limit of failures, suspects, turns of tubes, and the runs of schedules."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 import pytest
@@ -108,20 +109,22 @@ class TestRetries:
 
 class TestSuspects:
     @pytest.mark.parametrize("limit", [1, 2, 3, 5])
-    @pytest.mark.parametrize("poison", [1, 4, 8])
-    def test_only_the_job_that_kills_its_workers_is_given_up(
-        self, drive: Drive, limit: int, poison: int
+    @pytest.mark.parametrize("killers", [{1}, {8}, {2, 7, 13}, set(range(1, 19, 2))])
+    @pytest.mark.parametrize("concurrency", [4, 18])
+    def test_only_the_jobs_that_kill_their_workers_are_given_up(
+        self, drive: Drive, limit: int, killers: set[int], concurrency: int
     ) -> None:
-        drive.ask(SetTube("mail", retry=Retry(limit)), *[put(ttr_ms=5_000)] * 8)
+        drive.ask(SetTube("mail", retry=Retry(limit)), *[put(ttr_ms=5_000)] * 18)
         done: list[int] = []
-        for start in range(50):
-            while (jobs := taken(drive, limit=8, worker=f"w{start}")) and poison not in ids(jobs):
+        for start in range(100):
+            worker = {"limit": concurrency, "worker": f"w{start}"}
+            while (jobs := taken(drive, **worker)) and killers.isdisjoint(ids(jobs)):
                 drive.ask(*(DeleteJob(job.job, job.token) for job in jobs))
                 done += ids(jobs)
-            after(drive, 5_000)
-        assert sorted([*done, poison]) == list(range(1, 9))
-        assert seen(drive, poison).state == "buried"
-        assert seen(drive, poison).attempts == max(limit, 2)
+            drive.at(drive.machine.now_ms + 2_000)
+        assert set(done) == set(range(1, 19)) - killers
+        for job in map(partial(seen, drive), killers):
+            assert (job.state, job.attempts in {limit, limit + 1}) == ("buried", True)
 
     def test_one_death_does_not_slow_the_next_worker(self, drive: Drive) -> None:
         drive.ask(*[put(ttr_ms=1_000)] * 8)
@@ -129,18 +132,41 @@ class TestSuspects:
         after(drive, 1_000)
         assert len(taken(drive, limit=8, worker="second")) == 8
 
-    def test_other_jobs_pass_a_suspect_that_starts_when_the_previous_one_ends(
+    def suspect(self, drive: Drive) -> Reservation:
+        """Make job 2 a suspect, while the worker "busy" has job 1 and waits for more."""
+        drive.ask(put(), put(ttr_ms=1_000, retry=Retry(2)))
+        (own,) = taken(drive, worker="busy")
+        taken(drive, worker="dead")
+        drive.one(ReserveJobs(("mail", "other"), limit=9, wait_ms=60_000, worker="busy"))
+        return own
+
+    def test_a_busy_worker_becomes_idle_for_a_suspect_and_others_continue(
         self, drive: Drive
     ) -> None:
-        drive.ask(*[put(ttr_ms=1_000, retry=Retry(2))] * 2)
-        taken(drive, limit=2, worker="first")
+        own = self.suspect(drive)
         after(drive, 1_000)
-        drive.one(put())
-        first, other = taken(drive, limit=9, worker="second")
-        assert (first.job, other.job) == (1, 3)
-        drive.one(ReserveJobs(MAIL, wait_ms=60_000, worker="second"))
-        after(drive, 999)
-        assert ids(list(reserved(drive.ask(DeleteJob(1, first.token))[-1]))) == [2]
+        assert len(drive.ask(put(), put("other"))) == 2
+        assert ids(taken(drive, worker="third")) == [3]
+        after(drive, 1)
+        (alone,) = reserved(drive.ask(DeleteJob(1, own.token))[-1])
+        drive.one(ReserveJobs(("other",), wait_ms=60_000, worker="busy"))
+        after(drive, 1)
+        assert (alone.job, ids(list(reserved(drive.ask(DeleteJob(2, alone.token))[-1])))) == (
+            2,
+            [4],
+        )
+
+    def test_an_idle_worker_gets_a_suspect_before_a_busy_one(self, drive: Drive) -> None:
+        self.suspect(drive)
+        drive.one(ReserveJobs(MAIL, wait_ms=60_000, worker="idle"))
+        after(drive, 1_000)
+        assert seen(drive, 2).worker == "idle"
+
+    def test_a_worker_continues_if_its_suspect_is_cancelled(self, drive: Drive) -> None:
+        self.suspect(drive)
+        after(drive, 1_000)
+        drive.one(put("other"))
+        assert ids(list(reserved(drive.ask(CancelJob(2))[-1]))) == [3]
 
 
 class TestTurns:
@@ -244,6 +270,38 @@ class TestSchedules:
         drive.one(RetryJobs("mail", "failed") if letter else KickJob(job.job))
         (again,) = self.slots(drive)
         assert (again.job, drive.task().skipped) == (job.job, 1)
+
+    @pytest.mark.parametrize("letter", [None, FAILED])
+    def test_retried_runs_do_not_overlap(self, drive: WallDrive, letter: DeadLetter | None) -> None:
+        self.schedule(drive, dead_letter=letter)
+        for _ in range(4):
+            (job,) = self.slots(drive)
+            drive.one(BuryJob(job.job, job.token, error=FAILURE))
+        drive.one(RetryJobs("mail", letter and letter.tube))
+        for id in range(1, 5):
+            (job,) = self.slots(drive)
+            assert job.job == id
+            drive.one(DeleteJob(job.job, job.token))
+        assert ids(self.slots(drive)) == [5]
+
+    def test_a_retried_run_does_not_block_the_run_that_it_waits_for(self, drive: WallDrive) -> None:
+        drive.one(SetTube("mail", 1))
+        self.schedule(drive, group="g")
+        (job,) = self.slots(drive)
+        drive.ask(BuryJob(job.job, job.token), RunTask("p", "a"), KickJob(job.job))
+        (current,) = taken(drive, limit=9)
+        drive.one(DeleteJob(current.job, current.token))
+        assert (current.job, ids(taken(drive))) == (2, [1])
+
+    def test_a_run_whose_job_is_refused_has_failed(self, drive: WallDrive) -> None:
+        job, token = held(drive, key="k")
+        self.schedule(drive, key="k")
+        assert (self.slots(drive), drive.task().state) == ([], "scheduled")
+        drive.one(BuryJob(job, token))
+        assert (self.slots(drive, 2), drive.task().state) == ([], "failed")
+        assert "duplicate_key" in (drive.task().last_error or ())
+        drive.one(CancelJob(job))
+        assert (ids(self.slots(drive)), drive.machine.tasks.runs.failed) == ([2], 0)
 
     @pytest.mark.parametrize("end", [CancelJob(1), DeleteJob(1), PurgeTube("mail")])
     def test_a_job_that_is_removed_ends_its_run(self, drive: WallDrive, end: Any) -> None:

@@ -48,6 +48,7 @@ from coterie.api.sessions import CloseSession, KeepAlive, OpenSession, SessionOp
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.wire import cbor, commands
+from jepsen.simulation.workloads.jobs import waiters_are_blocked
 from tests.machine.drive import listed
 from tests.machine.naive import as_modelled
 from tests.machine.primitives.job_model import JobModel
@@ -221,6 +222,25 @@ class Walk:
                 self.held.append((one.job, one.token))
 
 
+class DyingWalk(Walk):
+    """Few workers, whose reservations often time out, so that there are many suspects."""
+
+    def command(self) -> Command:
+        rng, command = self.rng, super().command()
+        match command:
+            case OpenSession():
+                return OpenSession("s", 5_000) if len(self.sessions) < 3 else self.put()
+            case CloseSession():
+                return KeepAlive(command.session)
+            case PutJob():
+                return replace(
+                    command, ttr_ms=rng.choice((15, 400)), retry=Retry(rng.choice((1, 4)))
+                )
+            case ReserveJobs():
+                return replace(command, session=rng.choice(self.sessions), hold_ms=None)
+        return command
+
+
 def reservations(outcome: Outcome) -> tuple[Reservation, ...]:
     """Return the reserved jobs of an outcome."""
     if isinstance(outcome, Reserved):
@@ -288,10 +308,11 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
     assert machine.next_wall_ms() == model.next_wall_ms()
 
 
+@pytest.mark.parametrize("kind", [Walk, DyingWalk])
 @pytest.mark.parametrize("number", mostly_long(WALKS))
-def test_jobs_behave_like_the_model(number: int, seed: int) -> None:
+def test_jobs_behave_like_the_model(number: int, seed: int, kind: type[Walk]) -> None:
     """All outcomes, their order, all views and all deadlines are equal."""
-    walk, machine, model = Walk(walk_rng(seed, number)), Machine(), JobModel()
+    walk, machine, model = kind(walk_rng(seed, number)), Machine(), JobModel()
     index = 0
     for _ in range(ENTRIES):
         index += walk.rng.choice((1, 1, 9))
@@ -318,10 +339,13 @@ def test_jobs_keep_their_limits_as_the_model_does(number: int, seed: int) -> Non
         look_the_same(machine, model)
 
 
+@pytest.mark.parametrize("kind", [Walk, DyingWalk])
 @pytest.mark.parametrize("number", mostly_long(range(scaled(5))))
-def test_a_loaded_machine_behaves_like_the_original(number: int, seed: int) -> None:
+def test_a_loaded_machine_behaves_like_the_original(
+    number: int, seed: int, kind: type[Walk]
+) -> None:
     """Two machines fed the same log give equal answers, digests and dumps, loaded or not."""
-    walk, steady, moved = Walk(walk_rng(seed, number)), Machine(), Machine()
+    walk, steady, moved = kind(walk_rng(seed, number)), Machine(), Machine()
     moves = set(walk.rng.sample(range(ENTRIES), 6))
     for index in range(1, ENTRIES + 1):
         made = walk.entry(steady.next_deadline_ms())
@@ -396,7 +420,9 @@ class Invariants:
         self.live = {job: self.live[job] for job in sorted(found)}
         for tube in listed(machine.jobs.views, now_ms):
             is_idle = tube.waiting and tube.ready and not tube.paused_for_ms
-            assert not is_idle, "somebody waits for a job that is there"
+            assert not is_idle or waiters_are_blocked(machine, tube.tube), (
+                "a job has an idle waiter"
+            )
 
 
 @pytest.mark.parametrize("number", mostly_long(WALKS))

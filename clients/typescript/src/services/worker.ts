@@ -15,8 +15,8 @@ const MARGIN_MAX_MS = 5000;
 /** A result has at most 16 KiB, and a byte can take six characters in JSON. */
 const RESULT_JSON_MAX = 6 * 16 * 1024 + 1024;
 const TRACEBACK_LENGTH_MAX = 4000;
-/** Stands for the name of the process in a browser. */
-const PAGE_NAME = `page:${Math.random().toString(36).slice(2)}`;
+/** Makes the name of a worker unique in a browser, and in a container, where each start has the same small process id. */
+const START = `#${Math.random().toString(36).slice(2, 8)}`;
 
 /** An attempt at a job. Its reservation is renewed while the handler runs. */
 export interface Job<Body = unknown> extends Held {
@@ -44,7 +44,8 @@ export async function work<Body>(
 ): Promise<void> {
   const { connection } = loop;
   const running = new Set<Promise<void>>();
-  const worker = connection.platform.processName ?? PAGE_NAME;
+  const { processName = "page" } = connection.platform;
+  const worker = /:\d{4,}$/.test(processName) ? processName : processName + START;
 
   async function reserve(signal: AbortSignal): Promise<void> {
     const limit = Math.min(attempts.free(running.size), RESERVE_MAX);

@@ -43,8 +43,8 @@ _RETRY = (
         help="Failed attempts after which a job is given up; 0: no limit.",
         kind="number",
     ),
-    option("retry_delay", "Back-off after the first error; it doubles with each one.", kind="time"),
-    option("retry_delay_max", "Longest back-off.", kind="time"),
+    option("retry_delay", "Backoff after the first error; it doubles with each one.", kind="time"),
+    option("retry_delay_max", "Longest backoff.", kind="time"),
 )
 
 

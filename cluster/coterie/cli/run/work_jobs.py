@@ -62,7 +62,7 @@ The command gets the job's body as standard input, and the environment variables
 COTERIE_TUBE, COTERIE_FENCING_TOKEN and COTERIE_ATTEMPT. The reservation is renewed while the command runs. The
 command and its process group are stopped before another worker can get the job, even if coterie itself
 was killed. Delivery is at least once: send the fencing token with each write. For the
-back-off and the limit of failures, see coterie jobs set.
+backoff and the limit of failures, see coterie jobs set.
 {STOPPING_HELP}
 Exit codes: see coterie --help
 """

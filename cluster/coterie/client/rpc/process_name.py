@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import os
+import secrets
 import socket
 import sys
 from pathlib import PurePath
 
 from coterie.api.limits import NAME_BYTES_MAX
+
+_START = f"#{secrets.token_hex(3)}"
 
 
 def process_name(program: str | None = None, pid: int | None = None) -> str:
@@ -17,6 +20,15 @@ def process_name(program: str | None = None, pid: int | None = None) -> str:
     """
     place = f"@{_shortened(socket.gethostname(), NAME_BYTES_MAX // 2)}:{pid or os.getpid()}"
     return _shortened(program or _program(), NAME_BYTES_MAX - len(place.encode())) + place
+
+
+def worker_name() -> str:
+    """Return a name for this process that also differs from that of its predecessor.
+
+    In a container, each start has the same small process id, so the name then ends with a random part.
+    """
+    name = process_name()
+    return name if os.getpid() >= 1_000 else _shortened(name, NAME_BYTES_MAX - len(_START)) + _START
 
 
 def _program() -> str:

@@ -650,7 +650,7 @@ class LastError(Result, frozen=True, kw_only=True):
 
 
 class Retry(Result, frozen=True, kw_only=True):
-    """The limit of failed attempts, and the back-off between them. Null: as the tube, or the default."""
+    """The limit of failed attempts, and the backoff between them. Null: as the tube, or the default."""
 
     max_failures: int | None = None
     delay_ms: int | None = None

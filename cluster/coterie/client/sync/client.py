@@ -2046,8 +2046,8 @@ class Tube(TubeMixin):
             per: the period of `rate`; a second for a new rate.
             keep: how long new jobs stay after they are done or cancelled.
             max_failures: failed attempts after which a job is given up; 0: no limit. By default, 25.
-            retry_delay: back-off after the first error; it doubles with each one. By default, a second.
-            retry_delay_max: longest back-off, unless `retry_delay` is longer. By default, an hour.
+            retry_delay: backoff after the first error; it doubles with each one. By default, a second.
+            retry_delay_max: longest backoff, unless `retry_delay` is longer. By default, an hour.
 
         Examples:
             >>> client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
@@ -2228,7 +2228,7 @@ class Job(JobMixin, SyncAttempt):
         """Release the job for another attempt, and return its state. After too many failures, it is given up.
 
         Args:
-            delay: time until the job is ready again; by default, the back-off after an error, else 0.
+            delay: time until the job is ready again; by default, the backoff after an error, else 0.
             at: the time when the job is ready again, instead of `delay`.
             priority: new priority.
             error: the error if the attempt has failed. It is counted and shown.

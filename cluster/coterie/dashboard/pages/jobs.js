@@ -117,7 +117,7 @@ export async function tube(reader, { name = "", state, key, named, after }) {
           ],
           "Finished jobs stay": view.keep_ms ? duration(view.keep_ms) : null,
           "Given up": view.retry?.max_failures === 0 ? "never" : afterFailures(view.retry?.max_failures),
-          "First back-off": view.retry?.delay_ms == null ? null : duration(view.retry.delay_ms),
+          "First backoff": view.retry?.delay_ms == null ? null : duration(view.retry.delay_ms),
         })
       : null,
     await trendsOf(reader, "tube", name),

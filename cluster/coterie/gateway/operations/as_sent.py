@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from itertools import accumulate
 from typing import Any, Final
 
 import msgspec
@@ -19,6 +20,8 @@ _LISTS: Final = ("tasks", "commands")
 NAMES: Final = frozenset((*_PAYLOADS, *_LISTS))
 """The members of a request that are payloads, or can contain some."""
 
+_DEPTHS: Final = dict(zip(b"[{]}", (1, 1, -1, -1), strict=True))
+_NO_BRACKETS: Final = bytes(byte for byte in range(256) if byte not in _DEPTHS)
 _SIMPLE: Final = frozenset({str, type(None), type(msgspec.UNSET)})
 
 
@@ -27,6 +30,15 @@ class AsSent(msgspec.Struct, frozen=True):
 
     value: Any
     text: bytes
+
+    def is_deeper_than(self, depth: int) -> bool:
+        """Return whether the text nests deeper. The value may not: a repeated key hides its first value."""
+        text = self.text
+        if text.count(b"[") + text.count(b"{") <= depth:
+            return False
+        outside_strings = text.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2]
+        brackets = b"".join(outside_strings).translate(None, _NO_BRACKETS)
+        return max(accumulate(map(_DEPTHS.__getitem__, brackets)), default=0) > depth
 
 
 class _Texts(msgspec.Struct):
@@ -44,7 +56,7 @@ def keep_payloads(request: Any, text: bytes) -> None:
     """Replace the JSON payloads in a request, which was decoded from `text`, by `AsSent`."""
     if _has_json(request):
         # An invalid request gets its error when it is converted.
-        with suppress(msgspec.ValidationError):
+        with suppress(msgspec.ValidationError, RecursionError):
             _replace(request, _decode_texts(text))
 
 

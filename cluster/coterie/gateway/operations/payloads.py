@@ -59,6 +59,8 @@ def to_bytes(payload: object, field: str, bytes_max: int) -> tuple[bytes, bool |
     is_text: bool | None
     sent = None
     if isinstance(payload, AsSent):
+        if len(payload.text) <= bytes_max and payload.is_deeper_than(JSON_DEPTH_MAX):
+            raise bad_request(field, f"nests deeper than {JSON_DEPTH_MAX}")
         sent, payload = payload.text, payload.value
     if isinstance(payload, str):
         try:

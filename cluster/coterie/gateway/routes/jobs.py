@@ -230,7 +230,8 @@ def show_jobs(context: ReadContext, request: ParsedRequest) -> JobPage:
         return JobPage([] if job is None else [job])
     after = None if query["after"] is None else int(query["after"], 16)
     state, limit = query["state"], query["limit"]
-    jobs, last = views.page(tube, state, context.now_ms, after, limit, query["name"])
+    name = None if query["name"] is None else check_name(query["name"], "name")
+    jobs, last = views.page(tube, state, context.now_ms, after, limit, name)
     found, following = page(((f"{job.entry:x}", job) for job in jobs), limit)
     return JobPage(found, following or (None if last is None else f"{last:x}"))
 

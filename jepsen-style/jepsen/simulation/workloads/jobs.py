@@ -105,7 +105,7 @@ class Order:
     attempts: int = 0
     is_dead: bool = False
     is_scheduled: bool = False
-    is_buried: bool = False
+    is_out_of_turn: bool = False
 
 
 @dataclass(slots=True)
@@ -154,7 +154,7 @@ class OrderRules:
                         self._check_limits(entry, id, order)
                     self.starts += [entry.now_ms] if self.settings.rate else []
                 order.is_reserved, order.is_dead = event.what == "reserved", event.name != ORDERS
-                order.is_buried = event.what == "buried"
+                order.is_out_of_turn |= order.is_scheduled and event.what == "buried"
                 order.attempts += order.is_reserved - (event.what == "returned")
                 if event.what in {"deleted", "cancelled", "purged"}:
                     del self.orders[id]
@@ -179,13 +179,9 @@ class OrderRules:
             }
             if sum(one.is_reserved for one in group.values()) >= limit:
                 complain("the limit of a group", f"{where}: {group}")
-            # The buried job of a schedule does not block its next runs.
-            started = (
-                n
-                for n, one in group.items()
-                if one.attempts and not (one.is_scheduled and one.is_buried)
-            )
-            if limit == 1 and next(started, id) != id:
+            # A run that was given up does not block the next ones.
+            started = (n for n, one in group.items() if one.attempts and not one.is_out_of_turn)
+            if limit == 1 and not order.is_out_of_turn and next(started, id) != id:
                 complain("a group runs in order", f"{where}: {group}")
 
     def _keep(self, id: int, command: Command | None, until_ms: int) -> None:
@@ -480,8 +476,22 @@ class JobChecker(Checker):
                 self.complain("no job late", f"job {number}: found {found}; expected {job}")
         for tube in views_of(views, machine.now_ms):
             is_limited = tube.throttled_for_ms or (tube.group_limit and tube.groups)
+            is_limited = is_limited or waiters_are_blocked(machine, tube.tube)
             if tube.waiting and tube.ready and not tube.resumes_in_ms and not is_limited:
                 self.complain("no stuck waiter", f"{tube}")
+
+
+def waiters_are_blocked(machine: Machine, tube: str) -> bool:
+    """Return whether each waiter of a tube has a suspect, or is busy while one waits for it."""
+    jobs, busy, blocked = machine.jobs.store.jobs.values(), set(), set()
+    for hold in (job.hold for job in jobs if job.hold and not job.hold.is_front):
+        busy.add(hold.worker or hold.session)
+        blocked |= {hold.worker or hold.session} if hold.is_suspect else set()
+    for job in jobs:
+        if job.history is not None and job.history.deferred_for is not None:
+            blocked |= busy & {job.history.deferred_for.partition("\n")[2]}
+    waiters = machine.jobs.store.tubes[tube].waiters
+    return all((one.worker or one.session or "") in blocked for one in waiters)
 
 
 def _times(entry: Entry, command: PutJob | ReleaseJob) -> tuple[int, int | None]:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import threading
 from argparse import ArgumentParser
 from typing import Any
 
@@ -9,6 +11,9 @@ from coterie.client.workers.service import GRACE
 from coterie.django.backend import CoterieBackend
 from coterie.django.declarations import Declarations
 from coterie.django.management.base import BackendCommand
+
+# How long the process may take to exit while tasks are still running.
+EXIT_S = 0.5
 
 
 class Command(BackendCommand):
@@ -35,4 +40,13 @@ class Command(BackendCommand):
         Declarations(backend.config, backend.client).create_missing()
         self.stdout.write(f"Running the tasks of: {', '.join(queues)}")
         self.stdout.flush()
-        worker.run(signals=True, grace=options["grace"])
+        code = 1
+        try:
+            worker.run(signals=True, grace=options["grace"])
+            code = 0
+        finally:
+            # At its exit, Python would wait for the threads of async tasks and of executors.
+            if worker.has_running_tasks and self._called_from_command_line:
+                deadline = threading.Timer(EXIT_S, os._exit, [code])
+                deadline.daemon = True
+                deadline.start()

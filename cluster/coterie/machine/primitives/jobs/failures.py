@@ -1,16 +1,14 @@
-"""What happens to a job after a failed attempt: the back-off, the limit, and the rule for suspects.
+"""What happens to a job after a failed attempt: the backoff, the limit, and the rule for suspects.
 
 If a process dies, all its reservations time out, and the cluster cannot know which job was the cause.
-A job whose workers keep dying is a *suspect*, and a worker gets only one suspect at a time. A death gives
-a job up only if the job was a suspect, or the only job of its worker. So one job that kills its process
-is given up, and the jobs that ran beside it are not.
+So a death gives a job up only if it was the only job of its worker. A job whose workers keep dying is a
+*suspect*, and runs alone (`workers.py`). A job that kills its process is therefore given up, and the jobs
+that ran beside it are not.
 """
 
 from __future__ import annotations
 
 from zlib import crc32
-
-import msgspec
 
 from coterie.api.jobs import DEFAULT_RETRY, Retry
 from coterie.machine.primitives.jobs.tubes import Hold, Job
@@ -53,59 +51,14 @@ def _setting(job: Job, index: int) -> int:
 def is_suspect(job: Job) -> bool:
     """Return whether a job may have killed its last workers.
 
-    Most workers die for other reasons, so one death is not enough, unless the limit allows no more.
+    Most workers die for other reasons, so one death is not enough, unless the next attempt is the last.
     """
     deaths = 0 if job.history is None else job.history.deaths
-    return deaths > 1 or (deaths == 1 and 0 < max_failures(job) <= 2)
+    return deaths > 1 or (deaths == 1 and 0 < max_failures(job) <= job.counters.recent_failures + 1)
 
 
 def is_exhausted(job: Job, hold: Hold) -> bool:
     """Return whether a job is given up, after the failure of this reservation was counted."""
-    if job.counters.deaths and hold.is_shared and not hold.is_suspect:
+    if job.counters.deaths and hold.is_shared:
         return False
     return 0 < max_failures(job, is_front=hold.is_front) <= job.counters.recent_failures
-
-
-class _Load(msgspec.Struct, gc=False):
-    """The reservations of a worker. `first` is None as soon as it has had two at the same time."""
-
-    first: Hold | None
-    holds: int = 0
-    suspects: int = 0
-
-
-class Workers:
-    """The reservations of each worker that has a name or a session."""
-
-    def __init__(self) -> None:
-        # By principal, and name or else session.
-        self._loads: dict[tuple[str, str], _Load] = {}
-
-    def add(self, hold: Hold) -> None:
-        """Count a reservation, and mark it and the worker's other ones as shared."""
-        if (name := hold.worker or hold.session) is None or hold.is_front:
-            return
-        load = self._loads.get((hold.principal, name))
-        if load is None:
-            load = self._loads[hold.principal, name] = _Load(None if hold.is_shared else hold)
-        else:
-            hold.is_shared = True
-            if load.first is not None:
-                load.first.is_shared, load.first = True, None
-        load.holds += 1
-        load.suspects += hold.is_suspect
-
-    def remove(self, hold: Hold) -> None:
-        """Undo `add`."""
-        if (name := hold.worker or hold.session) is None or hold.is_front:
-            return
-        load = self._loads[hold.principal, name]
-        load.holds -= 1
-        load.suspects -= hold.is_suspect
-        if not load.holds:
-            del self._loads[hold.principal, name]
-
-    def has_suspect(self, principal: str, name: str | None) -> bool:
-        """Return whether the worker with this name or session has reserved a suspect."""
-        load = self._loads.get((principal, name or ""))
-        return load is not None and load.suspects > 0

@@ -236,10 +236,6 @@ class Jobs(WallTimePrimitive):
             command.is_front,
         )
         store.enter(entry)
-        for tube in known:
-            if tube.ready and tube.is_available:
-                # All steps of the request were used to defer suspects.
-                core.mark_dirty(KIND, tube.name)
         return core.park(entry, command.wait_ms)
 
     def reserve_one(self, command: ReserveJob, _: RequestId) -> OneReserved | Refusal:
@@ -498,17 +494,17 @@ class Jobs(WallTimePrimitive):
         """Give ready jobs to waiting workers."""
         core, tube = self._core, self.store.tubes.get(name)
         while tube is not None and tube.waiters:
-            if core.interrupts(KIND, name) or not tube.next_job(core.budget):
+            if core.interrupts(KIND, name) or not (first := tube.next_job(core.budget)):
                 return
-            entry = tube.waiters[0]
+            if (entry := self.store.next_waiter(tube, first[1])) is None:
+                return
             session = None
             if entry.session is not None:
                 session = core.grantable_session(entry)
                 if session is None:
                     continue  # The session has expired, and its queue entry is gone.
-            principal = next(iter(entry.parked.values())).principal
             # Reserve first: a tube may be removed when its last waiter leaves.
-            taker = Taker(principal, session, entry.is_front, entry.hold_ms, entry.worker)
+            taker = Taker(entry.principal, session, entry.is_front, entry.hold_ms, entry.worker)
             if taken := self.store.take(entry.tubes, entry.limit, taker):
                 self.store.leave(entry)
                 core.grant(entry, Reserved(taken))

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Protocol
 
+from sortedcontainers import SortedList
+
 from coterie.api.jobs import ScheduledBy
 from coterie.api.tasks import LastRun
 from coterie.machine.primitives.jobs.tubes import Job
@@ -18,6 +20,9 @@ class Schedules(Protocol):
 
     def given_up(self, by: ScheduledBy, job: Job) -> None:
         """Note that a job is given up."""
+
+    def is_busy(self, by: ScheduledBy) -> bool:
+        """Return whether a task has a job in progress that another one must not overlap."""
 
     def idle(self, by: ScheduledBy) -> None:
         """Note that a task has no job in progress. The job may only be between two states."""
@@ -34,6 +39,8 @@ class ScheduledJobs:
 
     def __init__(self) -> None:
         self._by_pool: dict[str, dict[str, dict[int, Job]]] = {}
+        # Pool, task and id of the jobs that wait for these.
+        self._waiting: SortedList[tuple[str, str, int]] = SortedList()
 
     def of_pool(self, pool: str) -> Mapping[str, Mapping[int, Job]]:
         """Return the jobs of a pool by task and id, in no defined order."""
@@ -43,8 +50,16 @@ class ScheduledJobs:
         """Return the jobs of a task, in no defined order."""
         return self.of_pool(pool).get(task, {}).values()
 
+    def first_waiting(self, pool: str, task: str) -> int | None:
+        """Return the id of the oldest job that waits until a task has no job in progress."""
+        *of, id = next(self._waiting.irange((pool, task)), (None, None, None))
+        return id if of == [pool, task] else None
+
     def count(self, by: ScheduledBy, job: Job, sign: int) -> None:
         """Note that a job in progress enters (1) or leaves (-1) the queue of its state."""
+        if job.history is not None and job.history.waits_for_run:
+            (self._waiting.add if sign > 0 else self._waiting.remove)((by.pool, by.task, job.id))
+            return
         if sign > 0:
             self._by_pool.setdefault(by.pool, {}).setdefault(by.task, {})[job.id] = job
             return

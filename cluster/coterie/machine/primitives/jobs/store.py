@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
-from itertools import count
 from typing import Any
 
 from sortedcontainers import SortedDict, SortedList
@@ -49,6 +48,13 @@ from coterie.machine.primitives.jobs.tubes import (
     Tube,
     TubeQueueEntry,
 )
+from coterie.machine.primitives.jobs.workers import Workers, key_of
+
+DEFERRED_MS = 3_600_000
+"""How long a suspect waits for a worker to become idle. Then it is offered again."""
+
+RUN_WAIT_MS = 30 * 86_400_000
+"""How long a retried job of a schedule waits at most for the other runs."""
 
 
 class JobStore:
@@ -80,9 +86,7 @@ class JobStore:
         self.kept = compat.KeptTubes(core, self.tubes, self.tube, self.remove_if_unused)
         self.finished = FinishedJobs(core)
         self.scheduled = ScheduledJobs()
-        self._workers = failures.Workers()
-        # Tube and id of the suspects that wait for a worker without one.
-        self._deferred: SortedList[tuple[str, int]] = SortedList()
+        self.workers = Workers(core, self.end_delay)
         self.last_id = 0
         self.skipped = 0
         self.tubes_made = 0
@@ -154,13 +158,18 @@ class JobStore:
         for tube in entry.tubes:
             tube.waiters.insert(tube.rank(entry), entry)
         self.waiters += 1
+        self.workers.count_wait(entry, 1)
 
     def leave(self, entry: TubeQueueEntry) -> None:
         """Remove a queue entry from the queues of its tubes."""
         self.core.budget.spend(4 * len(entry.tubes))
         self.waiters -= 1
+        self.workers.count_wait(entry, -1)
         for tube in entry.tubes:
             del tube.waiters[tube.rank(entry)]
+            if tube.waiters and tube.ready:
+                # It may have been among too many blocked waiters for `next_waiter`.
+                self._wake(tube)
             self.remove_if_unused(tube)
 
     def entries(self) -> Iterator[TubeQueueEntry]:
@@ -290,7 +299,7 @@ class JobStore:
             self._forget_date(job)
             self.arm(tube)
             if job.history is not None:
-                job.history.is_deferred = False
+                job.history.deferred_for, job.history.waits_for_run = None, False
         if job.group is not None and state != READY and tube.waiters:
             # The job may have blocked its group.
             self.core.mark_dirty(KIND, tube.name)
@@ -311,8 +320,8 @@ class JobStore:
         elif job.schedule is not None and state != BURIED:
             self.core.budget.left -= 4
             self.scheduled.count(job.schedule, job, by)
-        if state == DELAYED and job.history is not None and job.history.is_deferred:
-            (self._deferred.add if by > 0 else self._deferred.remove)((job.tube.name, job.id))
+        if state == DELAYED and job.history is not None and job.history.deferred_for:
+            self.workers.count_deferred(job.history.deferred_for, job, by)
         if job.group is not None:
             assert job.tube.groups is not None
             job.tube.groups.count(job.group, job, by)
@@ -353,11 +362,23 @@ class JobStore:
 
     def kick(self, job: Job) -> None:
         """Make a buried or delayed job ready."""
+        was_buried = job.state == BURIED
         self.dequeue(job)
         job.counters.kicks += 1
         self._restart_failures(job)
         self.emit("kicked", job)
-        self.make_ready(job)
+        self.make_ready(job, self._wait_for_run(job) if was_buried else 0)
+
+    def _wait_for_run(self, job: Job) -> int:
+        """Return the delay of a job that was given up and is retried: it must not overlap another run."""
+        if (
+            job.schedule is None
+            or job.is_dead
+            or not self.scheduled.schedules.is_busy(job.schedule)
+        ):
+            return 0
+        job.counters.waits_for_run = True
+        return RUN_WAIT_MS
 
     def revive(self, job: Job, tube: Tube) -> None:
         """Return a dead letter to its former tube. It gets its key back, unless another job has it."""
@@ -379,7 +400,7 @@ class JobStore:
         self._restart_failures(job)
         tube.total += 1
         self.emit(what, job, came_from=source.name)
-        self.make_ready(job)
+        self.make_ready(job, self._wait_for_run(job))
         self.remove_if_unused(source)
 
     # Reservations.
@@ -388,6 +409,10 @@ class JobStore:
         """Reserve the first jobs of these tubes: by priority, then by the turns of the tubes."""
         budget, session = self.core.budget, taker.session
         budget.spend(len(tubes))
+        name = taker.name or (None if session is None else session.id)
+        key = key_of(taker.principal, name, is_front=taker.is_front)
+        if key is not None and self.workers.is_blocked(key):
+            return ()
         firsts = [first for tube in tubes if (first := self._offer(tube, taker))]
         if not firsts:
             return ()
@@ -398,18 +423,19 @@ class JobStore:
             limit = min(limit, max(room, 1))
         taken: list[Reservation] = []
         size = 0
-        for _ in budget.some(count()):
+        for _ in budget.some(range(limit)):
             best = heappop(firsts)[-1]
-            if best.history is not None and self._is_second_suspect(best, taker):
-                self._defer(best)
-            else:
-                size += len(best.body)
-                if taken and size > limits.RESERVED_BYTES_MAX:
-                    break
-                taken.append(self.reserve(best, taker))
-                if len(taken) == limit:
-                    break
-            if first := self._offer(best.tube, taker):
+            if best.history is not None and key is not None and failures.is_suspect(best):
+                if not self.workers.is_busy(key):
+                    return (self.reserve(best, taker),)
+                if not taken:
+                    self._defer(best, key)
+                break
+            size += len(best.body)
+            if taken and size > limits.RESERVED_BYTES_MAX:
+                break
+            taken.append(self.reserve(best, taker))
+            if len(taken) < limit and (first := self._offer(best.tube, taker)):
                 heappush(firsts, first)
             if not firsts:
                 break
@@ -422,20 +448,23 @@ class JobStore:
         entry, job = first
         return job.priority, 0 if taker.is_front else tube.served, entry, job
 
-    def _is_second_suspect(self, job: Job, taker: Taker) -> bool:
-        if taker.is_front or not failures.is_suspect(job):
-            return False
-        name = taker.name or (None if taker.session is None else taker.session.id)
-        return self._workers.has_suspect(taker.principal, name)
-
-    def _defer(self, job: Job) -> None:
-        """Delay a suspect, so that the jobs after it can start. The end of another suspect ends the delay."""
+    def _defer(self, job: Job, key: str) -> None:
+        """Delay a suspect until a busy worker is idle."""
         self.core.budget.spend(ACTION)
         self.dequeue(job)
-        job.counters.is_deferred = True
-        # With many suspects, each one is offered less often.
-        self.make_ready(job, 1_000 + 10 * len(self._deferred))
-        self._wake(job.tube)
+        job.counters.deferred_for = key
+        self.make_ready(job, DEFERRED_MS)
+
+    def next_waiter(self, tube: Tube, job: Job) -> TubeQueueEntry | None:
+        """Return the first waiter that is not blocked; for a suspect, an idle one if possible."""
+        found, wants_idle = None, job.history is not None and failures.is_suspect(job)
+        for entry in self.core.budget.some(tube.waiters, 8):
+            key = key_of(entry.principal, entry.worker or entry.session, is_front=entry.is_front)
+            if not self.workers.is_blocked(key):
+                if not (wants_idle and self.workers.is_busy(key)):
+                    return entry
+                found = found or entry
+        return found
 
     def reserve(self, job: Job, taker: Taker) -> Reservation:
         """Reserve a job."""
@@ -499,7 +528,7 @@ class JobStore:
     def arm_hold(self, hold: Hold) -> None:
         """Set the timer of a reservation, and count it."""
         self.core.accounts.add(hold)
-        self._workers.add(hold)
+        self.workers.add(hold)
         self.core.bulk_deadlines.arm(JOB_TTR, hold.token, hold)
 
     def end_hold(self, job: Job) -> Hold:
@@ -508,16 +537,12 @@ class JobStore:
         assert hold is not None, "the job is not reserved"
         core.bulk_deadlines.disarm(hold)
         core.accounts.remove(hold)
-        self._workers.remove(hold)
+        self.workers.remove(hold)
         self.dequeue(job)
         job.hold = None
         session = self.session_of(hold)
         if session is not None:
             session.remove_grant((KIND, job.tube.name, str(job.id)))
-        if hold.is_suspect:
-            tube, id = next(self._deferred.irange((job.tube.name,)), (None, 0))
-            if tube == job.tube.name:
-                self.end_delay(self.jobs[id])
         return hold
 
     def report(self, job: Job, hold: Hold, result: str, session: Session | None = None) -> None:

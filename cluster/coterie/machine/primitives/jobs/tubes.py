@@ -52,7 +52,8 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
         ready_ms: cluster time at which the job last became ready; 0 if unknown.
         started_ms: wall time of the last reservation; 0 without one.
         deaths: the last failures in a row that were a timeout or an expired session.
-        is_deferred: it is a suspect that is delayed, because a worker already had one.
+        deferred_for: it is a suspect that is delayed until the worker with this key is idle.
+        waits_for_run: it was retried by hand, and is delayed until its schedule has no other run.
     """
 
     attempts: int = 0
@@ -69,7 +70,8 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     ready_ms: int = 0
     started_ms: int = 0
     deaths: int = 0
-    is_deferred: bool = False
+    deferred_for: str | None = None
+    waits_for_run: bool = False
 
     @property
     def recent_failures(self) -> int:
@@ -206,6 +208,11 @@ class Job(msgspec.Struct, gc=False, eq=False):
         return self.key is not None and not self.is_dead
 
     @property
+    def is_out_of_turn(self) -> bool:
+        """Whether it is a run that was given up, and must not block the other runs of its schedule."""
+        return self.schedule is not None and (self.state == BURIED or self.counters.waits_for_run)
+
+    @property
     def is_dead(self) -> bool:
         """Whether it was moved to its dead letter tube."""
         return self.history is not None and self.history.came_from is not None
@@ -315,8 +322,8 @@ class Groups:
     """The groups of one tube, and the job that each of them offers next.
 
     A group offers its first ready job. With a limit of 1, a job that has been reserved before comes first
-    instead, and the group offers nothing while that job is delayed or buried; but the buried job of a
-    schedule does not block the next runs. Offers exist for all limits at once, so a new limit changes
+    instead, and the group offers nothing while that job is delayed or buried; but see
+    `Job.is_out_of_turn`. Offers exist for all limits at once, so a new limit changes
     nothing here.
 
     Attributes:
@@ -358,7 +365,7 @@ class Groups:
         if job.state == RESERVED:
             group.reserved += by
             change(self._reserved, (name, job.id))
-        elif job.history and job.history.attempts and not (job.schedule and job.state == BURIED):
+        elif job.history and job.history.attempts and not job.is_out_of_turn:
             change(self._started, (name, job.id))
         for key, offer in group.offers:
             self._offers[key].remove(offer)
@@ -451,6 +458,11 @@ class TubeQueueEntry(QueueEntry):
     def names(self) -> tuple[str, ...]:
         """Names of its tubes."""
         return tuple(tube.name for tube in self.tubes)
+
+    @property
+    def principal(self) -> str:
+        """That of its request."""
+        return next(iter(self.parked.values())).principal
 
     @property
     def queue_count(self) -> int:

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from coterie.api.jobs import PutJob, Retry, ScheduledBy
+from coterie.api.failures import Failure, LastError
+from coterie.api.jobs import DuplicateKey, PutJob, Retry, ScheduledBy
 from coterie.api.schema.base import Refusal
-from coterie.api.tasks import FAILED, LastRun
+from coterie.api.tasks import ALLOW, FAILED, LastRun
 from coterie.machine.kernel.core import Core
 from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.jobs.tubes import DELAYED, Job
@@ -17,7 +18,7 @@ from coterie.machine.primitives.tasks.pools import KIND, Task, TaskPool
 from coterie.machine.primitives.tasks.runs import Runs
 
 _BUFFERED = "buffered slot"
-"""The kind of the hand-over that starts a buffered slot. Its name is the pool and the task, in two lines."""
+"""The kind of the hand-over that starts a retried job or a buffered slot. Its name is the pool and the task, in two lines."""
 
 
 class JobRuns:
@@ -58,7 +59,7 @@ class JobRuns:
         return sorted(jobs, key=lambda job: job.id)
 
     def put(self, task: Task, slot_ms: int) -> Refusal | None:
-        """Put the job of a slot, or return the refusal."""
+        """Put the job of a slot, or return the refusal. The run has then failed, unless it only overlaps."""
         template = task.job
         assert template is not None
         self._core.budget.spend(15)
@@ -68,12 +69,22 @@ class JobRuns:
             template = template._replace(retry=retry._replace(max_failures=task.max_failures))
         template = template._replace(name=template.name or task.id)
         command = PutJob(body=body, is_text=is_text, **template._asdict())
-        return self._jobs.put_for(
-            task.principal, command, ScheduledBy(task.pool.name, task.id, slot_ms)
-        )
+        by = ScheduledBy(task.pool.name, task.id, slot_ms)
+        refusal = self._jobs.put_for(task.principal, command, by)
+        overlaps = isinstance(refusal, DuplicateKey) and refusal.state != "buried"
+        if refusal is not None and not overlaps:
+            core, failure = self._core, Failure(refusal.code, refusal.detail()[:1_000])
+            with core.accounts.changing(task):
+                task.last_error = LastError(
+                    *core.accounts.storable(task.principal, failure), core.wall_ms
+                )
+            core.tallies.count(KIND, by.pool, "failed")
+            self._end_failed(task)
+            self._runs.add_failed(task, slot_ms, 1, 1)
+        return refusal
 
     def retry_now(self, task: Task) -> bool:
-        """End the back-off of the oldest delayed job of a task. Return False if there is none."""
+        """End the backoff of the oldest delayed job of a task. Return False if there is none."""
         self._core.budget.spend(self.count(task) // 4)
         job = next((job for job in self.of(task) if job.state == DELAYED), None)
         if job is not None:
@@ -86,7 +97,12 @@ class JobRuns:
 
     def _settle(self, name: str) -> None:
         pool, _, id = name.partition("\n")
-        if (task := self._task(pool, id)) is not None:
+        store = self._jobs.store
+        if store.scheduled.of_task(pool, id):
+            return
+        if (waiting := store.scheduled.first_waiting(pool, id)) is not None:
+            store.end_delay(store.jobs[waiting])
+        elif (task := self._task(pool, id)) is not None:
             self._start_buffered(task)
 
     def _task(self, pool: str, id: str) -> Task | None:
@@ -119,10 +135,17 @@ class JobRuns:
             self._end_failed(task)
             self._runs.add_failed(task, by.slot_ms, job.counters.attempts, job.counters.failures)
 
-    def idle(self, by: ScheduledBy) -> None:
-        """Start the buffered slot of a task, if it has one."""
+    def is_busy(self, by: ScheduledBy) -> bool:
+        """Return whether a task has a job in progress, and does not allow another one."""
         task = self._task(by.pool, by.task)
-        if task is not None and task.timing is not None and task.timing.buffered_ms is not None:
+        timing = None if task is None else task.timing
+        return bool(task and timing and timing.schedule.overlap != ALLOW and self.count(task))
+
+    def idle(self, by: ScheduledBy) -> None:
+        """Start the next retried job or the buffered slot of a task, if it has one."""
+        task = self._task(by.pool, by.task)
+        is_buffered = task and task.timing and task.timing.buffered_ms is not None
+        if is_buffered or self._jobs.store.scheduled.first_waiting(by.pool, by.task):
             self.start_buffered_later(by.pool, by.task)
 
     def _end_failed(self, task: Task) -> None:
