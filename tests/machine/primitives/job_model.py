@@ -679,7 +679,7 @@ class JobModel(JobTables):
         """Make the suspect of an idle worker ready, or else return the tubes that it waits for."""
         for job in self.jobs:
             if job.deferred_for == session and not self.jobs_of(session):
-                freed = self.unblocked(job)
+                freed, self.tubes[job.tube].served = self.unblocked(job), 0
                 self.enqueue(job, 0)
                 return [*freed, job.tube] if self.queue(job.tube) else freed
         waits = [] if self.is_blocked(session) else [w for w in self.waits if w.session == session]

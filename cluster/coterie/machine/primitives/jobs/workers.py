@@ -111,7 +111,10 @@ class Workers:
 
     def _settle(self, key: str) -> None:
         if key not in self._loads and key in self._deferred:
-            self._end_delay(self._deferred[key])
+            job = self._deferred[key]
+            # The worker has become idle for this job, so its tube is next.
+            job.tube.served = 0
+            self._end_delay(job)
         elif not self.is_blocked(key):
             for entry in islice(self._waits.get(key.partition("\n")[2], {}).values(), _WAITS_MAX):
                 self._core.budget.spend(1 + len(entry.tubes) // 8)
