@@ -266,11 +266,11 @@ def test_an_unknown_task_or_argument_is_given_up_at_last(
 ) -> None:
     tube = coterie.client().tube("shop/default")
     job = tube.put({"task": f"{shop.__name__}.{task}", "kwargs": kwargs}).job
-    with working(make(UNKNOWN_TASK_TIMEOUT="4s")):
+    with working(make(UNKNOWN_TASK_TIMEOUT="5s")):
         for failures in range(2):
             # A retry by an operator allows the whole time again.
             tube.retry()
-            for delay_ms in (2_000, 4_000):
+            for delay_ms in (2_000, 3_000):
                 until(lambda: tube.show().delayed)
                 assert (tube.job(job).failures, tube.job(job).delay_ms) == (failures, delay_ms)
                 coterie.advance(delay_ms / 1_000)

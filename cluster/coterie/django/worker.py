@@ -137,7 +137,9 @@ class TaskWorker:
             return
         if not delays:
             LOG.warning("%s waits for a worker of another version: %s", job, error)
-        job.release(delay=(UNKNOWN_TASK_DELAY_MS << delays) / 1_000)
+        delay_ms = UNKNOWN_TASK_DELAY_MS << delays
+        waited_ms = delay_ms - UNKNOWN_TASK_DELAY_MS
+        job.release(delay=min(delay_ms, timeout_ms - waited_ms) / 1_000)
 
     def _attempt(self, job: Job, result: Any) -> object:
         options = self._config.options_of(result.task)

@@ -100,6 +100,7 @@ class ModelJob:
     started_ms: int | None = None
     deaths: int = 0
     deferred_for: str | None = None
+    has_waited: bool = False
     # Of its reservation.
     is_front: bool = False
     is_suspect: bool = False
@@ -213,11 +214,29 @@ class JobTables(PrimitiveModel):
         is_awaited = any(job.deferred_for == session for job in self.jobs)
         return is_awaited or any(job.is_suspect for job in self.jobs_of(session))
 
+    def deferred_in(self, name: str) -> ModelJob | None:
+        """Return the oldest deferred suspect of a tube, if it may run now."""
+        job = next((one for one in self.jobs if one.tube == name and one.deferred_for), None)
+        if job is None or (tube := self.tubes[name]).resumes_ms or tube.opens_ms:
+            return None
+        limit = tube.settings.group_limit if job.group else None
+        mine = [one for one in self.jobs if (one.tube, one.group) == (name, job.group)]
+        if limit and sum(one.state == "reserved" for one in mine) >= limit:
+            return None
+        return job if limit != 1 or next(one for one in mine if one.attempts) is job else None
+
     def next_waiter(self, tube: str) -> NaiveWait | None:
         """Return the waiter that is offered the next job of a tube."""
         job = self.next_job(tube)
+        idle = [
+            w
+            for w in self.queue(tube)
+            if w.session and not w.wants[3] and not self.jobs_of(w.session)
+        ]
+        if idle and self.deferred_in(tube):
+            return idle[0]
         free = [w for w in self.queue(tube) if w.wants[3] or not self.is_blocked(w.session)]
-        if job is not None and self.suspect(job):
+        if job is not None and self.suspect(job) and not self.deferred_in(tube):
             free = [w for w in free if w.wants[3] or not self.jobs_of(w.session)] or free
         return free[0] if job is not None and free else None
 
@@ -237,7 +256,7 @@ class JobTables(PrimitiveModel):
         """Return the worker and the tube that may continue if this job changes."""
         freed = self.leave_worker(job)
         if job.state == "reserved" and job.session and not job.is_front:
-            is_last = self.jobs_of(job.session) == [job] and self.is_blocked(job.session)
+            is_last = self.jobs_of(job.session) == [job] and any(j.deferred_for for j in self.jobs)
             freed += [WORKER + job.session] if job.is_suspect or is_last else []
         if job.group and job.state != "ready" and self.queue(job.tube):
             freed.append(job.tube)
@@ -424,6 +443,7 @@ class JobModel(JobTables):
             self.resolve(wait, Reserved(()))
         elif kind == 7:
             (job,) = (j for j in self.jobs if j.id == number)
+            job.has_waited |= bool(job.deferred_for)
             self.enqueue(job, 0)
             self.hand_out([job.tube])
         elif kind == 8:
@@ -572,8 +592,12 @@ class JobModel(JobTables):
         """Reserve a job."""
         self.unblocked_workers += self.leave_worker(job)
         others = [] if is_front else self.jobs_of(session)
-        job.is_front, job.is_suspect, job.is_shared = is_front, self.suspect(job), False
-        job.started_ms = self.wall_ms
+        job.is_front, job.is_suspect, job.is_shared = (
+            is_front,
+            self.suspect(job) and not job.has_waited,
+            False,
+        )
+        job.started_ms, job.has_waited = self.wall_ms, False
         for one in [*others, job] if others else ():
             one.is_shared = True
         lasts_ms = hold_ms or job.ttr_ms
@@ -616,15 +640,22 @@ class JobModel(JobTables):
             limit = min(limit, max(1, limits.OWNED_PER_SESSION_MAX - self.session_size(session)))
         taken: list[Reservation] = []
         is_known = bool(session) and not is_front
+        if is_known and not self.jobs_of(session):
+            for suspect in filter(None, map(self.deferred_in, tubes)):
+                freed = self.unblocked(suspect)
+                self.unblocked_workers += freed
+                return (self.reserve(suspect, session, hold_ms, is_front),)
         while len(taken) < limit and not (is_known and self.is_blocked(session)):
             ready = [job for name in tubes if (job := self.next_job(name))]
             if not ready:
                 break
             turns = {job.id: 0 if is_front else self.tubes[job.tube].served for job in ready}
             best = min(ready, key=lambda job: (job.priority, turns[job.id], job.rank))
-            if is_known and self.suspect(best) and self.jobs_of(session):
+            if is_known and not self.jobs_of(session):
+                best.has_waited = False
+            if is_known and self.suspect(best) and self.jobs_of(session) and not best.has_waited:
                 if not taken:
-                    self.enqueue(best, 3_600_000)
+                    self.enqueue(best, 15_000 * 2 ** min(best.deaths, 8))
                     best.deferred_for = session
                 break
             size = sum(len(one.body) for one in taken) + len(best.body)
@@ -671,20 +702,17 @@ class JobModel(JobTables):
                         continue
                 if taken := self.take(tubes, limit, wait.session, hold_ms, is_front):
                     self.resolve(wait, Reserved(taken))
+                    names += self.unblocked_workers
+                    self.unblocked_workers = []
                     names += [
                         one for one in tubes if self.queue(one) and self.ordered(one, "ready")
                     ]
 
     def unblock(self, session: str) -> list[str]:
-        """Make the suspect of an idle worker ready, or else return the tubes that it waits for."""
-        for job in self.jobs:
-            if job.deferred_for == session and not self.jobs_of(session):
-                freed, self.tubes[job.tube].served = self.unblocked(job), 0
-                self.enqueue(job, 0)
-                return [*freed, job.tube] if self.queue(job.tube) else freed
-        waits = [] if self.is_blocked(session) else [w for w in self.waits if w.session == session]
-        waits = sorted((wait for wait in waits if not wait.wants[3]), key=lambda w: w.arrival)
-        return [name for wait in waits for name in wait.wants[0] if self.ordered(name, "ready")]
+        """Return the tubes that a worker waits for, and that may have a job for it."""
+        waits = [wait for wait in self.waits if wait.session == session and not wait.wants[3]]
+        names = [name for wait in sorted(waits, key=lambda w: w.arrival) for name in wait.wants[0]]
+        return [name for name in names if self.ordered(name, "ready") or self.deferred_in(name)]
 
     def position(self, wait: NaiveWait) -> int:
         return 1 + [w.order for w in self.queue(wait.name)].index(wait.order)
@@ -894,7 +922,7 @@ class JobModel(JobTables):
         if isinstance(command, (ReleaseJob, BuryJob)) and command.error is not None:
             self.fail(job, command.error, command.traceback)
         if isinstance(command, ReleaseJob):
-            job.releases += 1
+            job.releases, job.deaths = job.releases + 1, 0
             job.delay_ms, date_ms = self.delay_of(command)
             if command.error and command.delay_ms is None and date_ms is None:
                 job.delay_ms = self.backoff_ms(job)

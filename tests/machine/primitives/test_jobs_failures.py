@@ -144,16 +144,18 @@ class TestSuspects:
         self, drive: Drive
     ) -> None:
         own = self.suspect(drive)
+        drive.one(put("third"))
+        taken(drive, "third", worker="third")
         after(drive, 1_000)
         assert len(drive.ask(put(), put("other"))) == 2
-        assert ids(taken(drive, worker="third")) == [3]
+        assert ids(taken(drive, worker="third")) == [4]
         after(drive, 1)
         (alone,) = reserved(drive.ask(DeleteJob(1, own.token))[-1])
         drive.one(ReserveJobs(("other",), wait_ms=60_000, worker="busy"))
         after(drive, 1)
         assert (alone.job, ids(list(reserved(drive.ask(DeleteJob(2, alone.token))[-1])))) == (
             2,
-            [4],
+            [5],
         )
 
     def test_an_idle_worker_gets_a_suspect_before_a_busy_one(self, drive: Drive) -> None:
@@ -161,6 +163,29 @@ class TestSuspects:
         drive.one(ReserveJobs(MAIL, wait_ms=60_000, worker="idle"))
         after(drive, 1_000)
         assert seen(drive, 2).worker == "idle"
+
+    def test_any_worker_that_becomes_idle_gets_a_deferred_suspect_first(self, drive: Drive) -> None:
+        self.suspect(drive)
+        after(drive, 1_000)
+        drive.one(put(priority=-1))
+        assert ids(taken(drive, limit=9, worker="new")) == [2]
+        assert seen(drive, 3).worker == "busy"
+
+    def test_a_worker_that_never_becomes_idle_is_blocked_for_a_limited_time(
+        self, drive: Drive
+    ) -> None:
+        """Its job may be waiting for one of another tube."""
+        self.suspect(drive)
+        after(drive, 1_000)
+        drive.one(put("other"))
+        after(drive, 30_000)
+        assert [seen(drive, id).worker for id in (1, 2, 3)] == ["busy"] * 3
+
+    def test_a_clean_attempt_ends_the_suspicion(self, drive: Drive) -> None:
+        self.suspect(drive)
+        after(drive, 1_000)
+        (job,) = taken(drive, worker="new")
+        assert ids(list(reserved(drive.ask(ReleaseJob(job.job, job.token))[-1]))) == [2]
 
     def test_a_worker_continues_if_its_suspect_is_cancelled(self, drive: Drive) -> None:
         self.suspect(drive)

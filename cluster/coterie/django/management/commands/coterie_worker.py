@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import multiprocessing
 import os
 import threading
 from argparse import ArgumentParser
@@ -14,6 +15,13 @@ from coterie.django.management.base import BackendCommand
 
 # How long the process may take to exit while tasks are still running.
 EXIT_S = 0.5
+
+
+def _exit_now(code: int) -> None:
+    """End this process, and the process pools of its tasks."""
+    for child in multiprocessing.active_children():
+        child.kill()
+    os._exit(code)
 
 
 class Command(BackendCommand):
@@ -47,6 +55,6 @@ class Command(BackendCommand):
         finally:
             # At its exit, Python would wait for the threads of async tasks and of executors.
             if worker.has_running_tasks and self._called_from_command_line:
-                deadline = threading.Timer(EXIT_S, os._exit, [code])
+                deadline = threading.Timer(EXIT_S, _exit_now, [code])
                 deadline.daemon = True
                 deadline.start()

@@ -283,6 +283,7 @@ class Jobs(WallTimePrimitive):
         if delay_ms > 0:
             compat.set_due(job, self._core.now_ms + delay_ms)
         if command.error is None:
+            job.counters.deaths = 0
             store.report(job, hold, "released")
             store.make_ready(job, delay_ms, at_ms)
         else:
@@ -494,9 +495,7 @@ class Jobs(WallTimePrimitive):
         """Give ready jobs to waiting workers."""
         core, tube = self._core, self.store.tubes.get(name)
         while tube is not None and tube.waiters:
-            if core.interrupts(KIND, name) or not (first := tube.next_job(core.budget)):
-                return
-            if (entry := self.store.next_waiter(tube, first[1])) is None:
+            if core.interrupts(KIND, name) or (entry := self.store.next_waiter(tube)) is None:
                 return
             session = None
             if entry.session is not None:

@@ -48,10 +48,7 @@ from coterie.machine.primitives.jobs.tubes import (
     Tube,
     TubeQueueEntry,
 )
-from coterie.machine.primitives.jobs.workers import Workers, key_of
-
-DEFERRED_MS = 3_600_000
-"""How long a suspect waits for a worker to become idle. Then it is offered again."""
+from coterie.machine.primitives.jobs.workers import Workers, deferral_ms, key_of
 
 RUN_WAIT_MS = 30 * 86_400_000
 """How long a retried job of a schedule waits at most for the other runs."""
@@ -86,7 +83,7 @@ class JobStore:
         self.kept = compat.KeptTubes(core, self.tubes, self.tube, self.remove_if_unused)
         self.finished = FinishedJobs(core)
         self.scheduled = ScheduledJobs()
-        self.workers = Workers(core, self.end_delay)
+        self.workers = Workers(core, self.jobs)
         self.last_id = 0
         self.skipped = 0
         self.tubes_made = 0
@@ -411,8 +408,12 @@ class JobStore:
         budget.spend(len(tubes))
         name = taker.name or (None if session is None else session.id)
         key = key_of(taker.principal, name, is_front=taker.is_front)
-        if key is not None and self.workers.is_blocked(key):
-            return ()
+        if key is not None:
+            if not self.workers.is_busy(key):
+                for suspect in filter(None, map(self.workers.deferred_in, tubes)):
+                    return (self.reserve(suspect, taker),)
+            if self.workers.is_blocked(key):
+                return ()
         firsts = [first for tube in tubes if (first := self._offer(tube, taker))]
         if not firsts:
             return ()
@@ -427,10 +428,12 @@ class JobStore:
             best = heappop(firsts)[-1]
             if best.history is not None and key is not None and failures.is_suspect(best):
                 if not self.workers.is_busy(key):
+                    best.history.has_waited = False
                     return (self.reserve(best, taker),)
-                if not taken:
-                    self._defer(best, key)
-                break
+                if not best.history.has_waited:
+                    if not taken:
+                        self._defer(best, key)
+                    break
             size += len(best.body)
             if taken and size > limits.RESERVED_BYTES_MAX:
                 break
@@ -449,19 +452,27 @@ class JobStore:
         return job.priority, 0 if taker.is_front else tube.served, entry, job
 
     def _defer(self, job: Job, key: str) -> None:
-        """Delay a suspect until a busy worker is idle."""
+        """Delay a suspect until a worker is idle, and block this one."""
         self.core.budget.spend(ACTION)
         self.dequeue(job)
         job.counters.deferred_for = key
-        self.make_ready(job, DEFERRED_MS)
+        self.make_ready(job, deferral_ms(job))
 
-    def next_waiter(self, tube: Tube, job: Job) -> TubeQueueEntry | None:
-        """Return the first waiter that is not blocked; for a suspect, an idle one if possible."""
-        found, wants_idle = None, job.history is not None and failures.is_suspect(job)
-        for entry in self.core.budget.some(tube.waiters, 8):
+    def next_waiter(self, tube: Tube) -> TubeQueueEntry | None:
+        """Return the waiter that is offered the next job of a tube, if there is one; for a suspect, an idle one."""
+        budget, workers = self.core.budget, self.workers
+        first, deferred = tube.next_job(budget), workers.deferred_in(tube)
+        if first is None and deferred is None:
+            return None
+        is_suspect = first is not None and failures.is_suspect(first[1])
+        found = None
+        for entry in budget.some(tube.waiters, 8):
             key = key_of(entry.principal, entry.worker or entry.session, is_front=entry.is_front)
-            if not self.workers.is_blocked(key):
-                if not (wants_idle and self.workers.is_busy(key)):
+            is_busy = workers.is_busy(key)
+            if deferred is not None and key is not None and not is_busy:
+                return entry
+            if first is not None and not workers.is_blocked(key):
+                if deferred is None and not (is_suspect and is_busy):
                     return entry
                 found = found or entry
         return found
@@ -489,11 +500,11 @@ class JobStore:
             taker.name,
             taker.principal,
             taker.is_front,
-            job.history is not None and failures.is_suspect(job),
+            job.history is not None and not job.history.has_waited and failures.is_suspect(job),
         )
         counters = job.counters
         counters.attempts += 1
-        counters.started_ms = core.wall_ms
+        counters.started_ms, counters.has_waited = core.wall_ms, False
         job.mark_reserved(hold)
         self.enqueue(job)
         self.arm_hold(hold)
@@ -683,8 +694,10 @@ class JobStore:
 
     def _on_due(self, due: DelayTimer) -> None:
         """Make the first delayed job of a tube ready."""
-        due.tube.due = None
-        self.end_delay(self.jobs[due.entry & ID_MASK])
+        due.tube.due, job = None, self.jobs[due.entry & ID_MASK]
+        if job.history is not None and job.history.deferred_for:
+            job.history.has_waited = True
+        self.end_delay(job)
 
     def _on_ttr(self, hold: Hold) -> None:
         """End a reservation whose TTR is exceeded."""

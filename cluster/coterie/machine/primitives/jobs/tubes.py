@@ -52,7 +52,8 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
         ready_ms: cluster time at which the job last became ready; 0 if unknown.
         started_ms: wall time of the last reservation; 0 without one.
         deaths: the last failures in a row that were a timeout or an expired session.
-        deferred_for: it is a suspect that is delayed until the worker with this key is idle.
+        deferred_for: it is a suspect that is delayed, and blocks the worker with this key; see `workers.py`.
+        has_waited: no worker became idle during that delay, so its next attempt need not be alone.
         waits_for_run: it was retried by hand, and is delayed until its schedule has no other run.
     """
 
@@ -72,6 +73,7 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     deaths: int = 0
     deferred_for: str | None = None
     waits_for_run: bool = False
+    has_waited: bool = False
 
     @property
     def recent_failures(self) -> int:
@@ -380,6 +382,12 @@ class Groups:
                 self._offers[key] = SortedList()
             self._offers[key].add(offer)
 
+    def allows(self, job: Job, limit: int) -> bool:
+        """Return whether a limit allows the next attempt of a job that has had one."""
+        assert job.group is not None
+        is_next = limit > 1 or self._first_of(self._started, job.group) is job
+        return is_next and self.by_name[job.group].reserved < limit
+
     def blocker_of(self, job: Job, limit: int) -> Job | None:
         """Return a job that keeps the group of a ready job from starting one; None if there is none."""
         assert job.group is not None
@@ -540,6 +548,13 @@ class Tube:
     def is_available(self) -> bool:
         """Whether a job can be reserved now."""
         return self.next_job() is not None
+
+    def allows(self, job: Job) -> bool:
+        """Return whether the pause, the rate and the group limit allow the next attempt of a job."""
+        if self.pause is not None or self.throttle is not None:
+            return False
+        groups, limit = self.groups, self.group_limit
+        return job.group is None or groups is None or not limit or groups.allows(job, limit)
 
     def next_job(self, budget: Budget | None = None) -> tuple[int, Job] | None:
         """Return the job that can be reserved now, after its entry without `GROUPED`."""

@@ -1,26 +1,32 @@
 """What each worker has reserved, so that a suspect can run alone; see `failures.py`.
 
-An idle worker gets a suspect at once. For a busy one, the suspect is *deferred*: it is delayed until that
-worker is idle. From then until the end of the suspect's attempt, the worker is *blocked*, and gets no other
-job. Other workers continue. A worker without a name or a session is never known to be busy.
+An idle worker gets a suspect at once. If it is offered to a busy one, the suspect is *deferred*: it is delayed,
+and that worker is *blocked*, so that it gets no job and becomes idle. The first idle worker gets the suspect before
+any other job, and is blocked during the attempt. Other workers continue.
+
+A worker may never become idle, for example if its job waits for another one. So a deferral ends after a time, and the
+suspect then runs beside other jobs. That time doubles with each death, until it is longer than those jobs.
+
+A worker without a name or a session is never known to be busy or idle.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from itertools import islice
 from typing import Final
 
 import msgspec
+from sortedcontainers import SortedList
 
 from coterie.machine.kernel.core import Core
-from coterie.machine.primitives.jobs.tubes import KIND, Hold, Job, TubeQueueEntry
+from coterie.machine.primitives.jobs.tubes import KIND, Hold, Job, Tube, TubeQueueEntry
 
 _UNBLOCKED: Final = "unblocked worker"
 """The kind of the hand-over to a worker that may get jobs again. Its name is the key of the worker."""
 
-_WAITS_MAX: Final = 16
-"""Waits of one worker that this hand-over serves. A process has one for each of its worker objects."""
+
+def deferral_ms(job: Job) -> int:
+    """Return how long a suspect waits for an idle worker: 30 s after one death, and at most about an hour."""
+    return 15_000 << min(job.counters.deaths, 8)
 
 
 def key_of(principal: str, name: str | None, *, is_front: bool) -> str | None:
@@ -37,17 +43,15 @@ class _Load(msgspec.Struct, gc=False):
 
 
 class Workers:
-    """The workers that have reservations, by key.
+    """The workers that have reservations, by key. `jobs` are all jobs by id."""
 
-    Args:
-        end_delay: makes a delayed job ready.
-    """
-
-    def __init__(self, core: Core, end_delay: Callable[[Job], None]) -> None:
+    def __init__(self, core: Core, jobs: dict[int, Job]) -> None:
         self._core = core
-        self._end_delay = end_delay
+        self._jobs = jobs
         self._loads: dict[str, _Load] = {}
-        self._deferred: dict[str, Job] = {}
+        # Tube and id of the deferred suspects, and the workers that they block.
+        self._deferred: SortedList[tuple[str, int]] = SortedList()
+        self._draining: dict[str, None] = {}
         # By name, and in order of arrival.
         self._waits: dict[str, dict[int, TubeQueueEntry]] = {}
         core.settlers[_UNBLOCKED] = self._settle
@@ -59,7 +63,15 @@ class Workers:
     def is_blocked(self, key: str | None) -> bool:
         """Return whether a worker runs a suspect, or has to become idle for one."""
         load = self._loads.get(key or "")
-        return key in self._deferred or (load is not None and load.suspects > 0)
+        return key in self._draining or (load is not None and load.suspects > 0)
+
+    def deferred_in(self, tube: Tube) -> Job | None:
+        """Return the oldest deferred suspect of a tube, if the tube allows its reservation now."""
+        if not self._draining:
+            return None
+        self._core.budget.spend(1)
+        name, id = next(self._deferred.irange((tube.name,)), (None, 0))
+        return self._jobs[id] if name == tube.name and tube.allows(self._jobs[id]) else None
 
     def add(self, hold: Hold) -> None:
         """Count a reservation, and mark it and the worker's other ones as shared."""
@@ -87,15 +99,17 @@ class Workers:
         load.suspects -= hold.is_suspect
         if not load.holds:
             del self._loads[key]
-        if hold.is_suspect or (not load.holds and key in self._deferred):
+        if hold.is_suspect or (not load.holds and self._draining):
             self._core.mark_dirty(_UNBLOCKED, key)
 
     def count_deferred(self, key: str, job: Job, sign: int) -> None:
         """Note that a suspect begins (1) or ends (-1) to wait for a worker."""
         if sign > 0:
-            self._deferred[key] = job
+            self._deferred.add((job.tube.name, job.id))
+            self._draining[key] = None
         else:
-            del self._deferred[key]
+            self._deferred.remove((job.tube.name, job.id))
+            del self._draining[key]
             self._core.mark_dirty(_UNBLOCKED, key)
 
     def count_wait(self, entry: TubeQueueEntry, sign: int) -> None:
@@ -110,14 +124,9 @@ class Workers:
                 del self._waits[name]
 
     def _settle(self, key: str) -> None:
-        if key not in self._loads and key in self._deferred:
-            job = self._deferred[key]
-            # The worker has become idle for this job, so its tube is next.
-            job.tube.served = 0
-            self._end_delay(job)
-        elif not self.is_blocked(key):
-            for entry in islice(self._waits.get(key.partition("\n")[2], {}).values(), _WAITS_MAX):
-                self._core.budget.spend(1 + len(entry.tubes) // 8)
-                for tube in entry.tubes:
-                    if tube.ready:
-                        self._core.mark_dirty(KIND, tube.name)
+        budget = self._core.budget
+        for entry in budget.some(self._waits.get(key.partition("\n")[2], {}).values()):
+            budget.spend(len(entry.tubes) // 8)
+            for tube in entry.tubes:
+                if tube.ready or self.deferred_in(tube):
+                    self._core.mark_dirty(KIND, tube.name)
