@@ -32,6 +32,8 @@
     - {fault: respond, match: $renewal, code: rate_limited}
     - {fault: drop_response, match: $renewal}
     - {fault: count, match: $renewal, as: again}
+    # After a slow response, the client may already have asked the next node.
+    - {triggered: drop_response}
     - {triggered: again}
     - {use: client-checks}
     - {reply: check}
