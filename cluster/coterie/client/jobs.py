@@ -151,10 +151,8 @@ class AsyncTube(BaseObject):
             >>> await client.tube("mail").put({"to": "ann"}, delay="10m", key="welcome/ann")
             JobPut(job=..., tube='mail', state='delayed')
         """
-        put = self._put_request(priority, delay, ttr, dead_letter, at, group, keep)
-        put = partial(
-            put, name=name, retry=_retry(max_failures, retry_delay, retry_delay_max, None)
-        )
+        retry = _retry(max_failures, retry_delay, retry_delay_max, None)
+        put = self._put_request(priority, delay, ttr, dead_letter, at, group, keep, name, retry)
         request = put(body=payload_of(body, default), key=key, replace=replace or None)
         return await self._connection.send(request)
 
@@ -200,10 +198,8 @@ class AsyncTube(BaseObject):
             raise TypeError("keys: str; pass a list with one key for each body")
         if keys is not None and len(keys) != len(bodies):
             raise ValueError(f"keys: {len(keys)} for {len(bodies)} bodies; pass one for each body")
-        put = self._put_request(priority, delay, ttr, dead_letter, at, group, keep)
-        put = partial(
-            put, name=name, retry=_retry(max_failures, retry_delay, retry_delay_max, None)
-        )
+        retry = _retry(max_failures, retry_delay, retry_delay_max, None)
+        put = self._put_request(priority, delay, ttr, dead_letter, at, group, keep, name, retry)
         pairs = zip(bodies, keys or repeat(None), strict=False)
         parts = []
         # All bodies are converted first, so that a TypeError means that no job was put.
@@ -224,6 +220,8 @@ class AsyncTube(BaseObject):
         at: Moment | None,
         group: str | None,
         keep: Length | None,
+        name: str | None,
+        retry: dict[str, object] | None,
     ) -> Callable[..., ApiRequest[JobPut]]:
         """Return a function that makes the request for a job from its `body` and `key`."""
         return partial(
@@ -236,6 +234,8 @@ class AsyncTube(BaseObject):
             at=at,
             group=group,
             keep_ms=None if keep is None else ms_of(keep, "keep"),
+            name=name,
+            retry=retry,
         )
 
     async def job(self, job: int, *, wait: Length = 0) -> JobView:
@@ -422,7 +422,7 @@ class AsyncJob(Attempt):
         body: payload of the job.
         key: unique key within the tube, or None.
         priority: jobs with smaller numbers come first.
-        name: what it does; without a name, its id as text.
+        name: the name that it was put with, or else its id as text.
         max_failures: it is given up after this many failed attempts; 0: no limit.
         dead_letter: where the job is moved if it is given up, or None.
         group: its group, or None.

@@ -1,7 +1,7 @@
 """Bring the declared schedules, group limits and rates to the cluster.
 
-A deployment makes the cluster match the settings. A worker only creates what is missing, because its
-settings may be those of an older version. For the same reason, a deployment records what it has removed:
+A deployment makes the cluster match the settings. A worker only creates missing items, because its
+settings may be those of an older version. For the same reason, a deployment records the removed items:
 as the ids of the tasks in a second pool, which has no workers.
 """
 

@@ -2159,7 +2159,7 @@ class Job(JobMixin, SyncAttempt):
 
     @property
     def name(self) -> str:
-        """What it does; without a name, its id as text."""
+        """The name that it was put with, or else its id as text."""
         return self._inner.name
 
     @property

@@ -25,6 +25,11 @@ _NO_BRACKETS: Final = bytes(byte for byte in range(256) if byte not in _DEPTHS)
 _SIMPLE: Final = frozenset({str, type(None), type(msgspec.UNSET)})
 
 
+def without_strings(text: bytes) -> bytes:
+    """Return JSON text without its strings and keys."""
+    return b"".join(text.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2])
+
+
 class AsSent(msgspec.Struct, frozen=True):
     """A JSON payload, and its text in the request."""
 
@@ -36,8 +41,7 @@ class AsSent(msgspec.Struct, frozen=True):
         text = self.text
         if text.count(b"[") + text.count(b"{") <= depth:
             return False
-        outside_strings = text.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')[::2]
-        brackets = b"".join(outside_strings).translate(None, _NO_BRACKETS)
+        brackets = without_strings(text).translate(None, _NO_BRACKETS)
         return max(accumulate(map(_DEPTHS.__getitem__, brackets)), default=0) > depth
 
 

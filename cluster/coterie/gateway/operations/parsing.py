@@ -191,9 +191,7 @@ def is_cbor(content_type: str | None) -> bool:
 
 def _values_in_json(data: bytes) -> int:
     """Return the number of values in all arrays and objects; an empty one counts as having one."""
-    parts = data.replace(b"\\\\", b"").replace(b'\\"', b"").split(b'"')
-    outside_strings = b"".join(parts[::2])
-    return sum(map(outside_strings.count, b",[{"))
+    return sum(map(as_sent.without_strings(data).count, b",[{"))
 
 
 def wants_cbor(accept: str | None, content_type: str | None) -> bool:

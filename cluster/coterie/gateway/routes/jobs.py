@@ -248,7 +248,7 @@ def show(context: ReadContext, request: ParsedRequest) -> JobView:
 def unfinished(machine: Machine, request: ParsedRequest) -> Filter | None:
     """Return the events of a job; None if it is finished, buried or dead, or does not exist."""
     job = machine.jobs.store.jobs.get(check_id(request.path["job"], "job"))
-    if job is None or job.state == BURIED or (job.history and job.history.came_from):
+    if job is None or job.state == BURIED or job.is_dead:
         return None
     tubes = [job.tube.name] if job.dead_letter is None else [job.tube.name, job.dead_letter.tube]
     return Filter(tuple(f"{path_of(KIND, tube)}/jobs/{job.id}{END}" for tube in tubes), None)

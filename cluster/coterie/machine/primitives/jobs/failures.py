@@ -10,10 +10,8 @@ from __future__ import annotations
 
 from zlib import crc32
 
-from coterie.api.jobs import DEFAULT_RETRY, Retry
+from coterie.api.jobs import DEFAULT_RETRY
 from coterie.machine.primitives.jobs.tubes import Hold, Job
-
-_UNSET = Retry()
 
 
 def max_failures(job: Job, *, is_front: bool = False) -> int:
@@ -25,8 +23,8 @@ def max_failures(job: Job, *, is_front: bool = False) -> int:
     if job.dead_letter is not None and job.dead_letter.after:
         return job.dead_letter.after
     if is_front:
-        return (job.retry or _UNSET).max_failures or 0
-    return _setting(job, 0)
+        return (job.retry and job.retry.max_failures) or 0
+    return _setting(job, "max_failures")
 
 
 def backoff_ms(job: Job) -> int:
@@ -34,18 +32,18 @@ def backoff_ms(job: Job) -> int:
 
     Jitter adds up to a quarter, so that jobs that have failed together do not return together.
     """
-    first_ms, most_ms = _setting(job, 1), _setting(job, 2)
+    first_ms, most_ms = _setting(job, "delay_ms"), _setting(job, "delay_max_ms")
     delay_ms = first_ms << min(job.counters.recent_failures - 1, 42)
     jitter = crc32(b"%d %d" % (job.id, job.counters.attempts)) % 250
     return min(delay_ms + delay_ms * jitter // 1_000, max(most_ms, first_ms))
 
 
-def _setting(job: Job, index: int) -> int:
+def _setting(job: Job, name: str) -> int:
     """Return a member of `Retry`: that of the job, or else of its tube, or else the default."""
-    value = (job.retry or _UNSET)[index]
+    value = getattr(job.retry, name, None)
     if value is None:
-        value = (job.tube.retry or _UNSET)[index]
-    return (DEFAULT_RETRY[index] or 0) if value is None else value
+        value = getattr(job.tube.retry, name, None)
+    return int(getattr(DEFAULT_RETRY, name) if value is None else value)
 
 
 def is_suspect(job: Job) -> bool:
