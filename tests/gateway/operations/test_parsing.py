@@ -181,9 +181,9 @@ def test_meta_is_stored_as_sorted_json() -> None:
     assert parsing.meta_json(None) is None
 
 
-@pytest.mark.parametrize("meta", [{"a": b"x"}, {1: 2}, {"a": "x" * 5000}])
+@pytest.mark.parametrize("meta", [{"a": b"x"}, {"a": 2**70}, {1: 2}, {"a": "x" * 5000}])
 def test_invalid_meta_is_refused(meta: Any) -> None:
-    """Bytes, other keys than texts, and long texts."""
+    """Bytes, large numbers and long texts."""
     assert refused(parsing.meta_json, meta).reason == {"field": "meta"}
 
 

@@ -118,6 +118,7 @@ def test_deeply_nested_payloads_are_refused() -> None:
         (None, "data"),
         (float("nan"), "data"),
         ([float("-inf")], "data"),
+        (2**64, "data"),
         ({"x": b"bytes"}, "data"),
         ({7: "x"}, "data"),
         (["\ud800"], "data"),

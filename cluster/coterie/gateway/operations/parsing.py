@@ -479,20 +479,26 @@ def path_segment(raw: str, field: str) -> str:
         raise bad_request(field, "is not UTF-8") from None
 
 
-def check_plain(value: object, depth: int, field: str) -> None:
-    """Refuse values that JSON would change or CBOR does not support, and deep nesting."""
+def check_plain(value: object, depth: int, field: str, *, is_as_sent: bool = False) -> None:
+    """Refuse values that JSON would change or CBOR does not support, and deep nesting.
+
+    Args:
+        is_as_sent: its text is stored, so its integers can have any size.
+    """
     if depth == 0:
         raise bad_request(field, f"nests deeper than {JSON_DEPTH_MAX}")
     if isinstance(value, dict):
         for key, item in value.items():
             if not isinstance(key, str):
                 raise bad_request(field, "has a key that is not text; JSON needs text keys")
-            check_plain(item, depth - 1, field)
+            check_plain(item, depth - 1, field, is_as_sent=is_as_sent)
     elif isinstance(value, list):
         for item in value:
-            check_plain(item, depth - 1, field)
+            check_plain(item, depth - 1, field, is_as_sent=is_as_sent)
     elif isinstance(value, bytes):
         raise bad_request(field, "contains bytes, which JSON does not support; write them as text")
+    elif isinstance(value, int) and not is_as_sent and not -(2**63) <= value < 2**64:
+        raise bad_request(field, "contains a number of more than 64 bits; write it as text")
     elif isinstance(value, float) and not math.isfinite(value):
         raise bad_request(field, "contains a number that JSON does not support; write it as text")
 

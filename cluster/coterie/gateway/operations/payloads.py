@@ -74,7 +74,7 @@ def to_bytes(payload: object, field: str, bytes_max: int) -> tuple[bytes, bool |
     elif payload is None:
         raise bad_request(field, "is null; expected text, another JSON value, or bytes as base64")
     else:
-        check_plain(payload, JSON_DEPTH_MAX, field)
+        check_plain(payload, JSON_DEPTH_MAX, field, is_as_sent=sent is not None)
         try:
             data, is_text = sent or encode_json(payload), None
         except UnicodeEncodeError:
