@@ -373,6 +373,7 @@ def many_fifos(s: State) -> None:
     rooms.SetRoom,
     rooms.JoinRoom,
     rooms.ConfirmPlace,
+    rooms.RotateRoomKey,
     rooms.DeleteRoom,
     timers.ROOM_OPENS,
     timers.ROOM_SLIDES,
@@ -382,14 +383,17 @@ def many_rooms_and_a_full_gate(s: State) -> None:
     opens_ms = s.wall_ms + HOUR
     s.build(rooms.SetRoom(name, 1, HOUR, 1, opens_at_ms=opens_ms) for name in names)
     s.build(map(rooms.JoinRoom, names * 2))
-    [gate] = s.build([rooms.SetRoom("gate", len(places) // 4, HOUR, 1, opens_at_ms=opens_ms)])
-    s.build(rooms.JoinRoom("gate", at_gate=True) for _ in places)
+    [gate] = s.build(
+        [rooms.SetRoom("gate", len(places) // 4, HOUR, 1, opens_at_ms=opens_ms, is_served=True)]
+    )
+    s.build(rooms.JoinRoom("gate") for _ in places)
     s.wait("rooms open", 0, HOUR)
     s.send(rooms.ConfirmPlace("gate", gate.room_token, 1 + at) for at in places)
-    s.send(repeat(rooms.JoinRoom("gate", at_gate=True)))
+    s.send(repeat(rooms.JoinRoom("gate")))
     s.wait("windows move", HOUR)
     s.send(rooms.SetRoom(name, 2, HOUR, 1) for name in names)
     s.batches(rooms.SetRoom(name, 3, HOUR, 1) for name in names)
+    s.send(map(rooms.RotateRoomKey, names))
     s.send(map(rooms.DeleteRoom, names))
 
 

@@ -21,6 +21,7 @@ from structlog.testing import capture_logs
 from coterie.api.channel import JSON, PATH
 from coterie.api.limits import CRON_TEXT_MAX
 from coterie.fronts.beanstalkd.parser import Parser
+from coterie.fronts.gate import cookies
 from coterie.fronts.gohttp import durations, queries
 from coterie.fronts.goyaad.rpc import BrokenStream, RpcReader
 from coterie.fronts.postgres import values, wire
@@ -28,8 +29,8 @@ from coterie.fronts.postgres.sql import parse as parse_sql
 from coterie.fronts.sessionlock.errors import SqlError
 from coterie.gateway import replies
 from coterie.gateway.channel import messages as items
+from coterie.gateway.credentials import passes
 from coterie.gateway.credentials.jwts import JwtIssuers
-from coterie.gateway.credentials.passes import Passes, PassInvalid
 from coterie.gateway.credentials.principals import ANYBODY, Principals
 from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import Read, ReadContext, Write
@@ -39,6 +40,8 @@ from coterie.gateway.operations.usage import Usage
 from coterie.gateway.server import NATIVE_ROUTES, GatewaySettings
 from coterie.gateway.trends import TrendStore
 from coterie.machine.machine import Machine
+from coterie.machine.primitives.rooms.keys import RoomKeys
+from coterie.net.signatures import JWT_HEADER
 from coterie.net.websocket import BadMessage, FrameReader, handshake
 from coterie.node import schedules
 from coterie.peers.handshake import HandshakeRefused, Listener
@@ -50,7 +53,7 @@ from tests.gateway.test_exchange import Pipe, turns
 from tests.peers.test_handshake import NONCE_L, admission
 
 ROUTER = Router((route.method, route.path, route) for route in NATIVE_ROUTES)
-PASSES = Passes([b"key"])
+KEYS = RoomKeys(b"secret")
 MACHINE = Machine()
 NOW_MS = 1_800_000_000_000
 HANDSHAKE = handshake(PATH, b"A" * 22 + b"==", JSON, {"Host": "a"})
@@ -77,7 +80,7 @@ def api(data: bytes) -> None:
         elif isinstance(route, Read):
             replies.encode(
                 route.view(
-                    ReadContext(MACHINE, 0, PASSES, Usage(), TrendStore(1), lambda _: None), request
+                    ReadContext(MACHINE, 0, Usage(), TrendStore(1), lambda *_: None), request
                 ),
                 is_cbor,
             )
@@ -86,14 +89,17 @@ def api(data: bytes) -> None:
 
 
 def credentials(data: bytes) -> None:
-    """Check an access token, and a pass of a waiting room."""
+    """Check an access token, a pass of a waiting room, and the cookies of its gate."""
     text = data.decode("latin-1")
     first, _, rest = data.partition(b"\n")
     # The fuzzer would hardly find JSON in Base64.
     token = b".".join(map(jwt.utils.base64url_encode, (first, rest, b"signature"))).decode()
+    for cookie in (*cookies.values_of(data, "a"), data, JWT_HEADER + token.encode()):
+        assert cookies.read(cookie, KEYS) is None
+        assert not cookies.is_first(cookie, KEYS, 0)
     for credential in (text, token):
-        with contextlib.suppress(PassInvalid):
-            raise AssertionError(PASSES.read(credential))
+        with contextlib.suppress(passes.PassInvalid):
+            raise AssertionError(passes.read(credential, KEYS))
         try:
             raise AssertionError(_principals().find(MACHINE.access, f"Bearer {credential}"))
         except replies.Problem as problem:

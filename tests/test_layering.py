@@ -50,6 +50,7 @@ TIMERS = (
     "gateway/polls.py",
     "gateway/operations/scheduler.py",
     "gateway/events/watchers.py",
+    "fronts/gate/front.py",
     "fronts/shared/node_client.py",
     "telemetry/otel.py",
     "client/",

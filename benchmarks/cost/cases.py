@@ -86,8 +86,8 @@ class Cluster:
 
     def __init__(self, folder: Path, *, has_access_control: bool):
         rng = random.Random(time.perf_counter_ns())
-        self.ports, self._peer_ports, self.job_ports = (
-            processes.free_ports(3, rng) for _ in range(3)
+        self.ports, self._peer_ports, self.job_ports, self.gate_ports = (
+            processes.free_ports(3, rng) for _ in range(4)
         )
         self._folder = folder
         self._token = root_token(SECRET.encode()) if has_access_control else None
@@ -101,6 +101,7 @@ class Cluster:
             "listen": f"127.0.0.1:{self._peer_ports[number]}",
             "peers": ",".join(f"n{i}=127.0.0.1:{port}" for i, port in enumerate(self._peer_ports)),
             "access": self._token is not None,
+            "front_gate": f"127.0.0.1:{self.gate_ports[number]}",
         }
         if self._token is None:
             flags["front_beanstalkd"] = f"127.0.0.1:{self.job_ports[number]}"
@@ -117,11 +118,12 @@ class Cluster:
         await asyncio.sleep(2)
         assert (await ask("GET /v1/cluster"))["leader"] == "n0"
         for room, size in (("open", 1_000), ("full", 1)):
-            windows = {"window_size": size, "window_interval": "1h", "active_windows": 2}
+            windows = {"window_size": size, "window_interval": "1h", "gate": True}
             await ask(f"PUT /v1/rooms/{room}", windows)
+        await ask("POST /v1/rooms/full/join", {})
         if self._token is not None:
             digest = hashlib.sha256(b"a" * 64).hexdigest()
-            await ask("PUT /v1/roles/r", {"rights": ["use locks/", "use jobs/", "use rooms/"]})
+            await ask("PUT /v1/roles/r", {"rights": ["use locks/", "use jobs/"]})
             await ask("PUT /v1/tokens/t", {"principal": "p", "roles": ["r"], "digest": digest})
             self._token = "ct_t_" + "a" * 64
             self.ask = (await self.connect()).ask
@@ -188,13 +190,21 @@ async def _beanstalk(cluster: Cluster) -> Operation:
     return cycle
 
 
-async def _gate(call: str, cluster: Cluster, *, visits: int, status: str = "") -> Operation:
-    """Return the request of a visitor with the cookie of some earlier visits."""
-    http, cookie = await cluster.connect(), ""
-    for _ in range(visits):
-        await http.ask(call, headers=cookie, status="")
-        if found := re.search("Set-Cookie: ([^;]+)", http.head):
-            cookie = f"Cookie: {found[1]}\r\n"
+async def _gate(call: str, cluster: Cluster, *, visits: int, status: str = "401") -> Operation:
+    """Return the request of a visitor with the cookie of some earlier visits; with "joins", those visits."""
+    http = Http(*await asyncio.open_connection("127.0.0.1", cluster.gate_ports[0]), None)
+
+    async def visit(times: int) -> str:
+        cookie = ""
+        for _ in range(times):
+            await http.ask(f"GET {call.split()[1]}", headers=cookie, status="401")
+            if found := re.search("Set-Cookie: ([^;]+)", http.head):
+                cookie = f"Cookie: {found[1]}\r\n"
+        return cookie
+
+    if status == "joins":
+        return lambda: visit(visits)
+    cookie = await visit(visits)
     return lambda: http.ask(call, headers=cookie, status=status)
 
 
@@ -202,9 +212,9 @@ SDK_WORKERS = {"lock": _lock, "read": _read, "put": _put, "keepalive": _keepaliv
 OTHER_WORKERS = {
     "http_lock": _http_lock,
     "beanstalk": _beanstalk,
-    "gate_admitted": functools.partial(_gate, "HEAD /v1/rooms/open/gate", visits=2, status="2"),
-    "gate_waiting": functools.partial(_gate, "GET /v1/rooms/full/gate", visits=2),
-    "gate_join": functools.partial(_gate, "GET /v1/rooms/full/gate", visits=0),
+    "gate_admitted": functools.partial(_gate, "HEAD /open", visits=2, status="2"),
+    "gate_waiting": functools.partial(_gate, "GET /full", visits=2),
+    "gate_join": functools.partial(_gate, "GET /full", visits=2, status="joins"),
 }
 
 

@@ -14,7 +14,6 @@ import socket
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
@@ -29,9 +28,7 @@ from coterie.fronts import registry
 from coterie.fronts.shared.front import FrontContext
 from coterie.fronts.shared.node_client import NodeClient
 from coterie.gateway.auth.fronts import FrontAccess
-from coterie.gateway.credentials.passes import derived_key
 from coterie.gateway.credentials.principals import Principals
-from coterie.gateway.gate.page import read_template
 from coterie.gateway.routes import metrics
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.gateway.trends import SAMPLE_MS
@@ -189,10 +186,7 @@ class App:
                 request_timeout_ms=config.request_timeout_ms,
                 hosts=_hosts(config),
                 trusted_proxies=config.trusted_proxies,
-                room_keys=_room_keys(config, self._secrets),
                 metrics_objects_max=config.metrics_objects_max,
-                room_joins_per_minute=config.room_joins_per_minute,
-                room_page=room_page(config.room_page),
                 principals=principals,
                 audit_writes=config.audit_writes,
                 otel=self._otel,
@@ -202,9 +196,9 @@ class App:
         if self._certificates:
             self._gateway.metrics.watch(lambda: metrics.certificate_metrics(self._certificates))
         self._front_access = FrontAccess(node, principals, audit_writes=config.audit_writes)
-        self._fronts = registry.create_fronts(
-            config, _front_context(config, self._front_access, self._secrets)
-        )
+        self._fronts = registry.create_fronts(config, _front_context(config, self._front_access))
+        for front in self._fronts.values():
+            self._gateway.metrics.watch(front.metrics)
 
     async def start(self) -> None:
         """Listen for clients, and then for peers.
@@ -308,7 +302,6 @@ class App:
                     await reload.wait()
             try:
                 if known.renew():
-                    self._gateway.use_room_keys(_room_keys(self._config, known))
                     log.info("secrets loaded", accepted=len(known.keys))
             except ConfigError as error:
                 log.error("the renewed secrets cannot be used", reason="; ".join(error.problems))
@@ -329,7 +322,7 @@ class App:
                     log.error("the renewed certificate cannot be used", reason=reason)
 
 
-def _front_context(config: Config, access: FrontAccess, known: Secrets) -> FrontContext:
+def _front_context(config: Config, access: FrontAccess) -> FrontContext:
     node = access.node
 
     def sign_in(token: str) -> NodeClient:
@@ -345,7 +338,6 @@ def _front_context(config: Config, access: FrontAccess, known: Secrets) -> Front
         wall_ms=wall_ms,
         random_bytes=secrets.token_bytes,
         version=__version__,
-        secrets=known.keys,
         trusted_proxies=config.trusted_proxies,
         hosts=_hosts(config),
     )
@@ -428,22 +420,6 @@ def _hosts(config: Config) -> frozenset[str]:
     """Return the names under which browsers may use this node."""
     own = urlsplit(config.advertise_http).hostname or ""
     return frozenset(name.lower() for name in (own, socket.gethostname(), *config.allowed_hosts))
-
-
-def _room_keys(config: Config, known: Secrets) -> tuple[bytes, ...]:
-    """Return the configured keys, or keys derived from the cluster's secrets."""
-    if config.room_keys:
-        return tuple(key.encode() for key in config.room_keys)
-    return tuple(map(derived_key, known.keys))
-
-
-def room_page(file: Path | None) -> str | None:
-    """Return the template of the waiting page; raise ConfigError if it cannot be used."""
-    try:
-        return None if file is None else read_template(file)
-    except (OSError, ValueError) as error:
-        why = reason_of(error) if isinstance(error, OSError) else error
-        raise ConfigError([f'room_page: "{file}": {why}']) from None
 
 
 def _jwt_issuers(config: Config) -> JwtIssuers | None:

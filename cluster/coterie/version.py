@@ -2,7 +2,7 @@
 
 __version__ = "0.4.0.dev0"
 
-FORMAT = 9
+FORMAT = 10
 """The version of data folders, backups and the peer protocol. A node refuses all others.
 
 Raising it is a break without an upgrade. After the first release, changes get a feature level instead
@@ -17,6 +17,7 @@ LAST_COMMITS = {
     6: "a537ad65",
     7: "7d944a49",
     8: "fc320c80",
+    9: "46c8d907",
 }
 """For earlier formats, the last commit that reads them."""
 

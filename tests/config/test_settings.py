@@ -244,27 +244,27 @@ class TestAccess:
         assert load(LEAST | flags | {"front_role": "admin"}, {"COTERIE_SECRET": SECRET}).front_role
 
 
-class TestRoomKeys:
-    """The keys that sign the passes of waiting rooms."""
+class TestSeveralSecrets:
+    """The secrets of a cluster during a rotation."""
 
     OLD, NEW = "an old key of 16+", "a new key of 16+"
 
-    def test_the_first_key_signs_and_all_keys_verify(self, tmp_path: Path) -> None:
+    def test_the_order_is_kept(self, tmp_path: Path) -> None:
         """A list in the file, separated by commas in the environment, and no flag."""
-        file = write(tmp_path, f'room_keys = ["{self.NEW}", "{self.OLD}"]')
+        file = write(tmp_path, f'secret = ["{self.NEW}", "{self.OLD}"]')
         file.chmod(0o600)
         found = load(LEAST, {}, file=file)
-        assert (found.room_keys, found.warnings) == ((self.NEW, self.OLD), ())
-        environ = {"COTERIE_ROOM_KEYS": f"{self.NEW}, {self.OLD},"}
-        assert load(LEAST, environ).room_keys == (self.NEW, self.OLD)
-        assert load(LEAST | {"room_keys": self.OLD}, {}).room_keys == ()
+        assert (found.secret, found.warnings) == ((self.NEW, self.OLD), ())
+        environ = {"COTERIE_SECRET": f"{self.NEW}, {self.OLD},"}
+        assert load(LEAST, environ).secret == (self.NEW, self.OLD)
+        assert self.OLD not in load(LEAST | {"secret": self.OLD}, {}).secret
 
     def test_a_world_readable_file_causes_a_warning(self, tmp_path: Path) -> None:
         """The warning contains the names of the settings."""
-        file = write(tmp_path, f'room_keys = ["{self.NEW}"]\nsecret = "{SECRET}"')
+        file = write(tmp_path, f'front_session_queue_secret = "a"\nsecret = "{SECRET}"')
         file.chmod(0o644)
         (warning,) = load(LEAST, {}, file=file).warnings
-        assert warning.startswith("room_keys, secret: ")
+        assert warning.startswith("front_session_queue_secret, secret: ")
         assert "chmod 600" in warning
 
     @pytest.mark.parametrize(
@@ -279,23 +279,22 @@ class TestRoomKeys:
     )
     def test_bad_keys_are_refused_and_not_shown(self, raw: str, said: str) -> None:
         """The message contains a solution, but never the key."""
-        text = problems_of({}, {"COTERIE_ROOM_KEYS": raw})
-        assert text.startswith("room_keys: its value (environment COTERIE_ROOM_KEYS)")
+        text = problems_of({}, {"COTERIE_SECRET": raw})
+        assert text.startswith("secret: its value (environment COTERIE_SECRET)")
         assert said in text
         assert self.OLD not in text
 
     def test_an_invalid_list_of_keys_is_refused(self, tmp_path: Path) -> None:
         """For example numbers."""
-        for text in ("room_keys = 5", "room_keys = [5]"):
+        for text in ("secret = 5", "secret = [5]"):
             with pytest.raises(ConfigError, match="is not a list of keys"):
                 load(LEAST, {}, file=write(tmp_path, text))
 
     def test_keys_are_never_shown(self) -> None:
         """Neither in the output nor in a representation."""
-        found = load(LEAST, {"COTERIE_ROOM_KEYS": self.NEW})
+        found = load(LEAST, {"COTERIE_SECRET": self.NEW})
         rows = {row.key: row for row in found.rows()}
-        assert rows["room_keys"].value == "(hidden, 1 of them)"
-        assert {row.key: row.value for row in load(LEAST, {}).rows()}["room_keys"] == ""
+        assert rows["secret"].value == "(hidden, 1 of them)"
         assert self.NEW not in found.to_json() + repr(found)
 
 

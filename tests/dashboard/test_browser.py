@@ -376,11 +376,11 @@ async def test_settings_that_others_have_changed_are_kept(shop: Shop, page: Page
     await _act(main, "Pause", "was paused")
     assert await room() == [60, 1_500, 3, True]
     await api.call("PUT", path, {"window_size": 60, "window_interval": "20s", "active_windows": 4})
-    await _act(main, "Change rate", "admits 70 every 20s", size="70")
-    assert await room() == [70, 20_000, 4, True]
-    await _act(main, "Change rate", "admits 70 every 1m", interval="1m")
+    await _act(main, "Change rate", "admits 70 in 20s", limit="70")
+    assert await room() == [4, 1_143, 4, True]
+    await _act(main, "Change rate", "admits 70 in 1m", per="1m")
     await _act(main, "Resume", "was resumed")
-    assert await room() == [70, 60_000, 4, False]
+    assert await room() == [2, 1_715, 4, False]
 
     await api.call("PUT", "/v1/semaphores/printers", {"limit": 1})
     await visit(page, "semaphores", "Semaphores")

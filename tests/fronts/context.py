@@ -27,5 +27,4 @@ def context_of(
         wall_ms=wall_ms,
         random_bytes=random.Random(7).randbytes,
         version="1.2.3",
-        secrets=[b"a secret of tests"],
     )

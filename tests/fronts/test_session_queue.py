@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 from pysyncobj import syncobj
 
 from coterie.api import limits
-from coterie.api.rooms import DeleteRoom, JoinRoom, RoomView, SetRoom
+from coterie.api.rooms import AdmissionRate, DeleteRoom, JoinRoom, RoomView, SetRoom
 from coterie.config.loading import load
 from coterie.errors import NoLeader, ShuttingDown, Timeout
 from coterie.fronts import sessionqueue
@@ -30,7 +30,6 @@ from coterie.fronts.sessionqueue import (
     ROOM,
     SessionQueueFront,
     TokenInvalid,
-    derived_key,
     issue,
     status_of,
     verify,
@@ -38,6 +37,7 @@ from coterie.fronts.sessionqueue import (
 from coterie.fronts.shared.node_client import NodeClient
 from coterie.gateway.credentials import passes
 from coterie.host.clock import wall_ms
+from coterie.machine.primitives.rooms.keys import RoomKeys
 from coterie.testing.local_node import LocalNode
 from jepsen.tools import go_programs
 from tests.fronts.asking import FrontClient, asking
@@ -71,7 +71,7 @@ def front(
 ) -> SessionQueueFront:
     """Return a front with these settings."""
     settings = SetRoom(ROOM, size, interval_ms, active, CHECK_EVERY_MS, only_new=True)
-    return SessionQueueFront(context_of(node, wall_ms=wall), keys=lambda: [KEY], settings=settings)
+    return SessionQueueFront(context_of(node, wall_ms=wall), secret=KEY, settings=settings)
 
 
 @pytest.fixture
@@ -433,13 +433,13 @@ class TestTokens:
 
     def test_native_passes_are_different(self) -> None:
         """Neither is valid for the other."""
-        made = passes.Passes([KEY]).sign('{"iat":0,"room":"r","made":1,"sub":"3"}')
+        keys = RoomKeys(b"secret")
+        key = keys.derive(passes.PURPOSE)
+        made = passes.sign('{"iat":0,"room":"r","made":1,"sub":"3"}', keys)
         with pytest.raises(TokenInvalid):
-            verify(made, KEY, now_ms=NOW_S * 1000)
+            verify(made, key, now_ms=NOW_S * 1000)
         with pytest.raises(passes.PassInvalid):
-            passes.Passes([KEY]).read(issue(3, NOW_S, KEY))
-        assert derived_key(b"x") != passes.derived_key(b"x")
-        assert derived_key(b"x") == derived_key(b"x") != derived_key(b"y")
+            passes.read(issue(3, NOW_S, key), keys)
 
     @given(token=st.text(max_size=80) | st.text("ab.-_", max_size=40))
     def test_random_tokens_raise_no_other_error(self, token: str) -> None:
@@ -456,7 +456,7 @@ class TestTokens:
 def test_the_window_formula(position: int, steps: int, size: int, active: int) -> None:
     """Expired up to E - S*C, waiting above E, active between."""
     end = size * (1 + steps)
-    view = RoomView("r", size, 1, active, 1, 0, 0, 0, 0, end, None)
+    view = RoomView("r", size, 1, active, 1, 0, 0, 0, 0, end, None, AdmissionRate(size, 1))
     wanted = "active"
     if position <= end - size * active:
         wanted = "expired"
@@ -480,7 +480,7 @@ class TestCluster:
         node = LocalNode()
         context = context_of(node, wall_ms=wall, timeout_s=0.01)
         settings = SetRoom(ROOM, 2, 30_000, 2, CHECK_EVERY_MS, only_new=True)
-        made = SessionQueueFront(context, keys=lambda: [KEY], settings=settings)
+        made = SessionQueueFront(context, secret=KEY, settings=settings)
         headers = {"Authorization": issue(1, NOW_S, KEY)}
         async with asking(made, node) as api:
             node.fail_with = Timeout("late")
@@ -523,7 +523,7 @@ class TestCluster:
         assert await joined(api) == issue(3, NOW_S, KEY)
 
     async def test_settings_from_the_environment(self, wall: WallClock) -> None:
-        """As in the original; without its secret, the key is derived from that of the cluster."""
+        """As in the original; without its secret, the room has a random key."""
         environ = {
             "PORT": "3000",
             "JWT_SECRET": "secret",
@@ -536,8 +536,12 @@ class TestCluster:
             node = LocalNode()
             made = sessionqueue.make(settings, context_of(node, wall_ms=wall))
             async with asking(made, node) as api:
-                key = key or derived_key(b"a secret of tests")
-                assert await joined(api) == issue(1, NOW_S, key)
+                early = {"Authorization": f"Bearer {issue(1, NOW_S, b'')}"}
+                assert (await api.get("/status", headers=early)).status == 400
+                token, room = await joined(api), node.machine.rooms.get(ROOM)
+                assert room is not None
+                assert token == issue(1, NOW_S, key or room.keys.derive(b"session-queue"))
+                assert await status(api, token) == (1, "active")
                 info = node.machine.rooms.view(ROOM, 0)
                 assert info is not None
                 assert (info.window_size, info.window_interval_ms) == (1, 1)

@@ -243,6 +243,11 @@ _ROOMS: Final = (
         {"window_size": 100, "window_interval": "30s", "active_windows": 2},
         201,
     ),
+    ExampleRequest(
+        "put it in front of a shop, at 300 visitors a minute",
+        "PUT /v1/rooms/sale",
+        {"gate": True, "rate": {"limit": 300, "per": "1m"}, "stay": "30m"},
+    ),
     ExampleRequest("join the room", "POST /v1/rooms/sale/join", status=201, keep={"pass": "token"}),
     ExampleRequest(
         "show the status of a pass",
@@ -251,7 +256,7 @@ _ROOMS: Final = (
     ),
     ExampleRequest("the pass is missing", "GET /v1/rooms/sale/status", status=401),
     ExampleRequest("show the key for a site", "GET /v1/rooms/sale/key"),
-    ExampleRequest("a visitor may pass", "GET /v1/rooms/sale/gate"),
+    ExampleRequest("replace that key", "POST /v1/rooms/sale/key/rotate", {"revoke": False}),
     ExampleRequest("show a room", "GET /v1/rooms/sale"),
     ExampleRequest("list rooms", "GET /v1/rooms?limit=10"),
     ExampleRequest("delete the room", "DELETE /v1/rooms/sale", status=204),

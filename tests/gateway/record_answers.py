@@ -33,7 +33,7 @@ async def record() -> bytes:
         return f"{next(numbers) * 0x9E3779B97F4A7C15:0x}"[-2 * count :].zfill(2 * count)
 
     # The default number of connections would be reduced to this machine's limit of open files.
-    settings = GatewaySettings(linger_ms=20, room_keys=(b"an example" * 4,), connections_max=100)
+    settings = GatewaySettings(linger_ms=20, connections_max=100)
     gateway = Gateway(LocalNode(), settings)
     await gateway.start("127.0.0.1", 0)
     router = Router((route.method, route.path, route) for route in gateway._all_routes())
@@ -41,7 +41,10 @@ async def record() -> bytes:
     try:
         async with aiohttp.ClientSession() as session:
             api = Api(gateway, None, session)
-            with patch.object(secrets, "token_hex", token_hex):
+            with (
+                patch.object(secrets, "token_hex", token_hex),
+                patch.object(secrets, "token_bytes", bytes),
+            ):
                 async for request, _, got in run_examples(api):
                     # Examples show only JSON and events.
                     is_shown = re.search("json|event", got.headers.get("Content-Type", ""))

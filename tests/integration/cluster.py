@@ -16,7 +16,7 @@ import re
 import shutil
 import signal
 import time
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -129,7 +129,8 @@ class Cluster(LocalCluster):
     Args:
         settings: of every node, in addition to those of a local cluster.
         server: toxiproxy for the links; without it, nodes connect directly.
-        ports: reserved ports, two for each node (also for those added later), and one for each link.
+        ports: reserved ports, two for each node (also for those added later), and one for each link and front.
+        fronts: names of those that the first three nodes serve.
 
     Attributes:
         network: the links between the nodes; None without toxiproxy.
@@ -143,9 +144,13 @@ class Cluster(LocalCluster):
         *,
         settings: Mapping[str, object],
         server: Server | None = None,
+        fronts: Sequence[str] = (),
     ):
+        def address() -> Address:
+            return Address(HOST, ports.pop())
+
         members = [
-            LocalMember(name, Address(HOST, ports.pop()), Address(HOST, ports.pop()))
+            LocalMember(name, address(), address(), {front: address() for front in fronts})
             for name in NAMES
         ]
         access = bool(settings.get("access"))
@@ -507,6 +512,7 @@ async def started(
     server: Server | None = None,
     source: Path | None = None,
     is_founded: bool = True,
+    fronts: Sequence[str] = (),
     **settings: object,
 ) -> AsyncIterator[Cluster]:
     """Run a cluster. It ends with the block, or if this process dies.
@@ -516,8 +522,10 @@ async def started(
         is_founded: if False, only the settings are written, and no node runs yet.
     """
     with contextlib.ExitStack() as claims:
-        ports = claimed_ports(2 * (len(NAMES) + ADDED_MAX) + len(NAMES) * (len(NAMES) - 1), claims)
-        cluster = Cluster(folder, ports, settings=settings, server=server)
+        ports = claimed_ports(
+            2 * (len(NAMES) + ADDED_MAX) + len(NAMES) * (len(NAMES) - 1 + len(fronts)), claims
+        )
+        cluster = Cluster(folder, ports, settings=settings, server=server, fronts=fronts)
         if source is not None:
             cluster.sources = dict.fromkeys(NAMES, source)
         try:

@@ -28,6 +28,7 @@ from coterie.net import websocket
 _STATUS = re.compile(rb"HTTP/1\.1 (\d+)")
 _LENGTH = re.compile(rb"(?i)content-length: (\d+)")
 _ITEM = re.compile(rb"\[\d+,(\d{3}),")
+_FIRST_COOKIE = re.compile(rb"queue_first_[^;]*")
 _RESET = struct.pack("ii", 1, 0)
 _numbers = itertools.count(1)
 _TLS = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -41,7 +42,8 @@ class Flood(msgspec.Struct, frozen=True, kw_only=True):
         how: "http" and "channel" send a request for each response, "unread" reads no responses,
             "no body" sends only heads, and "leaving" disconnects after each request. "idle" stays
             connected after one response. "hello" sends only the first message of a TLS handshake, at the
-            same moment on all connections. A "leaving channel" disconnects after 1.5 s.
+            same moment on all connections. A "leaving channel" disconnects after 1.5 s. "joining" sends each first
+            cookie of a gate back, and then forgets it.
         in_flight: operations on each channel.
         token: None for a stranger.
         source: the IP address of the client.
@@ -52,7 +54,15 @@ class Flood(msgspec.Struct, frozen=True, kw_only=True):
     body: Any = None
     token: str | None = None
     how: Literal[
-        "http", "channel", "unread", "no body", "leaving", "leaving channel", "idle", "hello"
+        "http",
+        "channel",
+        "unread",
+        "no body",
+        "leaving",
+        "leaving channel",
+        "idle",
+        "hello",
+        "joining",
     ] = "http"
     connections: int = 100
     in_flight: int = 200
@@ -150,8 +160,9 @@ class _Client:
         if how in {"channel", "leaving channel"}:
             async with asyncio.timeout(None if how == "channel" else 1.5):
                 await self._use_channel(reader, writer)
+        request = self._head
         while True:
-            writer.write(_new(self._head + (b"" if how == "no body" else self._body)))
+            writer.write(_new(request + (b"" if how == "no body" else self._body)))
             if how == "leaving":
                 await asyncio.sleep(0.05)
                 return
@@ -160,6 +171,9 @@ class _Client:
                 return
             head = await reader.readuntil(b"\r\n\r\n")
             self._statuses[_STATUS.findall(head)[0].decode()] += 1
+            if how == "joining":
+                cookies = (f"Cookie: {one.decode()}" for one in _FIRST_COOKIE.findall(head))
+                request = self._flood.head(self._flood.call, *cookies)
             if b"chunked" in head:
                 while await reader.read(1 << 16):
                     pass

@@ -191,7 +191,7 @@ async def arena(
         monkeypatch.setenv("COTERIE_CA", ca)
         settings |= {"http_tls_cert": file, "http_tls_key": file}
     async with (
-        started(tmp_path / "cluster", is_founded=False, **settings) as cluster,
+        started(tmp_path / "cluster", is_founded=False, fronts=["gate"], **settings) as cluster,
         aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, force_close=True, ssl=tls)
         ) as http,
@@ -269,10 +269,11 @@ async def idle_workers(arena: Arena) -> Sequence[Flood]:
 
 
 async def visitors_at_a_gate(arena: Arena) -> Sequence[Flood]:
-    """Without cookies, so each request joins."""
-    room = {"window_size": 100, "window_interval": "1s", "active_windows": 60}
-    await arena.must(TENANT, "PUT /v1/rooms/sale", room)
-    return [arena.flood("GET /v1/rooms/sale/gate", token=TENANT, connections=1_000)]
+    """Crawlers without cookies, and bots that take one place after another."""
+    await arena.must(TENANT, "PUT /v1/rooms/sale", {"gate": True, "rate": {"limit": 100}})
+    host, port = arena.cluster.members[arena.leader].fronts["gate"]
+    flood = partial(Flood, address=(host, port), call="GET /sale", connections=1_000)
+    return [flood(), flood(how="joining")]
 
 
 async def large_sessions(arena: Arena) -> Sequence[Flood]:

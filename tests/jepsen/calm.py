@@ -46,7 +46,7 @@ async def calm_cluster(folder: Path) -> AsyncIterator[dict[str, str]]:
         on_fatal=_fail,
         rng=random.Random(7),
     )
-    settings = GatewaySettings(room_keys=(b"calm" * 8,), heartbeat_ms=250)
+    settings = GatewaySettings(heartbeat_ms=250)
     gateways = [Gateway(driver.node, settings) for _ in GATEWAYS]
     try:
         for gateway in gateways:

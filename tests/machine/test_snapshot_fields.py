@@ -133,9 +133,9 @@ class Run:
     def invite_visitors(self) -> None:
         """Let a gate await confirmations, which random commands rarely do."""
         self.apply(DeleteRoom("a"))
-        self.apply(SetRoom("a", 1, 30_000, 1))
+        self.apply(SetRoom("a", 1, 30_000, 1, is_served=True))
         for _ in range(9):
-            self.apply(JoinRoom("a", at_gate=True))
+            self.apply(JoinRoom("a"))
         for _ in range(2):
             self.drive.at(self.drive.machine.now_ms + 30_000)
         self.ids["position"] = [3, 4, 5]

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from coterie.api.rooms import SetRoom
-from coterie.gateway.credentials.passes import Passes
-from coterie.gateway.gate.keeper import Decision, Gatekeeper
+from coterie.fronts.gate import cookies
+from coterie.fronts.gate.keeper import Decision, Gatekeeper, Visit, Wait
 from coterie.machine.primitives.rooms.room import Room
 from tests.node.nodes import Nodes, nodes_by_hand
 
@@ -23,7 +23,6 @@ RATE = VISITORS // 500
 
 TICKS_PER_S = 20
 OPENS_S, KILL_S, END_S = 60, 220, 370
-PASSES = Passes([b"key"])
 
 
 @dataclass(slots=True, eq=False)
@@ -31,6 +30,7 @@ class Visitor:
     """A browser. It stops asking at `leaves_s`."""
 
     leaves_s: float
+    first: bytes = b""
     cookie: bytes = b""
     position: int = 0
 
@@ -39,8 +39,11 @@ class Sale:
     """Four of five visitors come before the opening. A third leave, at any time before their turn."""
 
     def __init__(self, nodes: Nodes, rng: random.Random) -> None:
-        self.nodes, self.rng, self.tick, self.requests = nodes, rng, 0, 0
-        self.gates = {name: Gatekeeper(nodes[name], nodes.wall_ms, 1) for name in nodes.names}
+        self.nodes, self.rng, self.tick = nodes, rng, 0
+        self.requests: Counter[int] = Counter()  # In each 10 s.
+        self.gates = {
+            name: Gatekeeper(nodes[name], nodes.wall_ms, rng.randbytes) for name in nodes.names
+        }
         self.due: defaultdict[int, list[Visitor]] = defaultdict(list)
         self.staying: set[Visitor] = set()
         self.arrivals: Counter[int] = Counter()
@@ -72,24 +75,25 @@ class Sale:
             self.left += 1
             self.staying.discard(visitor)
             return
-        self.requests += 1
+        self.requests[self.tick // TICKS_PER_S // 10] += 1
         node = self.rng.choice(self.nodes.running)
         respond = partial(self.respond, visitor)
-        decision = self.gates[node].visit("sale", [visitor.cookie], None, "", PASSES, respond)
+        decision = self.gates[node].visit(Visit("sale", [visitor.cookie], [visitor.first]), respond)
         if decision is not None:
             respond(decision)
 
     def respond(self, visitor: Visitor, decision: Decision) -> None:
-        if decision.view is None:
+        if not isinstance(decision, Wait):
             self.arrivals[self.tick // TICKS_PER_S] += 1
             self.staying.discard(visitor)
             return
-        if decision.cookie is not None and visitor.cookie != decision.cookie.encode():
+        visitor.first = decision.first or visitor.first
+        if decision.place is not None:
             assert not visitor.cookie, "a visitor has lost its place"
-            visitor.cookie = decision.cookie.encode()
-            claims = PASSES.read_cookie(visitor.cookie, "sale")
-            assert claims is not None
-            visitor.position = claims.position
+            visitor.cookie = decision.place
+            place = cookies.read(visitor.cookie, self.room.keys)
+            assert isinstance(place, cookies.Place)
+            visitor.position = place.position
             self.staying.add(visitor)
         # The network adds up to half a second.
         later = decision.view.refresh_ms * TICKS_PER_S // 1000 + self.rng.randrange(
@@ -109,7 +113,16 @@ def test_the_shop_sees_the_rate_and_no_visitor_overtakes(seed: int) -> None:
         nodes = make()
         nodes.elect("a")
         opens_at_ms = nodes.wall_ms() + OPENS_S * 1000
-        settings = SetRoom("sale", RATE, 1_000, 120, opens_at_ms=opens_at_ms, seed=seed % 2**62)
+        settings = SetRoom(
+            "sale",
+            RATE,
+            1_000,
+            2,
+            opens_at_ms=opens_at_ms,
+            seed=seed % 2**62,
+            is_served=True,
+            secret=b"s",
+        )
         nodes.answer(nodes.submit("a", settings))
         nodes.until(nodes.is_level)
         sale = Sale(nodes, random.Random(seed))
@@ -128,7 +141,7 @@ def test_the_shop_sees_the_rate_and_no_visitor_overtakes(seed: int) -> None:
     ]
     passed = sale.room.window_end
     print(
-        f"\n{VISITORS} visitors, {sale.requests} requests, {sale.left} left; {sale.arrivals.total()} of "
+        f"\n{VISITORS} visitors, {sale.requests.total()} requests (per second: {[n // 10 for n in sale.requests.values()]}),\n{sale.left} left; {sale.arrivals.total()} of "
         f"{passed} places arrived; share of the rate in each 90 s: {[round(one, 3) for one in shares]}"
     )
     assert all(0.9 <= share <= 1.1 for share in shares)

@@ -1094,15 +1094,18 @@ func (o GetFifoTicket) Request() (Request, *FifoTicketView) {
 // SetRoom is the operation PUT /v1/rooms/{room}. Create a waiting room (201), or change its settings
 // (200).
 //
-// While visitors wait, it admits `window_size` of them every `window_interval`. They stay active until
-// `active_windows` further groups were admitted, but at least 15 seconds. With 1, a visitor who joins
-// right before an admission is active for one interval less than others.
+// While visitors wait, it admits them at its `rate`, in groups about every second. To choose the
+// groups yourself, set `window_size` and `window_interval` instead. A place stays active for `stay`,
+// but at least 15 seconds, and until `active_windows` further groups were admitted.
+//
+// With `gate`, a proxy can put the room in front of a site, through the port `front_gate`. A visitor
+// may then use the site until `stay` after the last request, and at most for `stay_max`.
 //
 // Visitors who join before `opens_at` get a random order at that time. A later `opens_at` closes an
 // open room again, and its places expire.
 //
-// A new room requires `window_size` and `window_interval`. A setting that is left out stays as it is;
-// null gives it its default.
+// A new room requires `rate`, or `window_size` and `window_interval`. A setting that is left out stays
+// as it is; null gives it its default.
 type SetRoom struct {
 	Room string `json:"-"`
 	// optional; see [Request]
@@ -1117,7 +1120,15 @@ type SetRoom struct {
 	OpensAt time.Time `json:"opens_at,omitzero"`
 	// visitors can join, but none is admitted
 	Paused *bool `json:"paused,omitzero"`
-	// settings to remove, or to give their defaults: "active_windows", "opens_at", "paused"
+	// serve the room at the port front_gate
+	Gate *bool             `json:"gate,omitzero"`
+	Rate AdmissionRateRule `json:"rate,omitzero"`
+	// how long an idle visitor stays admitted; with a gate, default: 30m
+	Stay time.Duration `json:"stay,omitzero"`
+	// how long an active visitor stays admitted; default: 4 times stay
+	StayMax time.Duration `json:"stay_max,omitzero"`
+	// settings to remove, or to give their defaults: "active_windows", "opens_at", "paused", "gate",
+	// "stay", "stay_max"
 	Unset []string `json:"-"`
 }
 
@@ -1127,7 +1138,9 @@ func (o SetRoom) MarshalJSON() ([]byte, error) {
 	return withNulls(o.Unset, struct {
 		plain
 		WindowInterval duration `json:"window_interval,omitzero"`
-	}{plain(o), duration(o.WindowInterval)})
+		Stay           duration `json:"stay,omitzero"`
+		StayMax        duration `json:"stay_max,omitzero"`
+	}{plain(o), duration(o.WindowInterval), duration(o.Stay), duration(o.StayMax)})
 }
 
 // Request implements [Operation].
@@ -1198,6 +1211,23 @@ type GetAdmissionKey struct {
 // Request implements [Operation].
 func (o GetAdmissionKey) Request() (Request, *AdmissionKey) {
 	return Request{Method: "GET", Path: "/v1/rooms/{room}/key", Operation: "getAdmissionKey"}.with(param{"room", o.Room}, param{"consistency", o.Consistency}), new(AdmissionKey)
+}
+
+// RotateAdmissionKey is the operation POST /v1/rooms/{room}/key/rotate. Replace the key of the
+// admission tokens. Waiting visitors keep their places.
+//
+// For the room's `stay`, the gate still accepts tokens of earlier keys, and replaces them.
+type RotateAdmissionKey struct {
+	Room string `json:"-"`
+	// optional; see [Request]
+	IdempotencyKey string `json:"-"`
+	// refuse all earlier tokens at once; their visitors must join again
+	Revoke bool `json:"revoke,omitzero"`
+}
+
+// Request implements [Operation].
+func (o RotateAdmissionKey) Request() (Request, *RoomKeyRotated) {
+	return Request{Method: "POST", Path: "/v1/rooms/{room}/key/rotate", Operation: "rotateAdmissionKey", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"room", o.Room}), new(RoomKeyRotated)
 }
 
 // ListRooms is the operation GET /v1/rooms. List the waiting rooms by name.
@@ -2388,9 +2418,39 @@ type AccessTokenNotFound struct {
 
 // AdmissionKey is a schema of the API. The key that signs the admission tokens of one room (HS256).
 // Use the text as it is.
+//
+// `cookie` is the name of the cookie that contains the token.
 type AdmissionKey struct {
-	Room string `json:"room"`
-	Key  string `json:"key"`
+	Room   string `json:"room"`
+	Key    string `json:"key"`
+	Cookie string `json:"cookie"`
+}
+
+// AdmissionRate is a schema of the API. `limit` visitors are admitted in `per_ms`.
+type AdmissionRate struct {
+	// number of visitors admitted at a time
+	Limit int64 `json:"limit"`
+	PerMs int64 `json:"per_ms"`
+}
+
+// AdmissionRateRule is a schema of the API. Admit `limit` visitors in the time `per`, spread evenly. A
+// new room requires `limit`.
+type AdmissionRateRule struct {
+	// number of visitors admitted at a time
+	Limit int64 `json:"limit,omitzero"`
+	// length of the period; default: 1s
+	Per time.Duration `json:"per,omitzero"`
+	// settings to remove, or to give their defaults: "per"
+	Unset []string `json:"-"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o AdmissionRateRule) MarshalJSON() ([]byte, error) {
+	type plain AdmissionRateRule
+	return withNulls(o.Unset, struct {
+		plain
+		Per duration `json:"per,omitzero"`
+	}{plain(o), duration(o.Per)})
 }
 
 // AffectedObject is a schema of the API. A tube, pool or lock. The reason of the warning says what
@@ -3664,6 +3724,11 @@ type RoomJoined struct {
 	Token string `json:"token"`
 }
 
+// RoomKeyRotated is a schema of the API. The room has a new key.
+type RoomKeyRotated struct {
+	Room string `json:"room"`
+}
+
 // RoomNotFound is a schema of the API. No such waiting room.
 type RoomNotFound struct {
 	Name string `json:"name"`
@@ -3686,9 +3751,15 @@ type RoomSet struct {
 	WindowIntervalMs int64 `json:"window_interval_ms"`
 	ActiveWindows    int64 `json:"active_windows"`
 	// fencing token of the grant
-	RoomToken int64  `json:"room_token"`
-	OpensAtMs *int64 `json:"opens_at_ms"`
-	Paused    bool   `json:"paused"`
+	RoomToken int64         `json:"room_token"`
+	Rate      AdmissionRate `json:"rate"`
+	OpensAtMs *int64        `json:"opens_at_ms"`
+	Paused    bool          `json:"paused"`
+	Gate      bool          `json:"gate"`
+	// milliseconds
+	StayMs *int64 `json:"stay_ms"`
+	// milliseconds
+	StayMaxMs *int64 `json:"stay_max_ms"`
 }
 
 // RoomView is a schema of the API. One waiting room: its settings, and the number of visitors by
@@ -3696,8 +3767,7 @@ type RoomSet struct {
 //
 // `joined` counts all visitors; the places up to `window_end` are admitted, or will be at once.
 // `next_slide_in_ms` is the time until the next admission; null if no visitor waits, or the room is
-// closed. `opens_at_ms` is in milliseconds since 1970; null if the room has opened. `gated`: a visitor
-// has joined at its gate, so it skips abandoned places.
+// closed. `opens_at_ms` is in milliseconds since 1970; null if the room has opened.
 type RoomView struct {
 	Room       string `json:"room"`
 	WindowSize int64  `json:"window_size"`
@@ -3712,10 +3782,15 @@ type RoomView struct {
 	Expired   int64 `json:"expired"`
 	WindowEnd int64 `json:"window_end"`
 	// milliseconds
-	NextSlideInMs *int64 `json:"next_slide_in_ms"`
-	OpensAtMs     *int64 `json:"opens_at_ms,omitzero"`
-	Paused        bool   `json:"paused,omitzero"`
-	Gated         bool   `json:"gated,omitzero"`
+	NextSlideInMs *int64        `json:"next_slide_in_ms"`
+	Rate          AdmissionRate `json:"rate"`
+	OpensAtMs     *int64        `json:"opens_at_ms"`
+	Paused        bool          `json:"paused"`
+	Gate          bool          `json:"gate"`
+	// milliseconds
+	StayMs *int64 `json:"stay_ms"`
+	// milliseconds
+	StayMaxMs *int64 `json:"stay_max_ms"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }

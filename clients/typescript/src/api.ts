@@ -10,16 +10,6 @@ export type ProblemDocument = {
   definite: boolean;
   hint?: string;
 };
-/** Why a visitor may not pass the gate yet. Ask again after `refresh_ms`, with the cookie. `status`: `early` before the opening; `limited` if the address has joined too often; `busy` if no place could be assigned. `ahead` and `eta_ms` are upper limits, because they include visitors who have left. Before the opening, `eta_ms` is the time until then. `progress` is in percent. */
-export type GateView = {
-  status: "busy" | "early" | "limited" | "paused" | "waiting";
-  /** milliseconds */
-  refresh_ms: number;
-  ahead?: number | null;
-  /** milliseconds */
-  eta_ms?: number | null;
-  progress?: number | null;
-};
 /** No such session. */
 export type SessionNotFound = {
   session: string;
@@ -1172,7 +1162,7 @@ export type FifoSummary = {
   /** its owner; absent if access control was off at its creation */
   principal?: string;
 };
-/** Create a waiting room (201), or change its settings (200). While visitors wait, it admits `window_size` of them every `window_interval`. They stay active until `active_windows` further groups were admitted, but at least 15 seconds. With 1, a visitor who joins right before an admission is active for one interval less than others. Visitors who join before `opens_at` get a random order at that time. A later `opens_at` closes an open room again, and its places expire. A new room requires `window_size` and `window_interval`. A setting that is left out stays as it is; null gives it its default. */
+/** Create a waiting room (201), or change its settings (200). While visitors wait, it admits them at its `rate`, in groups about every second. To choose the groups yourself, set `window_size` and `window_interval` instead. A place stays active for `stay`, but at least 15 seconds, and until `active_windows` further groups were admitted. With `gate`, a proxy can put the room in front of a site, through the port `front_gate`. A visitor may then use the site until `stay` after the last request, and at most for `stay_max`. Visitors who join before `opens_at` get a random order at that time. A later `opens_at` closes an open room again, and its places expire. A new room requires `rate`, or `window_size` and `window_interval`. A setting that is left out stays as it is; null gives it its default. */
 export type SetRoomBody = {
   /** number of visitors admitted at a time */
   window_size?: number;
@@ -1184,6 +1174,20 @@ export type SetRoomBody = {
   opens_at?: string | null;
   /** visitors can join, but none is admitted */
   paused?: boolean | null;
+  /** serve the room at the port front_gate */
+  gate?: boolean | null;
+  rate?: AdmissionRateRule;
+  /** how long an idle visitor stays admitted; with a gate, default: 30m */
+  stay?: string | null;
+  /** how long an active visitor stays admitted; default: 4 times stay */
+  stay_max?: string | null;
+};
+/** Admit `limit` visitors in the time `per`, spread evenly. A new room requires `limit`. */
+export type AdmissionRateRule = {
+  /** number of visitors admitted at a time */
+  limit?: number;
+  /** length of the period; default: 1s */
+  per?: string | null;
 };
 /** The waiting room has these settings. `room_token` differs from that of a deleted room of the same name. `opens_at_ms` is in milliseconds since 1970; null if the room has opened. */
 export type RoomSet = {
@@ -1194,8 +1198,20 @@ export type RoomSet = {
   active_windows: number;
   /** fencing token of the grant */
   room_token: number;
+  rate: AdmissionRate;
   opens_at_ms: number | null;
   paused: boolean;
+  gate: boolean;
+  /** milliseconds */
+  stay_ms: number | null;
+  /** milliseconds */
+  stay_max_ms: number | null;
+};
+/** `limit` visitors are admitted in `per_ms`. */
+export type AdmissionRate = {
+  /** number of visitors admitted at a time */
+  limit: number;
+  per_ms: number;
 };
 /** A place in the queue. `token` is the pass, a signed JWT: send it to get the status. `ahead` counts the visitors who wait before this one, `eta_ms` is the estimated time until it is admitted. */
 export type RoomJoined = {
@@ -1215,12 +1231,22 @@ export type PlaceView = {
   /** milliseconds */
   eta_ms: number;
 };
-/** The key that signs the admission tokens of one room (HS256). Use the text as it is. */
+/** The key that signs the admission tokens of one room (HS256). Use the text as it is. `cookie` is the name of the cookie that contains the token. */
 export type AdmissionKey = {
   room: string;
   key: string;
+  cookie: string;
 };
-/** One waiting room: its settings, and the number of visitors by status. `joined` counts all visitors; the places up to `window_end` are admitted, or will be at once. `next_slide_in_ms` is the time until the next admission; null if no visitor waits, or the room is closed. `opens_at_ms` is in milliseconds since 1970; null if the room has opened. `gated`: a visitor has joined at its gate, so it skips abandoned places. */
+/** Replace the key of the admission tokens. Waiting visitors keep their places. For the room's `stay`, the gate still accepts tokens of earlier keys, and replaces them. */
+export type RotateRoomKey = {
+  /** refuse all earlier tokens at once; their visitors must join again */
+  revoke?: boolean;
+};
+/** The room has a new key. */
+export type RoomKeyRotated = {
+  room: string;
+};
+/** One waiting room: its settings, and the number of visitors by status. `joined` counts all visitors; the places up to `window_end` are admitted, or will be at once. `next_slide_in_ms` is the time until the next admission; null if no visitor waits, or the room is closed. `opens_at_ms` is in milliseconds since 1970; null if the room has opened. */
 export type RoomView = {
   room: string;
   window_size: number;
@@ -1236,9 +1262,14 @@ export type RoomView = {
   window_end: number;
   /** milliseconds */
   next_slide_in_ms: number | null;
-  opens_at_ms?: number | null;
-  paused?: boolean;
-  gated?: boolean;
+  rate: AdmissionRate;
+  opens_at_ms: number | null;
+  paused: boolean;
+  gate: boolean;
+  /** milliseconds */
+  stay_ms: number | null;
+  /** milliseconds */
+  stay_max_ms: number | null;
   /** its owner; absent if access control was off at its creation */
   principal?: string;
 };
@@ -2641,6 +2672,13 @@ export type SetRoomCommand = {
   opens_at?: string | null;
   /** visitors can join, but none is admitted */
   paused?: boolean | null;
+  /** serve the room at the port front_gate */
+  gate?: boolean | null;
+  rate?: AdmissionRateRule;
+  /** how long an idle visitor stays admitted; with a gate, default: 30m */
+  stay?: string | null;
+  /** how long an active visitor stays admitted; default: 4 times stay */
+  stay_max?: string | null;
 };
 /** Delete a waiting room; its passes become invalid. */
 export type DeleteRoomCommand = {
@@ -2651,6 +2689,13 @@ export type DeleteRoomCommand = {
 export type JoinRoomCommand = {
   call: "joinRoom";
   room: string;
+};
+/** Replace the key of the admission tokens. Waiting visitors keep their places. */
+export type RotateAdmissionKeyCommand = {
+  call: "rotateAdmissionKey";
+  room: string;
+  /** refuse all earlier tokens at once; their visitors must join again */
+  revoke?: boolean;
 };
 /** Put a job into a tube, ready immediately or later. */
 export type PutJobCommand = {
@@ -2932,7 +2977,7 @@ export type DeleteTokenCommand = {
   pause_schedules?: boolean;
 };
 /** A command of a batch. Its `call` is an operation id, or method and path. */
-export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
+export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | RotateAdmissionKeyCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
 export type BadRequestProblem = ProblemDocument & BadRequestReason & {
   code?: "bad_request";
 };
@@ -3894,6 +3939,15 @@ export interface Operations {
     };
     response: AdmissionKey;
   };
+  /** Replace the key of the admission tokens. Waiting visitors keep their places. */
+  rotateAdmissionKey: {
+    call: "POST /v1/rooms/{room}/key/rotate";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      room: string;
+    } & RotateRoomKey;
+    response: RoomKeyRotated;
+  };
   /** List the waiting rooms by name. */
   listRooms: {
     call: "GET /v1/rooms";
@@ -4602,6 +4656,7 @@ export const routes = {
   joinRoom: {"call": "POST /v1/rooms/{room}/join"},
   getPlace: {"call": "GET /v1/rooms/{room}/status", "query": ["consistency"]},
   getAdmissionKey: {"call": "GET /v1/rooms/{room}/key", "query": ["consistency"]},
+  rotateAdmissionKey: {"call": "POST /v1/rooms/{room}/key/rotate", "body": true},
   listRooms: {"call": "GET /v1/rooms", "query": ["prefix", "after", "limit", "consistency"]},
   putJob: {"call": "POST /v1/tubes/{tube}/jobs", "body": true},
   cancelJobByKey: {"call": "DELETE /v1/tubes/{tube}/jobs", "query": ["key"]},

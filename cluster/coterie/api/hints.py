@@ -48,8 +48,8 @@ HINTS: Final = {
     ),
     "room_not_found": Hint(
         "PUT /v1/rooms/$name",
-        "client.room($name).set(window_size=100, window_interval='1m', active_windows=5)",
-        "coterie rooms set $name --window-size 100 --window-interval 1m --active-windows 5",
+        "client.room($name).set(rate=100, per='1m')",
+        "coterie rooms set $name --rate 100/1m",
     ),
     "semaphore_not_found": Hint(
         "PUT /v1/semaphores/$name",

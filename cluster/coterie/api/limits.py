@@ -130,6 +130,15 @@ ACTIVE_WINDOWS_MAX = 1_000
 ROOM_ACTIVE_MS_MIN = 15_000
 """Minimum time from admission to expiry, because visitors poll every few seconds."""
 
+ROOM_STAY_MS = 30 * 60_000
+"""The default `stay` of a room with a gate."""
+
+ROOM_STAYS = 4
+"""The default `stay_max`, as a multiple of `stay`."""
+
+ROOM_STAY_MS_MAX = 7 * 86_400_000
+ROOM_INTERVAL_MS_MAX = 366 * 86_400_000
+
 ROOM_STEPS_MAX = 2_000
 """Steps that a room stores."""
 
@@ -141,6 +150,12 @@ ROOM_GATE_PLACES_MAX = 65_536
 
 ROOM_INVITED_FACTOR_MAX = 4
 """A round invites at most this many times the places that the gate wants to have confirmed."""
+
+ROOM_INVITED_MAX = 2_400
+"""Invitations in a round, unless the rate needs more. All visitors who may be invited next must poll often."""
+
+ROOM_POLLS_PER_S = 4_000
+"""The polls of all visitors of a room for which the intervals are chosen; see `Room.poll_ms`."""
 
 ROOM_ETA_MS_MAX = 2**53 - 1
 """Maximum estimate: the largest integer that all JSON clients can read."""

@@ -5,7 +5,8 @@ Commands and outcomes have the numbers 70 to 79.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, ClassVar, Final, Literal
+from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple
+from urllib.parse import quote
 
 import msgspec
 from msgspec import Meta
@@ -39,6 +40,7 @@ WindowSize = Annotated[
     Meta(ge=1, le=limits.WINDOW_SIZE_MAX, description="number of visitors admitted at a time"),
 ]
 WindowIntervalMs = Annotated[int, Meta(ge=1, le=limits.LENGTH_MS_MAX)]
+StayMs = Annotated[int, Meta(ge=1, le=limits.ROOM_STAY_MS_MAX)]
 ActiveWindows = Annotated[
     int,
     Meta(
@@ -54,17 +56,34 @@ ACTIVE: Final = "active"
 EXPIRED: Final = "expired"
 
 
+class AdmissionRate(NamedTuple):
+    """`limit` visitors are admitted in `per_ms`."""
+
+    limit: WindowSize
+    per_ms: WindowIntervalMs
+
+
+class AdmissionRateRule(Body, frozen=True):
+    """Admit `limit` visitors in the time `per`, spread evenly. A new room requires `limit`."""
+
+    limit: WindowSize = KEEP
+    per: Annotated[Any, length_of("length of the period; default: 1s")] | None = KEEP
+
+
 class SetRoomBody(Body, frozen=True):
     """Create a waiting room (201), or change its settings (200).
 
-    While visitors wait, it admits `window_size` of them every `window_interval`. They stay active
-    until `active_windows` further groups were admitted, but at least 15 seconds. With 1, a visitor
-    who joins right before an admission is active for one interval less than others.
+    While visitors wait, it admits them at its `rate`, in groups about every second. To choose the groups
+    yourself, set `window_size` and `window_interval` instead. A place stays active for `stay`, but at
+    least 15 seconds, and until `active_windows` further groups were admitted.
+
+    With `gate`, a proxy can put the room in front of a site, through the port `front_gate`. A visitor
+    may then use the site until `stay` after the last request, and at most for `stay_max`.
 
     Visitors who join before `opens_at` get a random order at that time. A later `opens_at` closes an open
     room again, and its places expire.
 
-    A new room requires `window_size` and `window_interval`.
+    A new room requires `rate`, or `window_size` and `window_interval`.
     A setting that is left out stays as it is; null gives it its default.
     """
 
@@ -75,6 +94,20 @@ class SetRoomBody(Body, frozen=True):
     paused: Annotated[bool, Meta(description="visitors can join, but none is admitted")] | None = (
         KEEP
     )
+    gate: Annotated[bool, Meta(description="serve the room at the port front_gate")] | None = KEEP
+    rate: AdmissionRateRule = KEEP
+    stay: (
+        Annotated[
+            Any, length_of("how long an idle visitor stays admitted; with a gate, default: 30m")
+        ]
+        | None
+    ) = KEEP
+    stay_max: (
+        Annotated[
+            Any, length_of("how long an active visitor stays admitted; default: 4 times stay")
+        ]
+        | None
+    ) = KEEP
 
 
 class SetRoom(Command, frozen=True, tag=70):
@@ -83,13 +116,25 @@ class SetRoom(Command, frozen=True, tag=70):
     Attributes:
         opens_at_ms, paused: None leaves them as they are.
         seed: random; it decides the order of the visitors who join before the opening.
+        rate: replaces `window_size` and `window_interval_ms`.
+        secret: random; the keys of a new room are derived from it.
     """
 
     adds: ClassVar[str] = "rooms"
     memory_max: ClassVar[float] = DATA_MEMORY_MAX
     verb: ClassVar[Verb] = "admin"
-    internal: ClassVar[tuple[str, ...]] = ("check_every_ms", "only_new", "seed")
-    settings: ClassVar[Settings] = Settings("window_size", "window_interval_ms", "active_windows")
+    internal: ClassVar[tuple[str, ...]] = ("check_every_ms", "only_new", "seed", "secret")
+    settings: ClassVar[Settings] = Settings(
+        "window_size",
+        "window_interval_ms",
+        "active_windows",
+        "gate=is_served",
+        "rate",
+        "rate.limit",
+        "rate.per_ms",
+        "stay_ms",
+        "stay_max_ms",
+    )
 
     room: Name
     window_size: WindowSize | None
@@ -102,6 +147,11 @@ class SetRoom(Command, frozen=True, tag=70):
     paused: bool | None = None
     seed: Count | None = None
     kept: Count = 0
+    is_served: bool = False
+    rate: AdmissionRate | None = None
+    stay_ms: StayMs | None = None
+    stay_max_ms: StayMs | None = None
+    secret: Annotated[bytes, Meta(max_length=32)] = b""
 
 
 class DeleteRoom(Command, frozen=True, tag=71):
@@ -115,11 +165,7 @@ class DeleteRoom(Command, frozen=True, tag=71):
 class JoinRoom(Command, frozen=True, tag=72):
     """Join the queue and get a pass."""
 
-    internal: ClassVar[tuple[str, ...]] = ("at_gate",)
-
     room: Name
-    # From the first such join on, the room admits only confirmed places.
-    at_gate: bool | None = None
 
 
 class ConfirmPlace(Command, frozen=True, tag=73):
@@ -128,6 +174,26 @@ class ConfirmPlace(Command, frozen=True, tag=73):
     room: Name
     room_token: Token
     position: Count
+
+
+class RotateRoomKey(Command, frozen=True, tag=74):
+    """Replace the key of the admission tokens. Waiting visitors keep their places.
+
+    For the room's `stay`, the gate still accepts tokens of earlier keys, and replaces them.
+    """
+
+    verb: ClassVar[Verb] = "admin"
+
+    room: Name
+    revoke: Annotated[
+        bool, Meta(description="refuse all earlier tokens at once; their visitors must join again")
+    ] = False
+
+
+class RoomKeyRotated(Outcome, frozen=True, tag=76):
+    """The room has a new key."""
+
+    room: str
 
 
 class RoomSet(Outcome, frozen=True, tag=70):
@@ -146,8 +212,12 @@ class RoomSet(Outcome, frozen=True, tag=70):
     active_windows: int
     room_token: Token
     created: bool
+    rate: AdmissionRate
     opens_at_ms: int | None = None
     paused: bool = False
+    gate: bool = False
+    stay_ms: Ms | None = None
+    stay_max_ms: Ms | None = None
 
 
 class RoomDeleted(Outcome, frozen=True, tag=71):
@@ -229,11 +299,8 @@ class RoomJoined(Outcome, frozen=True, tag=73):
     @property
     def token(self) -> str:
         """The claims of the pass as JSON; the gateway signs them."""
-        return msgspec.json.encode(self.claims()).decode()
-
-    def claims(self) -> Pass:
-        """Return the claims of the pass."""
-        return Pass(self.wall_ms // 1000, self.room, self.room_token, str(self.position))
+        claims = Pass(self.wall_ms // 1000, self.room, self.room_token, str(self.position))
+        return msgspec.json.encode(claims).decode()
 
 
 class PlaceView(msgspec.Struct, frozen=True):
@@ -254,8 +321,7 @@ class RoomView(msgspec.Struct, frozen=True):
 
     `joined` counts all visitors; the places up to `window_end` are admitted, or will be at once.
     `next_slide_in_ms` is the time until the next admission; null if no visitor waits, or the room is closed.
-    `opens_at_ms` is in milliseconds since 1970; null if the room has opened. `gated`: a visitor has joined
-    at its gate, so it skips abandoned places.
+    `opens_at_ms` is in milliseconds since 1970; null if the room has opened.
     """
 
     room: str
@@ -269,32 +335,24 @@ class RoomView(msgspec.Struct, frozen=True):
     expired: int
     window_end: int
     next_slide_in_ms: Ms | None
+    rate: AdmissionRate
     opens_at_ms: int | None = None
     paused: bool = False
-    gated: bool = False
+    gate: bool = False
+    stay_ms: Ms | None = None
+    stay_max_ms: Ms | None = None
     principal: Owner = msgspec.UNSET
 
 
-class GateView(msgspec.Struct, frozen=True):
-    """Why a visitor may not pass the gate yet. Ask again after `refresh_ms`, with the cookie.
-
-    `status`: `early` before the opening; `limited` if the address has joined too often; `busy` if no place
-    could be assigned. `ahead` and `eta_ms` are upper limits, because they include visitors who have left.
-    Before the opening, `eta_ms` is the time until then. `progress` is in percent.
-    """
-
-    status: Literal["waiting", "early", "paused", "limited", "busy"]
-    refresh_ms: Ms
-    ahead: int | None = None
-    eta_ms: Ms | None = None
-    progress: int | None = None
-
-
 class AdmissionKey(msgspec.Struct, frozen=True):
-    """The key that signs the admission tokens of one room (HS256). Use the text as it is."""
+    """The key that signs the admission tokens of one room (HS256). Use the text as it is.
+
+    `cookie` is the name of the cookie that contains the token.
+    """
 
     room: str
     key: str
+    cookie: str
 
 
 class RoomPage(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -302,6 +360,11 @@ class RoomPage(msgspec.Struct, frozen=True, omit_defaults=True):
 
     rooms: list[RoomView]
     next: str | None = None
+
+
+def cookie_name(room: str, kind: str = "pass") -> str:
+    """Return the name of a cookie of the gate. PHP would change a dot in it."""
+    return f"queue_{kind}_{quote(room, safe='').replace('.', '%2E')}"
 
 
 OPERATIONS = (
@@ -328,6 +391,7 @@ OPERATIONS = (
         RoomNotFound,
         summary="Show the key with which a site verifies admission tokens.",
     ),
+    write("POST /v1/rooms/{room}/key/rotate", RotateRoomKey, RoomKeyRotated, RoomNotFound),
     read(
         "GET /v1/rooms/{room}",
         RoomView,

@@ -44,7 +44,7 @@ from coterie.client.rpc.payloads import (
     traceback_of,
 )
 from coterie.client.rpc.process_name import worker_name
-from coterie.client.rpc.requests import ApiRequest, Operation, setting
+from coterie.client.rpc.requests import ApiRequest, Operation, rate_setting, setting
 from coterie.client.rpc.responses import (
     DeadLetter,
     JobMoved,
@@ -330,16 +330,11 @@ class AsyncTube(BaseObject):
         Examples:
             >>> await client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
         """
-        if per is not KEEP and rate is None:
-            raise ValueError("per: needs a rate")
-        period = {} if per is KEEP else {"per": f"{ms_of(per, 'per')}ms"}
         await self._connection.call(
             operations.set_tube(
                 self.name,
                 group_limit=setting(group_limit),
-                rate=setting(rate, lambda limit: {"limit": limit, **period})
-                if rate is not KEEP
-                else period or None,
+                rate=rate_setting(rate, per),
                 keep_ms=setting(keep, lambda length: ms_of(length, "keep")),
                 retry=_retry(max_failures, retry_delay, retry_delay_max, KEEP),
             )

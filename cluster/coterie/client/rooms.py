@@ -17,7 +17,7 @@ from coterie.api.schema.settings import KEEP
 from coterie.client.objects import BaseObject, Moment
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
-from coterie.client.rpc.requests import setting
+from coterie.client.rpc.requests import rate_setting, setting
 from coterie.client.rpc.responses import PlaceView, RoomSet, RoomView
 from coterie.errors import LockLost, NotYourTurn
 
@@ -42,10 +42,15 @@ class AsyncRoom(BaseObject):
         active_windows: int | None = KEEP,
         opens_at: Moment | None = KEEP,
         paused: bool | None = KEEP,
+        gate: bool | None = KEEP,
+        rate: int | None = KEEP,
+        per: Length | None = KEEP,
+        stay: Length | None = KEEP,
+        stay_max: Length | None = KEEP,
     ) -> RoomSet:
         """Create the room, or change the given settings. None gives one its default.
 
-        A new room requires `window_size` and `window_interval`.
+        A new room requires `rate`, or `window_size` and `window_interval`.
 
         Args:
             window_size: number of places admitted together.
@@ -54,6 +59,11 @@ class AsyncRoom(BaseObject):
             opens_at: no visitor is admitted before this time, and those who have joined by then get a
                 random order.
             paused: visitors can join, but none is admitted.
+            gate: serve the room at the port `front_gate`, so that a proxy can put it in front of a site.
+            rate: number of visitors admitted in the time `per`, spread evenly.
+            per: the period of `rate`; a second for a new room.
+            stay: how long an idle visitor stays admitted; with a gate, default: 30 minutes.
+            stay_max: how long an active visitor stays admitted at a gate; default: 4 times `stay`.
 
         Raises:
             RoomInUse: `opens_at` is in the future, but visitors wait in the open room.
@@ -61,6 +71,8 @@ class AsyncRoom(BaseObject):
         Examples:
             >>> await client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
             RoomSet(room='sale', window_size=100, ...)
+            >>> await client.room("shop").set(gate=True, rate=300, per="1m", stay="30m")
+            RoomSet(room='shop', window_size=5, window_interval_ms=1000, ...)
         """
         return await self._connection.send(
             operations.set_room(
@@ -72,6 +84,10 @@ class AsyncRoom(BaseObject):
                 active_windows=setting(active_windows),
                 opens_at=setting(opens_at),
                 paused=setting(paused),
+                gate=setting(gate),
+                rate=rate_setting(rate, per),
+                stay_ms=setting(stay, lambda length: ms_of(length, "stay")),
+                stay_max_ms=setting(stay_max, lambda length: ms_of(length, "stay_max")),
             )
         )
 
@@ -85,6 +101,19 @@ class AsyncRoom(BaseObject):
             64
         """
         return (await self._connection.send(operations.get_admission_key(self.name))).key
+
+    async def rotate_admission_key(self, *, revoke: bool = False) -> None:
+        """Replace the key of the admission tokens. All visitors keep their places and admissions.
+
+        Args:
+            revoke: refuse all earlier tokens at once; their visitors must join again.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = await room.set(gate=True, rate=300, per="1m")
+            >>> await room.rotate_admission_key()
+        """
+        await self._connection.call(operations.rotate_admission_key(self.name, revoke=revoke))
 
     async def show(self) -> RoomView:
         """Return the settings and counters.

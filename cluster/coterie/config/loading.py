@@ -18,6 +18,7 @@ from coterie.config.settings import (
     DEFAULTS,
     ENVIRONMENT_PREFIX,
     FRONTS,
+    FRONTS_WITHOUT_ROLE,
     REQUIRED,
     SETTINGS,
     Config,
@@ -207,7 +208,8 @@ def _check_access(
             "access: needs a secret, from which the root token is derived; set secret_file (or COTERIE_SECRET)"
         )
     fronts = [name for name, key in FRONTS.items() if values[key] is not None]
-    if set(fronts) - {"postgres"} and not values["front_role"]:
+    fronts = [name for name in fronts if name not in FRONTS_WITHOUT_ROLE]
+    if fronts and not values["front_role"]:
         problems.append(
             f"front_role: not set, but the clients of {fronts[0]} have no tokens; set the role whose rights "
             "they have"

@@ -51,8 +51,12 @@ FRONTS = {
     "beanstalkd": "front_beanstalkd",
     "session-lock": "front_session_lock",
     "postgres": "front_postgres",
+    "gate": "front_gate",
 }
 """The setting with the address of each front, by the front's name."""
+
+FRONTS_WITHOUT_ROLE = frozenset({"postgres", "gate"})
+"""They need no `front_role`: users of the first have tokens, and the gate serves only marked rooms."""
 REQUIRED = dataclasses.MISSING
 
 
@@ -201,24 +205,11 @@ class Config:
         KEYS, (), "secret of the cluster, and others that are also accepted", is_secret=True
     )
     secret_file: Path | None = setting(FILE, None, "file with these secrets, one on each line")
-    # By default, all nodes derive the same key from the secret.
-    room_keys: tuple[str, ...] = setting(
-        KEYS,
-        (),
-        "keys for waiting-room passes: the first one signs, all are accepted",
-        is_secret=True,
-    )
     metrics_objects_max: int = setting(
         count(0, 1_000),
         100,
         "tubes, pools, rooms, semaphores and resources that have their own metrics, for each kind",
     )
-    room_joins_per_minute: int = setting(
-        count(1, 1_000_000_000),
-        60,
-        "places that one address may take at the gate of a room, per node; needs trusted_proxies",
-    )
-    room_page: Path | None = setting(FILE, None, "template of the waiting page of gates (HTML)")
     tls_cert: Path | None = setting(FILE, None, "certificate of this node for peers (PEM)")
     tls_key: Path | None = setting(FILE, None, "key of that certificate (PEM)")
     tls_ca: Path | None = setting(FILE, None, "certificate authority of the peers (PEM)")
@@ -259,7 +250,7 @@ class Config:
     front_session_queue_secret: str = setting(
         TEXT,
         "",
-        "session-queue: its JWT_SECRET; default: derived from the cluster's secret",
+        "session-queue: its JWT_SECRET; default: a random key of its room",
         is_secret=True,
     )
     front_goyaad: Address | None = setting(ADDRESS, None, "address for clients of goyaad (net/rpc)")
@@ -278,6 +269,12 @@ class Config:
         "id bigint, data text",
         "columns of the tasks returned by get_work (session_task)",
     )
+    front_gate: Address | None = setting(
+        ADDRESS,
+        None,
+        "address of the gate, for a proxy that puts a waiting room in front of a site",
+    )
+    room_page: Path | None = setting(FILE, None, "gate: template of the waiting page (HTML)")
     round_trip_ms: int = setting(
         duration_ms(0, 500),
         0,

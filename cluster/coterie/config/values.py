@@ -15,7 +15,7 @@ from coterie.api.access import CERTIFICATES, FRONTS
 from coterie.api.schema.durations import ms_of
 
 SECRET_LENGTH_MIN = 16
-ROOM_KEYS_MAX = 16
+KEYS_MAX = 16
 COLUMN_TYPES = ("bigint", "integer", "text", "boolean", "json", "jsonb")
 
 
@@ -260,8 +260,8 @@ def parse_keys(raw: object) -> tuple[str, ...]:
     if not isinstance(parts, (list, tuple)) or not all(isinstance(part, str) for part in parts):
         raise ValueError(f"is not a list of keys; {hint}")
     keys = tuple(filter(None, (str(part).strip() for part in parts)))
-    if not 0 < len(keys) <= ROOM_KEYS_MAX:
-        raise ValueError(f"has {len(keys)} keys; use 1 to {ROOM_KEYS_MAX}")
+    if not 0 < len(keys) <= KEYS_MAX:
+        raise ValueError(f"has {len(keys)} keys; use 1 to {KEYS_MAX}")
     if len(set(keys)) < len(keys):
         raise ValueError("contains a key twice; remove one")
     for number, key in enumerate(keys, 1):

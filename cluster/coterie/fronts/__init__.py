@@ -5,4 +5,6 @@ would need. There is one module or package for each system; its docstring names 
 imitates. `registry.py` lists them. They share `front.py` (the base class), `node_client.py` (sending
 commands), `sessions.py` (sessions of connections), `tcp.py` (connections), and `gohttp/` (the
 behaviour of Go's HTTP servers).
+
+`gate/` imitates no system. It is a front because it needs its own port: its clients are the visitors of a site.
 """

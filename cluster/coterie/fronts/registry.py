@@ -16,6 +16,7 @@ MODULES = {
     "beanstalkd": "beanstalkd.server",
     "session-lock": "sessionlock.http",
     "postgres": "postgres.front",
+    "gate": "gate.front",
 }
 """Modules with a function `make`, by the names in `Config.fronts`."""
 
@@ -27,6 +28,7 @@ KINDS = {
     "beanstalkd": "jobs",
     "session-lock": "tasks",
     "postgres": "tasks",
+    "gate": "rooms",
 }
 """The kind of objects that clients of a front read."""
 

@@ -16,7 +16,6 @@ or move the window twice; large positions are inexact; without its store, it ret
 
 from __future__ import annotations
 
-import hashlib
 import hmac
 import json
 import math
@@ -26,6 +25,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeGuard
 
 import structlog
+from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.rooms import (
@@ -59,7 +59,6 @@ CHECK_EVERY_MS: Final = 3_000
 TOKEN_LIFETIME_S: Final = 3 * 3_600
 TOKEN_CHARACTERS_MAX: Final = 8_190
 
-_KEY_LABEL: Final = b"coterie session-queue tokens, version 1"
 _INT_MAX: Final = 2**63 - 1
 _INT_MIN: Final = -(2**63)
 _PART = re.compile(r"[A-Za-z0-9_-]*")
@@ -75,10 +74,9 @@ class TokenInvalid(Exception):
 
 def make(config: Config, context: FrontContext) -> SessionQueueFront:
     """Create the front from the settings of a node."""
-    secret = config.front_session_queue_secret.encode()
     return SessionQueueFront(
         context,
-        keys=lambda: [secret] if secret else [derived_key(one) for one in context.secrets],
+        secret=config.front_session_queue_secret.encode(),
         settings=SetRoom(
             ROOM,
             config.front_session_queue_size,
@@ -95,18 +93,17 @@ class SessionQueueFront(Front):
     """Serves clients of session-queue.
 
     Args:
-        keys: returns the keys of tokens, the same on all nodes: the first one signs, all are accepted.
+        secret: the key of the tokens, the same on all nodes; empty for a random key of the room.
         settings: the command that creates the room if it does not exist.
     """
 
-    def __init__(
-        self, context: FrontContext, *, keys: Callable[[], list[bytes]], settings: SetRoom
-    ):
+    def __init__(self, context: FrontContext, *, secret: bytes, settings: SetRoom):
         self._node = context.node
         self._client = context.client
         self._wall_ms: Callable[[], int] = context.wall_ms
-        self._keys = keys
+        self._secret = secret
         self._settings = settings
+        self._random_bytes = context.random_bytes
         self._has_checked_settings = False
         mux = ServeMux(
             {
@@ -133,29 +130,29 @@ class SessionQueueFront(Front):
                 outcome = await self._client.execute(JoinRoom(ROOM))
         except CoterieError as error:
             return failure(error, "failed to issue token")
-        if not isinstance(outcome, RoomJoined):
+        if not isinstance(outcome, RoomJoined) or (key := self._key()) is None:
             return error_response("failed to issue token", 500)
         self._check_settings(self._view())
-        return json_response(
-            {"token": issue(outcome.position, self._wall_ms() // 1000, self._keys()[0])}
-        )
+        return json_response({"token": issue(outcome.position, self._wall_ms() // 1000, key)})
 
     async def _status(self, request: GoRequest, _: Mapping[str, str]) -> GoResponse:
         header = request.headers.get("Authorization", "")
         if not header:
             return error_response("missing Authorization header", 400)
         try:
-            position = verify(
-                header.removeprefix("Bearer").strip(), *self._keys(), now_ms=self._wall_ms()
-            )
-        except TokenInvalid:
-            return _INVALID
-        try:
-            await self._client.read(ROOM)
+            if not self._secret:
+                await self._client.read(ROOM)  # This node may not have the room and its key yet.
+            if (key := self._key()) is None:
+                return _INVALID
+            position = verify(header.removeprefix("Bearer").strip(), key, now_ms=self._wall_ms())
+            if self._secret:
+                await self._client.read(ROOM)
             view = self._view()
             if view is None:
                 await self._create_room()
                 view = self._view()
+        except TokenInvalid:
+            return _INVALID
         except CoterieError as error:
             return failure(error, "Redis not ready", 503)
         if view is None:
@@ -178,6 +175,13 @@ class SessionQueueFront(Front):
 
     # Helpers.
 
+    def _key(self) -> bytes | None:
+        """Return the key of the tokens; None if it belongs to the room, which does not exist."""
+        if self._secret:
+            return self._secret
+        room = self._client.machine.rooms.get(ROOM)
+        return None if room is None else room.keys.derive(b"session-queue")
+
     def _view(self) -> RoomView | None:
         machine = self._client.machine
         return machine.rooms.view(ROOM, machine.now_ms)
@@ -188,7 +192,7 @@ class SessionQueueFront(Front):
         Raises:
             CoterieError: no response.
         """
-        outcome = await self._client.execute(self._settings)
+        outcome = await self._client.execute(replace(self._settings, secret=self._random_bytes(32)))
         if not isinstance(outcome, RoomSet):
             _log.error("cannot create the waiting room", front=ROOM, reason=str(outcome))
 
@@ -228,12 +232,6 @@ def status_of(position: int, view: RoomView, place: PlaceView | None) -> str:
     return ACTIVE if place is None else place.status
 
 
-def derived_key(secret: bytes) -> bytes:
-    """Derive the default key from the cluster's secret: HKDF with SHA-256 (RFC 5869), no salt."""
-    extracted = hmac.digest(bytes(hashlib.sha256().digest_size), secret, "sha256")
-    return hmac.digest(extracted, _KEY_LABEL + b"\x01", "sha256")
-
-
 def issue(position: int, now_s: int, key: bytes) -> str:
     """Return the token of a position, with the same bytes as the original.
 
@@ -245,11 +243,10 @@ def issue(position: int, now_s: int, key: bytes) -> str:
     return b".".join((signed, _encoded(hmac.digest(key, signed, "sha256")))).decode()
 
 
-def verify(token: str, *keys: bytes, now_ms: int) -> int:
+def verify(token: str, key: bytes, *, now_ms: int) -> int:
     """Return the position in a token.
 
     Args:
-        keys: all are accepted.
         now_ms: milliseconds since 1970.
 
     Raises:
@@ -261,8 +258,7 @@ def verify(token: str, *keys: bytes, now_ms: int) -> int:
     head, _, body = signed.partition(".")
     if _object(_decoded(head)).get("alg") != "HS256":
         raise TokenInvalid
-    found = _decoded(signature)
-    if not any(hmac.compare_digest(hmac.digest(k, signed.encode(), "sha256"), found) for k in keys):
+    if not hmac.compare_digest(hmac.digest(key, signed.encode(), "sha256"), _decoded(signature)):
         raise TokenInvalid
     claims = _object(_decoded(body))
     expires_s, begins_s = _time(claims, "exp"), _time(claims, "nbf")

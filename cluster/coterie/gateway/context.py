@@ -10,11 +10,8 @@ from typing import TYPE_CHECKING, NamedTuple
 from coterie.gateway.auth.audit import AuditLog
 from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.auth.workers import WorkerChecker
-from coterie.gateway.credentials.passes import Passes
 from coterie.gateway.credentials.principals import ANYBODY, Principal, Principals
 from coterie.gateway.events.watchers import Hub
-from coterie.gateway.gate.keeper import Gatekeeper
-from coterie.gateway.gate.page import WaitingPage
 from coterie.gateway.lanes import RequestLimits, refusal
 from coterie.gateway.operations.route import Route
 from coterie.gateway.operations.router import Router
@@ -27,6 +24,7 @@ from coterie.net import browsers
 from coterie.net.http import HttpConnection, RequestHead
 from coterie.net.limits import Limits
 from coterie.node.api import NodeApi
+from coterie.node.confirmations import Confirmations
 from coterie.telemetry.logs import Sampler
 from coterie.telemetry.metrics import RouteMetrics
 
@@ -54,8 +52,7 @@ class Context:
         request_timeout_ms: time limit for a command, in addition to its own wait.
         queue_timeout_s: a request that has waited longer for its turn is refused, unless it is urgent.
         slow_s: requests that take longer are logged, except those that wait.
-        passes: signs and checks the passes of waiting rooms.
-        gatekeeper: decides about the visitors at their gates.
+        confirmations: of places in waiting rooms, when their status is read.
         hub: the streams of events.
         polls: the requests that wait for numbered holds.
         principals: finds out who sends a request.
@@ -83,9 +80,7 @@ class Context:
     request_timeout_ms: int
     queue_timeout_s: float
     slow_s: float
-    passes: Passes
-    gatekeeper: Gatekeeper
-    waiting_page: WaitingPage
+    confirmations: Confirmations
     hub: Hub
     polls: Polls
     principals: Principals

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 import ssl
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -19,11 +18,8 @@ from coterie.gateway.auth.waits import WaitChecker
 from coterie.gateway.auth.workers import WorkerChecker
 from coterie.gateway.channel.handler import ChannelHandler
 from coterie.gateway.context import Context
-from coterie.gateway.credentials.passes import Passes
 from coterie.gateway.credentials.principals import Principals
 from coterie.gateway.events.watchers import Hub
-from coterie.gateway.gate.keeper import Gatekeeper
-from coterie.gateway.gate.page import WaitingPage
 from coterie.gateway.lanes import RequestLimits
 from coterie.gateway.object_metrics import Reading, object_metrics
 from coterie.gateway.operations.route import Lane, Route
@@ -46,6 +42,7 @@ from coterie.net.limits import (
 )
 from coterie.net.senders import Networks
 from coterie.node.api import NodeApi
+from coterie.node.confirmations import Confirmations
 from coterie.shares import FairPool
 from coterie.telemetry.logs import Sampler
 from coterie.telemetry.metrics import Metrics
@@ -104,11 +101,7 @@ class GatewaySettings:
         slow_ms: slower requests are logged.
         hosts: names of this node for browsers, in lower case; see `net.browsers`.
         trusted_proxies: their header fields name the address of a client.
-        room_keys: keys for the passes of waiting rooms. The first one signs, and all are accepted. By
-            default, the server uses a random key, and other nodes reject its passes.
         metrics_objects_max: objects of each kind that have their own series and trends.
-        room_joins_per_minute: at a gate, from one address that a trusted proxy names.
-        room_page: template of the waiting page; None for the default.
         principals: finds out who sends a request. By default, every client may do everything.
         audit_writes: see `AuditLog`.
         otel: records the spans of requests for OpenTelemetry.
@@ -131,10 +124,7 @@ class GatewaySettings:
     slow_ms: int = 1_000
     hosts: frozenset[str] = frozenset()
     trusted_proxies: Networks = ()
-    room_keys: tuple[bytes, ...] = field(default=(), repr=False)
     metrics_objects_max: int = 100
-    room_joins_per_minute: int = 60
-    room_page: str | None = field(default=None, repr=False)
     principals: Principals = field(default_factory=Principals, repr=False)
     audit_writes: bool = False
     otel: Exporter | None = None
@@ -249,9 +239,7 @@ class Gateway:
             workers=WorkerChecker(self._node),
             audit=AuditLog(has_all_writes=settings.audit_writes),
             otel=settings.otel,
-            passes=Passes(settings.room_keys or (secrets.token_bytes(),)),
-            gatekeeper=Gatekeeper(self._node, wall_ms, settings.room_joins_per_minute),
-            waiting_page=WaitingPage(settings.room_page),
+            confirmations=Confirmations(self._node),
         )
         self._channels = channels = ChannelHandler(context)
         metrics.watch(lambda: metric_values.node_metrics(self._node))
@@ -280,11 +268,6 @@ class Gateway:
     def sample(self, wall_ms: int) -> None:
         """Add the current values to the trends; see `TrendStore.sample`."""
         self._trends.sample(self._node, wall_ms)
-
-    def use_room_keys(self, keys: Sequence[bytes]) -> None:
-        """Replace the keys for the passes of waiting rooms, after `start`."""
-        assert self._context is not None
-        self._context.passes = Passes(keys)
 
     def accept(self) -> asyncio.Protocol:
         """Return the protocol of a new connection, also if the server does not listen."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from http import HTTPStatus
@@ -21,11 +20,9 @@ from coterie.gateway.context import Context
 from coterie.gateway.credentials.principals import NotYetKnown
 from coterie.gateway.exchange import EXCHANGES
 from coterie.gateway.exchange.base import LARGE_BYTES, Exchange, wait_for_reply
-from coterie.gateway.gate.keeper import Decision
-from coterie.gateway.gate.page import cookies_of, response_of
 from coterie.gateway.lanes import refusal
 from coterie.gateway.operations.parsing import ParsedRequest, wants_cbor
-from coterie.gateway.operations.route import Backup, Gate, Lane, Local, Route
+from coterie.gateway.operations.route import Backup, Lane, Local, Route
 from coterie.gateway.replies import Problem, Response
 from coterie.net.http import SERVER, HttpConnection, HttpError, RequestHead
 from coterie.shares import is_stranger
@@ -34,7 +31,6 @@ from coterie.storage.backups import BackupInvalid, BackupStream
 _DEFERRED_BYTES: Final = 16 * 1024
 """Larger request bodies, such as batches, may take milliseconds to parse."""
 
-_GATE_PATH: Final = re.compile(r"/v1/rooms/[^/]+/gate")
 _BACKUP: Final = "application/octet-stream"
 _FORM: Final = "application/x-www-form-urlencoded"
 _CODES: Final = {
@@ -69,7 +65,8 @@ class HttpHandler:
         try:
             if head.path == channel.PATH:
                 return await self._channels.serve(request, head, connection)
-            route, names = self._route_of(head)
+            context.check_sender(head)
+            route, names = context.find_route(head.method, head.path)
         except Problem as problem:
             if b"expect" not in head.fields and not is_stranger(connection.owner):
                 await connection.read_body(request, BODY_BYTES_MAX)  # To keep the connection open.
@@ -89,10 +86,7 @@ class HttpHandler:
         """Start a request, at once or in its turn."""
         route, scheduler = exchange.route, self._context.scheduler
         size = exchange.client.connection.head_bytes + len(body)
-        if type(route) is Gate:
-            # Visitors are a crowd, which must not delay the clients of the API.
-            scheduler.long.run_later(exchange, partial(exchange.start, b""))
-        elif size > (LARGE_BYTES if exchange.owner else _DEFERRED_BYTES):
+        if size > (LARGE_BYTES if exchange.owner else _DEFERRED_BYTES):
             try:
                 if exchange.owner:
                     exchange.count_bytes(size)
@@ -104,12 +98,6 @@ class HttpHandler:
         else:
             exchange.is_windowed = True
             scheduler.ordinary.run(exchange, partial(exchange.start_in_time, body))
-
-    def _route_of(self, head: RequestHead) -> tuple[Route, Mapping[str, str] | None]:
-        """Check the sender, and return the route. The requests to a gate come from other sites."""
-        if not _GATE_PATH.fullmatch(head.path):
-            self._context.check_sender(head)
-        return self._context.find_route(head.method, head.path)
 
     def _identify(self, head: RequestHead, connection: HttpConnection) -> Problem | None:
         """Count the connection for the principal of a request, before its body is read.
@@ -297,43 +285,9 @@ class BackupExchange(Exchange, eq=False):
                 backup.close()
 
 
-class GateExchange(Exchange, eq=False):
-    """The request of a proxy for a visitor at the gate of a waiting room."""
-
-    client: HttpClient
-
-    def _begin(self, request: ParsedRequest) -> None:
-        context, connection, head = self.context, self.client.connection, self.client.head
-        room = self._authorize(request).path["room"]
-
-        def send(decision: Decision) -> None:
-            self._finish(response_of(decision, room, head, context.waiting_page))
-
-        def after_join(decision: Decision) -> None:
-            if not self.is_abandoned:
-                context.scheduler.long.run_later(self, partial(send, decision))
-
-        decision = context.gatekeeper.visit(
-            room,
-            cookies_of(head, room),
-            # Without a trusted proxy, all visitors would share the limit of the proxy's address.
-            None if connection.client == connection.peer else connection.client,
-            self.owner,
-            context.passes,
-            after_join,
-        )
-        if decision is not None:
-            send(decision)
-
-    def _is_audited(self, status: int) -> bool:
-        # After the check of the proxy's rights, such a status only means that the visitor waits.
-        return not self._needs and super()._is_audited(status)
-
-
 _EXCHANGES: Final[Mapping[type[Route], type[Exchange]]] = {
     **EXCHANGES,
     Backup: BackupExchange,
-    Gate: GateExchange,
 }
 
 

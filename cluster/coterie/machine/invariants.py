@@ -281,6 +281,9 @@ def _rooms(machine: Machine) -> Rules:
             "no number is negative": min(room.joined, room.check_every_ms) >= 0,
             "its last step has a time": room.since_ms >= 0 or room.check_every_ms > 0,
             "its window has only moved forward": ends == sorted(ends) and times == sorted(times),
+            "it has a gate if it is served": room.gate is not None or not room.is_served,
+            "its stays are positive": min(room.stays or (1,)) > 0,
+            "its secret fits its keys": len(room.keys.secret) <= 64,
             "its opening has a lottery": room.opening is None or room.lottery is not None,
             "it has a timer exactly if it is open and visitors wait": (timer is None)
             == (room.is_closed or not room.waiting),

@@ -190,6 +190,11 @@ class HttpServer:
         """Host and port of every socket; ephemeral ports are known after `start`."""
         return self._listener.addresses
 
+    @property
+    def connections(self) -> int:
+        """Number of open connections."""
+        return len(self.limits)
+
     async def start(self, host: str | None, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Listen on one more address.
 

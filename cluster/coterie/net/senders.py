@@ -39,20 +39,20 @@ def client_address(peer: str, fields: Mapping[bytes, bytes], trusted: Networks) 
     """
     plain = fields.get(b"x-forwarded-for")
     hops = (plain or fields.get(b"forwarded", b"")).decode("latin-1").rsplit(",", _HOPS_MAX)
-    client, address = peer, _parse(peer)
+    client, address = peer, parse_address(peer)
     for hop in reversed(hops[-_HOPS_MAX:]):
         if address is None or not any(address in network for network in trusted):
             break
         text = hop[:_HOP_LENGTH_MAX]
         if not plain:
             text = found[1] if (found := _FOR.search(text)) else ""
-        if (address := _parse(text.strip())) is not None:
+        if (address := parse_address(text.strip())) is not None:
             client = str(address)
     return client
 
 
 @lru_cache(1024)
-def _parse(text: str) -> IPv4Address | IPv6Address | None:
+def parse_address(text: str) -> IPv4Address | IPv6Address | None:
     """Return the address in a text that may also have a port; None if there is none."""
     if text.startswith("["):
         text = text[1:].partition("]")[0]

@@ -14,9 +14,9 @@ from dataclasses import dataclass, replace
 from typing import ParamSpec, TypeVar
 
 from coterie.api.problems import KINDS
-from coterie.gateway.credentials.passes import Passes
 from coterie.gateway.operations.route import Read, Route, Write
 from coterie.gateway.replies.base import Problem, Response
+from coterie.machine.machine import Machine
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -96,13 +96,13 @@ class Faults:
         return outer
 
     def _losing(
-        self, call: str, inner: Callable[[Response, Passes], Response] | None
-    ) -> Callable[[Response, Passes], Response]:
-        def issue(response: Response, passes: Passes) -> Response:
+        self, call: str, inner: Callable[[Response, Machine], Response] | None
+    ) -> Callable[[Response, Machine], Response]:
+        def issue(response: Response, machine: Machine) -> Response:
             if self._take(call, is_loss=True) is not None:
                 detail = "the test lost this response; the request may have been executed"
                 raise Problem("timeout", detail)
-            return response if inner is None else inner(response, passes)
+            return response if inner is None else inner(response, machine)
 
         return issue
 

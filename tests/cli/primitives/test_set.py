@@ -21,6 +21,16 @@ def test_settings_that_are_left_out_stay(shell: Shell) -> None:
     assert (ran.code, "interval: is missing" in ran.err) == (2, True), ran
 
 
+def test_a_room_is_set_up_in_the_words_of_a_shop(shell: Shell) -> None:
+    for rate, per_ms in (("300/1m", 60_000), ("300/h", 3_600_000), ("300/1m30s", 90_000)):
+        ran = shell.line(f"coterie rooms set shop --gate --rate {rate} --stay 2h -o json")
+        room = json.loads(ran.out)
+        assert (room["rate"], room["stay_ms"]) == ({"limit": 300, "per_ms": per_ms}, 7_200_000)
+    for rate in ("300", "/1m", "300/", "0/1m", "3/1y"):
+        ran = shell.line(f"coterie rooms set shop --rate {rate}")
+        assert (ran.code, "rate" in ran.err) == (2, True), ran
+
+
 @pytest.mark.parametrize(
     ("command", "first", "second", "show", "expected"),
     [

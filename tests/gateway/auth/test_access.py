@@ -9,7 +9,7 @@ import pytest
 
 from coterie.api.channel import CBOR, UNIDENTIFIED_CBOR_BYTES_MAX
 from coterie.gateway.credentials.principals import KINDS, Principal, Principals, root_token
-from coterie.gateway.operations.route import Backup, Gate, Write
+from coterie.gateway.operations.route import Backup, Write
 from coterie.gateway.operations.router import Router
 from coterie.gateway.server import NATIVE_ROUTES
 from coterie.wire import cbor
@@ -128,7 +128,7 @@ async def test_every_operation_needs_its_right(make_api: MakeApi) -> None:
                     same = await channel.call(
                         *request, authorization=caller.headers["Authorization"]
                     )
-                    if isinstance(route, Backup | Gate):
+                    if isinstance(route, Backup):
                         assert same.status == 400
                     else:
                         assert (same.status, same.body) == (got.status, got.body), request

@@ -86,10 +86,11 @@ FIELDS = {
         "unused_destroy_timeout_ms allow_overrides drops_tickets",
         "DeleteFifo": "@fifo force",
     },
-    "use rooms": {"JoinRoom": "@room at_gate", "ConfirmPlace": "@room room_token position"},
+    "use rooms": {"JoinRoom": "@room", "ConfirmPlace": "@room room_token position"},
     "admin rooms": {
         "SetRoom": "@room window_size window_interval_ms active_windows check_every_ms only_new "
-        "opens_at_ms paused seed kept",
+        "opens_at_ms paused seed kept is_served rate.limit rate.per_ms stay_ms stay_max_ms secret",
+        "RotateRoomKey": "@room revoke",
         "DeleteRoom": "@room",
     },
     "use jobs": {

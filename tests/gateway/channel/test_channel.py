@@ -55,8 +55,6 @@ async def test_all_examples_have_the_responses_of_http(
         target = example.target.replace(" ", "%20")
         if example.streams or not target.startswith("/v1/") or target.startswith("/v1/cluster/"):
             continue
-        if target.endswith("/gate"):
-            continue  # It is for proxies, and only available over HTTP.
         headers = {"Idempotency-Key": f"~{number}", **example.headers}
         lower = {name.lower(): value for name, value in headers.items()}
         call, fields = f"{example.method} {target}", example.body

@@ -7,18 +7,21 @@ import hmac
 import json
 import subprocess
 import sys
+from functools import partial
 from typing import Any
 
 import jwt
 import msgspec
 import pytest
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from coterie.api.rooms import Pass, RoomJoined
-from coterie.gateway.credentials.passes import KEY_LABEL, Passes, PassInvalid, derived_key
+from coterie.gateway.credentials import passes
+from coterie.gateway.credentials.passes import PassInvalid
+from coterie.machine.primitives.rooms.keys import RoomKeys
 
-KEY, OTHER = b"the first key of these tests" * 3, b"the second key of these tests" * 3
+KEYS = RoomKeys(b"secret")
+KEY, OTHER = KEYS.derive(passes.PURPOSE), KEYS.admission_key(0)
+signed, read = partial(passes.sign, keys=KEYS), partial(passes.read, keys=KEYS)
 HEADER = b'{"alg":"HS256","typ":"JWT"}'
 
 
@@ -40,7 +43,7 @@ def claims(room: str, made: int, position: int, wall_ms: int) -> str:
 
 
 def test_pyjwt_accepts_a_pass() -> None:
-    text = Passes([KEY]).sign(claims("launch/1", 12, 345, 1_700_000_000_999))
+    text = signed(claims("launch/1", 12, 345, 1_700_000_000_999))
     assert jwt.decode(text, KEY, algorithms=["HS256"]) == {
         "iat": 1_700_000_000,
         "room": "launch/1",
@@ -51,10 +54,9 @@ def test_pyjwt_accepts_a_pass() -> None:
         jwt.decode(text, OTHER, algorithms=["HS256"])
 
 
-def test_a_pass_has_the_bytes_of_earlier_versions() -> None:
+def test_a_pass_is_a_compact_jws() -> None:
     text = claims("räume", 1, 2, 3_000)
-    for key in (KEY, KEY[:16]):
-        assert Passes([key]).sign(text) == sign(text.encode(), key)
+    assert signed(text) == sign(text.encode(), KEY)
 
 
 def test_a_node_starts_without_importing_pyjwt() -> None:
@@ -63,34 +65,20 @@ def test_a_node_starts_without_importing_pyjwt() -> None:
 
 
 def test_the_same_place_has_the_same_pass() -> None:
-    first, second = (Passes([KEY]).sign(claims("r", 1, 2, 3_000)) for _ in range(2))
+    first, second = (signed(claims("r", 1, 2, 3_000)) for _ in range(2))
     assert first == second
-    assert Passes([KEY]).read(first) == Pass(3, "r", 1, "2")
+    assert read(first) == Pass(3, "r", 1, "2")
 
 
 def test_a_pass_signed_by_pyjwt_is_accepted() -> None:
     """The order of claims and the header may differ."""
     others = {"sub": "7", "made": 1, "room": "r", "iat": 5, "more": [1]}
     text = jwt.encode(others, KEY, algorithm="HS256", headers={"kid": "1"})
-    assert Passes([KEY]).read(text).position == 7
-
-
-def test_keys_can_be_rotated() -> None:
-    """The new key signs, and the old one is accepted while it is listed."""
-    old = Passes([KEY]).sign(claims("r", 1, 2, 0))
-    both, new = Passes([OTHER, KEY]), Passes([OTHER])
-    assert both.read(old).position == 2
-    fresh = both.sign(claims("r", 1, 3, 0))
-    assert new.read(fresh).position == 3
-    with pytest.raises(PassInvalid, match="not signed with a key"):
-        new.read(old)
-    with pytest.raises(PassInvalid, match="not signed with a key"):
-        Passes([KEY]).read(fresh)
+    assert read(text).position == 7
 
 
 def test_an_invalid_pass_is_refused() -> None:
-    passes = Passes([KEY])
-    good = passes.sign(claims("r", 1, 2, 0))
+    good = signed(claims("r", 1, 2, 0))
     head, middle, mark = good.split(".")
     none = part({"alg": "none", "typ": "JWT"})
     wrong = [
@@ -123,34 +111,26 @@ def test_an_invalid_pass_is_refused() -> None:
     ]
     for text in wrong:
         with pytest.raises(PassInvalid):
-            passes.read(text)
+            read(text)
 
 
 def test_a_changed_byte_is_detected() -> None:
     """Even the unused bits at the end of a part."""
-    passes = Passes([KEY])
-    good = passes.sign(claims("r", 1, 2, 0))
+    good = signed(claims("r", 1, 2, 0))
     for place in range(len(good)):
         for other in "AQgw-_.":
             if other != good[place]:
                 with pytest.raises(PassInvalid):
-                    passes.read(good[:place] + other + good[place + 1 :])
+                    read(good[:place] + other + good[place + 1 :])
 
 
-def test_a_cluster_without_keys_derives_one_from_its_secret() -> None:
-    secret = b"the secret of a cluster"
-    hkdf = HKDF(algorithm=SHA256(), length=32, salt=None, info=KEY_LABEL)
-    assert derived_key(secret) == hkdf.derive(secret)
-    assert derived_key(secret) != derived_key(secret + b".")
-
-
-def test_passes_need_a_key() -> None:
-    with pytest.raises(ValueError, match="need a key"):
-        Passes([])
+def test_a_room_without_a_secret_signs_nothing() -> None:
+    with pytest.raises(ValueError, match="without a secret"):
+        passes.sign(claims("r", 1, 2, 0), RoomKeys(b""))
 
 
 def test_claims_are_signed_in_order() -> None:
-    text = Passes([KEY]).sign(claims("r", 1, 2, 9_000))
+    text = signed(claims("r", 1, 2, 9_000))
     data = base64.urlsafe_b64decode(text.split(".")[1] + "==")
     assert msgspec.json.decode(data) == {"iat": 9, "room": "r", "made": 1, "sub": "2"}
     assert data.startswith(b'{"iat":9,"room":')

@@ -84,6 +84,17 @@ CASES = [
         },
     ),
     Case(
+        "PUT /v1/rooms/{room}",
+        "/v1/rooms/x",
+        {
+            "rate": {"limit": (5, 6), "per": ("1m", "2m")},
+            "gate": (True, False),
+            "stay": ("1m", "2m"),
+            "stay_max": ("1h", "2h"),
+            "paused": (True, False),
+        },
+    ),
+    Case(
         "PUT /v1/roles/{role}",
         "/v1/roles?prefix=x",
         {"rights": (["read *"], []), "rate": (1, 2), "memory_limit": (1, 2)},

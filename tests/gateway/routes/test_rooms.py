@@ -5,17 +5,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-import jwt
 import pytest
 
+from coterie.api.rooms import SetRoom
 from coterie.testing.local_node import LocalNode
 from tests.gateway.conftest import Api, ApiResponse, MakeApi
 from tests.gateway.solo_node import SoloNode
 
-KEY, OTHER = b"the first key of these tests" * 3, b"the second key of these tests" * 3
 SETTINGS = {"window_size": 2, "window_interval": "20s", "active_windows": 2}
 MADE = {"room": "r", "window_size": 2, "window_interval_ms": 20_000, "active_windows": 2}
-MADE |= {"opens_at_ms": None, "paused": False}
+MADE |= {"opens_at_ms": None, "paused": False, "gate": False, "stay_ms": None, "stay_max_ms": None}
+MADE |= {"rate": {"limit": 2, "per_ms": 20_000}}
 
 
 async def join(api: Api, **options: Any) -> ApiResponse:
@@ -37,7 +37,8 @@ async def test_create_and_change_a_room(any_api: Api) -> None:
     same = await any_api.call("PUT", "/v1/rooms/r", SETTINGS)
     assert (same.status, same.body) == (200, made.body)
     changed = await any_api.call("PUT", "/v1/rooms/r", {**SETTINGS, "window_size": 5})
-    assert (changed.status, changed.body) == (200, {**made.body, "window_size": 5})
+    rate = {"limit": 5, "per_ms": 20_000}
+    assert (changed.status, changed.body) == (200, {**made.body, "window_size": 5, "rate": rate})
 
 
 async def test_places_are_admitted_window_by_window(any_api: Api) -> None:
@@ -79,7 +80,6 @@ async def test_places_are_admitted_window_by_window(any_api: Api) -> None:
         "expired": 2,
         "window_end": 6,
         "next_slide_in_ms": None,
-        "gated": False,
     }
     assert (await any_api.get("/v1/rooms")).body == {"rooms": [shown]}
 
@@ -127,29 +127,47 @@ async def test_a_pass_is_valid_for_one_room(any_api: Api) -> None:
     assert (former.status, former.code) == (401, "pass_invalid")
 
 
-async def test_a_node_accepts_passes_signed_with_its_keys(make_api: MakeApi) -> None:
-    """Keys are rotated one node after the other."""
+async def test_a_pass_is_valid_at_every_node_of_its_cluster_only(make_api: MakeApi) -> None:
     node = LocalNode()
-    old = await make_api(node, room_keys=(KEY,))
-    both = await make_api(node, room_keys=(OTHER, KEY))
-    alone = await make_api(node)
-    await old.call("PUT", "/v1/rooms/r", SETTINGS)
-    token = (await join(old)).body["token"]
-    assert jwt.decode(token, KEY, algorithms=["HS256"])["room"] == "r"
-    assert (await status(both, token)).body["position"] == 1
-    fresh = (await join(both)).body["token"]
-    assert jwt.decode(fresh, OTHER, algorithms=["HS256"])["sub"] == "2"
-    assert (await status(old, fresh)).code == "pass_invalid"
-    assert (await status(alone, token)).code == "pass_invalid"
+    first, second, foreign = await make_api(node), await make_api(node), await make_api()
+    for api in (first, foreign):
+        await api.call("PUT", "/v1/rooms/r", SETTINGS)
+    token = (await join(first)).body["token"]
+    await first.post("/v1/rooms/r/key/rotate", {"revoke": True})
+    assert (await status(second, token)).body["position"] == 1
+    assert (await status(foreign, token)).code == "pass_invalid"
+
+
+async def test_a_room_is_set_up_with_a_rate_and_a_stay(api: Api) -> None:
+    async def shown(**body: Any) -> list[Any]:
+        got = await api.call("PUT", "/v1/rooms/r", body)
+        names = ("rate", "window_size", "window_interval_ms", "stay_ms", "stay_max_ms")
+        return [got.body[name] for name in names]
+
+    rate = {"limit": 300, "per_ms": 60_000}
+    made = await shown(gate=True, rate={"limit": 300, "per": "1m"})
+    assert made == [rate, 5, 1_000, 1_800_000, 7_200_000]
+    assert await shown(stay="1d") == [rate, 5, 1_000, 86_400_000, 345_600_000]
+    assert (await shown(stay=None, stay_max="10m"))[3:] == [600_000, 600_000]
+    assert (await shown(window_size=7))[:3] == [{"limit": 7, "per_ms": 1_000}, 7, 1_000]
+    assert (await shown(rate={"per": "7m"}))[:3] == [{"limit": 7, "per_ms": 420_000}, 1, 60_000]
+    refused = await api.call("PUT", "/v1/rooms/r", {"stay": "11m"})
+    assert refused.body["detail"] == "stay_max: 10m is shorter than stay (11m); change one of them"
+
+
+async def test_the_room_of_session_queue_has_no_gate(api: Api) -> None:
+    api.node.carry_out(SetRoom("r", 1, 1_000, 1, check_every_ms=3_000))
+    got = await api.call("PUT", "/v1/rooms/r", {"gate": True})
+    assert (got.status, got.body["field"]) == (400, "gate")
 
 
 async def test_places_survive_a_restart(make_api: MakeApi, solo: Callable[[], SoloNode]) -> None:
     node = solo()
-    api = await make_api(node.node, room_keys=(KEY,))
+    api = await make_api(node.node)
     await api.call("PUT", "/v1/rooms/r", SETTINGS)
     token = (await join(api)).body["token"]
     node.close()
-    again = await make_api(solo().node, room_keys=(KEY,))
+    again = await make_api(solo().node)
     assert (await status(again, token)).body["position"] == 1
     assert (await join(again)).body["position"] == 2
 
@@ -157,7 +175,13 @@ async def test_places_survive_a_restart(make_api: MakeApi, solo: Callable[[], So
 @pytest.mark.parametrize(
     ("body", "field"),
     [
-        ({}, "window_size"),
+        ({}, "rate"),
+        ({"gate": True, "paused": True}, "rate"),
+        ({"rate": {"per": "1m"}}, "rate.limit"),
+        ({"rate": {"limit": 1, "per": "0s"}}, "rate.per"),
+        ({**SETTINGS, "rate": {"limit": 1}}, "rate"),
+        ({**SETTINGS, "stay": "8d"}, "stay"),
+        ({**SETTINGS, "stay": "2m", "stay_max": "1m"}, "stay_max"),
         ({**SETTINGS, "window_size": 0}, "window_size"),
         ({**SETTINGS, "window_size": 10**10}, "window_size"),
         ({**SETTINGS, "window_interval": "10ms"}, "window_interval"),

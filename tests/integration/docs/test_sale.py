@@ -30,10 +30,12 @@ async def test_the_tutorial_works(tmp_path: Path, tmp_path_factory: pytest.TempP
         {"8000": str(unused_port()), "8080": str(unused_port()), "$ nginx": f"$ {nginx}"}
     ).here(text)
     async with (
-        started(new_folder("sale"), trusted_proxies="127.0.0.1") as cluster,
+        started(new_folder("sale"), fronts=["gate"]) as cluster,
         Forker(new_folder("forker")) as forker,
     ):
         place, variables = place_of(cluster), {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
+        gates = (member.fronts["gate"].port for member in cluster.members.values())
+        text = Place({f"737{at}": str(port) for at, port in enumerate(gates, 1)}).here(text)
         try:
             async with Shell(forker.pipes, tmp_path, variables) as shell:
                 for block in blocks_of(PAGE, text):

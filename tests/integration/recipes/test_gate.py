@@ -1,292 +1,498 @@
-"""The gate of a waiting room behind nginx, Caddy and HAProxy, with the configurations of the recipe."""
+"""The three recipes for the gate behave alike. `test_gate_shop.py` has a real cluster, shop and browser."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import re
-import signal
+import json
+import secrets
 import socket
-import subprocess
-from collections.abc import AsyncIterator, Awaitable, Callable
-from dataclasses import dataclass
-from ipaddress import ip_network
+from collections import Counter
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
-from urllib.parse import urlsplit
+from typing import Any, NamedTuple
+from urllib.parse import unquote
 
 import aiohttp
+import jwt
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
-from aiohttp.test_utils import unused_port
+from msgspec import structs
 from playwright.async_api import async_playwright, expect
 
-from coterie.gateway.credentials.principals import Principals, root_token
-from coterie.gateway.gate.keeper import DOWN_MS
+from coterie.api.rooms import AdmissionRate, RotateRoomKey, SetRoom
+from coterie.fronts.gate.front import GateFront
+from coterie.fronts.gate.keeper import DOWN_MS
+from coterie.fronts.gate.page import WaitingPage
+from coterie.host.clock import monotonic, wall_ms
+from coterie.machine.primitives.rooms.room import Room
 from coterie.testing.local_node import LocalNode
 from jepsen.tools.debian_programs import found
-from tests.gateway.auth.test_access import SECRET, Caller, client
-from tests.gateway.conftest import Api, MakeApi, make_api
-from tests.integration.docs.examples import Place
-from tests.integration.recipes.programs import RECIPES
+from tests.fronts.context import context_of
+from tests.integration.recipes.gate_proxies import PROXIES, Proxy, running_proxy
 from tests.polling import until
 
-__all__ = ["make_api"]
+pytestmark = pytest.mark.parametrize("proxy", PROXIES)
 
-PROXIES = {"nginx": "nginx.conf", "caddy": "Caddyfile", "haproxy": "haproxy.cfg"}
-ARGUMENTS = {
-    "nginx": "-p . -e stderr -c config",
-    "caddy": "run --adapter caddyfile --config config",
-    "haproxy": "-db -f config",
-}
-# What the recipe leaves to the main configuration.
-AROUND = {
-    "nginx": "daemon off; master_process off; pid pid; events {}\nhttp { access_log off; "
-    + "".join(
-        f"{kind}_temp_path .;" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
-    )
-    + "\n%s}",
-    "caddy": "{\nadmin off\ndefault_bind 127.0.0.1\n}\n%s",
-    "haproxy": "defaults\nmode http\ntimeout connect 1s\ntimeout client 1m\ntimeout server 1m\n%s",
-}
-JSON = {"Accept": "application/json"}
+PASS = "queue_pass_sale"
+ROOM = SetRoom(
+    "sale", None, None, 2, is_served=True, rate=AdmissionRate(1, 60_000), secret=b"secret"
+)
+
+
+class Got(NamedTuple):
+    """The last response to a request, after redirects."""
+
+    code: int
+    headers: Mapping[str, str]
+    text: str
+    redirects: int
+
+    @property
+    def status(self) -> str:
+        """The status of the visitor; `shop` if the shop has responded, or else the HTTP status."""
+        if "X-Shop" in self.headers:
+            return "shop"
+        return json.loads(self.text)["status"] if self.text.startswith("{") else str(self.code)
+
+
+@dataclass
+class Visitor:
+    """A client that keeps cookies and follows redirects."""
+
+    sale: Sale
+    headers: dict[str, str] = field(default_factory=dict)
+    jar: dict[str, str] = field(default_factory=lambda: {"other": "1"})
+
+    async def ask(self, call: str = "GET /a?b=c", data: Any = None, **headers: str) -> Got:
+        method, target = call.split()
+        proxy = self.sale.proxy
+        for redirects in range(5):
+            cookie = "; ".join(f"{name}={value}" for name, value in self.jar.items())
+            fields = {"Accept": "application/json", "Cookie": cookie, **self.headers}
+            fields |= {name.replace("_", "-"): value for name, value in headers.items()}
+            async with self.sale.http.request(
+                method,
+                f"https://127.0.0.1:{proxy.tls_port}{target}",
+                headers=fields,
+                data=data,
+                allow_redirects=False,
+                ssl=proxy.trust,
+            ) as got:
+                if new := got.headers.get("Set-Cookie"):
+                    assert "X-Shop" not in got.headers
+                    assert got.headers["Cache-Control"] == "no-store"
+                    assert new.endswith("SameSite=None; Secure")
+                    name, _, value = new.partition(";")[0].partition("=")
+                    self.jar[name] = value
+                text = await got.text()
+                shown = f"{got.headers} {text}".lower()
+                assert not any(word in shown for word in ("coterie", "python", "gate-valid"))
+                if got.status != 307:
+                    return Got(got.status, got.headers, text, redirects)
+                assert got.headers["Location"] == target
+        raise AssertionError("too many redirects")
+
+    async def arrive(self) -> str:
+        """Ask as often as a browser would within seconds, and return the status."""
+        first = await self.ask()
+        return (await self.ask()).status if first.status == "joining" else first.status
 
 
 @dataclass
 class Sale:
-    """A shop behind a proxy. The room admits one visitor per minute."""
+    """A shop behind a proxy, and three gates of one node. The room admits one visitor per minute.
 
-    url: str
+    Attributes:
+        seen: the requests that have reached the shop.
+    """
+
+    proxy: Proxy
+    http: aiohttp.ClientSession
     node: LocalNode
-    gateways: list[Api]
+    gates: list[GateFront]
+    seen: list[web.Request]
+    start_gate: Callable[[LocalNode, int], Awaitable[GateFront]]
 
-    async def visit(
-        self, cookie: str = "", method: str = "GET", **options: Any
-    ) -> tuple[int, str, str]:
-        """Return the status, the body, and the visitor's cookie afterwards."""
-        headers = {"Cookie": f"other=1; {cookie}", **options.pop("headers", {})}
-        async with aiohttp.request(method, f"{self.url}/a?b=c", headers=headers, **options) as got:
-            new = got.headers.get("Set-Cookie", cookie).partition(";")[0]
-            return got.status, await got.text(), new
+    @property
+    def room(self) -> Room:
+        room = self.node.machine.rooms.get(next(iter(self.node.machine.rooms.names)))
+        assert room is not None
+        return room
 
-    async def enter(self) -> str:
-        """Return the cookie of an admitted visitor. HAProxy needs a second request."""
-        status, body, cookie = await self.visit()
-        if status != 200:
-            status, body, cookie = await self.visit(cookie)
-        assert (status, body) == (200, "shop GET /a?b=c  None")
-        return cookie
+    async def arrived(self, status: str) -> Visitor:
+        """Return a new visitor, who must get this status."""
+        visitor = Visitor(self)
+        assert await visitor.arrive() == status
+        return visitor
+
+    def asked(self) -> int:
+        """Return the number of visitors' requests that the gates have answered."""
+        values = (one for gate in self.gates for one in gate.metrics())
+        return sum(int(one.value or 0) for one in values if one.labels["status"] != "not_found")
+
+    async def stop_gate(self, number: int) -> int:
+        """Stop a gate, and return its port."""
+        port = self.gates[number].addresses[0][1]
+        await self.gates[number].stop(0)
+        return port
+
+    async def status_of(self, head: str) -> int:
+        """Send any request without TLS."""
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.proxy.port)
+        with contextlib.closing(writer):
+            writer.write(head.encode("latin-1"))
+            return int((await reader.readline()).split()[1])
 
 
 Start = Callable[..., Awaitable[Sale]]
 
 
-async def shop(request: web.Request) -> web.Response:
-    seen = f"{request.method} {request.path_qs} {await request.text()}"
-    return web.Response(text=f"shop {seen} {request.headers.get('Authorization')}")
-
-
 @pytest.fixture
-async def start(make_api: MakeApi, tmp_path: Path) -> AsyncIterator[Start]:
-    """Return a function that starts a proxy, with these optional lines of its configuration."""
+async def start(proxy: str, tmp_path: Path) -> AsyncIterator[Start]:
+    """Return a function that starts the proxy, with these optional lines of its configuration."""
+    seen: list[web.Request] = []
+
+    async def shop(request: web.Request) -> web.StreamResponse:
+        seen.append(request)
+        if (websocket := web.WebSocketResponse()).can_prepare(request):
+            await websocket.prepare(request)
+            await websocket.send_str("hello")
+            return websocket
+        headers = {"X-Shop": "1", "Server": "shop", "Cache-Control": "public, max-age=60"}
+        text = f"{request.method} {request.path_qs} {len(await request.read())}"
+        return web.Response(text=text, status=int(request.query.get("code", 200)), headers=headers)
+
     async with contextlib.AsyncExitStack() as stack:
 
-        async def start(proxy: str, *options: str) -> Sale:
-            program, node, app = found(proxy), LocalNode(), web.Application()
+        async def start_gate(node: LocalNode, port: int = 0) -> GateFront:
+            context = context_of(node, clock=monotonic, wall_ms=node.wall_ms)
+            gate = GateFront(replace(context, random_bytes=secrets.token_bytes), WaitingPage())
+            await gate.start("127.0.0.1", port)
+            stack.push_async_callback(gate.stop, 0)
+            return gate
+
+        async def start(*options: str, room: SetRoom = ROOM, **changes: str) -> Sale:
+            node, app = LocalNode(wall_ms=wall_ms()), web.Application(client_max_size=20 << 20)
+            node.carry_out(room)
             app.router.add_route("*", "/{path:.*}", shop)
             site = await stack.enter_async_context(Server(app))
-            settings = {
-                "room_keys": (b"key",),
-                "room_joins_per_minute": 2,
-                "trusted_proxies": (ip_network("127.0.0.1"),) if "limit" in options else (),
-                "principals": Principals([SECRET], is_on="access" in options),
-            }
-            gateways = [await make_api(node, **settings) for _ in range(3)]
-            root = Caller(gateways[0], root_token(SECRET))
-            await client(root, "proxy", "use rooms/sale")
-            room = {"window_size": 1, "window_interval": "1m", "active_windows": 10}
-            await root.call("PUT /v1/rooms/sale", room)
-            key = (await root.call("GET /v1/rooms/sale/key")).body["key"]
-            names = {f"710{number}": str(one.port) for number, one in enumerate(gateways, 1)}
-            names |= {
-                "8000": str(site.port),
-                "8080": str(unused_port()),
-                "TOKEN": "ct_proxy_secret",
-            }
-            text = Place(names).here((RECIPES / "gate" / PROXIES[proxy]).read_text())
-            text = re.sub(f"#({'|'.join(options)}): ", "", text)
-            (tmp_path / "config").write_text(AROUND[proxy] % text)
-            process = await asyncio.create_subprocess_exec(
-                program,
-                *ARGUMENTS[proxy].split(),
-                cwd=tmp_path,
-                env={"PATH": os.environ["PATH"], "HOME": str(tmp_path), "ADMISSION_KEY": key},
+            gates = [await start_gate(node) for _ in range(3)]
+            assert site.port is not None
+            running = running_proxy(
+                proxy,
+                tmp_path,
+                gates=[gate.addresses[0][1] for gate in gates],
+                site=site.port,
+                options=options,
+                changes=changes,
             )
-            stack.push_async_callback(process.wait)
-            stack.callback(process.send_signal, signal.SIGKILL)
-
-            async def listens() -> bool:
-                with contextlib.suppress(OSError):
-                    (await asyncio.open_connection("127.0.0.1", names["8080"]))[1].close()
-                    return True
-                return False
-
-            await until(listens)
-            return Sale(f"http://127.0.0.1:{names['8080']}", node, gateways)
+            made = await stack.enter_async_context(running)
+            http = aiohttp.ClientSession(
+                cookie_jar=aiohttp.DummyCookieJar(), connector=aiohttp.TCPConnector(limit=0)
+            )
+            return Sale(made, await stack.enter_async_context(http), node, gates, seen, start_gate)
 
         yield start
 
 
-@pytest.mark.parametrize("proxy", PROXIES)
-async def test_only_admitted_visitors_reach_the_site(proxy: str, start: Start) -> None:
-    sale = await start(proxy, "access")
-    first = await sale.enter()
-    own = {
-        "Authorization": "Basic eDp5",
-        "Origin": "https://a.example",
-        "Sec-Fetch-Site": "cross-site",
-    }
-    posted = await sale.visit(first, "POST", data="order", headers=own)
-    assert posted == (200, "shop POST /a?b=c order Basic eDp5", first)
-
-    status, page, second = await sale.visit(method="POST", data="order", headers=own)
-    assert (status, "You are in the queue" in page) == (401, True)
-    await sale.gateways[0].gateway.stop(0)
-    for _ in range(3):
-        status, body, _ = await sale.visit(second, headers=JSON)
-        assert (status, '"ahead":0' in body) == (401, True)
-    view = sale.node.machine.rooms.view("sale", 0)
-    assert view is not None
-    assert view.joined == 2
-
-    sale.node.advance(60_000)
-    _, _, second = await sale.visit(second)
-    assert (await sale.visit(second))[0] == 200
-
-
-@pytest.mark.parametrize("options", [("access",), ("access", "open")], ids=["closed", "open"])
-@pytest.mark.parametrize("proxy", PROXIES)
-async def test_no_request_line_reaches_the_api(
-    proxy: str, options: tuple[str, ...], start: Start
-) -> None:
-    """Caddy does not rewrite a target that has a scheme but no path, such as `x:y`."""
-    sale = await start(proxy, *options)
-    await sale.enter()
-    websocket = (
-        "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
-        "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n"
-    )
-    prefixes = ("", "x:", "x:http://a", "http:http://a", "http://a", "//a", "/../../..", "*", "?")
-    passed = {}
-    for prefix in prefixes:
-        for path, headers in (("/v1/channel", websocket), ("/livez", ""), ("/_gate", "")):
-            reader, writer = await asyncio.open_connection("127.0.0.1", urlsplit(sale.url).port)
-            with contextlib.closing(writer):
-                writer.write(f"GET {prefix}{path} HTTP/1.1\r\nHost: a\r\n{headers}\r\n".encode())
-                status = int((await reader.readline()).split()[1])
-            if status not in {400, 401, 404}:
-                passed[prefix + path] = status
-    assert passed == {}
-
-
-@pytest.mark.parametrize("proxy", PROXIES)
-async def test_a_closed_gate_admits_no_new_visitor_while_the_cluster_is_down(
+async def test_only_requests_with_a_token_reach_the_shop_and_arrive_unchanged(
     proxy: str, start: Start
 ) -> None:
-    sale = await start(proxy)
-    for api in sale.gateways:
-        await api.gateway.stop(0)
-    assert (await sale.visit())[0] >= 500
+    sale = await start()
+    first, second = await sale.arrived("shop"), await sale.arrived("waiting")
+    own = {"Authorization": "Basic eDp5", "Host": "shop.test:8", "Origin": "https://bank.test"}
+    got = await first.ask("POST /a%2Fb?c=%20", b"order", **own)
+    assert (got.code, got.text) == (200, "POST /a%2Fb?c=%20 5")
+    expected = own | {"X-Forwarded-Proto": "https", "X-Forwarded-For": "127.0.0.1"}
+    assert {name: sale.seen[-1].headers[name] for name in expected} == expected
+    assert proxy != "nginx" or got.headers["X-Of-Proxy"] == "kept"
+    for code in (401, 403, 503):
+        got = await first.ask(f"GET /?code={code}")
+        assert (got.code, got.status) == (code, "shop")
+
+    assert (await second.ask("POST /a", b"order")).status == "waiting"
+    assert "You are in the queue" in (await second.ask(Accept="text/html")).text
+    sale.node.advance(60_000)
+    assert (await second.ask()).status == "shop"
+    key = sale.room.keys.admission_key(0)
+    subjects = {jwt.decode(one.cookies[PASS], key, ["HS256"])["sub"] for one in sale.seen}
+    assert subjects == {"1", "2"}
 
 
-@pytest.mark.parametrize("proxy", PROXIES)
-async def test_an_open_gate_opens_only_while_the_cluster_is_down(proxy: str, start: Start) -> None:
-    sale = await start(proxy, "open", "limit")
-    await sale.enter()
-    hostile = [
-        {"Cookie": f"coterie_sale={'a' * 8_000}", "Accept": "b" * 8_000, "Referer": "c" * 8_000},
-        {"Coterie-Cluster": "other", "Content-Encoding": "gzip", "Expect": "nothing"},
-        {"Connection": "upgrade", "Upgrade": "websocket"},
+async def test_a_poll_costs_one_request_and_an_asset_none(start: Start) -> None:
+    sale = await start()
+    admitted, waiting = await sale.arrived("shop"), await sale.arrived("waiting")
+    before = sale.asked()
+    for visitor in (admitted, waiting, Visitor(sale)):
+        for call in ("GET /static/css/a.1.css?v=2", "GET /favicon.ico", "POST /bank/webhook/"):
+            assert (await visitor.ask(call)).status == "shop"
+    assert [(await waiting.ask()).status for _ in range(10)] == ["waiting"] * 10
+    assert sale.asked() == before + 10
+
+
+async def test_a_request_without_cookies_gets_one_only_if_it_is_a_page(start: Start) -> None:
+    sale = await start()
+    visitor = Visitor(sale)
+    assert (await visitor.ask("POST /a", b"order", X_Forwarded_Method="GET")).code == 401
+    assert (await visitor.ask(Accept="image/webp")).code == 401
+    assert (list(visitor.jar), sale.room.joined) == (["other"], 0)
+    await visitor.ask()
+    assert (list(visitor.jar), sale.room.joined) == (["other", "queue_first_sale"], 0)
+
+
+async def test_an_active_shopper_stays_until_the_maximum(start: Start) -> None:
+    """Its requests are forms, uploads and WebSockets. HAProxy has its own clock, so time is real."""
+    sale = await start(room=structs.replace(ROOM, stay_ms=3_000, stay_max_ms=10_000))
+    visitor, began_ms = await sale.arrived("shop"), wall_ms()
+    tokens, upload = {visitor.jar[PASS]}, b"x" * 1_000_000
+    url = f"wss://127.0.0.1:{sale.proxy.tls_port}/"
+
+    async def is_over() -> bool:
+        elapsed_ms = wall_ms() - began_ms
+        # If this machine stalls, the shopper must not seem idle.
+        sale.node.advance(min(max(0, wall_ms() - sale.node.wall_ms()), 500))
+        got = await visitor.ask("POST /a", {"seat": "7"})
+        tokens.add(visitor.jar[PASS])
+        if got.status != "shop":
+            assert elapsed_ms >= 9_000
+            return True
+        assert got.text == "POST /a 6"
+        sale.node.advance(min(max(0, wall_ms() - sale.node.wall_ms()), 500))
+        got = await visitor.ask("PUT /a", upload)
+        if wall_ms() - began_ms < 8_000:
+            assert (got.status, got.redirects) == ("shop", 0)
+            headers = {"Cookie": f"{PASS}={visitor.jar[PASS]}"}
+            async with sale.http.ws_connect(url, headers=headers, ssl=sale.proxy.trust) as opened:
+                assert await opened.receive_str() == "hello"
+        return False
+
+    await until(is_over)
+    assert len(tokens) >= 3
+
+
+async def test_a_rotation_needs_no_change_of_the_proxy(start: Start) -> None:
+    sale = await start(room=structs.replace(ROOM, stay_ms=20_000))
+    visitor = await sale.arrived("shop")
+    before = visitor.jar[PASS]
+    sale.node.carry_out(RotateRoomKey("sale"))
+
+    async def has_new_token() -> bool:
+        assert (await visitor.ask()).status == "shop"
+        return visitor.jar[PASS] != before
+
+    await until(has_new_token)
+    sale.node.carry_out(RotateRoomKey("sale", revoke=True))
+
+    async def is_out() -> bool:
+        return (await visitor.ask()).status != "shop"
+
+    await until(is_out)
+
+
+@pytest.mark.parametrize("name", ["black-friday", "shop/drop", "shop%2Fdrop%20%C3%A9.1"])
+async def test_any_name_works(start: Start, name: str) -> None:
+    sale = await start(room=structs.replace(ROOM, room=unquote(name)), **room_named(name))
+    admitted, waiting = await sale.arrived("shop"), await sale.arrived("waiting")
+    for _ in range(3):
+        assert [await one.arrive() for one in (admitted, waiting)] == ["shop", "waiting"]
+    assert sale.room.joined == 2
+
+
+def room_named(name: str) -> dict[str, str]:
+    """Return the changes of the recipes for another room."""
+    return {
+        "gate_room sale": f"gate_room {name}",
+        "room=sale": f"room={name}",
+        "str(sale)": f"str({name})",
+    }
+
+
+async def test_a_crowd_behind_one_address_enters_but_a_bot_is_limited(start: Start) -> None:
+    sale = await start(room=structs.replace(ROOM, rate=AdmissionRate(10_000, 1_000)))
+    assert await asyncio.gather(*(Visitor(sale).arrive() for _ in range(150))) == ["shop"] * 150
+    statuses: Counter[str] = Counter()
+    for start_at in range(0, 2_400, 50):
+        forged = ({"X-Forwarded-For": f"1.1.{start_at // 50}.{at}"} for at in range(50))
+        statuses.update(await asyncio.gather(*(Visitor(sale, one).arrive() for one in forged)))
+    assert statuses.keys() == {"shop", "limited"}
+    assert sale.room.joined <= 3 * 600
+
+
+async def test_behind_a_load_balancer_each_visitor_has_its_own_limit(start: Start) -> None:
+    sale = await start("balancer", **{"10.0.0.0/8": "127.0.0.1/32", "limit=600": "limit=1"})
+
+    async def arrive(addresses: str) -> str:
+        headers = {"X-Forwarded-For": addresses, "X-Forwarded-Proto": "https"}
+        return await Visitor(sale, headers).arrive()
+
+    assert await arrive("1.1.1.1") == "shop"
+    assert "1.1.1.1" in sale.seen[-1].headers["X-Forwarded-For"]
+    assert {await arrive(f"2.2.2.{number}") for number in range(20)} == {"waiting"}
+    assert "limited" in {await arrive(f"2.2.2.{number}, 3.3.3.3") for number in range(4)}
+    # The load balancer has ended TLS.
+    url, secure = f"http://127.0.0.1:{sale.proxy.port}", {"X-Forwarded-Proto": "https"}
+    async with sale.http.get(url, headers=secure) as got:
+        assert got.headers["Set-Cookie"].endswith("SameSite=None; Secure")
+    async with sale.http.get(f"{url}/static/a", headers=secure):
+        assert sale.seen[-1].headers["X-Forwarded-Proto"] == "https"
+
+
+PREFIXES = (
+    *("", "x:", "x:http://a", "http:http://a", "http://a", "http://a?", "//a", "/../../..", "*", "?"),
+    *("%2f", "/%2f", "x:%2f", "x:http://a%2f", "http://a/static/..", "http://a?/static", "x:/static/.."),
+    *("/static/..", "/static/%2e%2e", "/static/.%2E", "/static/..;", "/static/..%2f.", "/static%2f.."),
+    *("/static/..%5c", "/static/..\\", "/static/%252e%252e", "/static/a/../..", "/static//..", "/staticx"),
+    *("/static/#/../..", "/bank/webhook/../..", "/bank/webhooks", "/favicon.ico/..", "/a/../static"),
+)  # fmt: skip
+
+
+@pytest.mark.parametrize("options", [(), ("open",)], ids=["closed", "open"])
+async def test_odd_requests_reach_neither_the_shop_nor_another_room(
+    options: tuple[str, ...], start: Start
+) -> None:
+    sale = await start(*options)
+    admitted = await sale.arrived("shop")
+    sale.node.carry_out(structs.replace(ROOM, room="other", secret=b"other"))
+    async with aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True)) as direct:
+        for _ in range(2):
+            await direct.get("http://{}:{}/other".format(*sale.gates[0].addresses[0]))
+        cookie = "; ".join(f"{one.key}={one.value}" for one in direct.cookie_jar)
+    assert "queue_pass_other=eyJ" in cookie
+    # A proxy must not remember that a request without the token was accepted.
+    for hidden in ("Cookie: {}\r\nCookie: a=b", "Cookie: a=b,{}"):
+        field = hidden.format(f"{PASS}={admitted.jar[PASS]}")
+        await sale.status_of(f"GET / HTTP/1.1\r\nHost: a\r\n{field}\r\n\r\n")
+    sale.seen.clear()
+    websocket = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n"
+    paths = {"/v1/channel": websocket, "/other": f"Cookie: {cookie}\r\n", "/_gate": "", "/": ""}
+    heads = [
+        f"GET {prefix}{path} HTTP/1.1\r\nHost: a\r\n{fields}\r\n"
+        for prefix in PREFIXES
+        for path, fields in paths.items()
     ]
-    for headers in hostile:
-        assert 400 <= (await sale.visit(headers=headers))[0] <= 500
-    # Each of three nodes allows two joins in a minute, and a new minute may begin.
-    bodies = [
-        (await sale.visit(headers=JSON | {"X-Forwarded-For": f"10.0.0.{number}"}))[1]
-        for number in range(20)
+    hostile = (
+        f"Cookie: {PASS}=eyJ{'a' * 7_000}\r\nAccept: {'b' * 7_000}",
+        "Cookie: a=b",
+        "Expect: nothing",
+        "Connection: cookie, x-forwarded-uri, x-forwarded-method",
+        "Connection: upgrade\r\nUpgrade: h2c",
+        "Content-Length: 0\r\nContent-Encoding: gzip",
+        "X-Accel-Redirect: /\r\nGate-Valid: 9, 9\r\nX-Original-URL: /static/a",
+        "\r\n".join(f"A{number}: \xff" for number in range(300)),
+    )
+    heads += [f"GET /a HTTP/1.1\r\nHost: a\r\n{fields}\r\n\r\n" for fields in hostile]
+    heads += [
+        f"{line} HTTP/1.1\r\nHost: a\r\n\r\n" for line in ("CONNECT a:1", "TRACE /", "HEAD /")
     ]
-    assert any('"limited"' in body for body in bodies)
-    assert not any("shop" in body for body in bodies)
+    codes = {head[:90]: await sale.status_of(head) for head in heads}
+    assert [one.raw_path for one in sale.seen] == []
+    assert {head: code for head, code in codes.items() if not 400 <= code < 500} == {}
 
-    for api in sale.gateways:
-        await api.gateway.stop(0)
+
+async def test_a_bypass_opens_no_tunnel(start: Start) -> None:
+    sale = await start()
+    await sale.status_of(
+        "GET /static/a HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n\r\n"
+    )
+    assert "Upgrade" not in sale.seen[-1].headers
+
+
+@pytest.mark.parametrize("hangs", [False, True], ids=["stopped", "hangs"])
+async def test_the_failure_of_one_node_harms_no_visitor(start: Start, hangs: bool) -> None:
+    sale = await start("open", room=structs.replace(ROOM, rate=AdmissionRate(12, 1_000)))
+    admitted = [await sale.arrived("shop") for _ in range(12)]
+    waiting = await sale.arrived("waiting")
+    port = await sale.stop_gate(0)
+    sale.node.carry_out(RotateRoomKey("sale"))
+    with socket.create_server(("127.0.0.1", port)) if hangs else contextlib.nullcontext():
+        asks = [one.ask("POST /a", {"seat": "7"}) for one in (*admitted, *[waiting] * 12)]
+        statuses = [one.status for one in await asyncio.gather(*asks)]
+    assert statuses == ["shop"] * 12 + ["waiting"] * 12
+
+
+async def test_a_closed_gate_lets_only_admitted_visitors_pass_without_a_leader(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sale = await start()
+    admitted, waiting = await sale.arrived("shop"), await sale.arrived("waiting")
+    monkeypatch.setattr(sale.node, "stale_ms", lambda: DOWN_MS)
+    assert (await admitted.ask("POST /a", b"order")).status == "shop"
+    got = await waiting.ask(Accept="text/html")
+    assert (got.code, "Refresh" in got.headers or "refresh" in got.text) == (503, True)
+    for number in range(3):
+        await sale.stop_gate(number)
+    got = await waiting.ask(Accept="text/html")
+    assert (got.code, "Refresh" in got.headers or "refresh" in got.text) == (503, True)
+
+
+@pytest.mark.parametrize("how", ["no leader", "stopped"])
+async def test_an_open_gate_opens_while_the_cluster_is_down(
+    start: Start, how: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sale = await start("open")
+    await sale.arrived("shop")
+    waiting = await sale.arrived("waiting")
+    monkeypatch.setattr(sale.node, "stale_ms", lambda: DOWN_MS)
+    for number in range(3 if how == "stopped" else 0):
+        await sale.stop_gate(number)
 
     async def is_open() -> bool:
-        return (await sale.visit())[1].startswith("shop")
+        return (await waiting.ask()).status == "shop"
 
     await until(is_open)
+    assert (await waiting.ask("POST /a?b=c", b"order")).text == "POST /a?b=c 5"
 
 
-def test_haproxy_does_not_start_with_an_empty_key(tmp_path: Path) -> None:
-    """The key is empty if `coterie rooms key` fails. Any visitor could then sign a token."""
-    config = tmp_path / "config"
-    config.write_text(AROUND["haproxy"] % (RECIPES / "gate" / "haproxy.cfg").read_text())
-    done = subprocess.run(
-        [found("haproxy"), "-c", "-f", config],
-        env={"PATH": os.environ["PATH"], "ADMISSION_KEY": ""},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert (done.returncode, "ADMISSION_KEY is empty" in done.stderr) == (1, True)
-
-
-@pytest.mark.parametrize("proxy", PROXIES)
-async def test_a_node_that_hangs_blocks_no_visitor(proxy: str, start: Start) -> None:
-    sale = await start(proxy)
-    await sale.enter()
-    port = sale.gateways[0].port
-    await sale.gateways[0].gateway.stop(0)
-    with socket.create_server(("127.0.0.1", port)):
-        async with asyncio.timeout(30):
-            visits = await asyncio.gather(*(sale.visit() for _ in range(20)))
-    assert {status for status, _, _ in visits} == {401}
-
-
-@pytest.mark.parametrize("proxy", PROXIES)
 async def test_one_node_without_a_leader_does_not_open_the_gate(
-    proxy: str, start: Start, make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
+    start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sale, alone = await start(proxy, "open"), LocalNode()
-    await sale.enter()
-    alone.leader = None
+    sale, alone = await start("open"), LocalNode()
+    await sale.arrived("shop")
+    waiting = await sale.arrived("waiting")
     monkeypatch.setattr(alone, "stale_ms", lambda: DOWN_MS)
-    port = sale.gateways[0].port
-    await sale.gateways[0].gateway.stop(0)
-    await make_api(alone, port=port)
+    await sale.start_gate(alone, await sale.stop_gate(0))
 
-    async def is_closed() -> bool:
-        return {(await sale.visit())[0] for _ in range(40)} == {401}
+    async def is_avoided() -> bool:
+        statuses = {(await waiting.ask()).status for _ in range(40)}
+        assert "shop" not in statuses
+        return statuses == {"waiting"}
 
-    await until(is_closed)
+    await until(is_avoided)
+
+
+async def test_slow_gates_do_not_open(start: Start, monkeypatch: pytest.MonkeyPatch) -> None:
+    """As in a flood that exceeds their capacity: they respond to health checks, but visitors time out."""
+    sale = await start("open")
+    await sale.arrived("shop")
+    waiting, decide = await sale.arrived("waiting"), GateFront._decide
+
+    async def too_late(gate: GateFront, visit: Any) -> Any:
+        return await (asyncio.Event().wait() if visit.room else decide(gate, visit))
+
+    monkeypatch.setattr(GateFront, "_decide", too_late)
+    await sale.stop_gate(2)
+    for got in await asyncio.gather(*(waiting.ask(Accept="text/html") for _ in range(12))):
+        assert (got.code >= 500, "One moment" in got.text) == (True, True)
 
 
 @pytest.mark.parametrize("has_scripts", [False, True])
 async def test_a_browser_gets_to_the_address_that_it_wanted(
-    has_scripts: bool,
-    start: Start,
+    has_scripts: bool, start: Start
 ) -> None:
-    sale = await start("nginx")
-    await sale.enter()
+    sale = await start()
+    await sale.arrived("shop")
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=found("chromium"))
         phone: Any = {"width": 320, "height": 640}
         page = await browser.new_page(java_script_enabled=has_scripts, viewport=phone)
-        wanted = f"{sale.url}//evil.example/tickets?seat=7#row"
+        wanted = f"http://127.0.0.1:{sale.proxy.port}//evil.example/tickets?seat=7#row"
         await page.goto(wanted)
-        await expect(page.get_by_role("heading")).to_have_text("You are in the queue")
+        await expect(page.get_by_role("heading")).to_have_text(
+            "You are in the queue", timeout=60_000
+        )
         await expect(page.get_by_role("progressbar")).to_be_visible()
         sale.node.advance(60_000)
         await expect(page.get_by_text("tickets?seat=7")).to_be_visible(timeout=60_000)

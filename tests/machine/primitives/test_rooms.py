@@ -10,6 +10,7 @@ import pytest
 
 from coterie.api import limits
 from coterie.api.rooms import (
+    AdmissionRate,
     DeleteRoom,
     JoinRoom,
     PlaceView,
@@ -118,9 +119,11 @@ class TestChecks:
         drive = Drive()
         drive.ask(SetRoom("r", 1, EVERY, 2, 300), now_ms=0)
         assert drive.one(SetRoom("r", 9, 9, 9, only_new=True)) == RoomSet(
-            "r", 1, EVERY, 2, 1, False
+            "r", 1, EVERY, 2, 1, False, AdmissionRate(1, EVERY)
         )
-        assert drive.one(SetRoom("r", 2, EVERY, 2)) == RoomSet("r", 2, EVERY, 2, 1, False)
+        assert drive.one(SetRoom("r", 2, EVERY, 2)) == RoomSet(
+            "r", 2, EVERY, 2, 1, False, AdmissionRate(2, EVERY)
+        )
         drive.ask(*[JoinRoom("r")] * 2)
         drive.at(299)
         assert end(drive) == 1
@@ -184,10 +187,12 @@ class TestChange:
     def test_differs_from_creation(self) -> None:
         """The same settings change nothing."""
         drive = room(1)
-        assert drive.one(SetRoom("r", 2, EVERY, 2)) == RoomSet("r", 2, EVERY, 2, 1, created=False)
+        assert drive.one(SetRoom("r", 2, EVERY, 2)) == RoomSet(
+            "r", 2, EVERY, 2, 1, False, AdmissionRate(2, EVERY)
+        )
         assert drive.machine.core.events == []
         changed = drive.one(SetRoom("r", 5, 50, 1))
-        assert changed == RoomSet("r", 5, 50, 1, 1, created=False)
+        assert changed == RoomSet("r", 5, 50, 1, 1, False, AdmissionRate(5, 50))
         assert [event.what for event in drive.machine.core.events] == ["changed"]
         assert end(drive) == 2
 
@@ -260,7 +265,9 @@ class TestReading:
         drive.at(EVERY)
         drive.at(2 * EVERY)
         info = drive.machine.rooms.view("r", 2 * EVERY + 100)
-        assert info == RoomView("r", 2, EVERY, 2, 1, 7, 1, 4, 2, 6, EVERY - 100)
+        assert info == RoomView(
+            "r", 2, EVERY, 2, 1, 7, 1, 4, 2, 6, EVERY - 100, AdmissionRate(2, EVERY)
+        )
 
     def test_lists_by_name_in_pages(self) -> None:
         """With a prefix, and after a name."""

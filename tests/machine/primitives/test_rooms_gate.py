@@ -9,7 +9,15 @@ import pytest
 from msgspec.structs import replace
 
 from coterie.api import limits
-from coterie.api.rooms import ConfirmPlace, JoinRoom, PlaceConfirmed, RoomInUse, SetRoom
+from coterie.api.rooms import (
+    AdmissionRate,
+    ConfirmPlace,
+    JoinRoom,
+    PlaceConfirmed,
+    RoomInUse,
+    RotateRoomKey,
+    SetRoom,
+)
 from coterie.api.schema.base import Command, Outcome
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.rooms.lottery import Lottery
@@ -18,11 +26,11 @@ from tests.machine.primitives.test_rooms_model import RoomWalk, applied
 from tests.machine.snapshots import reloaded
 from tests.walks import mostly_long, scaled, walk_rng
 
-JOIN = JoinRoom("r", at_gate=True)
+JOIN = JoinRoom("r")
 
 
 class GateWalk(RoomWalk):
-    """Also joins at gates, confirms places, pauses rooms and sets openings."""
+    """Also adds gates, confirms places, pauses rooms, sets openings, rates and stays, and rotates keys."""
 
     machine = Machine()
 
@@ -35,13 +43,24 @@ class GateWalk(RoomWalk):
                 opens_at_ms=rng.choice((None, None, opens_at_ms)),
                 paused=rng.choice((None, False, False, True)),
                 seed=rng.getrandbits(62),
+                is_served=rng.random() < 0.4,
+                rate=rng.choice((None, None, AdmissionRate(rng.randrange(1, 9), 2_000))),
+                stay_ms=rng.choice((None, None, None, 20_000)),
+                stay_max_ms=rng.choice((None, None, None, None, 16_000, 50_000)),
+                secret=rng.randbytes(32),
             )
         if isinstance(command, JoinRoom) and (room := self.machine.rooms.get(command.room)):
             if rng.random() < 0.4:
                 position = max(0, room.window_end + rng.randrange(-2, 6))
                 return ConfirmPlace(room.name, room.token, position)
-            return replace(command, at_gate=rng.choice((None, None, True)))
+            if rng.random() < 0.1:
+                return RotateRoomKey(room.name, revoke=rng.random() < 0.3)
         return command
+
+
+def gated(size: int, interval_ms: int, windows: int = 2, stay_ms: int = 15_000) -> SetRoom:
+    """Return the settings of the room "r" with a gate."""
+    return SetRoom("r", size, interval_ms, windows, is_served=True, stay_ms=stay_ms)
 
 
 class Bench:
@@ -120,6 +139,10 @@ class GateModel:
         if now_ms >= self.round_ms:
             self.overdue, self.due = self.due, min(invited, len(self.places))
             self.invited, self.round_ms = invited, now_ms + limits.ROOM_ROUND_MS
+        if "confirmed" in self.places[: self.steps[-1][0]]:
+            for step in self.steps:
+                if step[0] > self.places.index("confirmed"):
+                    step[1] = now_ms  # It expires in 15 s at the earliest.
         if is_step := now_ms >= self.since_ms + self.pace_ms:
             self.free, self.since_ms = self.size, now_ms
             self.steps.append([self.steps[-1][0], now_ms])
@@ -130,6 +153,9 @@ class GateModel:
                 self.places[rank - 1], self.free = "admitted", self.free - 1
             if rank > self.steps[-1][0]:
                 self.steps[-1] = [rank, now_ms]
+        grains = [at_ms // 150 for _, at_ms in self.steps[-3:-1]]
+        if is_step and len(self.steps) > self.windows + 2 and grains[0] == grains[1]:
+            del self.steps[-3]
         while is_step and len(self.steps) > self.windows and self.steps[0][1] + 15_000 <= now_ms:
             end = self.steps.pop(0)[0]
             self.places[:end] = ["expired"] * end
@@ -143,15 +169,16 @@ class GateModel:
 @pytest.mark.parametrize("number", mostly_long(range(scaled(20))))
 def test_a_gate_behaves_like_the_model(number: int, seed: int) -> None:
     rng = walk_rng(seed, number)
-    settings = SetRoom("r", rng.choice((1, 3)), rng.choice((2_000, 9_000)), rng.choice((1, 4)))
+    settings = gated(rng.choice((1, 3)), rng.choice((2_000, 9_000)), rng.choice((1, 4)))
     bench, model = Bench(settings), GateModel(settings)
 
     def run() -> None:
         assert bench.room.gate is not None
         model.run(bench.machine.now_ms, bench.room.gate.invited_to)
 
-    for step in range(300):
-        draw = rng.random() if step else 0
+    run()
+    for _ in range(300):
+        draw = rng.random()
         if draw < 0.4:
             bench.do(JOIN)
             model.join()
@@ -197,7 +224,7 @@ def test_no_place_goes_back_and_a_closed_room_admits_none(number: int, seed: int
 
 
 def test_5000_abandoned_places_delay_the_next_visitor_by_two_minutes_instead_of_25() -> None:
-    bench = Bench(SetRoom("r", 100, 30_000, 10))
+    bench = Bench(gated(100, 30_000, 10))
     bench.do(*[JOIN] * 5_001)
     while bench.room.status(5_001) == "waiting":
         bench.do(after_ms=3_000)
@@ -206,7 +233,7 @@ def test_5000_abandoned_places_delay_the_next_visitor_by_two_minutes_instead_of_
 
 
 def test_visitors_who_return_together_are_next_but_keep_the_rate() -> None:
-    bench = Bench(SetRoom("r", 2, 10_000, 100))
+    bench = Bench(gated(2, 10_000, 100))
     bench.do(*[JOIN] * 20)
     while bench.room.window_end < 20:
         bench.do(after_ms=1_000)
@@ -221,10 +248,86 @@ def test_visitors_who_return_together_are_next_but_keep_the_rate() -> None:
 
 def test_the_size_of_a_gate_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ROOM_GATE_PLACES_MAX", 16)
-    bench = Bench(SetRoom("r", 1_000, 1_000, 1_000))
+    bench = Bench(gated(1_000, 1_000, 1_000))
     bench.do(*[JOIN] * 200)
     assert bench.active() == list(range(185, 201))
     reloaded(bench.machine)
+
+
+@pytest.mark.parametrize(
+    ("rate", "window"),
+    [
+        ((300, 60_000), (5, 1_000)),
+        ((301, 60_000), (6, 1_197)),
+        ((1, 3_600_000), (1, 3_600_000)),
+        ((7, 60_000), (1, 8_572)),
+        ((5, 100), (50, 1_000)),
+        ((10**9, 1), (10**9, 1)),
+    ],
+)
+def test_a_rate_is_spread_evenly(rate: tuple[int, int], window: tuple[int, int]) -> None:
+    room = Bench(SetRoom("r", None, None, 2, rate=AdmissionRate(*rate))).room
+    assert room.settings[:2] == window
+
+
+@pytest.mark.parametrize("is_served", [False, True])
+def test_a_long_stay_needs_few_steps(is_served: bool) -> None:
+    """Three hours at one step per second, which are far more steps than a room can store."""
+    stay_ms = 10_800_000
+    bench = Bench(replace(gated(1, 1_000, stay_ms=stay_ms), is_served=is_served))
+    accounted = bench.room.data_bytes
+    while not bench.room.expired_to:
+        bench.do(JOIN, after_ms=1_000)
+    assert stay_ms <= bench.machine.now_ms <= stay_ms * 1.011
+    assert len(bench.room.steps) < 110
+    assert bench.room.data_bytes <= accounted + 11_000 // 3  # The bits of a gate.
+
+
+def test_a_skipped_visitor_who_returns_in_a_long_pause_is_admitted_and_has_time_to_enter() -> None:
+    bench = Bench(gated(1, 1_000, stay_ms=60_000))
+    bench.do(*[JOIN] * 12)
+    while bench.room.waiting:
+        bench.do(after_ms=1_000)
+    assert bench.statuses()[-3:] == ["waiting"] * 3
+    bench.do(replace(bench.settings, paused=True))
+    bench.confirm(10, 11, 12)
+    bench.do(replace(bench.settings, paused=False), *[JOIN] * 30, after_ms=3_600_000)
+    for _ in range(14):
+        bench.do(after_ms=1_000)
+    assert bench.statuses()[9:12] == ["active"] * 3
+
+
+def test_turning_a_gate_off_and_on_admits_no_skipped_place() -> None:
+    bench = Bench(gated(1, 1_000, stay_ms=600_000))
+    bench.do(*[JOIN] * 50)
+    while bench.room.waiting:
+        bench.do(after_ms=1_000)
+    before = bench.active()
+    bench.do(replace(bench.settings, is_served=False), bench.settings)
+    assert bench.active() == before == list(range(1, 9))
+
+
+@pytest.mark.parametrize(
+    ("visitors", "rate", "polls_max"),
+    [
+        (100_000, 5, 2_100),
+        (100_000, 100, 3_600),
+        (100_000, 200, 5_200),
+        (1_000_000, 5, 2_600),
+        (1_000_000, 100, 4_800),
+        (1_000_000, 200, 7_100),
+    ],
+)
+@pytest.mark.parametrize("opens_at_ms", [None, 1])
+def test_the_polls_of_a_crowd_are_limited(
+    visitors: int, rate: int, polls_max: int, opens_at_ms: int | None
+) -> None:
+    """The figures of `docs/pages/recipes/gate.md`."""
+    bench = Bench(replace(gated(rate, 1_000), opens_at_ms=opens_at_ms))
+    room, sample = bench.room, range(1, visitors, 20)
+    room.joined = visitors
+    polls = sum(20_000 / room.poll_ms(room.place(position, 0, 0)) for position in sample)
+    assert polls <= (polls_max if opens_at_ms is None else limits.ROOM_POLLS_PER_S + 1)
 
 
 def test_a_paused_room_without_a_gate_continues_its_step() -> None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from coterie.api.rooms import (
+    AdmissionRate,
     DeleteRoom,
     JoinRoom,
     RoomDeleted,
@@ -130,7 +131,13 @@ class RoomModel:
             settings = (command.window_size, command.window_interval_ms, command.active_windows)
             is_new = room is None
             if room is not None and command.only_new:
-                return RoomSet(command.room, *room.settings, room.token, is_new)
+                return RoomSet(
+                    command.room,
+                    *room.settings,
+                    room.token,
+                    is_new,
+                    AdmissionRate(*room.settings[:2]),
+                )
             if room is None:
                 room = ModelRoom(command.room, 0, settings, self.now_ms, admits=settings[0])
                 room.every_ms = command.check_every_ms
@@ -145,7 +152,9 @@ class RoomModel:
             if settings != room.settings and is_unused and not room.every_ms:
                 room.admits = settings[0]
             room.settings = settings
-            return RoomSet(command.room, *settings, room.token, is_new)
+            return RoomSet(
+                command.room, *settings, room.token, is_new, AdmissionRate(*settings[:2])
+            )
         if room is None:
             return RoomNotFound(command.room)
         if isinstance(command, DeleteRoom):

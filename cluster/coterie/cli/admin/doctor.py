@@ -161,7 +161,12 @@ async def examine(
         findings += await asyncio.gather(*(probe(config, peer, address) for peer, address in peers))
     if states or failures:
         findings += checks.cluster_health(states, failures, config)
-    if states and config is not None and config.access and set(config.fronts) - {"postgres"}:
+    if (
+        states
+        and config is not None
+        and config.access
+        and set(config.fronts) - settings.FRONTS_WITHOUT_ROLE
+    ):
         findings += _front_role(config, states, timeout_ms)
     findings += await _clocks({each.node: url for url, each in states.items()}, timeout_ms)
     return findings

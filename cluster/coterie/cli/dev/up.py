@@ -66,7 +66,9 @@ RESTART_AFTER_S = 10.0
     "First port for the protocols of other systems; the next one starts ten higher.",
 )
 @click.option(
-    "--fronts/--no-fronts", default=True, help="Also serve the protocols of other systems."
+    "--fronts/--no-fronts",
+    default=True,
+    help="Also serve the gate and the protocols of other systems.",
 )
 @click.option("-v", "--verbose", is_flag=True, help="Show the complete log output of the nodes.")
 def command(
@@ -249,7 +251,11 @@ def welcome(cluster: LocalCluster, state: ClusterView) -> str:
             (name, *(str(member.fronts[name]) for member in members)) for name in members[0].fronts
         ]
         head = ("FRONT", *(member.name for member in members))
-        parts += ["", "Unchanged clients of other systems can connect to:", table(head, fronts)]
+        parts += [
+            "",
+            "Fronts, for unchanged clients of other systems and for proxies:",
+            table(head, fronts),
+        ]
     return "\n".join((*parts, examples))
 
 

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import re
+from typing import Any
+
+import click
+
 from coterie.api.rooms import OPERATIONS
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
@@ -13,6 +18,17 @@ from coterie.cli.support.verbs import (
     part,
 )
 from coterie.client.rpc import operations
+
+
+def with_rate(values: dict[str, Any]) -> dict[str, Any]:
+    """Make `--rate 300/1m` the rate of the API. `300/m` means the same."""
+    if (text := values["rate"]) is None:
+        return values
+    if not (found := re.fullmatch(r"([0-9]{1,18})/([0-9.]*)([a-z][0-9a-z.]*)", text)):
+        raise click.UsageError(
+            f'--rate: invalid rate "{text}"; write visitors/time, such as 300/1m'
+        )
+    return values | {"rate": {"limit": int(found[1]), "per": (found[2] or "1") + found[3]}}
 
 
 def _pause_verb(name: str, summary: str, *, paused: bool) -> Verb:
@@ -38,17 +54,19 @@ GROUP = PrimitiveCommand(
             summary="Create a waiting room, or change its settings.",
             operation=operations.set_room,
             parameters=(
+                option("rate", "Visitors to admit in a time, spread evenly.", metavar="COUNT/TIME"),
                 option(
                     "opens_at",
                     "Time of the opening, such as 2026-03-01T08:00:00Z. Earlier visitors get a random order.",
                     metavar="TIME",
                 ),
             ),
-            columns=("room", "window_size", "window_interval_ms", "active_windows"),
+            prepare=with_rate,
+            columns=("room", "rate.limit", "rate.per_ms", "gate", "stay_ms", "stay_max_ms"),
             id_field="room",
             examples=(
-                "coterie rooms set sale --window-size 100 --window-interval 30s",
-                "coterie rooms set sale --window-size 200",
+                "coterie rooms set sale --gate --rate 300/1m --stay 30m",
+                "coterie rooms set sale --rate 600/1m",
             ),
         ),
         Verb(
@@ -88,6 +106,13 @@ GROUP = PrimitiveCommand(
             examples=("coterie rooms key sale -o name",),
         ),
         Verb(
+            name="rotate-key",
+            operation=operations.rotate_admission_key,
+            render=lambda _: "rotated",
+            id_field="room",
+            examples=("coterie rooms rotate-key sale",),
+        ),
+        Verb(
             name="show",
             operation=operations.get_room,
             id_field="room",
@@ -99,7 +124,7 @@ GROUP = PrimitiveCommand(
             operation=operations.list_rooms,
             items="rooms",
             id_field="room",
-            columns=("room", "waiting", "active", "window_size", "window_interval_ms"),
+            columns=("room", "waiting", "active", "rate.limit", "rate.per_ms", "gate"),
             examples=("coterie rooms list",),
         ),
         Verb(

@@ -136,6 +136,9 @@ get_place = Operation("getPlace", "GET /v1/rooms/{room}/status", responses.Place
 get_admission_key = Operation(
     "getAdmissionKey", "GET /v1/rooms/{room}/key", responses.AdmissionKey, "read"
 )
+rotate_admission_key = Operation(
+    "rotateAdmissionKey", "POST /v1/rooms/{room}/key/rotate", Result, "write"
+)
 get_room = Operation("getRoom", "GET /v1/rooms/{room}", responses.RoomView, "read")
 list_rooms = Operation("listRooms", "GET /v1/rooms", Result, "read")
 put_job = Operation("putJob", "POST /v1/tubes/{tube}/jobs", responses.JobPut, "write")

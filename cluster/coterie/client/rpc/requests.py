@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from coterie.api.limits import HOLD_WAIT_MS_MAX
 from coterie.api.schema.converting import convert
+from coterie.api.schema.durations import Length, ms_of
 from coterie.api.schema.settings import KEEP
 from coterie.errors import Indefinite
 
@@ -41,6 +42,16 @@ def setting(value: Any, convert: Callable[[Any], object] = lambda value: value) 
     if value is KEEP:
         return None
     return _NULL if value is None else convert(value)
+
+
+def rate_setting(limit: int | None, per: Length | None) -> object:
+    """Return the setting `rate` of a tube or a room; both of its parts may be `KEEP`."""
+    if per is not KEEP and limit is None:
+        raise ValueError("per: needs a rate")
+    period = {} if per is KEEP else {"per": None if per is None else f"{ms_of(per, 'per')}ms"}
+    if limit is KEEP:
+        return period or None
+    return setting(limit, lambda limit: {"limit": limit, **period})
 
 
 class Request(msgspec.Struct, frozen=True):

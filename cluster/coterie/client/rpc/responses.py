@@ -475,6 +475,13 @@ class FifoView(Result, frozen=True, kw_only=True):
     next: str | None = None
 
 
+class AdmissionRate(Result, frozen=True, kw_only=True):
+    """`limit` visitors are admitted in `per_ms`."""
+
+    limit: int
+    per_ms: int
+
+
 class RoomSet(Result, frozen=True, kw_only=True):
     """The waiting room has these settings.
 
@@ -487,8 +494,12 @@ class RoomSet(Result, frozen=True, kw_only=True):
     window_interval_ms: int
     active_windows: int
     room_token: int
+    rate: AdmissionRate
     opens_at_ms: int | None = None
     paused: bool
+    gate: bool
+    stay_ms: int | None = None
+    stay_max_ms: int | None = None
 
 
 class RoomJoined(Result, frozen=True, kw_only=True):
@@ -520,10 +531,14 @@ class PlaceView(Result, frozen=True, kw_only=True):
 
 
 class AdmissionKey(Result, frozen=True, kw_only=True):
-    """The key that signs the admission tokens of one room (HS256). Use the text as it is."""
+    """The key that signs the admission tokens of one room (HS256). Use the text as it is.
+
+    `cookie` is the name of the cookie that contains the token.
+    """
 
     room: str
     key: str
+    cookie: str
 
 
 class RoomView(Result, frozen=True, kw_only=True):
@@ -531,8 +546,7 @@ class RoomView(Result, frozen=True, kw_only=True):
 
     `joined` counts all visitors; the places up to `window_end` are admitted, or will be at once.
     `next_slide_in_ms` is the time until the next admission; null if no visitor waits, or the room is closed.
-    `opens_at_ms` is in milliseconds since 1970; null if the room has opened. `gated`: a visitor has joined
-    at its gate, so it skips abandoned places.
+    `opens_at_ms` is in milliseconds since 1970; null if the room has opened.
     """
 
     room: str
@@ -546,9 +560,12 @@ class RoomView(Result, frozen=True, kw_only=True):
     expired: int
     window_end: int
     next_slide_in_ms: int | None = None
+    rate: AdmissionRate
     opens_at_ms: int | None = None
-    paused: bool = False
-    gated: bool = False
+    paused: bool
+    gate: bool
+    stay_ms: int | None = None
+    stay_max_ms: int | None = None
     principal: str | None = None
 
 

@@ -1681,10 +1681,15 @@ class Room(Handle):
         active_windows: int | None = KEEP,
         opens_at: Moment | None = KEEP,
         paused: bool | None = KEEP,
+        gate: bool | None = KEEP,
+        rate: int | None = KEEP,
+        per: Length | None = KEEP,
+        stay: Length | None = KEEP,
+        stay_max: Length | None = KEEP,
     ) -> RoomSet:
         """Create the room, or change the given settings. None gives one its default.
 
-        A new room requires `window_size` and `window_interval`.
+        A new room requires `rate`, or `window_size` and `window_interval`.
 
         Args:
             window_size: number of places admitted together.
@@ -1693,6 +1698,11 @@ class Room(Handle):
             opens_at: no visitor is admitted before this time, and those who have joined by then get a
                 random order.
             paused: visitors can join, but none is admitted.
+            gate: serve the room at the port `front_gate`, so that a proxy can put it in front of a site.
+            rate: number of visitors admitted in the time `per`, spread evenly.
+            per: the period of `rate`; a second for a new room.
+            stay: how long an idle visitor stays admitted; with a gate, default: 30 minutes.
+            stay_max: how long an active visitor stays admitted at a gate; default: 4 times `stay`.
 
         Raises:
             RoomInUse: `opens_at` is in the future, but visitors wait in the open room.
@@ -1700,6 +1710,8 @@ class Room(Handle):
         Examples:
             >>> client.room("sale").set(window_size=100, window_interval="1m", active_windows=5)
             RoomSet(room='sale', window_size=100, ...)
+            >>> client.room("shop").set(gate=True, rate=300, per="1m", stay="30m")
+            RoomSet(room='shop', window_size=5, window_interval_ms=1000, ...)
         """
         return self._portal.run(
             self._inner.set(
@@ -1708,6 +1720,11 @@ class Room(Handle):
                 active_windows=active_windows,
                 opens_at=opens_at,
                 paused=paused,
+                gate=gate,
+                rate=rate,
+                per=per,
+                stay=stay,
+                stay_max=stay_max,
             )
         )
 
@@ -1721,6 +1738,19 @@ class Room(Handle):
             64
         """
         return self._portal.run(self._inner.admission_key())
+
+    def rotate_admission_key(self, *, revoke: bool = False) -> None:
+        """Replace the key of the admission tokens. All visitors keep their places and admissions.
+
+        Args:
+            revoke: refuse all earlier tokens at once; their visitors must join again.
+
+        Examples:
+            >>> room = client.room("sale")
+            >>> settings = room.set(gate=True, rate=300, per="1m")
+            >>> room.rotate_admission_key()
+        """
+        self._portal.run(self._inner.rotate_admission_key(revoke=revoke))
 
     def show(self) -> RoomView:
         """Return the settings and counters.

@@ -28,13 +28,13 @@ export async function rooms(reader, { prefix, after }) {
     heading("Waiting rooms", "Visitors are admitted in groups.", filter("prefix", "Name starts with")),
     table(rows, (row) => row.room, {
       Room: (row) => link(row.room, "room", { name: row.room }),
-      State: ({ paused, opens_at_ms, gated }) => [
+      State: ({ paused, opens_at_ms, gate }) => [
         paused
           ? badge("paused", "warning")
           : opens_at_ms
             ? badge("not open", "plain")
             : badge("open", "good"),
-        small(opens_at_ms ? `opens ${time(opens_at_ms)}` : gated ? "with a gate" : null),
+        small(opens_at_ms ? `opens ${time(opens_at_ms)}` : gate ? "with a gate" : null),
       ],
       Waiting: (row) => amount(row.waiting, "warning"),
       Active: (row) => amount(row.active),
@@ -49,7 +49,7 @@ export async function rooms(reader, { prefix, after }) {
           ? duration(next_slide_in_ms + Math.floor((waiting - 1) / window_size) * window_interval_ms)
           : null,
       Actions: (row) => [changeRate(row), pause(row)],
-    }) ?? nothing("waiting rooms", "coterie rooms set sale --window-size 100 --window-interval 30s"),
+    }) ?? nothing("waiting rooms", "coterie rooms set sale --rate 300/1m"),
     pager(next),
   ];
 }
@@ -68,6 +68,7 @@ export async function room(reader, { name = "" }) {
       Joined: number(view.joined),
       "Admission rate": rate(view.window_size, view.window_interval_ms),
       "Next admission in": duration(view.next_slide_in_ms),
+      ...(view.stay_ms && { Stay: duration(view.stay_ms), "Longest stay": duration(view.stay_max_ms) }),
     }),
     await trendsOf(reader, "room", name),
   ];
@@ -117,24 +118,21 @@ export async function fifo(reader, { name = "", after }) {
 }
 
 /** @param {Api.RoomView} view */
-const changeRate = ({ room, window_size, window_interval_ms }) =>
+const changeRate = ({ room, rate: before }) =>
   button({
     label: "Change rate",
     question: `Change the admission rate of “${room}”?`,
-    effect: `It admits ${number(window_size)} every ${duration(window_interval_ms)}. Admitted visitors stay admitted.`,
+    effect: `It admits ${number(before.limit)} in ${duration(before.per_ms)}. Admitted visitors stay admitted.`,
     fields: [
-      field("Visitors in each group", "size", { type: "number", min: 1, placeholder: "unchanged" }),
-      field("Time between groups, such as 30s", "interval", { placeholder: "unchanged" }),
+      field("Visitors", "limit", { type: "number", min: 1, placeholder: "unchanged" }),
+      field("In this time, such as 1m", "per", { placeholder: "unchanged" }),
     ],
     needs: [`admin rooms/${room}`],
     async run(send, fields) {
-      const [size, interval] = [fields.get("size"), fields.get("interval")];
-      const changes = {
-        ...(size && { window_size: Number(size) }),
-        ...(interval && { window_interval: interval }),
-      };
+      const [limit, per] = [fields.get("limit"), fields.get("per")];
+      const changes = { rate: { ...(limit && { limit: Number(limit) }), ...(per && { per }) } };
       const set = await send("PUT /v1/rooms/{room}", { room }, changes);
-      return `“${room}” admits ${number(set.window_size)} every ${duration(set.window_interval_ms)}.`;
+      return `“${room}” admits ${number(set.rate.limit)} in ${duration(set.rate.per_ms)}.`;
     },
   });
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterable
 from dataclasses import dataclass
 from typing import Protocol
 
 from coterie.fronts.shared.node_client import NodeClient
 from coterie.net.senders import Networks
 from coterie.node.api import NodeApi
+from coterie.telemetry.metrics import MetricValue
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,7 +26,6 @@ class FrontContext:
         random_bytes: returns this number of unpredictable bytes.
         version: of Coterie.
         hosts: names of this node for browsers, in lower case; see `net.browsers`.
-        secrets: of the cluster: the first one is used, and all are accepted. They can change.
         trusted_proxies: their header fields name the address of a client.
     """
 
@@ -35,14 +35,13 @@ class FrontContext:
     wall_ms: Callable[[], int]
     random_bytes: Callable[[int], bytes]
     version: str
-    secrets: Sequence[bytes]
     sign_in: Callable[[str], NodeClient] | None = None
     hosts: Container[str] = ()
     trusted_proxies: Networks = ()
 
 
 class FrontServer(Protocol):
-    """A server for connections: `tcp.TcpServer` or `gohttp.server.GoServer`."""
+    """A server for connections: `tcp.TcpServer`, `gohttp.server.GoServer` or `net.http.HttpServer`."""
 
     @property
     def addresses(self) -> list[tuple[str, int]]: ...
@@ -71,6 +70,10 @@ class Front:
     def connections(self) -> int:
         """Number of open connections."""
         return self._server.connections
+
+    def metrics(self) -> Iterable[MetricValue]:
+        """Return its own metrics."""
+        return ()
 
     async def start(self, host: str, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Listen on an address.

@@ -113,10 +113,9 @@ class ReadExchange(_StateExchange, eq=False):
         state = ReadContext(
             context.node.machine,
             context.node.now_ms(),
-            context.passes,
             context.usage,
             context.trends,
-            context.gatekeeper.confirm,
+            context.confirmations.confirm,
         )
         body = route.view(state, request)
         fields = () if stale_ms is None else ((replies.STALE_HEADER, str(stale_ms)),)

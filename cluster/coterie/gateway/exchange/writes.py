@@ -189,7 +189,7 @@ class WriteExchange(Exchange, eq=False):
         if self.secrets is not None:
             response = self.secrets.reveal(response)
         issue = self.route.issue
-        return response if issue is None else issue(response, self.context.passes)
+        return response if issue is None else issue(response, self.context.node.machine)
 
     def _name_holder(self, problem: Problem) -> None:
         """Add the name of the holder's session to the message, if the client may read sessions.

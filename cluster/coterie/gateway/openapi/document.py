@@ -17,12 +17,11 @@ from coterie.api.holds import HoldWaiting
 from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.problems import KINDS
-from coterie.api.rooms import GateView
 from coterie.api.schema.fields import NAME_SCHEMA, SESSION_ID_SCHEMA
 from coterie.api.schema.operations import WAIT
 from coterie.gateway import replies
 from coterie.gateway.operations.parsing import KEY_LENGTH_MAX
-from coterie.gateway.operations.route import Backup, Gate, Local, Read, Route, Stream, Write
+from coterie.gateway.operations.route import Backup, Local, Read, Route, Stream, Write
 from coterie.gateway.replies.derived import struct_of
 from coterie.gateway.routes.batch import is_allowed
 
@@ -55,7 +54,7 @@ def document(routes: Iterable[Route], version: str) -> bytes:
         version: of Coterie.
     """
     all_routes = tuple(routes)
-    structs: list[type[msgspec.Struct]] = [ProblemDocument, GateView, *replies.REASONS.values()]
+    structs: list[type[msgspec.Struct]] = [ProblemDocument, *replies.REASONS.values()]
     structs += [*watch.MESSAGES.values(), *channel.PUSHES.values(), struct_of(HoldWaiting)]
     for route in all_routes:
         structs.append(route.body)
@@ -287,23 +286,7 @@ def _responses(
             "headers": _problem_headers(codes),
             "content": {replies.PROBLEM_JSON: schema, replies.PROBLEM_CBOR: schema},
         }
-    if isinstance(route, Gate):
-        _add_waiting(responses, schema_of[GateView])
     return responses
-
-
-def _add_waiting(responses: dict[str, Any], schema: dict[str, Any]) -> None:
-    """Add what only a gate has: its cookie, and the response to a visitor who must wait."""
-    both = {
-        "Set-Cookie": _header("the pass, or the admission token", "string"),
-        "Refresh": _header("seconds until a browser reloads the page"),
-    }
-    responses["200"]["headers"] |= both
-    responses["200"]["content"] = {"text/html": {}}
-    waiting = responses["401"]
-    waiting["description"] = f"the visitor must wait; {waiting['description']}"
-    waiting["headers"] |= both | {"Retry-After": _header("seconds until the next request")}
-    waiting["content"] |= {replies.JSON: {"schema": schema}, "text/html": {}}
 
 
 def _problem(codes: list[str]) -> dict[str, Any]:

@@ -27,7 +27,7 @@ _IRREGULAR: Final = {
     "GET /v1/fifos/{fifo}/tickets/{ticket}": "getFifoTicket",
     "GET /v1/rooms/{room}/status": "getPlace",
     "GET /v1/rooms/{room}/key": "getAdmissionKey",
-    "GET /v1/rooms/{room}/gate": "passGate",
+    "POST /v1/rooms/{room}/key/rotate": "rotateAdmissionKey",
     "POST /v1/tubes/{tube}/jobs": "putJob",
     "POST /v1/tubes/{tube}/reserve": "reserveJobs",
     "POST /v1/reserve": "reserveFromTubes",

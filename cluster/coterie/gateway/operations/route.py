@@ -16,10 +16,8 @@ from urllib.parse import quote
 import msgspec
 
 from coterie.api.channel import TEXT_LENGTH_MAX
-from coterie.api.rooms import Pass
 from coterie.api.schema.base import Command, Verb
 from coterie.api.schema.operations import BODY_BYTES_MAX, Body, Nothing, Query
-from coterie.gateway.credentials.passes import Passes
 from coterie.gateway.credentials.principals import ANYBODY, Principal
 from coterie.gateway.events.matching import Filter
 from coterie.gateway.operations.operation_ids import operation_id
@@ -36,6 +34,7 @@ from coterie.gateway.operations.usage import Usage
 from coterie.gateway.replies import CLUSTER_CODES, COMMON_CODES, Response
 from coterie.gateway.trends import TrendStore
 from coterie.machine.machine import Machine
+from coterie.machine.primitives.rooms.room import Room
 from coterie.node.api import NodeApi
 
 
@@ -228,7 +227,7 @@ class Write(Route):
 
     command: Callable[[ParsedRequest], Command]
     seal: Callable[[Command], Command] | None = None
-    issue: Callable[[Response, Passes], Response] | None = None
+    issue: Callable[[Response, Machine], Response] | None = None
     renews: bool = False
 
     @property
@@ -246,18 +245,17 @@ class Write(Route):
 
 
 class ReadContext(msgspec.Struct, frozen=True):
-    """Local state, estimated cluster time, signing keys, and the use and trends of this node, for views.
+    """Local state, estimated cluster time, and the use and trends of this node, for views.
 
     Attributes:
-        confirm: confirms the place of a pass in the background, if the gate of its room awaits that.
+        confirm: confirms a position in the background, if the gate of its room awaits that.
     """
 
     machine: Machine
     now_ms: int
-    passes: Passes
     usage: Usage
     trends: TrendStore
-    confirm: Callable[[Pass], None]
+    confirm: Callable[[Room, int], None]
 
 
 View: TypeAlias = Callable[[ReadContext, ParsedRequest], msgspec.Struct]
@@ -310,11 +308,6 @@ class Stream(Route):
     @property
     def all_codes(self) -> tuple[str, ...]:
         return (*COMMON_CODES, *CLUSTER_CODES, "shutting_down", *self.codes)
-
-
-@dataclass(frozen=True, kw_only=True, eq=False)
-class Gate(Route):
-    """The gate of a waiting room. A proxy sends its requests, with header fields of any visitor."""
 
 
 @dataclass(frozen=True, kw_only=True, eq=False)

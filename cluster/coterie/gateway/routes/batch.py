@@ -29,7 +29,6 @@ from coterie.api.rooms import RoomJoined
 from coterie.api.schema.base import Command, TooMuchWork
 from coterie.api.tasks import PutTasks, Work
 from coterie.api.tickets import ClaimTicket
-from coterie.gateway.credentials.passes import Passes
 from coterie.gateway.operations.as_sent import AsSent, keep_payloads
 from coterie.gateway.operations.derived import route_fields
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request, parse_query
@@ -211,11 +210,11 @@ def routes(others: Iterable[Route]) -> tuple[Route, ...]:
     )
 
 
-def _with_passes(answer: Response, passes: Passes) -> Response:
+def _with_passes(answer: Response, machine: Machine) -> Response:
     """Sign the passes of waiting rooms."""
     done = cast(BatchDone, answer.body)
     answers = [
-        BatchResult(result.status, with_pass(Response(result.status, result.body), passes).body)
+        BatchResult(result.status, with_pass(Response(result.status, result.body), machine).body)
         if isinstance(result.body, struct_of(RoomJoined))
         else result
         for result in done.answers

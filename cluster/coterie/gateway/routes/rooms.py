@@ -3,20 +3,39 @@
 from __future__ import annotations
 
 import secrets
-from typing import Final
+from typing import Any, Final
 
 from msgspec.structs import replace
 
-from coterie.api.rooms import OPERATIONS, AdmissionKey, PlaceView, RoomNotFound, RoomPage, SetRoom
+from coterie.api import limits
+from coterie.api.rooms import (
+    OPERATIONS,
+    AdmissionKey,
+    AdmissionRate,
+    PlaceView,
+    RoomNotFound,
+    RoomPage,
+    SetRoom,
+    cookie_name,
+)
 from coterie.api.schema.base import Command
 from coterie.api.schema.settings import KEEP, named
-from coterie.gateway.credentials.passes import Passes, PassInvalid
+from coterie.gateway.credentials import passes
 from coterie.gateway.operations.derived import routes
-from coterie.gateway.operations.parsing import ParsedRequest, check_name, length_ms, wall_ms
-from coterie.gateway.operations.route import Gate, ReadContext
+from coterie.gateway.operations.parsing import (
+    ParsedRequest,
+    bad_request,
+    check_name,
+    length_ms,
+    wall_ms,
+)
+from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import one, page_of
 from coterie.gateway.replies import Problem, Response
 from coterie.host import clock
+from coterie.machine.machine import Machine
+from coterie.machine.primitives.rooms.keys import RoomKeys
+from coterie.machine.primitives.rooms.room import Room
 
 CHALLENGE: Final = 'Bearer realm="coterie waiting room"'
 
@@ -25,53 +44,80 @@ def set_room(request: ParsedRequest) -> SetRoom:
     """Return the command of a request."""
     body, kept = SetRoom.settings.split(request.body)
     interval, opens_at = request.body.window_interval, named(body.opens_at, 0)
+    rate, interval_ms = None, None
+    if body.rate is not None:
+        if body.window_size is not None or interval is not KEEP:
+            problem = (
+                "cannot be used together with window_size or window_interval; it replaces them"
+            )
+            raise bad_request("rate", problem)
+        per = "1s" if body.rate.per is None else body.rate.per
+        per_ms = length_ms(per, "rate.per", 1, limits.ROOM_INTERVAL_MS_MAX)
+        rate = AdmissionRate(body.rate.limit or 1, per_ms)
+    elif interval is not KEEP:
+        interval_ms = length_ms(interval, "window_interval", 100, limits.ROOM_INTERVAL_MS_MAX)
     return SetRoom(
         check_name(request.path["room"], "room"),
         body.window_size,
-        None if interval is KEEP else length_ms(interval, "window_interval", 100, 366 * 86_400_000),
+        interval_ms,
         body.active_windows or 2,
         opens_at_ms=None if opens_at is None else wall_ms(opens_at, "opens_at"),
         paused=named(body.paused, False),
         kept=kept,
+        is_served=bool(body.gate),
+        rate=rate,
+        stay_ms=_stay_ms(body.stay, "stay"),
+        stay_max_ms=_stay_ms(body.stay_max, "stay_max"),
     )
 
 
-def with_seed(command: Command) -> Command:
-    """Add the seed for the order of the visitors who join before an opening."""
+def _stay_ms(value: object, field: str) -> int | None:
+    return None if value is None else length_ms(value, field, 1_000, limits.ROOM_STAY_MS_MAX)
+
+
+def with_secrets(command: Command) -> Command:
+    """Add the secret of a new room, and the seed for the order of the visitors before an opening."""
     assert isinstance(command, SetRoom)
-    return command if command.opens_at_ms is None else replace(command, seed=secrets.randbits(62))
+    return replace(command, secret=secrets.token_bytes(32), seed=secrets.randbits(62))
 
 
-def with_pass(response: Response, passes: Passes) -> Response:
+def with_pass(response: Response, machine: Machine) -> Response:
     """Sign the pass in the response to a join."""
-    assert response.body is not None
-    token = passes.sign(response.body.token)  # type: ignore[attr-defined]  # of a derived Struct
-    return replace(response, body=replace(response.body, token=token))
+    body: Any = response.body
+    # If the room has been deleted in the meantime, the pass is not valid anywhere.
+    room = machine.rooms.get(body.room)
+    keys = RoomKeys(secrets.token_bytes(32)) if room is None else room.keys
+    return replace(response, body=replace(body, token=passes.sign(body.token, keys)))
 
 
 show = one("rooms", RoomNotFound)
 
 
+def _room(context: ReadContext, request: ParsedRequest) -> Room:
+    room = context.machine.rooms.get(show(context, request).room)  # type: ignore[attr-defined]
+    assert room is not None
+    return room
+
+
 def key(context: ReadContext, request: ParsedRequest) -> AdmissionKey:
     """Return the key of the admission tokens."""
-    name = show(context, request).room  # type: ignore[attr-defined]  # a RoomView
-    return AdmissionKey(name, context.passes.admission_key(name))
+    room = _room(context, request)
+    text = room.keys.admission_key(room.keys.number)
+    return AdmissionKey(room.name, text, cookie_name(room.name))
 
 
 def status(context: ReadContext, request: ParsedRequest) -> PlaceView:
     """Return the status of the place of a pass."""
-    name = show(context, request).room  # type: ignore[attr-defined]  # a RoomView
+    room = _room(context, request)
     try:
-        claims = context.passes.read(_bearer(request))
-    except PassInvalid as error:
+        claims = passes.read(_bearer(request), room.keys)
+    except passes.PassInvalid as error:
         raise _invalid(str(error)) from None
-    if claims.room != name:
-        raise _invalid("it is for another room")
     rooms = context.machine.rooms
-    place = rooms.place(name, claims.made, claims.position, context.now_ms, clock.wall_ms())
+    place = rooms.place(room.name, claims.made, claims.position, context.now_ms, clock.wall_ms())
     if place is None:
         raise _invalid("it is for a deleted room of the same name")
-    context.confirm(claims)
+    context.confirm(room, claims.position)
     return place
 
 
@@ -96,7 +142,7 @@ def _invalid(reason: str) -> Problem:
     )
 
 
-_DERIVED = routes(
+ROUTES = routes(
     "rooms",
     OPERATIONS,
     {
@@ -107,21 +153,9 @@ _DERIVED = routes(
     },
     {"PUT /v1/rooms/{room}": set_room},
     more={
-        "PUT /v1/rooms/{room}": {"seal": with_seed},
+        "PUT /v1/rooms/{room}": {"seal": with_secrets},
         "GET /v1/rooms/{room}/key": {"verb": "admin"},
         "POST /v1/rooms/{room}/join": {"issue": with_pass},
         "GET /v1/rooms/{room}/status": {"wants_pass": True, "is_open": True},
     },
-)
-ROUTES = (
-    *_DERIVED,
-    Gate(
-        method="GET",
-        path="/v1/rooms/{room}/gate",
-        summary="Let an admitted visitor pass; for the forward authentication of a proxy.",
-        tag="rooms",
-        codes=("room_not_found", "no_leader", "upgrade_not_finished"),
-        ignores_query=True,
-        verb="use",
-    ),
 )

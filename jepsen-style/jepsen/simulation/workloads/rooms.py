@@ -33,7 +33,7 @@ SIZES, INTERVALS_MS, ACTIVE = (1, 3), (300, 700), (1, 2)
 # The first moves as soon as possible, the second is checked periodically.
 CHECKS_MS = {"launch": 0, "sale": 130}
 GATE_SIZE, GATE_INTERVAL_MS = 2, 900
-GATED = SetRoom("gated", GATE_SIZE, GATE_INTERVAL_MS, 2)
+GATED = SetRoom("gated", GATE_SIZE, GATE_INTERVAL_MS, 2, is_served=True, stay_ms=15_000)
 
 
 @dataclass(slots=True)
@@ -293,7 +293,7 @@ def _visit_gate(client: Client) -> Script:
         return
     places = []
     for _ in range(rng.randrange(1, 6)):
-        joined = yield from client.call(JoinRoom(GATED.room, at_gate=True))
+        joined = yield from client.call(JoinRoom(GATED.room))
         if isinstance(joined, RoomJoined):
             places.append(ConfirmPlace(GATED.room, joined.room_token, joined.position))
     for _ in range(2 * len(places)):

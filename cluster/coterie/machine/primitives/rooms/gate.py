@@ -56,17 +56,28 @@ class Gate:
             return False
         return not (self.confirmed | self.admitted) >> (rank - self.base - 1) & 1
 
+    def confirmed_before(self, rank: int) -> int | None:
+        """Return the confirmed places that wait before a confirmed place; None for other places."""
+        if rank <= self.base or not self.confirmed >> (rank - self.base - 1) & 1:
+            return None
+        return _lowest(self.confirmed, rank - self.base - 1).bit_count()
+
+    @property
+    def first_confirmed(self) -> int:
+        """The first confirmed place that waits; there must be one."""
+        return self.base + (self.confirmed & -self.confirmed).bit_length()
+
     def confirm(self, rank: int) -> None:
         """Note that the visitor of a place is there."""
         self.confirmed |= 1 << (rank - self.base - 1)
 
-    def invite(self, end: int, joined: int, wanted: int) -> None:
-        """Begin a round: invite so many places that about `wanted` will be confirmed and waiting."""
+    def invite(self, end: int, joined: int, wanted: int, more_max: int) -> None:
+        """Begin a round: invite up to `more_max` places, so that about `wanted` will be confirmed."""
         start = max(self.overdue_to, self.base)
         asked = max(self.due_to - start, 0)
         came = _lowest((self.confirmed | self.admitted) >> (start - self.base), asked).bit_count()
         more = (wanted - self.confirmed.bit_count()) * (asked + 1) // (came + 1)
-        last = max(self.due_to, end) + min(more, wanted * limits.ROOM_INVITED_FACTOR_MAX)
+        last = max(self.due_to, end) + min(more, more_max)
         self.invited_to = max(self.invited_to, min(last, end + limits.ROOM_GATE_PLACES_MAX))
         self.overdue_to, self.due_to = self.due_to, min(self.invited_to, joined)
 

@@ -9,13 +9,26 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from dataclasses import dataclass, field
-from typing import ClassVar, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from coterie.api import limits
-from coterie.api.rooms import ACTIVE, EXPIRED, WAITING, PlaceStatus, PlaceView
+from coterie.api.rooms import ACTIVE, EXPIRED, WAITING, AdmissionRate, PlaceStatus, PlaceView
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.primitives.rooms.gate import Gate
+from coterie.machine.primitives.rooms.keys import RoomKeys
 from coterie.machine.primitives.rooms.lottery import Lottery
+
+POLL_MS_MIN: Final = limits.ROOM_ROUND_MS // 2
+"""The shortest time between two polls of a visitor at a gate; it leaves half a round for the network."""
+
+_STEPS_PER_STAY: Final = 100
+"""Steps are merged so that about this many remain. A place is then active for up to 1 % longer."""
+
+
+def window_of(rate: AdmissionRate) -> tuple[int, int]:
+    """Return the size and the interval of the smallest groups that are at least a second apart."""
+    size = min(-(-rate.limit * 1000 // rate.per_ms), limits.WINDOW_SIZE_MAX)
+    return size, -(-size * rate.per_ms // rate.limit)
 
 
 class WindowStep(NamedTuple):
@@ -38,12 +51,12 @@ class Room:
         timer: of the next step, or round of the gate; None while no visitor waits, or the room is closed.
         opening: None if the room has opened.
         lottery: of the last opening. Before it, its size is 0.
-        gate: None until a visitor joins at the gate.
+        is_served: the setting `gate`.
+        gate: None until the room is served. It stays afterwards, or all skipped places would be active.
+        rate, stay_ms, stay_max_ms: as they were set; None for the default.
         check_every_ms: see `CheckedRoom`.
-        active_ms_min: a place does not expire earlier after its admission.
     """
 
-    active_ms_min: ClassVar[int] = limits.ROOM_ACTIVE_MS_MIN
     counts_as: ClassVar[str] = "rooms"
 
     name: str
@@ -62,6 +75,11 @@ class Room:
     opening: WindowTimer | None = None
     lottery: Lottery | None = None
     gate: Gate | None = None
+    is_served: bool = False
+    rate: AdmissionRate | None = None
+    stay_ms: int | None = None
+    stay_max_ms: int | None = None
+    keys: RoomKeys = field(default=RoomKeys(b""), repr=False)
 
     def open(self) -> None:
         """Make the first step of a new room."""
@@ -71,10 +89,34 @@ class Room:
     def data_bytes(self) -> int:
         """Its name, and the steps that its settings can cause, because visitors cannot be refused."""
         possible = max(self.active_windows, self.active_ms_min // self.pace_ms + 1)
+        if self.stays is not None:
+            possible = min(possible, self.active_windows + _STEPS_PER_STAY + 4)
         steps = max(len(self.steps), min(possible, limits.ROOM_STEPS_MAX))
         gate = self.gate
-        gate_bytes = 0 if gate is None else 400 + (gate.confirmed | gate.admitted).bit_length() // 3
-        return text_bytes(self.name) + 130 * steps + gate_bytes
+        bits = 0 if gate is None else (gate.confirmed | gate.admitted).bit_length()
+        gate_bytes = 0 if gate is None and not self.is_served else 400 + bits // 3
+        return text_bytes(self.name) + 300 + 130 * steps + gate_bytes
+
+    @property
+    def shown_rate(self) -> AdmissionRate:
+        """The rate as it was set, or else that of the window."""
+        return self.rate or AdmissionRate(self.window_size, self.window_interval_ms)
+
+    @property
+    def stays(self) -> tuple[int, int] | None:
+        """`stay` and `stay_max` with their defaults; None for a room that has neither them nor a gate."""
+        stay_ms, max_ms = self.stay_ms, self.stay_max_ms
+        if stay_ms is None:
+            if not self.is_served and max_ms is None:
+                return None
+            stay_ms = min(limits.ROOM_STAY_MS, max_ms or limits.ROOM_STAY_MS)
+        return stay_ms, max_ms or limits.ROOM_STAYS * stay_ms
+
+    @property
+    def active_ms_min(self) -> int:
+        """A place does not expire earlier after its admission."""
+        stays = self.stays
+        return max(limits.ROOM_ACTIVE_MS_MIN, 0 if stays is None else stays[0])
 
     @property
     def opens_at_ms(self) -> int | None:
@@ -149,6 +191,24 @@ class Room:
         if end > self.window_end:
             self.steps[-1] = WindowStep(end, now_ms)
 
+    def merge_steps(self) -> None:
+        """Let the places of an older step expire with those of the next one, if that is hardly later."""
+        steps, grain_ms = self.steps, self.active_ms_min // _STEPS_PER_STAY
+        if self.stays is None or len(steps) <= self.active_windows + 2:
+            return
+        if steps[-3].at_ms // grain_ms == steps[-2].at_ms // grain_ms:
+            del steps[-3]
+
+    def postpone_expiry(self, rank: int, now_ms: int) -> int:
+        """Keep the places from this one on for at least 15 s more; return the steps that were read."""
+        at_ms = now_ms - self.active_ms_min + limits.ROOM_ACTIVE_MS_MIN
+        steps = [
+            step if step.end < rank or step.at_ms >= at_ms else WindowStep(step.end, at_ms)
+            for step in self.steps
+        ]
+        self.steps = deque(steps)
+        return len(steps)
+
     def expire_all(self, at_ms: int) -> None:
         """Expire all places, and begin a step without any."""
         self.expired_to = self.joined
@@ -173,6 +233,13 @@ class Room:
     def confirmed_wanted(self) -> int:
         """The confirmed places that should wait. With more, more visitors leave after their confirmation."""
         return self.admissions_in(3)
+
+    @property
+    def invited_max(self) -> int:
+        """The most places that a round invites, which is also the most that it can skip."""
+        needed = 3 * self.admissions_in(1)
+        affordable = max(needed, limits.ROOM_INVITED_MAX)
+        return min(self.confirmed_wanted * limits.ROOM_INVITED_FACTOR_MAX, affordable)
 
     def rank(self, position: int) -> int:
         """Return the rank of a position."""
@@ -211,21 +278,35 @@ class Room:
             0, (self.timer.deadline_ms if self.gate is None else self.due_ms(now_ms)) - now_ms
         )
 
-    def active_ms(self, rank: int) -> int:
-        """Return how long an active place stays active if the window keeps moving, but at least 15 s."""
-        later = len(self.steps) - 1 - bisect_left(self.steps, (rank,))
-        return max((self.active_windows - later) * self.pace_ms, limits.ROOM_ACTIVE_MS_MIN)
+    def admitted_ms(self, rank: int) -> int:
+        """Return the time of the step of an active place."""
+        return self.steps[bisect_left(self.steps, (rank,))].at_ms
 
-    def safe_ms(self, rank: int) -> int:
-        """Return the least time until the gate can skip a waiting place, at the current settings."""
-        distance = 0 if self.gate is None else rank - max(self.gate.invited_to, self.window_end)
-        per_round = self.confirmed_wanted * limits.ROOM_INVITED_FACTOR_MAX
-        return (1 + max(0, distance - 1) // per_round) * limits.ROOM_ROUND_MS
+    def poll_ms(self, place: PlaceView) -> int:
+        """Return when a visitor who waits at the gate must ask again.
+
+        That is as late as possible: before the place can be admitted or skipped, at the current settings.
+        The end of the queue asks every minute, or less often if that would take over half of
+        `ROOM_POLLS_PER_S`. The other half is for the front.
+        """
+        gate, rank = self.gate, place.position
+        assert gate is not None
+        if self.opening is not None:
+            # If all visitors asked at the time of the opening, they would overload the gate.
+            poll_ms = max(self.opening_spread_ms, place.eta_ms // 2)
+        elif (before := gate.confirmed_before(rank)) is not None:
+            poll_ms = max(0, before - gate.free) // self.window_size * self.pace_ms
+            # If the rate is raised, the place must not be admitted and expire in the meantime.
+            poll_ms = min(poll_ms, self.active_ms_min - POLL_MS_MIN)
+        else:
+            distance = rank - max(gate.invited_to, self.window_end)
+            poll_ms = POLL_MS_MIN + max(0, distance - 1) // self.invited_max * limits.ROOM_ROUND_MS
+        return max(POLL_MS_MIN, min(poll_ms, max(60_000, 2 * self.opening_spread_ms)))
 
     @property
     def opening_spread_ms(self) -> int:
-        """The time after the opening in which all early visitors can ask once, at 4,000 per second."""
-        return min(self.waiting // 4, 60_000)
+        """The time in which all visitors can ask once."""
+        return self.waiting * 1000 // limits.ROOM_POLLS_PER_S
 
 
 class CheckedRoom(Room):
@@ -237,7 +318,9 @@ class CheckedRoom(Room):
 
     __slots__ = ()
 
-    active_ms_min: ClassVar[int] = 0
+    @property
+    def active_ms_min(self) -> int:
+        return 0
 
     def open(self) -> None:
         super().open()

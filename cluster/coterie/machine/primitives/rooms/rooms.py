@@ -3,8 +3,8 @@
 A place is a number, which its owner keeps in a signed pass (`gateway/credentials/passes.py`). A room stores two
 counters and its last steps, however many visitors wait. Places up to `window_end` are admitted. Each
 step of the window admits `window_size` more, and expires the places that were admitted
-`active_windows` steps earlier, but none that has been active for less than 15 s: visitors poll
-every few seconds, and the window may have become faster since they joined. The status of a place
+`active_windows` steps earlier, but none that has been active for less than `stay`, or 15 s: visitors
+poll every few seconds, and the window may have become faster since they joined. The status of a place
 changes from waiting to active to expired, and never back.
 
 The window makes a step while visitors wait, one interval after the last step; and when a visitor
@@ -20,12 +20,14 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
+from typing import Any
 
-from msgspec import UNSET
+from msgspec import UNSET, structs
 from sortedcontainers import SortedDict
 
 from coterie.api import limits
 from coterie.api.rooms import (
+    AdmissionRate,
     ConfirmPlace,
     DeleteRoom,
     JoinRoom,
@@ -34,12 +36,15 @@ from coterie.api.rooms import (
     RoomDeleted,
     RoomInUse,
     RoomJoined,
+    RoomKeyRotated,
     RoomNotFound,
     RoomSet,
     RoomView,
+    RotateRoomKey,
     SetRoom,
 )
 from coterie.api.schema.base import InvalidSetting, Outcome, Refusal
+from coterie.api.schema.durations import roughly
 from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
@@ -58,8 +63,15 @@ from coterie.machine.kernel.primitive import (
 )
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.primitives.rooms.gate import Gate
+from coterie.machine.primitives.rooms.keys import RoomKeys
 from coterie.machine.primitives.rooms.lottery import Lottery
-from coterie.machine.primitives.rooms.room import CheckedRoom, Room, WindowStep, WindowTimer
+from coterie.machine.primitives.rooms.room import (
+    CheckedRoom,
+    Room,
+    WindowStep,
+    WindowTimer,
+    window_of,
+)
 
 KIND = "room"
 
@@ -93,6 +105,11 @@ class _RoomRecord(Record):
     opening: tuple[int, int] | None = None
     lottery: Lottery | None = None
     gate: _GateRecord | None = None
+    is_served: bool = False
+    rate: AdmissionRate | None = None
+    stay_ms: int | None = None
+    stay_max_ms: int | None = None
+    keys: RoomKeys = RoomKeys(b"")
 
 
 _GATE = Layout(_GateRecord, Gate)
@@ -114,12 +131,14 @@ class Rooms(Primitive):
             DeleteRoom: self.delete,
             JoinRoom: self.join,
             ConfirmPlace: self.confirm,
+            RotateRoomKey: self.rotate_key,
         }
         self.timers = {ROOM_SLIDES: self._slide, ROOM_OPENS: self._on_opening}
         target = target_in(KIND, "room")
         self.checks = {
             SetRoom: Check(target, self._refuse_set, self._steps),
             DeleteRoom: Check(target, self._refuse),
+            RotateRoomKey: Check(target, self._refuse),
             JoinRoom: Check(target, self._refuse, self._steps),
         }
         self.growths = {SetRoom: self._growth}
@@ -133,11 +152,11 @@ class Rooms(Primitive):
             return refusal
         core, name = self._core, command.room
         room = self._by_name.get(name)
-        command = command.settings.merge(command, command.kept, room)
+        command = _merged(command, room)
         assert command.window_size is not None
         assert command.window_interval_ms is not None
         settings = (command.window_size, command.window_interval_ms, command.active_windows)
-        is_new = room is None
+        options, is_new = _options(command), room is None
         if room is None:
             kind = CheckedRoom if command.check_every_ms else Room
             room = kind(
@@ -147,14 +166,19 @@ class Rooms(Primitive):
                 core.now_ms,
                 command.check_every_ms,
                 core.principal,
+                keys=RoomKeys(command.secret),
+                **options,
             )
             room.open()
             self._by_name[room.name] = room
             core.accounts.add(room)
             self._emit("created", room)
-        elif settings != room.settings and not command.only_new:
+        elif (settings, options) != (room.settings, _options(room)) and not command.only_new:
             with core.accounts.changing(room):
-                room.change(settings)
+                if settings != room.settings:
+                    room.change(settings)
+                for option, value in options.items():
+                    setattr(room, option, value)
                 room.principal = core.principal
             self._emit("changed", room)
             if room.timer is not None:
@@ -163,8 +187,24 @@ class Rooms(Primitive):
                 self._start(room)
         if is_new or not command.only_new:
             with core.accounts.changing(room):
+                if adds_gate := room.is_served and room.gate is None:
+                    self._stop(room)
+                    room.add_gate()
                 self._schedule(room, command)
-        return RoomSet(name, *room.settings, room.token, is_new, room.opens_at_ms, room.paused)
+                if adds_gate:
+                    self._run_gate(room)
+        return RoomSet(name, *room.settings, room.token, is_new, **_shown_settings(room))
+
+    def rotate_key(self, command: RotateRoomKey, _: RequestId) -> Outcome:
+        """Replace the key of the admission tokens."""
+        if (refusal := self._refuse(command)) is not None:
+            return refusal
+        room = self._by_name[command.room]
+        # A token is valid for up to a minute longer than the stay.
+        grace_ms = 0 if command.revoke else room.active_ms_min + 60_000
+        room.keys = room.keys.rotated(self._core.wall_ms, grace_ms)
+        self._emit("changed", room)
+        return RoomKeyRotated(room.name)
 
     def delete(self, command: DeleteRoom, _: RequestId) -> Outcome:
         """Delete a room. A later room of the same name does not accept its passes."""
@@ -183,7 +223,7 @@ class Rooms(Primitive):
         if (refusal := self._refuse(command)) is not None:
             return refusal
         core, room = self._core, self._by_name[command.room]
-        if room.gate is not None or (command.at_gate and not room.check_every_ms):
+        if room.gate is not None:
             with core.accounts.changing(room):
                 self._join_with_gate(room)
         else:
@@ -265,10 +305,8 @@ class Rooms(Primitive):
             expired=min(room.joined, room.expired_to),
             window_end=room.window_end,
             next_slide_in_ms=room.next_step_in_ms(now_ms),
-            opens_at_ms=room.opens_at_ms,
-            paused=room.paused,
-            gated=room.gate is not None,
             principal=room.principal or UNSET,
+            **_shown_settings(room),
         )
 
     # Implementation.
@@ -277,17 +315,20 @@ class Rooms(Primitive):
         total = 0
         for command in commands:
             room = self._by_name.get(command.room)
-            new = command.settings.merge(command, command.kept, room)
+            new = _merged(command, room)
             if new.window_size is None or new.window_interval_ms is None:
                 continue
             settings = (new.window_size, new.window_interval_ms, new.active_windows)
+            options = _options(new)
             if room is None:
-                total += OBJECT_BYTES["rooms"] + Room(new.room, 0, *settings, 0).data_bytes
-            elif settings != room.settings and not new.only_new:
+                made = Room(new.room, 0, *settings, 0, **options)
+                total += OBJECT_BYTES["rooms"] + made.data_bytes
+            elif (settings, options) != (room.settings, _options(room)) and not new.only_new:
                 after = replace(
                     room,
                     window_interval_ms=new.window_interval_ms,
                     active_windows=new.active_windows,
+                    **options,
                 )
                 if room.principal == principal:
                     total += max(0, after.data_bytes - room.data_bytes)
@@ -303,19 +344,25 @@ class Rooms(Primitive):
     def _refuse_set(self, command: SetRoom) -> Refusal | None:
         self._core.budget.spend(ACTION)
         room = self._by_name.get(command.room)
-        command = command.settings.merge(command, command.kept, room)
-        is_change = command.paused is not None or command.opens_at_ms is not None
-        if is_change and command.window_size is None and command.window_interval_ms is None:
-            return RoomNotFound(command.room)
+        if command.settings.keeps(command.kept, "rate.limit") and room is None:
+            return InvalidSetting.missing("rate.limit", "rate of room", command.room)
+        command = _merged(command, room)
+        if command.window_size is None and command.window_interval_ms is None:
+            is_change = command.paused is not None or command.opens_at_ms is not None
+            if is_change and not command.is_served:
+                return RoomNotFound(command.room)
+            return InvalidSetting.missing("rate", "waiting room", command.room)
         if command.window_size is None or command.window_interval_ms is None:
             field = "window_size" if command.window_size is None else "window_interval"
             return InvalidSetting.missing(field, "waiting room", command.room)
+        if (refusal := _refuse_options(command, room)) is not None:
+            return refusal
         if room is None:
             return self._core.full("rooms", limits.ROOMS_MAX, command.room)
         closes = room.opening is None and (command.opens_at_ms or 0) > self._core.wall_ms
         return RoomInUse(room.name) if closes and room.waiting else None
 
-    def _refuse(self, command: DeleteRoom | JoinRoom) -> Refusal | None:
+    def _refuse(self, command: DeleteRoom | JoinRoom | RotateRoomKey) -> Refusal | None:
         return None if command.room in self._by_name else RoomNotFound(command.room)
 
     def _emit(self, what: str, room: Room, *more: tuple[str, int]) -> None:
@@ -378,9 +425,6 @@ class Rooms(Primitive):
         self._update_timer(room)
 
     def _join_with_gate(self, room: Room) -> None:
-        if room.gate is None:
-            self._stop(room)
-            room.add_gate()
         assert room.gate is not None
         room.joined += 1
         # Otherwise, a short queue would never end: each visitor would wait for one refresh.
@@ -397,6 +441,9 @@ class Rooms(Primitive):
         self._core.budget.spend(gate.steps)
         if now_ms >= gate.round_ms:
             self._invite(room, gate)
+        if gate.confirmed and gate.first_confirmed <= room.window_end:
+            # A skipped visitor has returned, and must not expire before it can use its admission.
+            self._core.budget.spend(room.postpone_expiry(gate.first_confirmed, now_ms) // 3)
         if now_ms >= room.since_ms + room.pace_ms:
             gate.free = room.window_size
             self._step(room, gate.admit(room.window_end))
@@ -406,7 +453,7 @@ class Rooms(Primitive):
         self._update_timer(room)
 
     def _invite(self, room: Room, gate: Gate, *, more_ms: int = 0) -> None:
-        gate.invite(room.window_end, room.joined, room.confirmed_wanted)
+        gate.invite(room.window_end, room.joined, room.confirmed_wanted, room.invited_max)
         gate.round_ms = self._core.now_ms + limits.ROOM_ROUND_MS + more_ms
 
     def _update_timer(self, room: Room) -> None:
@@ -457,10 +504,9 @@ class Rooms(Primitive):
         else:
             # Too many steps in a short time: the last two expire together.
             room.steps[-1] = step
-        while (
-            len(room.steps) > room.active_windows
-            and room.steps[0].at_ms + room.active_ms_min <= now_ms
-        ):
+        room.merge_steps()
+        active_ms = room.active_ms_min
+        while len(room.steps) > room.active_windows and room.steps[0].at_ms + active_ms <= now_ms:
             room.expired_to = room.steps.popleft().end
         self._core.budget.spend(ACTION + (before - len(room.steps)) // 3)
         room.since_ms = now_ms
@@ -481,6 +527,8 @@ class Rooms(Primitive):
                 order=order,
                 deadline_ms=deadline_ms,
                 opening=opening and [opening.deadline_ms, opening.order],
+                rate=room.rate and list(room.rate),
+                keys=list(room.keys),
                 lottery=room.lottery and list(room.lottery),
                 gate=gate
                 and _GATE.dump(
@@ -502,6 +550,55 @@ class Rooms(Primitive):
             if record.deadline_ms != DISARMED:
                 room.timer = WindowTimer(record.deadline_ms, record.order, room)
                 self._core.deadlines.arm(ROOM_SLIDES, record.order, room.timer)
+
+
+def _merged(command: SetRoom, room: Room | None) -> SetRoom:
+    """Return a command with the settings that it leaves as they are, and the window of its rate."""
+    settings, kept = command.settings, command.kept
+    if room is not None and command.rate is not None:
+        room = replace(room, rate=room.shown_rate)  # For a part of the rate that is left out.
+    command = settings.merge(command, kept, room)
+    names_window = not (
+        settings.keeps(kept, "window_size") and settings.keeps(kept, "window_interval_ms")
+    )
+    if names_window and settings.keeps(kept, "rate"):
+        return structs.replace(command, rate=None)
+    if command.rate is None:
+        return command
+    size, interval_ms = window_of(command.rate)
+    return structs.replace(command, window_size=size, window_interval_ms=interval_ms)
+
+
+def _options(source: SetRoom | Room) -> dict[str, Any]:
+    """Return the settings that do not move the window."""
+    return {name: getattr(source, name) for name in ("is_served", "rate", "stay_ms", "stay_max_ms")}
+
+
+def _shown_settings(room: Room) -> dict[str, Any]:
+    stay_ms, stay_max_ms = room.stays or (None, None)
+    return {
+        "rate": room.shown_rate,
+        "opens_at_ms": room.opens_at_ms,
+        "paused": room.paused,
+        "gate": room.is_served,
+        "stay_ms": stay_ms,
+        "stay_max_ms": stay_max_ms,
+    }
+
+
+def _refuse_options(command: SetRoom, room: Room | None) -> Refusal | None:
+    """Check the merged settings of a gate."""
+    stay_ms, max_ms = command.stay_ms, command.stay_max_ms
+    if stay_ms is not None and max_ms is not None and max_ms < stay_ms:
+        problem = f"{roughly(max_ms)} is shorter than stay ({roughly(stay_ms)}); change one of them"
+        return InvalidSetting("stay_max", problem)
+    given = {"gate": command.is_served or None, "stay": stay_ms, "stay_max": max_ms}
+    if command.check_every_ms if room is None else room.check_every_ms:
+        for field, value in given.items():
+            if value is not None:
+                problem = "is not possible in the room of session-queue; use another room"
+                return InvalidSetting(field, problem)
+    return None
 
 
 def _bytes_of(bits: int) -> bytes:
