@@ -11,6 +11,7 @@ from coterie import errors
 from coterie.api.batch import Batch
 from coterie.api.jobs import DeleteJob, PutJob
 from coterie.api.locks import AcquireLock
+from coterie.api.rooms import SetRoom
 from coterie.api.schema.base import Command
 from coterie.api.sessions import KeepAlive, OpenSession
 from coterie.wire.frames import MembersRequest, Storage
@@ -53,6 +54,17 @@ def test_a_full_voter_stops_growth_on_all_nodes(
     nodes.answer(nodes.submit("c", Batch((KeepAlive(session), DeleteJob(1)))))
     fill(nodes, "b", error, 0.5)
     nodes.answer(nodes.submit("c", PUT))
+
+
+def test_a_full_cluster_can_pause_a_room_but_not_add_one(make: Make) -> None:
+    nodes, room = make(), SetRoom("r", 5, 1_000, 2)
+    nodes.elect()
+    nodes.answer(nodes.submit("a", room))
+    fill(nodes, "b", errors.MemoryFull, 0.85)
+    nodes.answer(nodes.submit("a", SetRoom("r", 1, 1_000, 2, paused=True)))
+    for larger in (SetRoom("s", 5, 1_000, 2), SetRoom("r", 5, 1_000, 900)):
+        with pytest.raises(errors.MemoryFull):
+            nodes.submit("a", larger)
 
 
 @pytest.mark.parametrize("error", [errors.MemoryFull, errors.DiskFull])

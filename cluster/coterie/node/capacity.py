@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from coterie.api.rooms import SetRoom
 from coterie.api.schema.base import DATA_MEMORY_MAX, Command
 from coterie.errors import DiskFull, MemoryFull, MemoryShareExceeded
 from coterie.machine.machine import Machine
@@ -92,6 +93,9 @@ class Capacity:
                 and (refusal := accounts.refusal(principal, command, self.pool))
             ):
                 raise MemoryShareExceeded(refusal.detail())
+            return
+        # An operator must still be able to pause a room, or to lower its rate.
+        if type(command) is SetRoom and not accounts.grows(command, principal):
             return
         hint = "delete jobs or other objects, or give it"
         if resource == "memory":
