@@ -224,6 +224,13 @@ async def test_only_a_page_gets_a_cookie_or_a_place(sale: Sale, headers: dict[st
     assert sale.writes() == []
 
 
+async def test_a_response_that_the_visitor_does_not_see_takes_no_place(sale: Sale) -> None:
+    visitor = sale.visitor()
+    await visitor.ask()
+    await visitor.ask({"X-Forwarded-Method": "GET"}, method="HEAD")
+    assert sale.writes() == []
+
+
 @pytest.mark.parametrize("destination", ["document", "empty"])
 async def test_a_page_may_come_through_a_service_worker(sale: Sale, destination: str) -> None:
     visitor, page = sale.visitor(), {"Accept": "text/html", "Sec-Fetch-Dest": destination}
@@ -302,10 +309,13 @@ async def test_a_lower_maximum_applies_to_admitted_visitors(sale: Sale) -> None:
 @pytest.mark.parametrize(
     ("headers", "code"),
     [
-        ({"Content-Type": "application/x-www-form-urlencoded"}, 307),
+        ({"X-Forwarded-Method": "POST", "X-Forwarded-Length": "9999"}, 307),
         ({"Sec-Fetch-Mode": "cors", "Sec-Fetch-Site": "same-origin"}, 307),
         ({"Sec-Fetch-Mode": "cors", "Sec-Fetch-Site": "same-site"}, 200),
-        ({"Content-Type": "multipart/form-data; boundary=a"}, 200),
+        ({"X-Forwarded-Method": "POST", "X-Forwarded-Length": "10000"}, 200),
+        ({"X-Forwarded-Method": "POST"}, 200),
+        ({"Service-Worker": "script"}, 200),
+        ({"Referer": "https://shop.test/sw.js?v=1"}, 200),
         ({"Sec-WebSocket-Version": "13"}, 200),
     ],
 )
@@ -375,8 +385,7 @@ async def test_a_revocation_ends_all_admissions_at_once(sale: Sale) -> None:
     admitted, waiting = await sale.arrived("passed"), await sale.arrived("waiting")
     await sale.api.post("/v1/rooms/r/key/rotate")
     await sale.api.post("/v1/rooms/r/key/rotate", {"revoke": True})
-    assert [(await one.ask()).code for one in (admitted, waiting)] == [401, 401]
-    assert (await waiting.ask()).view["ahead"] == 0
+    assert [(await one.arrive()).view["ahead"] for one in (admitted, waiting)] == [1, 0]
 
 
 @pytest.mark.parametrize("room", ["black-friday", "shop/drop", "a.b c;=,é%41", "ü" * 100, "livez"])

@@ -149,7 +149,9 @@ ROOM_GATE_PLACES_MAX = 65_536
 """Places before, and places after the end of its window, for which a gate stores bits."""
 
 ROOM_INVITED_FACTOR_MAX = 4
-"""A round invites at most this many times the places that the gate wants to have confirmed."""
+ROOM_INVITED_ROUNDS = 50
+"""A round invites at most this many times the places that the gate wants to have confirmed, or those that
+it admits in this many rounds."""
 
 ROOM_INVITED_MAX = 2_400
 """Invitations in a round, unless the rate needs more. All visitors who may be invited next must poll often."""

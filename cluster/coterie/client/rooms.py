@@ -43,7 +43,7 @@ class AsyncRoom(BaseObject):
         opens_at: Moment | None = KEEP,
         paused: bool | None = KEEP,
         gate: bool | None = KEEP,
-        rate: int | None = KEEP,
+        rate: int = KEEP,
         per: Length | None = KEEP,
         stay: Length | None = KEEP,
         stay_max: Length | None = KEEP,

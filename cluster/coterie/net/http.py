@@ -143,6 +143,7 @@ class HttpSettings:
         last_response_s: time limit for the response to a client that has closed its side of the
             connection; in most cases it has disconnected.
         write_timeout_s: time limit for the client to read a response.
+        step_bytes: the part of a head that is parsed in one step; see `_STEP_BYTES`.
         allows_any_target: percent-encode bytes of a target that are not ASCII, instead of refusing them.
         trusted_proxies: their header fields name the address of the client.
     """
@@ -153,6 +154,7 @@ class HttpSettings:
     write_timeout_s: float
     head_bytes_max: int = 16 * 1024
     fields_max: int = 128
+    step_bytes: int = _STEP_BYTES
     allows_any_target: bool = False
     trusted_proxies: Networks = ()
 
@@ -613,7 +615,9 @@ class HttpConnection(web.RequestHandler):
         if self._body is not None:
             needs_data = self._pass_body(self._body, _STEP_BYTES if has_turn else 0)
         else:
-            step_bytes = _STEP_BYTES if has_turn else max(_STEP_BYTES - self._passed_bytes, 0)
+            step_bytes = self._server.settings.step_bytes
+            if not has_turn:
+                step_bytes = max(step_bytes - self._passed_bytes, 0)
             if self.owner and not (has_turn or self._is_busy or self._may_start()):
                 step_bytes = 0
             needs_data = not self._is_busy and self._pass_head(step_bytes)

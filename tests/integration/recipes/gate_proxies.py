@@ -60,7 +60,7 @@ async def running_proxy(
     options: Sequence[str] = (),
     changes: dict[str, str] | None = None,
 ) -> AsyncIterator[Proxy]:
-    """Run a proxy, with HTTPS for the name shop.test.
+    """Run a proxy. Its certificate is for the name shop.test.
 
     Args:
         gates, site: their ports.
@@ -77,7 +77,7 @@ async def running_proxy(
         names = {f"737{number}": str(one) for number, one in enumerate(gates, 1)}
         names |= {"8000": str(site), "8080": str(port), "8443": str(tls_port), **(changes or {})}
         text = Place(names).here((RECIPES / "gate" / PROXIES[proxy]).read_text())
-        text = re.sub(f"#({'|'.join(('tls', *options))}): ", "", text)
+        text = re.sub(f"#({'|'.join(options)}): ", "", text)
         (folder / "config").write_text(_AROUND[proxy] % text)
         process = await asyncio.create_subprocess_exec(
             program,
@@ -89,7 +89,7 @@ async def running_proxy(
         async def listens() -> bool:
             assert process.returncode is None, "the proxy has ended"
             with contextlib.suppress(OSError):
-                for one in (port, tls_port):
+                for one in (port, tls_port) if "tls" in options else (port,):
                     (await asyncio.open_connection("127.0.0.1", one))[1].close()
                 return True
             return False

@@ -7,6 +7,7 @@ import contextlib
 import json
 import secrets
 import socket
+import ssl
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -17,12 +18,13 @@ from urllib.parse import unquote
 import aiohttp
 import jwt
 import pytest
+import trustme
 from aiohttp import web
 from aiohttp.test_utils import TestServer as Server
 from msgspec import structs
 from playwright.async_api import async_playwright, expect
 
-from coterie.api.rooms import AdmissionRate, RotateRoomKey, SetRoom
+from coterie.api.rooms import AdmissionRate, JoinRoom, RotateRoomKey, SetRoom
 from coterie.fronts.gate.front import GateFront
 from coterie.fronts.gate.keeper import DOWN_MS
 from coterie.fronts.gate.page import WaitingPage
@@ -140,11 +142,22 @@ class Sale:
         return port
 
     async def status_of(self, head: str) -> int:
-        """Send any request without TLS."""
-        reader, writer = await asyncio.open_connection("127.0.0.1", self.proxy.port)
-        with contextlib.closing(writer):
+        """Send any request."""
+        _, port, trust = self.proxy
+        reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=trust)
+        try:
             writer.write(head.encode("latin-1"))
             return int((await reader.readline()).split()[1])
+        finally:
+            writer.transport.abort()
+
+
+def node_certificate(folder: Path) -> ssl.SSLContext:
+    """Return the context of the nodes, and write their authority for the proxy."""
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1", "coterie.internal").configure_cert(context)
+    authority.cert_pem.write_to_path(folder / "ca.pem")
+    return context
 
 
 Start = Callable[..., Awaitable[Sale]]
@@ -152,7 +165,10 @@ Start = Callable[..., Awaitable[Sale]]
 
 @pytest.fixture
 async def start(proxy: str, tmp_path: Path) -> AsyncIterator[Start]:
-    """Return a function that starts the proxy, with these optional lines of its configuration."""
+    """Return a function that starts the proxy, with these optional lines of its configuration.
+
+    It has HTTPS, except with the option "plain".
+    """
     seen: list[web.Request] = []
 
     async def shop(request: web.Request) -> web.StreamResponse:
@@ -167,10 +183,12 @@ async def start(proxy: str, tmp_path: Path) -> AsyncIterator[Start]:
 
     async with contextlib.AsyncExitStack() as stack:
 
-        async def start_gate(node: LocalNode, port: int = 0) -> GateFront:
+        async def start_gate(
+            node: LocalNode, port: int = 0, tls: ssl.SSLContext | None = None
+        ) -> GateFront:
             context = context_of(node, clock=monotonic, wall_ms=node.wall_ms)
             gate = GateFront(replace(context, random_bytes=secrets.token_bytes), WaitingPage())
-            await gate.start("127.0.0.1", port)
+            await gate.start("127.0.0.1", port, tls)
             stack.push_async_callback(gate.stop, 0)
             return gate
 
@@ -179,14 +197,15 @@ async def start(proxy: str, tmp_path: Path) -> AsyncIterator[Start]:
             node.carry_out(room)
             app.router.add_route("*", "/{path:.*}", shop)
             site = await stack.enter_async_context(Server(app))
-            gates = [await start_gate(node) for _ in range(3)]
+            tls = node_certificate(tmp_path) if "node-tls" in options else None
+            gates = [await start_gate(node, 0, tls) for _ in range(3)]
             assert site.port is not None
             running = running_proxy(
                 proxy,
                 tmp_path,
                 gates=[gate.addresses[0][1] for gate in gates],
                 site=site.port,
-                options=options,
+                options=options if "plain" in options else ("tls", *options),
                 changes=changes,
             )
             made = await stack.enter_async_context(running)
@@ -254,16 +273,18 @@ async def test_an_active_shopper_stays_until_the_maximum(start: Start) -> None:
         elapsed_ms = wall_ms() - began_ms
         # If this machine stalls, the shopper must not seem idle.
         sale.node.advance(min(max(0, wall_ms() - sale.node.wall_ms()), 500))
-        got = await visitor.ask("POST /a", {"seat": "7"})
+        got = await visitor.ask("POST /a", "seat=7")
         tokens.add(visitor.jar[PASS])
         if got.status != "shop":
             assert elapsed_ms >= 9_000
             return True
         assert got.text == "POST /a 6"
         sale.node.advance(min(max(0, wall_ms() - sale.node.wall_ms()), 500))
-        got = await visitor.ask("PUT /a", upload)
+        got = await visitor.ask("PUT /a", upload, Content_Type="application/json")
         if wall_ms() - began_ms < 8_000:
             assert (got.status, got.redirects) == ("shop", 0)
+            assert (await visitor.ask(Service_Worker="script")).redirects == 0
+            assert (await visitor.ask(Referer="https://shop.test/sw.js")).redirects == 0
             headers = {"Cookie": f"{PASS}={visitor.jar[PASS]}"}
             async with sale.http.ws_connect(url, headers=headers, ssl=sale.proxy.trust) as opened:
                 assert await opened.receive_str() == "hello"
@@ -318,6 +339,8 @@ async def test_a_crowd_behind_one_address_enters_but_a_bot_is_limited(start: Sta
         forged = ({"X-Forwarded-For": f"1.1.{start_at // 50}.{at}"} for at in range(50))
         statuses.update(await asyncio.gather(*(Visitor(sale, one).arrive() for one in forged)))
     assert statuses.keys() == {"shop", "limited"}
+    for _ in range(20):
+        await Visitor(sale, {"X-Forwarded-Method": "GET"}, {"queue_pass_x": "eyJ"}).arrive()
     assert sale.room.joined <= 3 * 600
 
 
@@ -332,7 +355,10 @@ async def test_behind_a_load_balancer_each_visitor_has_its_own_limit(start: Star
     assert "1.1.1.1" in sale.seen[-1].headers["X-Forwarded-For"]
     assert {await arrive(f"2.2.2.{number}") for number in range(20)} == {"waiting"}
     assert "limited" in {await arrive(f"2.2.2.{number}, 3.3.3.3") for number in range(4)}
-    # The load balancer has ended TLS.
+
+
+async def test_a_load_balancer_may_end_tls(start: Start) -> None:
+    sale = await start("plain", "balancer", **{"10.0.0.0/8": "127.0.0.1/32"})
     url, secure = f"http://127.0.0.1:{sale.proxy.port}", {"X-Forwarded-Proto": "https"}
     async with sale.http.get(url, headers=secure) as got:
         assert got.headers["Set-Cookie"].endswith("SameSite=None; Secure")
@@ -390,6 +416,45 @@ async def test_odd_requests_reach_neither_the_shop_nor_another_room(
     codes = {head[:90]: await sale.status_of(head) for head in heads}
     assert [one.raw_path for one in sale.seen] == []
     assert {head: code for head, code in codes.items() if not 400 <= code < 500} == {}
+
+
+async def test_http_leads_to_https_before_the_gate(start: Start) -> None:
+    """Over HTTP, a browser neither sends its secure cookies nor replaces them."""
+    sale = await start()
+    async with sale.http.get(
+        f"http://127.0.0.1:{sale.proxy.port}/a?b", allow_redirects=False
+    ) as got:
+        assert got.headers["Location"] == f"https://127.0.0.1:{sale.proxy.tls_port}/a?b"
+    assert sale.asked() == 0
+
+
+async def test_the_nodes_may_have_tls(start: Start) -> None:
+    sale = await start("node-tls", "open")
+    await sale.arrived("shop")
+    await sale.arrived("waiting")
+
+
+USUAL_LINES = {
+    "nginx": {
+        "upstream gate_with_place": "proxy_cache_path cache keys_zone=pages:1m; proxy_cache pages;"
+        "proxy_cache_key $request_uri; expires 5m; satisfy any; allow all; upstream gate_with_place",
+        "    location / {": "rewrite ^/(?!a$|admin$) /a last;"
+        "location /admin { auth_basic a; auth_basic_user_file /dev/null; } location / {",
+    },
+    "caddy": {"(gated_site) {": "(gated_site) {\nencode gzip\ntry_files {path} /a"},
+    "haproxy": {
+        "frontend sale": "frontend sale\nstick-table type ip size 9\nhttp-request track-sc0 src"
+    },
+}
+
+
+async def test_usual_lines_of_a_site_do_not_break_the_gate(proxy: str, start: Start) -> None:
+    sale = await start(**USUAL_LINES[proxy])
+    admitted = await sale.arrived("shop")
+    for call in ("GET /a?b=c", "POST /a?b=c", "POST /checkout"):
+        assert (await Visitor(sale, jar={PASS: "eyJ"}).ask(call)).code == 401
+    if proxy == "nginx":
+        assert "Basic" in (await admitted.ask("GET /admin")).headers["WWW-Authenticate"]
 
 
 async def test_a_bypass_opens_no_tunnel(start: Start) -> None:
@@ -478,12 +543,50 @@ async def test_slow_gates_do_not_open(start: Start, monkeypatch: pytest.MonkeyPa
         assert (got.code >= 500, "One moment" in got.text) == (True, True)
 
 
+async def test_gates_that_close_connections_do_not_open(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A node does that if a flood fills its buffers."""
+    sale, decide = await start("open"), GateFront._decide
+
+    async def close(gate: GateFront, visit: Any) -> Any:
+        if visit.room:
+            raise ConnectionResetError
+        return await decide(gate, visit)
+
+    monkeypatch.setattr(GateFront, "_decide", close)
+    for _ in range(5):
+        assert "One moment" in (await Visitor(sale).ask()).text
+
+
+async def test_a_flood_without_cookies_is_refused_at_once_and_delays_no_other_visitor(
+    start: Start, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    small = {"conns=200": "conns=2", "count 200": "count 2", "gt 600": "gt 6"}
+    long = {"timeout 2s": "timeout 1m", "timeout 3s": "timeout 1m", "server 3s": "server 1m"}
+    sale, decide = await start("open", **small, **long), GateFront._decide
+    admitted, waiting = await sale.arrived("shop"), await sale.arrived("waiting")
+    is_over = asyncio.Event()
+
+    async def slowly(gate: GateFront, visit: Any) -> Any:
+        if visit.room and not visit.passes:
+            await is_over.wait()
+        return await decide(gate, visit)
+
+    monkeypatch.setattr(GateFront, "_decide", slowly)
+    flood = [asyncio.create_task(Visitor(sale).ask()) for _ in range(40)]
+    await until(lambda: sum(one.done() for one in flood) >= 30)
+    assert [(await one.ask()).status for one in (admitted, waiting)] == ["shop", "waiting"]
+    is_over.set()
+    assert {one.status for one in await asyncio.gather(*flood)} == {"503", "joining"}
+
+
 @pytest.mark.parametrize("has_scripts", [False, True])
 async def test_a_browser_gets_to_the_address_that_it_wanted(
     has_scripts: bool, start: Start
 ) -> None:
-    sale = await start()
-    await sale.arrived("shop")
+    sale = await start("plain")
+    sale.node.carry_out(JoinRoom("sale"))
     async with async_playwright() as playwright:
         browser = await playwright.chromium.launch(executable_path=found("chromium"))
         phone: Any = {"width": 320, "height": 640}

@@ -130,7 +130,9 @@ async def sale(
         django = await programs.start("shop", *command, BANK=bank_url)
         await django.until_printed("Booting worker")
         gates = [member.fronts["gate"].port for member in cluster.members.values()]
-        proxy = await enter(running_proxy(request.param, tmp_path, gates=gates, site=site))
+        proxy = await enter(
+            running_proxy(request.param, tmp_path, gates=gates, site=site, options=["tls"])
+        )
         http = await enter(aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar()))
 
         tls, runner = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), web.AppRunner(bank(http, proxy))

@@ -232,6 +232,15 @@ def test_5000_abandoned_places_delay_the_next_visitor_by_two_minutes_instead_of_
     assert bench.machine.now_ms <= 120_000
 
 
+def test_3000_abandoned_places_stop_a_slow_gate_for_little_more_than_a_minute() -> None:
+    bench = Bench(gated(1, 1_000))
+    bench.do(*[JOIN] * 3_001)
+    while bench.room.status(3_001) == "waiting":
+        bench.do(after_ms=3_000)
+        bench.confirm(3_001)
+    assert bench.machine.now_ms <= 90_000
+
+
 def test_visitors_who_return_together_are_next_but_keep_the_rate() -> None:
     bench = Bench(gated(2, 10_000, 100))
     bench.do(*[JOIN] * 20)
@@ -310,10 +319,10 @@ def test_turning_a_gate_off_and_on_admits_no_skipped_place() -> None:
 @pytest.mark.parametrize(
     ("visitors", "rate", "polls_max"),
     [
-        (100_000, 5, 2_100),
+        (100_000, 5, 2_600),
         (100_000, 100, 3_600),
         (100_000, 200, 5_200),
-        (1_000_000, 5, 2_600),
+        (1_000_000, 5, 3_400),
         (1_000_000, 100, 4_800),
         (1_000_000, 200, 7_100),
     ],

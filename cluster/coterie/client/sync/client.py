@@ -1682,7 +1682,7 @@ class Room(Handle):
         opens_at: Moment | None = KEEP,
         paused: bool | None = KEEP,
         gate: bool | None = KEEP,
-        rate: int | None = KEEP,
+        rate: int = KEEP,
         per: Length | None = KEEP,
         stay: Length | None = KEEP,
         stay_max: Length | None = KEEP,

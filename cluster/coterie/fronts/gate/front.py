@@ -44,7 +44,7 @@ from coterie.fronts.gate.keeper import (
 from coterie.fronts.gate.page import WaitingPage
 from coterie.fronts.shared.front import Front, FrontContext
 from coterie.net.http import HttpConnection, HttpError, HttpServer, HttpSettings, RequestHead
-from coterie.net.limits import Limits
+from coterie.net.limits import BUFFERED_BYTES_MAX, Buffers, Limits
 from coterie.net.senders import parse_address
 from coterie.net.time_share import TimeShare
 from coterie.telemetry.logs import Sampler
@@ -63,6 +63,7 @@ _SETTINGS: Final = HttpSettings(
     # A proxy forwards the cookies of the whole site, and adds the address that the visitor wanted.
     head_bytes_max=64 * 1024,
     fields_max=256,
+    step_bytes=16 * 1024,
 )
 _ITERATION_S: Final = 0.002
 _PASS_S: Final = 30 * 86_400
@@ -70,7 +71,10 @@ _LOCATION_BYTES_MAX: Final = 8 * 1024
 _URI_CHARACTERS: Final = bytes(range(0x21, 0x7F))
 _FRAMES: Final = frozenset({b"iframe", b"frame", b"embed", b"object"})
 _ASSETS: Final = (b"image/", b"text/css", b"audio/", b"video/", b"font/", b"text/event-stream")
-_SMALL_BODIES: Final = (b"application/x-www-form-urlencoded", b"application/json")
+_SCRIPT: Final = re.compile(rb"\.m?js(\?|$)")
+_SMALL_DIGITS: Final = 4
+"""A body of less than 10,000 bytes can be sent again, and fits into the buffer of any proxy."""
+
 _ADMITTED: Final = View("admitted", 0)
 
 _log = structlog.get_logger("coterie.fronts")
@@ -93,8 +97,15 @@ class GateFront(Front):
         self._page = page
         self._clock = context.clock
         self._loop = asyncio.get_running_loop()
-        self._limits = Limits(limit=CONNECTIONS_MAX, head_timeout_s=10.0, clock=context.clock)
-        self._server = HttpServer(self, self._limits, _SETTINGS)
+        # With the buffers of the other ports, a flood would close the connections of their clients.
+        limits = Limits(
+            limit=CONNECTIONS_MAX,
+            head_timeout_s=10.0,
+            clock=context.clock,
+            received=Buffers(BUFFERED_BYTES_MAX),
+            unsent=Buffers(BUFFERED_BYTES_MAX),
+        )
+        self._server = HttpServer(self, limits, _SETTINGS)
         self._turns = TimeShare(
             self._loop,
             context.clock,
@@ -262,10 +273,15 @@ def _visit(head: RequestHead, options: _Options) -> Visit:
 _cookie_name: Final = lru_cache(256)(cookie_name)
 
 
+def _method(head: RequestHead) -> bytes:
+    return head.fields.get(b"x-forwarded-method") or head.method.encode()
+
+
 def _is_page(head: RequestHead) -> bool:
     """Return whether a browser loads a page, or another client asks for something that can be one."""
     fields = head.fields
-    if (fields.get(b"x-forwarded-method") or head.method.encode()) != b"GET":
+    # The response to HEAD is not shown, so the visitor would not get its cookie.
+    if head.method == "HEAD" or _method(head) != b"GET":
         return False
     accept, destination = fields.get(b"accept", b""), fields.get(b"sec-fetch-dest")
     if b"text/html" in accept:
@@ -281,9 +297,13 @@ def _can_repeat(head: RequestHead) -> bool:
     fields = head.fields
     if fields.get(b"sec-fetch-mode") == b"cors" and fields.get(b"sec-fetch-site") != b"same-origin":
         return False
-    # Any other body may be a large upload.
-    is_small = fields.get(b"content-type", _SMALL_BODIES[0]).startswith(_SMALL_BODIES)
-    return is_small and b"sec-websocket-version" not in fields
+    if b"sec-websocket-version" in fields:
+        return False
+    # A service worker can neither be loaded through a redirect, nor serve a page that it has got through one.
+    if b"service-worker" in fields or _SCRIPT.search(fields.get(b"referer", b"")):
+        return False
+    length = fields.get(b"x-forwarded-length") or fields.get(b"content-length", b"")
+    return _method(head) in {b"GET", b"HEAD"} or 0 < len(length) <= _SMALL_DIGITS
 
 
 def _address(head: RequestHead) -> bytes:

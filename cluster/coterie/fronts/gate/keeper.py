@@ -34,7 +34,7 @@ DOWN_MS: Final = 10_000
 """A node whose state is older reports that the cluster is down. An election is much shorter."""
 
 REMEMBERED_MAX: Final = 50_000
-"""Joins that a node remembers for the rest of a minute, by first cookie and by address."""
+"""Joins that a node remembers for the rest of a minute, by cookies and by address."""
 
 RENEWAL_S_MAX: Final = 60
 """The token of an active visitor is replaced after a tenth of the stay, or after this time."""
@@ -128,9 +128,9 @@ class Gatekeeper:
         self._wall_ms = wall_ms
         self._random_bytes = random_bytes
         self._confirmations = Confirmations(node, _PRINCIPAL)
-        self._joining: set[bytes] = set()
-        # Of the current minute. Several tabs, or a reload, send the same first cookie.
-        self._place_of_first: dict[bytes, Place] = {}
+        self._joining: set[int] = set()
+        # Of the current minute. Several tabs, or a reload, send the same cookies.
+        self._places: dict[int, Place] = {}
         self._joins: Counter[tuple[int, bytes]] = Counter()
         self._minute = 0
 
@@ -215,11 +215,12 @@ class Gatekeeper:
     def _join(
         self, room: Room, visit: Visit, first: bytes, after_join: Callable[[Decision], None]
     ) -> Decision | None:
-        wall_ms = self._wall_ms()
+        # A visitor whose stay has just ended still has its first cookie, but must get a new place.
+        wall_ms, key = self._wall_ms(), hash((first, *visit.passes))
         self._forget(wall_ms // _MINUTE_MS)
-        if (place := self._place_of_first.get(first)) is not None:
+        if (place := self._places.get(key)) is not None:
             return self._decide(room, place, is_new=True) or self._first_cookie(room)
-        if first in self._joining or len(self._joining) >= JOINS_MAX:
+        if key in self._joining or len(self._joining) >= JOINS_MAX:
             return BUSY
         if visit.limit:
             if self._joins[room.token, visit.address] >= visit.limit:
@@ -228,24 +229,24 @@ class Gatekeeper:
             self._joins[room.token, visit.address] += 1
 
         def on_reply(reply: Reply) -> None:
-            self._joining.discard(first)
-            after_join(self._joined(room.name, room.token, first, reply) or BUSY)
+            self._joining.discard(key)
+            after_join(self._joined(room.name, room.token, key, reply) or BUSY)
 
-        self._joining.add(first)
+        self._joining.add(key)
         try:
             self._node.submit(JoinRoom(room.name), on_reply, principal=_PRINCIPAL)
         except CoterieError:
-            self._joining.discard(first)
+            self._joining.discard(key)
             return BUSY
         return None
 
-    def _joined(self, name: str, token: int, first: bytes, reply: Reply) -> Decision | None:
+    def _joined(self, name: str, token: int, key: int, reply: Reply) -> Decision | None:
         joined, room = getattr(reply, "outcome", None), self._node.machine.rooms.get(name)
         if not isinstance(joined, RoomJoined) or room is None:
             return None
         if not room.is_served or room.token != token:
             return None
-        place = self._place_of_first[first] = Place(joined.position, joined.wall_ms // 1000)
+        place = self._places[key] = Place(joined.position, joined.wall_ms // 1000)
         return self._decide(room, place, is_new=True)
 
     def _first_cookie(self, room: Room) -> Wait:
@@ -253,9 +254,9 @@ class Gatekeeper:
         return Wait(_JOINING, first=cookies.first(room.keys, now_s, self._random_bytes(8)))
 
     def _forget(self, minute: int) -> None:
-        if minute != self._minute or len(self._place_of_first) + len(self._joins) >= REMEMBERED_MAX:
+        if minute != self._minute or len(self._places) + len(self._joins) >= REMEMBERED_MAX:
             self._minute = minute
-            self._place_of_first.clear()
+            self._places.clear()
             self._joins.clear()
 
 

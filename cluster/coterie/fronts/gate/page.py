@@ -16,11 +16,12 @@ from coterie.fronts.gate.keeper import View
 TEMPLATE_BYTES_MAX: Final = 64 * 1024
 
 _DEFAULT: Final = Path(__file__).with_name("waiting.html")
-# If the address has a fragment, Chromium ignores the header Refresh. The script keeps the fragment. A
-# URL of one control character counts as empty, which is the address without its fragment.
+# If the address has a fragment, Chromium ignores the header Refresh. The script keeps the fragment, and is a
+# little earlier than the tag, which is for pages without scripts. A URL of one control character counts as
+# empty, which is the address without its fragment.
 _RELOAD: Final = (
-    "<script>if (location.hash) setTimeout(() => location.reload(), {0}000)</script>"
-    """<noscript><meta http-equiv="refresh" content="{0}; url=&#1;"></noscript>"""
+    "<script>if (location.hash) setTimeout(() => location.reload(), {0}000 - 300)</script>"
+    """<meta http-equiv="refresh" content="{0}; url=&#1;">"""
 )
 _TEXTS: Final = {
     "joining": ("One moment, please", "Keep this page open. It continues by itself."),

@@ -237,9 +237,10 @@ class Room:
     @property
     def invited_max(self) -> int:
         """The most places that a round invites, which is also the most that it can skip."""
-        needed = 3 * self.admissions_in(1)
-        affordable = max(needed, limits.ROOM_INVITED_MAX)
-        return min(self.confirmed_wanted * limits.ROOM_INVITED_FACTOR_MAX, affordable)
+        # After many abandoned places, it invites too many visitors, who may leave before their turn.
+        useful = self.confirmed_wanted * limits.ROOM_INVITED_FACTOR_MAX
+        useful = max(useful, self.admissions_in(limits.ROOM_INVITED_ROUNDS))
+        return min(useful, max(3 * self.admissions_in(1), limits.ROOM_INVITED_MAX))
 
     def rank(self, position: int) -> int:
         """Return the rank of a position."""
