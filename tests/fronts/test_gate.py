@@ -423,6 +423,16 @@ async def test_a_body_is_not_read(sale: Sale) -> None:
         assert (await reader.read()).count(b"HTTP/1.1 ") == 1
 
 
+async def test_an_invalid_request_leaves_no_port_of_the_proxy_in_time_wait(sale: Sale) -> None:
+    reader, writer = await asyncio.open_connection(*sale.front.addresses[0])
+    with contextlib.closing(writer):
+        writer.write(b"GET /r HTTP/1.1\r\nHost: a\r\nCookie: \x01\r\n\r\n")
+        await reader.readuntil(b"400 Bad Request\n")
+        writer.write_eof()
+        with pytest.raises(ConnectionResetError):
+            await reader.read()
+
+
 async def test_early_visitors_learn_nothing_about_their_rank(sale: Sale) -> None:
     await sale.set(opens_at=sale.node.wall_ms() // 1000 + 600)
     early = [sale.visitor() for _ in range(20)]

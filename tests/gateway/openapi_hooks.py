@@ -56,6 +56,7 @@ BEYOND_SCHEMAS = re.compile(
     "|contains the secret of a session|or use force|cannot be used together with force"
     "|cannot be used together with hold|needs hold;|is missing; send it, or the number of the hold"
     "|is missing, and required with (?:the options of a restore|replace)"
+    "|cannot be used together with window_size|is shorter than stay"
     "|schedule: .* is not a duration"  # too many digits
 )
 

@@ -1095,8 +1095,8 @@ func (o GetFifoTicket) Request() (Request, *FifoTicketView) {
 // (200).
 //
 // While visitors wait, it admits them at its `rate`, in groups about every second. To choose the
-// groups yourself, set `window_size` and `window_interval` instead. A place stays active for `stay`,
-// but at least 15 seconds, and until `active_windows` further groups were admitted.
+// groups yourself, set `window_size` and `window_interval` instead, never both ways. A place stays
+// active for `stay`, but at least 15 seconds, and until `active_windows` further groups were admitted.
 //
 // With `gate`, a proxy can put the room in front of a site, through the port `front_gate`. A visitor
 // may then use the site until `stay` after the last request, and at most for `stay_max`.

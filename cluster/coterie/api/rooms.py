@@ -74,7 +74,7 @@ class SetRoomBody(Body, frozen=True):
     """Create a waiting room (201), or change its settings (200).
 
     While visitors wait, it admits them at its `rate`, in groups about every second. To choose the groups
-    yourself, set `window_size` and `window_interval` instead. A place stays active for `stay`, but at
+    yourself, set `window_size` and `window_interval` instead, never both ways. A place stays active for `stay`, but at
     least 15 seconds, and until `active_windows` further groups were admitted.
 
     With `gate`, a proxy can put the room in front of a site, through the port `front_gate`. A visitor

@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import ssl
+import struct
 from collections.abc import Callable, Sized
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -62,6 +64,7 @@ _WRITE_BUFFER_BYTES: Final = 16 * 1024
 _LENGTH_DIGITS_MAX: Final = 19
 _SWEEPS_PER_TIMEOUT: Final = 8
 _CLOSE_S: Final = 1.0
+_RESET_AT_CLOSE: Final = struct.pack("ii", 1, 0)
 
 
 class HttpError(Exception):
@@ -145,6 +148,8 @@ class HttpSettings:
         write_timeout_s: time limit for the client to read a response.
         step_bytes: the part of a head that is parsed in one step; see `_STEP_BYTES`.
         allows_any_target: percent-encode bytes of a target that are not ASCII, instead of refusing them.
+        resets: end the connection of a refused request with a reset. If a proxy closes it first, its port
+            is otherwise blocked for a minute, and invalid requests could use up all of them.
         trusted_proxies: their header fields name the address of the client.
     """
 
@@ -156,6 +161,7 @@ class HttpSettings:
     fields_max: int = 128
     step_bytes: int = _STEP_BYTES
     allows_any_target: bool = False
+    resets: bool = False
     trusted_proxies: Networks = ()
 
 
@@ -741,8 +747,11 @@ class HttpConnection(web.RequestHandler):
         self._drop_data()
         transport = self.transport
         if transport and not transport.is_closing() and not self._is_half_closed:
-            if transport.can_write_eof():
-                with contextlib.suppress(OSError):  # The client has disconnected.
+            with contextlib.suppress(OSError):  # The client has disconnected.
+                if self._is_refused and self._server.settings.resets:
+                    sock = transport.get_extra_info("socket")
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_AT_CLOSE)
+                elif transport.can_write_eof():
                     transport.write_eof()
             # With TLS, some clients would wait all this time for the end of a normal response.
             if transport.can_write_eof() or self._is_refused:

@@ -559,26 +559,31 @@ async def test_gates_that_close_connections_do_not_open(
         assert "One moment" in (await Visitor(sale).ask()).text
 
 
-async def test_a_flood_without_cookies_is_refused_at_once_and_delays_no_other_visitor(
-    start: Start, monkeypatch: pytest.MonkeyPatch
+async def test_a_flood_without_cookies_delays_no_other_visitor_and_opens_nothing(
+    proxy: str, start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    small = {"conns=200": "conns=2", "count 200": "count 2", "gt 600": "gt 6"}
+    """Also with a dead node. Caddy lets the flood wait, and the others refuse it at once."""
+    small = {"conns=200": "conns=3", "conns_per_host 1000": "conns_per_host 3", "gt 3000": "gt 10"}
     long = {"timeout 2s": "timeout 1m", "timeout 3s": "timeout 1m", "server 3s": "server 1m"}
-    sale, decide = await start("open", **small, **long), GateFront._decide
+    sale, decide = await start("open", **small, **long, **{"(1s)": "(1h)"}), GateFront._decide
     admitted, waiting = await sale.arrived("shop"), await sale.arrived("waiting")
-    is_over = asyncio.Event()
+    is_over, blocked = asyncio.Event(), []
 
     async def slowly(gate: GateFront, visit: Any) -> Any:
         if visit.room and not visit.passes:
+            blocked.append(visit)
             await is_over.wait()
         return await decide(gate, visit)
 
     monkeypatch.setattr(GateFront, "_decide", slowly)
+    await sale.stop_gate(0)
     flood = [asyncio.create_task(Visitor(sale).ask()) for _ in range(40)]
-    await until(lambda: sum(one.done() for one in flood) >= 30)
+    refused = 0 if proxy == "caddy" else 30
+    await until(lambda: len(blocked) >= 4 and sum(one.done() for one in flood) >= refused)
     assert [(await one.ask()).status for one in (admitted, waiting)] == ["shop", "waiting"]
+    assert len(blocked) <= 6
     is_over.set()
-    assert {one.status for one in await asyncio.gather(*flood)} == {"503", "joining"}
+    assert {one.status for one in await asyncio.gather(*flood)} <= {"503", "joining"}
 
 
 @pytest.mark.parametrize("has_scripts", [False, True])

@@ -64,6 +64,7 @@ _SETTINGS: Final = HttpSettings(
     head_bytes_max=64 * 1024,
     fields_max=256,
     step_bytes=16 * 1024,
+    resets=True,
 )
 _ITERATION_S: Final = 0.002
 _PASS_S: Final = 30 * 86_400
