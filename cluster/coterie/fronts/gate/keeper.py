@@ -27,8 +27,9 @@ from coterie.node.pending import Reply
 JOINS_MAX: Final = 256
 """Joins in progress at a node."""
 
-JOIN_MS: Final = 1_000
-"""A node whose state is older begins no join, and a visitor waits no longer for one."""
+JOIN_MS: Final = 1_500
+"""A node whose state is older begins no join, and a visitor waits no longer for one. Both can take a second
+between distant regions, and the proxies wait for two."""
 
 DOWN_MS: Final = 10_000
 """A node whose state is older reports that the cluster is down. An election is much shorter."""
