@@ -332,7 +332,9 @@ def room_named(name: str) -> dict[str, str]:
 
 
 async def test_a_crowd_behind_one_address_enters_but_a_bot_is_limited(start: Start) -> None:
-    sale = await start(room=structs.replace(ROOM, rate=AdmissionRate(10_000, 1_000)))
+    # Whether they exceed HAProxy's limit of requests per second would depend on the machine.
+    room = structs.replace(ROOM, rate=AdmissionRate(10_000, 1_000))
+    sale = await start(room=room, **{"gt 3000": "gt 7500"})
     assert await asyncio.gather(*(Visitor(sale).arrive() for _ in range(150))) == ["shop"] * 150
     statuses: Counter[str] = Counter()
     for start_at in range(0, 2_400, 50):

@@ -7,9 +7,9 @@ import contextlib
 import json
 import re
 import ssl
-from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import aiohttp
@@ -25,6 +25,7 @@ from jepsen.tools.debian_programs import found
 from tests.integration.cluster import Cluster, started
 from tests.integration.recipes.gate_proxies import PROXIES, Proxy, running_proxy
 from tests.integration.recipes.programs import Program, module, running
+from tests.polling import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="package")
 
@@ -71,6 +72,9 @@ class Sale:
         async with self.http.get(url, headers=headers, ssl=self.proxy.trust) as got:
             await got.read()
             return got.status, got.headers.get("Set-Cookie", "").partition(";")[0]
+
+    async def takes_place(self, first_cookie: str) -> bool:
+        return (await self.bot(first_cookie))[1].startswith(PASS)
 
     async def kill_leader(self) -> None:
         leader = await self.cluster.leader()
@@ -155,10 +159,11 @@ async def test_a_buyer_waits_shops_and_pays_while_bots_crawl_and_leaders_die(sal
     await sale.room(
         "set", "--gate", "--rate=60/1m", f"--stay={STAY_S}s", "--stay-max=1h", "--paused"
     )
-    crawled = Counter(await asyncio.gather(*(sale.bot() for _ in range(3_000))))
-    assert ({status for status, _ in crawled}, await sale.joined()) == ({401}, 0)
-    for _, first in list(crawled)[:20]:
-        await sale.bot(first)  # These bots take a place, and leave.
+    # On a fast machine, they exceed the rate that the recipe for HAProxy allows, and get 503.
+    crawled = await asyncio.gather(*(sale.bot() for _ in range(3_000)))
+    assert ({status for status, _ in crawled} - {503}, await sale.joined()) == ({401}, 0)
+    for _, first in [one for one in crawled if one[0] == 401][:20]:
+        await until(partial(sale.takes_place, first))  # These bots then leave.
 
     buyer = await sale.new_visitor("The queue is paused")
     await expect(buyer.get_by_role("definition").first).to_have_text("21")
