@@ -20,7 +20,7 @@ import hmac
 import json
 import math
 import re
-from base64 import urlsafe_b64decode, urlsafe_b64encode
+from base64 import urlsafe_b64decode
 from collections.abc import Callable, Mapping
 from typing import Any, Final, TypeGuard
 
@@ -53,6 +53,7 @@ from coterie.fronts.gohttp.messages import (
 from coterie.fronts.gohttp.routers import ServeMux
 from coterie.fronts.gohttp.server import GoServer
 from coterie.fronts.shared.front import Front, FrontContext
+from coterie.net.signatures import signed_jwt
 
 ROOM: Final = "session-queue"
 CHECK_EVERY_MS: Final = 3_000
@@ -62,7 +63,6 @@ TOKEN_CHARACTERS_MAX: Final = 8_190
 _INT_MAX: Final = 2**63 - 1
 _INT_MIN: Final = -(2**63)
 _PART = re.compile(r"[A-Za-z0-9_-]*")
-_HEADER: Final = b'{"alg":"HS256","typ":"JWT"}'
 
 _INVALID = error_response("invalid token", 400)
 _log = structlog.get_logger("coterie.fronts")
@@ -239,8 +239,7 @@ def issue(position: int, now_s: int, key: bytes) -> str:
         now_s: seconds since 1970.
     """
     claims = f'{{"exp":{now_s + TOKEN_LIFETIME_S},"iat":{now_s},"sub":{position}}}'
-    signed = b".".join((_encoded(_HEADER), _encoded(claims.encode())))
-    return b".".join((signed, _encoded(hmac.digest(key, signed, "sha256")))).decode()
+    return signed_jwt(claims.encode(), key).decode()
 
 
 def verify(token: str, key: bytes, *, now_ms: int) -> int:
@@ -291,10 +290,6 @@ def _int64(number: int | float) -> int:
 
 def _is_number(value: object) -> TypeGuard[int | float]:
     return isinstance(value, (int, float)) and not isinstance(value, bool)
-
-
-def _encoded(data: bytes) -> bytes:
-    return urlsafe_b64encode(data).rstrip(b"=")
 
 
 def _decoded(part: str) -> bytes:

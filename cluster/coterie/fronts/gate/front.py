@@ -188,7 +188,8 @@ class GateFront(Front):
             headers = _cookie(head, room, "first", decision.first)
             headers = headers or _cookie(head, room, "pass", decision.place)
             return self._waiting(decision.view, room, accept, headers)
-        headers, location = _cookie(head, room, "pass", decision.token), _location(head)
+        headers = _cookie(head, room, "pass", decision.token)
+        location = _location(head) if decision.token or redirects else None
         if isinstance(decision, Pass):
             is_renewed = decision.token and location and _can_repeat(head)
             if not is_renewed and not redirects:
