@@ -1,6 +1,6 @@
-"""The keys of a waiting room. They are derived from one random secret, which never leaves the cluster.
+"""The keys of a waiting room. They are derived from one random secret, which only nodes and backups have.
 
-Only the key of the admission tokens is given to sites, so only that one can leak and be rotated. Each
+Only the key of the admission tokens is given to sites, and only that one can be rotated. Each
 version of it has a number, which is in the token. A node that has not applied a rotation yet can
 therefore verify the new tokens.
 """

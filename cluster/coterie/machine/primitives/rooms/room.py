@@ -237,7 +237,7 @@ class Room:
     @property
     def invited_max(self) -> int:
         """The most places that a round invites, which is also the most that it can skip."""
-        # After many abandoned places, it invites too many visitors, who may leave before their turn.
+        # After many abandoned places, a round invites this many visitors. The earlier it does, the more leave.
         useful = self.confirmed_wanted * limits.ROOM_INVITED_FACTOR_MAX
         useful = max(useful, self.admissions_in(limits.ROOM_INVITED_ROUNDS))
         return min(useful, max(3 * self.admissions_in(1), limits.ROOM_INVITED_MAX))
