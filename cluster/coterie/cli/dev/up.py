@@ -98,7 +98,7 @@ def command(
     try:
         running.prepare()
         for name in running.members:
-            # So that a gate behind a proxy on this machine limits the joins per address.
+            # So that the audit log shows the clients of a proxy on this machine.
             running.configure(name, trusted_proxies=local.HOST)
     except (local.CannotStart, OSError) as error:
         exit_with(1, f"coterie dev: {error}")
