@@ -89,6 +89,7 @@ func newTransport(ctx context.Context, config Config, background *group, listene
 	return &transport{ctx: ctx, config: config, background: background, listener: listener, http: &http.Client{
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Transport: &http.Transport{
+			DialContext:         newResolver(ctx, background).dial,
 			TLSClientConfig:     config.TLS,
 			TLSHandshakeTimeout: connectTimeout,
 			IdleConnTimeout:     time.Minute,

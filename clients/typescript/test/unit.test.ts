@@ -10,6 +10,7 @@ import { Client, LostError, UnavailableError } from "../src/index.js";
 import { usableMs } from "../src/lease.js";
 import { fromPayload, operation, rawOperation, toPayload } from "../src/operations.js";
 import { parseEndpoints, shuffled } from "../src/platform/endpoints.js";
+import { createLookup } from "../src/platform/resolver.js";
 import { serverSentEvents } from "../src/rpc/http.js";
 import { Link } from "../src/rpc/link.js";
 import type { Attempt } from "../src/rpc/transport.js";
@@ -260,4 +261,26 @@ test("at most a window of puts overtakes one, and a queued call can end", async 
   await assert.rejects(cancelled!, { name: "AbortError" });
   window.leave(slow, true);
   await last;
+});
+
+test("a lookup outlives its attempt, and its result outlives DNS", async () => {
+  const responses: ((fails: boolean) => void)[] = [];
+  const lookup = createLookup(
+    () =>
+      new Promise((resolve, reject) =>
+        responses.push((fails) =>
+          fails ? reject(new Error("EAI_AGAIN")) : resolve([{ address: "10.0.0.1", family: 4 }]),
+        ),
+      ),
+  );
+  const find = () =>
+    new Promise((done) => lookup("n1.example", {}, (error, address) => done(error?.message ?? address)));
+  assert.match(String(await find()), /^DNS: cannot resolve n1.example: no response/);
+  for (const fails of [false, true]) {
+    assert.equal(responses.length, 1);
+    responses.pop()!(fails);
+    await new Promise(setImmediate);
+    // The lookup that this starts does not end.
+    assert.equal(await find(), "10.0.0.1");
+  }
 });

@@ -8,6 +8,7 @@ import { WebSocket } from "ws";
 import { locally, messageOf } from "../errors.js";
 import { onAbort } from "../signals.js";
 import { parseEndpoints, shuffled } from "./endpoints.js";
+import { createLookup } from "./resolver.js";
 import type { ConnectionOptions, Platform } from "./types.js";
 
 restoreEnvironment();
@@ -29,9 +30,10 @@ export function createPlatform({
       { cause },
     );
   }
+  const lookup = createLookup();
   const agents = {
-    http: new http.Agent({ keepAlive: true }),
-    https: new https.Agent({ keepAlive: true, ...tls }),
+    http: new http.Agent({ keepAlive: true, lookup }),
+    https: new https.Agent({ keepAlive: true, lookup, ...tls }),
   };
   const urls = parseEndpoints(
     endpoints ?? (process.env.COTERIE_ENDPOINTS || DEFAULT_ENDPOINTS),
@@ -46,9 +48,8 @@ export function createPlatform({
     connect: (endpoint, headers, signal) =>
       new Promise((resolve, reject) => {
         const url = `${endpoint.replace("http", "ws")}/v1/channel`;
-        const socket = locally(
-          () => new WebSocket(url, "coterie.v1.json", { ...tls, headers, perMessageDeflate: false }),
-        );
+        const options = { ...tls, headers, lookup, perMessageDeflate: false };
+        const socket = locally(() => new WebSocket(url, "coterie.v1.json", options));
         // A closing handshake could keep the process alive for a long time.
         onAbort(signal, () => socket.terminate());
         socket.on("error", reject);

@@ -1,0 +1,50 @@
+import dns, { type LookupAddress } from "node:dns";
+import type { LookupFunction } from "node:net";
+
+/** How long an attempt waits for the first addresses of a host. */
+const LOOKUP_MS = 1000;
+/** How long the attempt that starts a lookup waits if there are earlier addresses. A node may have moved. */
+const FRESH_MS = 100;
+
+interface Resolved {
+  addresses: LookupAddress[];
+  error?: Error;
+  running?: Promise<void>;
+}
+
+/**
+ * Return a `lookup` for sockets that keeps the last addresses of each host.
+ *
+ * If the first name server is dead, every lookup takes 5 s, and a failover could cost a session. So a lookup outlives
+ * the attempt that has started it, and attempts use the last addresses meanwhile.
+ */
+export function createLookup(
+  lookUp = (host: string) => dns.promises.lookup(host, { all: true }),
+): LookupFunction {
+  const hosts = new Map<string, Resolved>();
+
+  async function resolve(host: string): Promise<LookupAddress[]> {
+    const known = hosts.get(host) ?? { addresses: [] };
+    hosts.set(host, known);
+    const waitMs = known.addresses.length === 0 ? LOOKUP_MS : known.running ? 0 : FRESH_MS;
+    const running = (known.running ??= lookUp(host)
+      .then(
+        (addresses) => void (known.addresses = addresses),
+        (error: Error) => void (known.error = error),
+      )
+      .finally(() => delete known.running));
+    await new Promise((done) => {
+      const timer = setTimeout(done, waitMs);
+      void running.then(done).then(() => clearTimeout(timer));
+    });
+    if (known.addresses.length > 0) return known.addresses;
+    const why = known.error?.message ?? "no response yet; check the name servers in resolv.conf";
+    throw new Error(`DNS: cannot resolve ${host}: ${why}`, { cause: known.error });
+  }
+
+  return (host, { all }, callback) =>
+    void resolve(host).then(
+      (found) => (all ? callback(null, found) : callback(null, found[0]!.address, found[0]!.family)),
+      (error: Error) => callback(error, ""),
+    );
+}
