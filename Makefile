@@ -86,6 +86,13 @@ $(LONG): long-%: toxiproxy programs
 		*) exit 1 ;; \
 	esac
 
+ON ?= systemd compose kubernetes
+
+.PHONY: deploy-test
+deploy-test: $(TESTING) ## the manual's commands on real systemd, Docker and Kubernetes (see CONTRIBUTING.md)
+	@DEPLOY_TEST_ENGINE='$(ENGINE)' DEPLOY_TEST_CONTEXT='$(CONTEXT)' DEPLOY_TEST_LOAD='$(LOAD)' \
+		$(PYTEST) $(ON:%=tests/deploy/on_%.py) $(ARGS)
+
 DRIVER ?= $(BIN)/python clients/conformance/python_driver.py
 
 .PHONY: conformance

@@ -40,8 +40,7 @@ groups:
           description: Each can grant the same lock. Run `coterie status` with the endpoints of all nodes.
 
       - alert: CoterieBackupMissing
-        # Nodes forget their last backup when they restart; Prometheus does not.
-        expr: time() - max by (job) (max_over_time(coterie_last_backup_timestamp_seconds[1d])) > 86400
+        expr: time() - max by (job) (coterie_last_backup_timestamp_seconds) > 86400
         for: 2h
         labels: {severity: warning}
         annotations:
@@ -88,6 +87,28 @@ groups:
           description: >-
             `coterie status` names the node. If its state differs from that of most nodes, it does not
             serve requests: restart it, and replace it if it differs again.
+
+      - alert: CoterieDataFilesMissing
+        expr: coterie_data_files_missing == 1
+        labels: {severity: critical}
+        annotations:
+          summary: Data files of {{ $labels.instance }} were deleted or replaced.
+          description: It still has the data in memory. Run `coterie backup` now, before any node restarts.
+
+      - alert: CoterieNodeProblem
+        expr: coterie_problems > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} works, but could not restart or connect to its peers again."
+          description: Its secret or its certificates are usually the cause. `coterie status` shows the reason.
+
+      - alert: CoterieLogLinesDropped
+        expr: increase(coterie_log_lines_dropped_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has dropped log messages, which may include lines of the audit log."
+          description: The reader of its standard error is too slow or has stopped, or its disk is full.
 
       - alert: CoterieCertificateExpires
         expr: coterie_tls_certificate_expires_seconds - time() > 0 < 14 * 86400

@@ -1,79 +1,69 @@
-# Extends compose.yaml with TLS for nodes and clients. The service `certs` makes new certificates whenever you run:
-#
-#     docker compose --file deploy/compose.yaml --file deploy/compose.tls.yaml up --detach
-#     docker compose --file deploy/compose.yaml cp n1:/certs/ca.pem .
-#     coterie status --ca ca.pem --endpoints 127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
+# Extends compose.yaml with TLS and access control: see docs/pages/containers.md.
 
 x-node: &node
   depends_on:
     certs: {condition: service_completed_successfully}
-  volumes: ["certs:/certs:ro"]
+  environment:
+    COTERIE_ACCESS: "on"
+    COTERIE_CA: /certs/ca.pem
+    COTERIE_TLS_CA: /certs/ca.pem
+    COTERIE_TLS_CERT: /certs/node.pem
+    COTERIE_TLS_KEY: /certs/node.key
+    COTERIE_HTTP_TLS_CERT: /certs/node.pem
+    COTERIE_HTTP_TLS_KEY: /certs/node.key
+
+x-command: &command
+  environment:
+    COTERIE_CA: /certs/ca.pem
+  volumes: ["client-certs:/certs:ro"]
 
 services:
+  # Makes or renews the certificates, and exits. No other service has the key of the authority, or that of another node.
   certs:
     image: coterie
+    pull_policy: never
     entrypoint: ["sh", "-ec"]
     command:
       - |
         test -e ca.key || coterie certs ca --dir .
-        for node in n1 n2 n3 n4 n5; do coterie certs node $$node --host $$node --dir .; done
-    # The working directory, which the user of the image can write to.
-    volumes: ["certs:/var/lib/coterie"]
+        cp ca.pem ../client/
+        for node in n1 n2 n3 n4 n5; do
+          coterie certs node $$node --host $$node --dir .
+          cp ca.pem $$node.pem $$node.key ../$$node/
+          chown 10001 ../$$node/$$node.key
+          mv ../$$node/$$node.key ../$$node/node.key
+          mv ../$$node/$$node.pem ../$$node/node.pem
+        done
+    # New volumes belong to root.
+    user: "0"
+    working_dir: /certs/ca
+    volumes:
+      - ca:/certs/ca
+      - client-certs:/certs/client
+      - n1-certs:/certs/n1
+      - n2-certs:/certs/n2
+      - n3-certs:/certs/n3
+      - n4-certs:/certs/n4
+      - n5-certs:/certs/n5
     read_only: true
     cap_drop: [ALL]
+    cap_add: [CHOWN]
     security_opt: ["no-new-privileges:true"]
+    healthcheck: {disable: true}
 
-  n1:
-    <<: *node
-    environment:
-      COTERIE_TLS_CA: /certs/ca.pem
-      COTERIE_TLS_CERT: /certs/n1.pem
-      COTERIE_TLS_KEY: /certs/n1.key
-      COTERIE_HTTP_TLS_CERT: /certs/n1.pem
-      COTERIE_HTTP_TLS_KEY: /certs/n1.key
-
-  n2:
-    <<: *node
-    environment:
-      COTERIE_TLS_CA: /certs/ca.pem
-      COTERIE_TLS_CERT: /certs/n2.pem
-      COTERIE_TLS_KEY: /certs/n2.key
-      COTERIE_HTTP_TLS_CERT: /certs/n2.pem
-      COTERIE_HTTP_TLS_KEY: /certs/n2.key
-
-  n3:
-    <<: *node
-    environment:
-      COTERIE_TLS_CA: /certs/ca.pem
-      COTERIE_TLS_CERT: /certs/n3.pem
-      COTERIE_TLS_KEY: /certs/n3.key
-      COTERIE_HTTP_TLS_CERT: /certs/n3.pem
-      COTERIE_HTTP_TLS_KEY: /certs/n3.key
-
-  n4:
-    <<: *node
-    environment:
-      COTERIE_TLS_CA: /certs/ca.pem
-      COTERIE_TLS_CERT: /certs/n4.pem
-      COTERIE_TLS_KEY: /certs/n4.key
-      COTERIE_HTTP_TLS_CERT: /certs/n4.pem
-      COTERIE_HTTP_TLS_KEY: /certs/n4.key
-
-  n5:
-    <<: *node
-    environment:
-      COTERIE_TLS_CA: /certs/ca.pem
-      COTERIE_TLS_CERT: /certs/n5.pem
-      COTERIE_TLS_KEY: /certs/n5.key
-      COTERIE_HTTP_TLS_CERT: /certs/n5.pem
-      COTERIE_HTTP_TLS_KEY: /certs/n5.key
-
-  init: &command
-    <<: *node
-    environment:
-      COTERIE_CA: /certs/ca.pem
-
+  n1: {<<: *node, volumes: ["n1-certs:/certs:ro"]}
+  n2: {<<: *node, volumes: ["n2-certs:/certs:ro"]}
+  n3: {<<: *node, volumes: ["n3-certs:/certs:ro"]}
+  n4: {<<: *node, volumes: ["n4-certs:/certs:ro"]}
+  n5: {<<: *node, volumes: ["n5-certs:/certs:ro"]}
+  init: *command
   learners: *command
 
 volumes:
-  certs:
+  ca:
+  client-certs:
+  n1-certs:
+  n2-certs:
+  n3-certs:
+  n4-certs:
+  n5-certs:

@@ -5,7 +5,7 @@
 #     coterie status --endpoints 127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103
 #
 # All nodes get the same list of peers, and each ignores its own entry. Ports are published only on
-# the loopback interface. In production, run each node on its own machine: see deploy/README.md.
+# the loopback interface. In production, run each node on its own machine: see docs/pages/containers.md.
 
 name: coterie
 
@@ -14,19 +14,21 @@ x-node: &node
   build:
     context: ..
     dockerfile: deploy/Dockerfile
-  restart: on-failure
+  restart: unless-stopped
   # Longer than the 5 s that a node may need to shut down.
   stop_grace_period: 15s
   mem_limit: 2g
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  ulimits:
-    nofile: 65536
+
+x-command: &command
+  COTERIE_SECRET: ${COTERIE_SECRET:?make one with openssl rand -hex 32}
+  COTERIE_ENDPOINTS: n1:7101,n2:7101,n3:7101
 
 x-environment: &environment
+  <<: *command
   COTERIE_CLUSTER: compose
-  COTERIE_SECRET: ${COTERIE_SECRET:?make one with openssl rand -hex 32}
   # Ports are published only on the loopback interface, so clients need no access tokens.
   COTERIE_ACCESS: "off"
   COTERIE_INSECURE: "on"
@@ -66,8 +68,7 @@ services:
   init:
     <<: *node
     command: ["init", "--if-needed", "--wait", "2m"]
-    environment:
-      COTERIE_ENDPOINTS: n1:7101,n2:7101,n3:7101
+    environment: *command
     depends_on: [n1, n2, n3]
     restart: "no"
     healthcheck: {disable: true}
@@ -99,8 +100,7 @@ services:
     profiles: [learners]
     entrypoint: ["sh", "-ec"]
     command: ["for node in n4 n5; do coterie members add $$node $$node:7201 --learner; done"]
-    environment:
-      COTERIE_ENDPOINTS: n1:7101,n2:7101,n3:7101
+    environment: *command
     depends_on:
       init: {condition: service_completed_successfully}
     restart: "no"

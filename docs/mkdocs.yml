@@ -169,6 +169,7 @@ nav:
   - Operations:
       - operations.md
       - sizing.md
+      - systemd.md
       - containers.md
       - kubernetes-restore.md
       - rehearsal.md

@@ -1,5 +1,20 @@
-"""`python -m coterie`: the command line."""
+"""The program `coterie`, and `python -m coterie`."""
 
-from coterie.cli import main
+import signal
+import sys
 
-main(prog_name="coterie")
+
+def main() -> None:
+    """Run the command line."""
+    if "serve" in sys.argv[1:2]:
+        # The imports take most of a second. Log rotation and closed terminals send SIGHUP, and process 1 of
+        # a container would ignore SIGTERM without a handler.
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
+    from coterie import cli  # noqa: PLC0415 - see above
+
+    cli.main(prog_name="coterie")
+
+
+if __name__ == "__main__":
+    main()

@@ -20,10 +20,11 @@ from urllib.parse import urlsplit
 import structlog
 
 from coterie.api.schema.levels import LevelNotSupported
-from coterie.config.certificates import EXPIRES_SOON_S, load_all, validity_text
+from coterie.config.certificates import EXPIRES_SOON_S, Certificates, load_all, validity_text
 from coterie.config.secrets import Secrets
 from coterie.config.settings import FRONTS, Config, ConfigError
 from coterie.config.values import Address, reason_of
+from coterie.config.watcher import FileWatcher
 from coterie.fronts import registry
 from coterie.fronts.shared.front import FrontContext
 from coterie.fronts.shared.node_client import NodeClient
@@ -40,12 +41,13 @@ from coterie.node.garbage import Collector
 from coterie.node.peers import NodeStatus, round_trip_problems
 from coterie.node.settings import NodeSettings
 from coterie.replication.engine import EngineSettings, check_library, use_clock
-from coterie.replication.guard import EngineFault
+from coterie.replication.guard import EngineFault, LogsDiverged
 from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
 from coterie.storage.identity import Identity, IdentityMismatch, OtherFormat, check_format
 from coterie.storage.journal import JournalCorrupt
 from coterie.storage.snapshots import ForkDumper, SnapshotCorrupt
 from coterie.telemetry import logs
+from coterie.telemetry.log_queue import LogQueue
 from coterie.version import __version__
 
 if TYPE_CHECKING:
@@ -62,10 +64,6 @@ EXIT_ADDRESS = 71
 _FILES = 65_536
 _FILES_ON_MACOS = 10_240
 
-FILES_S = 30.0
-"""Interval between two checks of `secret_file`, `jwt_keys` and the `tls_*` files; SIGHUP causes an
-immediate check."""
-
 CLOCKS_S = 5.0
 """Interval between two comparisons of the nodes' wall clocks, and of their round trips."""
 
@@ -78,8 +76,12 @@ def serve(config: Config) -> int:
     Returns:
         the exit code of the process; 0 after SIGTERM or SIGINT.
     """
+    signal.signal(
+        signal.SIGHUP, signal.SIG_IGN
+    )  # Also if the program was not started by `__main__`.
     _allow_many_files()
     use_clock(monotonic)  # The clock of the library runs Python code at each of its many calls.
+    logs.queue_stderr()
     logs.configure(log_format=config.log_format, level=config.log_level)
     for warning in config.warnings:
         log.warning(warning)
@@ -169,13 +171,21 @@ class App:
             on_fatal=_die,
             rng=random.Random(secrets.randbits(64)),
             memory=lambda size: used_bytes(size) / memory_max,
-            storage=lambda engine: measure_storage(engine, config.data),
+            storage=lambda engine: measure_storage(engine, disk),
             ssl_server=None if peer_tls is None else peer_tls.server,
             ssl_client=None if peer_tls is None else peer_tls.client,
         )
         self._node = node = self._driver.node
-        self._issuers = _jwt_issuers(config)
-        principals = Principals(self._secrets.keys, is_on=config.access, issuers=self._issuers)
+        issuers = _jwt_issuers(config)
+        renewable = {"secret_file": self._secrets, "jwt_keys": issuers, **self._certificates}
+        self._watchers = [
+            FileWatcher(setting, files.renew, monotonic)
+            for setting, files in renewable.items()
+            if files is not None and getattr(config, setting) is not None
+        ]
+        # By certificate, its expiry and the day of the last warning.
+        self._warned: dict[Certificates, tuple[float, float]] = {}
+        principals = Principals(self._secrets.keys, is_on=config.access, issuers=issuers)
         self._otel = _otel_exporter(config)
         self._exporting: asyncio.Task[None] | None = None
         self._gateway = Gateway(
@@ -192,7 +202,9 @@ class App:
                 otel=self._otel,
             ),
         )
-        self._gateway.metrics.watch(lambda: metrics.storage_metrics(node.engine, config.data))
+        self._gateway.metrics.watch(lambda: metrics.storage_metrics(node.engine, disk))
+        if isinstance(queue := sys.stderr, LogQueue):
+            self._gateway.metrics.watch(lambda: metrics.log_metrics(queue))
         if self._certificates:
             self._gateway.metrics.watch(lambda: metrics.certificate_metrics(self._certificates))
         self._front_access = FrontAccess(node, principals, audit_writes=config.audit_writes)
@@ -232,13 +244,12 @@ class App:
 
     async def run(self, stopping: asyncio.Event) -> None:
         """Do the periodic work of the process until `stopping` is set."""
-        reload = asyncio.Event()
-        asyncio.get_running_loop().add_signal_handler(signal.SIGHUP, reload.set)
-        renewing = asyncio.create_task(self._keep_files_current(reload))
+        for watcher in self._watchers:
+            watcher.start()
         skewed: set[str] = set()
         misfits: set[str] = set()
         await asyncio.gather(
-            _repeat(1.0, self._note_expired, stopping),
+            _repeat(1.0, self._check_host, stopping),
             _repeat(
                 CLOCKS_S, lambda: log_skews(self._node.wall_clock.skews_ms(), skewed), stopping
             ),
@@ -249,7 +260,8 @@ class App:
             _repeat(SAMPLE_MS / 1_000, lambda: self._gateway.sample(wall_ms()), stopping),
             _repeat(15.0, self._collect_old, stopping),
         )
-        renewing.cancel()
+        for watcher in self._watchers:
+            watcher.stop()
 
     async def drain(self) -> None:
         """Accept no new requests, hand over leadership, and wait for the requests in progress."""
@@ -275,51 +287,24 @@ class App:
         if not node.engine.is_decoding and not node.replica.has_replaced_state:
             self._collector.collect_old(node.machine.counts().objects)
 
-    def _note_expired(self) -> None:
-        self._node.health.expired_certificates = tuple(
-            each.expiring
-            for each in self._certificates.values()
-            if each.expires_s <= wall_ms() / 1_000
+    def _check_host(self) -> None:
+        """Report problems with files and connections, and log once a day if a certificate expires soon."""
+        health, now_s = self._node.health, wall_ms() / 1_000
+        of_files = filter(None, (watcher.problem for watcher in self._watchers))
+        health.set_problems((*of_files, *self._driver.transport.problems))
+        certificates = self._certificates.values()
+        health.expired_certificates = tuple(
+            each.expiring for each in certificates if each.expires_s <= now_s
         )
-
-    async def _keep_files_current(self, reload: asyncio.Event) -> None:
-        """Load renewed secrets, keys and certificates, and log once a day if a certificate expires soon."""
-        certificates, known, issuers = self._certificates.values(), self._secrets, self._issuers
-        warned_s = dict.fromkeys(certificates, 0.0)
-        while True:
-            now_s = wall_ms() / 1_000
-            for each in certificates:
-                if each.expires_s - now_s < EXPIRES_SOON_S and now_s - warned_s[each] >= 86_400:
-                    warned_s[each] = now_s
-                    log.warning(
-                        "renew the certificate on every node; new files are loaded without a restart",
-                        setting=each.expiring,
-                        certificate=validity_text(each.expires_s, now_s),
-                    )
-            reload.clear()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(FILES_S):
-                    await reload.wait()
-            try:
-                if known.renew():
-                    log.info("secrets loaded", accepted=len(known.keys))
-            except ConfigError as error:
-                log.error("the renewed secrets cannot be used", reason="; ".join(error.problems))
-            try:
-                if issuers is not None and issuers.renew():
-                    log.info("keys for JWTs loaded")
-            except ConfigError as error:
-                log.error(
-                    "the renewed keys for JWTs cannot be used", reason="; ".join(error.problems)
+        for each in certificates:
+            day = each.expires_s, now_s // 86_400
+            if each.expires_s - now_s < EXPIRES_SOON_S and self._warned.get(each) != day:
+                self._warned[each] = day
+                log.warning(
+                    "renew the certificate on every node; new files are loaded without a restart",
+                    setting=each.expiring,
+                    certificate=validity_text(each.expires_s, now_s),
                 )
-            for each in certificates:
-                try:
-                    if each.renew():
-                        warned_s[each] = 0.0
-                        log.info("certificate loaded", expires_s=int(each.expires_s))
-                except ConfigError as error:
-                    reason = "; ".join(error.problems)
-                    log.error("the renewed certificate cannot be used", reason=reason)
 
 
 def _front_context(config: Config, access: FrontAccess) -> FrontContext:
@@ -495,13 +480,17 @@ def log_round_trips(nodes: Sequence[NodeStatus], logged: set[str]) -> None:
 def _die(error: BaseException) -> None:
     """End the process immediately: its memory may contain data that is not on disk."""
     is_old = isinstance(error, LevelNotSupported)
-    is_copy = isinstance(error, IdentityMismatch)
+    is_unusable = isinstance(error, IdentityMismatch | LogsDiverged)
     if is_old:
         log.critical("this node stops until it is upgraded", reason=str(error))
-    elif is_copy:
+    elif isinstance(error, LogsDiverged):
+        log.critical(
+            "this node stops, because the leader lacks some of its data", reason=str(error)
+        )
+    elif is_unusable:
         log.critical("this node stops until it is replaced", reason=str(error))
     else:
         log.critical("fatal error: this node stops", exc_info=error)
-    sys.stdout.flush()
-    sys.stderr.flush()
-    os._exit(EXIT_DATA if is_old or is_copy else EXIT_FATAL)
+    if isinstance(sys.stderr, LogQueue):
+        sys.stderr.drain(logs.DRAIN_S)
+    os._exit(EXIT_DATA if is_old or is_unusable else EXIT_FATAL)

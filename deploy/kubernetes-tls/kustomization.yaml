@@ -2,7 +2,7 @@
 #
 #     kubectl apply --kustomize deploy/kubernetes-tls
 #
-# Create the secret coterie-tls first: see deploy/README.md.
+# Create the secret coterie-tls first: see docs/pages/containers.md.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

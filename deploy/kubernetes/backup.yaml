@@ -1,5 +1,5 @@
-# A backup every hour; the newest 24 are kept. The job fails until the secret coterie-backup exists: see "Kubernetes" in
-# deploy/README.md.
+# A backup every hour; the newest 24 are kept. The job fails until the secret coterie-backup exists: see
+# docs/pages/containers.md.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

@@ -35,6 +35,8 @@ spec:
               app.kubernetes.io/name: coterie
       ports:
         - port: peers
+        # For `coterie doctor` in a pod.
+        - port: http
     - to:
         - namespaceSelector: {}
           podSelector:

@@ -73,7 +73,7 @@ spec:
               value: 0.0.0.0:7101
             - name: COTERIE_LISTEN
               value: 0.0.0.0:7201
-            # Clients need an access token; see "Kubernetes" in deploy/README.md.
+            # Clients need an access token; commands in the pod use the root token.
             - name: COTERIE_ACCESS
               value: "on"
             # For commands that you run with kubectl exec.
@@ -123,10 +123,11 @@ spec:
               exec:
                 command: ["sleep", "5"]
           resources:
+            # A pod that uses more memory than it requests is evicted first, and all nodes have the same data.
             requests:
               cpu: 500m
-              memory: 512Mi
-            # A node uses up to half of it, and refuses new data before that (memory_max).
+              memory: 2Gi
+            # A node uses up to half of it (memory_max), and writing a snapshot may need the other half.
             limits:
               memory: 2Gi
           securityContext:

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import ssl
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 import trustme
+from cryptography.hazmat.primitives import serialization
 
 from coterie.config.certificates import Certificates, load_all, validity_text
 from coterie.config.loading import load
@@ -66,15 +68,55 @@ def test_a_new_authority_is_used_in_both_directions(tmp_path: Path) -> None:
     assert (metric.value, metric.labels) == (later.timestamp(), {"setting": "tls_cert"})
 
 
-def test_a_certificate_for_another_node_is_reported_once_and_not_used(tmp_path: Path) -> None:
+def test_a_certificate_for_another_node_is_reported_and_not_used(tmp_path: Path) -> None:
     ca = trustme.CA()
     write(tmp_path, ca)
     own = read(tmp_path)
     write(tmp_path, ca, "another")
     with pytest.raises(ConfigError, match='tls_cert: .* would be rejected: .* the DNS name "n1"'):
         own.renew()
-    assert not own.renew()
     connect(own.client, own.server)
+
+
+def test_a_file_is_tried_again_although_it_looks_the_same(tmp_path: Path) -> None:
+    """`chown` changes neither its size nor its time. Root can read all files, so this one is damaged instead."""
+    write(tmp_path, trustme.CA())
+    own, key = read(tmp_path), tmp_path / "tls_key"
+    write(tmp_path, trustme.CA(), end=END + timedelta(days=1))
+    good, before = key.read_bytes(), key.stat()
+    for content, outcome in (
+        (bytes(len(good)), pytest.raises(ConfigError)),
+        (good, contextlib.nullcontext()),
+    ):
+        key.write_bytes(content)
+        os.utime(key, ns=(before.st_atime_ns, before.st_mtime_ns))
+        with outcome:
+            assert own.renew()
+    assert own.expires_s == END.timestamp() + 86_400
+
+
+def test_a_removed_authority_is_not_trusted_any_more(tmp_path: Path) -> None:
+    """Otherwise, the mistake would show only at the next restart."""
+    write(tmp_path, trustme.CA())
+    own, peer = read(tmp_path), ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    peer.load_cert_chain(tmp_path / "tls_cert", tmp_path / "tls_key")
+    connect(own.client, peer)
+    write(tmp_path, trustme.CA())
+    assert own.renew()
+    with pytest.raises(ssl.SSLCertVerificationError):
+        connect(own.client, peer)
+
+
+def test_a_key_with_a_password_is_refused(tmp_path: Path) -> None:
+    """OpenSSL would ask for it in the terminal."""
+    write(tmp_path, trustme.CA())
+    own, file = read(tmp_path), tmp_path / "tls_key"
+    key = serialization.load_pem_private_key(file.read_bytes(), None)
+    protection = serialization.BestAvailableEncryption(b"password")
+    pem, pkcs8 = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8
+    file.write_bytes(key.private_bytes(pem, pkcs8, protection))
+    with pytest.raises(ConfigError, match="without a password"):
+        own.renew()
 
 
 def test_a_node_starts_with_an_expired_certificate(tmp_path: Path) -> None:

@@ -37,13 +37,14 @@ def test_a_secret_from_the_environment_never_changes() -> None:
     assert (secrets.renew(), secrets.keys) == (False, [OLD])
 
 
-def test_each_error_is_reported_once_and_keeps_the_old_secret(file: Path) -> None:
+def test_each_error_is_reported_and_keeps_the_old_secret(file: Path) -> None:
     secrets = secrets_in(file)
 
     def refuses(problem: str) -> None:
-        with pytest.raises(ConfigError, match=f'secret_file: "{file}" .*{problem}'):
-            secrets.renew()
-        assert (secrets.renew(), secrets.keys) == (False, [OLD])
+        for _ in range(2):
+            with pytest.raises(ConfigError, match=f'secret_file: "{file}" .*{problem}'):
+                secrets.renew()
+        assert secrets.keys == [OLD]
 
     file.write_bytes(b"short")
     refuses("of 5 characters")

@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie.config.loading import load
-from coterie.config.settings import SETTINGS, ConfigError
+from coterie.config.settings import FRONTS, SETTINGS, ConfigError
 from coterie.config.values import (
     Address,
     parse_bytes,
@@ -235,6 +235,20 @@ class TestAccess:
         assert "insecure to on" in text
         both = LEAST | {"http": "0.0.0.0:1", "access": "on"}
         assert load(both, {"COTERIE_SECRET": SECRET}).access
+
+    @pytest.mark.parametrize("key", sorted(set(FRONTS.values()) - {"front_gate"}))
+    def test_a_front_for_other_machines_needs_protection_too(
+        self, key: str, tmp_path: Path
+    ) -> None:
+        """Client certificates count only if the fronts use TLS."""
+        file = write(tmp_path, "")
+        public: dict[str, object] = {key: "0.0.0.0:1"}
+        certified = {f"http_tls_{name}": str(file) for name in ("cert", "key", "client_ca")}
+        for flags in ({}, certified | {"front_tls": "off"}):
+            assert problems_of(public | flags).startswith(f"{key}: every machine")
+        for flags in ({"insecure": "on"}, {"access": "on", "front_role": "reader"}, certified):
+            load(LEAST | public | flags, {"COTERIE_SECRET": SECRET})
+        load(LEAST | {key: "127.0.0.1:1", "front_gate": "0.0.0.0:2"}, {})
 
     def test_access_needs_a_secret_and_a_role_for_fronts(self) -> None:
         """The root token is derived from the secret, and clients of fronts have no tokens."""
@@ -488,6 +502,7 @@ class TestSessionQueue:
         "WINDOW_INTERVAL": "45",
         "ACTIVE_WINDOW_COUNT": "3",
         "REDIS_ADDR": "redis:6379",
+        "COTERIE_INSECURE": "on",
     }
 
     def test_its_whole_environment_switches_its_front_on(self) -> None:

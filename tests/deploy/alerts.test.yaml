@@ -86,11 +86,11 @@ tests:
         expr: *firing_by_job
         exp_samples: [{labels: '{alertname="CoterieSeveralClusters", job="split"}', value: 1}]
 
-  - name: no backup at all, and one backup after 5 hours, before a restart of all nodes
+  - name: no backup at all, and one backup after 5 hours, which only one node knows of
     interval: 5m
     input_series:
       - {series: 'coterie_last_backup_timestamp_seconds{job="never", instance="n1"}', values: "0x400"}
-      - {series: 'coterie_last_backup_timestamp_seconds{job="once", instance="n1"}', values: "0x59 18000 0x340"}
+      - {series: 'coterie_last_backup_timestamp_seconds{job="once", instance="n1"}', values: "0x59 18000x340"}
       - {series: 'coterie_last_backup_timestamp_seconds{job="once", instance="n2"}', values: "0x400"}
     promql_expr_test:
       - eval_time: 32h

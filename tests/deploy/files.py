@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -40,6 +41,13 @@ def document(file: Path) -> dict[str, Any]:
 def node_of(environ: Mapping[str, str]) -> Config:
     """Return the settings of a node with these environment variables. Raises ConfigError."""
     return load({}, environ)
+
+
+def example_node(folder: Path) -> Config:
+    """Return the settings in coterie.toml, with the files that the manual puts beside it."""
+    for name in ("secret", "ca.pem", "n1.pem", "n1.key"):
+        (folder / name).write_text(SECRET)
+    return load({}, {}, file=Path(shutil.copy(DEPLOY / "coterie.toml", folder)))
 
 
 def dockerfile() -> list[tuple[str, str]]:

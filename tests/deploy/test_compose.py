@@ -6,16 +6,13 @@ import json
 import os
 import shutil
 import subprocess
-import sys
-from pathlib import Path
 from typing import Any, Literal
 
 import msgspec
 import pytest
 
 from coterie.cli.admin.members import add
-from coterie.config.certificates import load_all
-from tests.deploy.files import DEPLOY, ROOT, SECRET, document, image_environ, node_of
+from tests.deploy.files import DEPLOY, SECRET, document, image_environ, node_of
 
 NODES = ("n1", "n2", "n3")
 LEARNERS = ("n4", "n5")
@@ -50,7 +47,10 @@ class Service(msgspec.Struct, forbid_unknown_fields=True):
     read_only: bool = False
     cap_drop: list[str] = []
     security_opt: list[str] = []
-    ulimits: dict[str, int] = {}
+    cap_add: list[str] = []
+    user: str = ""
+    working_dir: str = ""
+    pull_policy: str = ""
     healthcheck: dict[str, bool] = {}
 
 
@@ -182,28 +182,14 @@ def test_each_http_api_has_a_proxy(plain: Project, proxied: Project) -> None:
     assert len(links()) == 9 and all(link["enabled"] for link in links().values())
 
 
-def test_each_node_can_have_certificates(plain: Project, tmp_path: Path) -> None:
-    """The script of the service makes them, and can run again."""
-    secured = project("compose.tls.yaml")
-    certs = secured.services["certs"]
-    (tmp_path / "coterie").write_text(f'#!/bin/sh\nexec {sys.executable} -m coterie "$@"\n')
-    (tmp_path / "coterie").chmod(0o755)
-    folder = tmp_path / "certs"
-    folder.mkdir()
-    path = f"{tmp_path}:{os.environ['PATH']}"
-    environ = os.environ | {"PATH": path, "PYTHONPATH": str(ROOT / "cluster")}
-    for _ in range(2):
-        script = certs.command[0].replace("$$", "$")
-        subprocess.run([*certs.entrypoint, script], cwd=folder, env=environ, check=True)
-    for name in NODES + LEARNERS:
-        given = environ_of(plain, name, secured)
-        node = node_of({key: it.replace("/certs", str(folder)) for key, it in given.items()})
-        assert load_all(node).keys() == {"tls_cert", "http_tls_cert"}
-        assert node.advertise_http.startswith("https://127.0.0.1:")
-    n1 = secured.services["n1"]
-    for command in (secured.services["init"], secured.services["learners"]):
-        assert command.environment["COTERIE_CA"] == n1.environment["COTERIE_TLS_CA"]
-        assert command.volumes == n1.volumes
+def test_each_node_sees_only_its_own_key() -> None:
+    """And none has that of the authority."""
+    services = project("compose.tls.yaml").services
+    folders = dict(volume.split(":") for volume in services.pop("certs").volumes)
+    for name, service in services.items():
+        (volume,) = service.volumes
+        own = name if name in NODES + LEARNERS else "client"
+        assert folders[volume.partition(":")[0]] == f"/certs/{own}"
 
 
 def test_toxiproxy_has_the_version_of_the_tests(proxied: Project) -> None:

@@ -130,6 +130,21 @@ def test_the_kustomization_with_tls(tmp_path: Path) -> None:
     assert node.advertise_http == "https://coterie-1.coterie-peers:7101"
 
 
+def test_the_kustomization_for_one_machine() -> None:
+    """Its pods can share a machine. In both, a pod requests all the memory that it may fill."""
+    program = shutil.which("kubectl")
+    if program is None:
+        pytest.skip("kubectl is not on this machine")
+    built = subprocess.check_output([program, "kustomize", str(DEPLOY / "kubernetes-local")])
+    (made,) = (each for each in yaml.safe_load_all(built) if each["kind"] == "StatefulSet")
+    kubernetes_validate.validate(made, VERSIONS[0], strict=True)
+    local = made["spec"]["template"]["spec"]
+    assert "affinity" not in local
+    for spec in (local, pod()):
+        resources = spec["containers"][0]["resources"]
+        assert resources["requests"]["memory"] == resources["limits"]["memory"]
+
+
 def test_each_pod_has_valid_settings() -> None:
     """Its name is that of the pod, and the other pods are its peers."""
     replicas = 3
@@ -149,7 +164,7 @@ def test_each_pod_has_valid_settings() -> None:
 def test_applying_the_files_again_keeps_the_cluster() -> None:
     """They do not set the number of nodes back, and run no command that founds a cluster."""
     assert "replicas" not in kind("StatefulSet")["spec"]
-    for file in (*KUBERNETES.iterdir(), *(DEPLOY / "kubernetes-tls").iterdir()):
+    for file in DEPLOY.glob("kubernetes*/*"):
         assert not re.search(r"\b(init|recover)\b|BOOTSTRAP", str(documents(file))), file
 
 

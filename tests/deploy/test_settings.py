@@ -11,11 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from coterie.config.loading import load
-from coterie.config.settings import DEFAULTS, FRONTS
+from coterie.config.settings import DEFAULTS
 from coterie.config.values import Address
 from jepsen.tools import debian_programs
-from tests.deploy.files import DEPLOY, ROOT, SETTINGS, VARIABLE, document, every_file
+from tests.deploy.files import DEPLOY, ROOT, SETTINGS, VARIABLE, document, every_file, example_node
+from tests.docs.pages import blocks_of, text_of
 
 METRIC = re.compile(r"\b(?:coterie_(?!node\b)[a-z0-9_]+|process_[a-z_]+)\b")
 PORTS = {DEFAULTS["http"].port, DEFAULTS["listen"].port}
@@ -30,14 +30,20 @@ def test_all_variables_are_settings(file: Path) -> None:
 
 
 def test_the_documentation_has_the_right_ports() -> None:
-    text = (DEPLOY / "README.md").read_text(encoding="utf-8")
-    for port in PORTS:
-        assert f"| {port} |" in text
-    for front in FRONTS:
-        assert f"front_{front.replace('-', '_')}" in text
+    for key in ("http", "listen"):
+        assert f"| `{key}` ({DEFAULTS[key].port}) |" in text_of("operations.md")
 
 
-@pytest.mark.parametrize("name", ["README.md", "alerts.yaml", "grafana.json"])
+@pytest.mark.parametrize("page", ["systemd.md", "containers.md", "kubernetes-restore.md"])
+def test_deploy_test_runs_the_commands_of_the_manual(page: str) -> None:
+    """Except for those with toxiproxy, whose image it lacks: see test_cut.py."""
+    tests = "".join(file.read_text() for file in Path(__file__).parent.glob("on_*.py"))
+    blocks = [each for each in blocks_of(page, text_of(page)) if each.language == "console"]
+    wanted = {each.id for each in blocks if "deploy/cut" not in each.text}
+    assert set(re.findall(rf'"{page}#([\w-]+)"', tests)) == wanted
+
+
+@pytest.mark.parametrize("name", ["alerts.yaml", "grafana.json"])
 def test_all_metrics_exist(name: str) -> None:
     """According to the source code; test_cut.py checks a real node."""
     known = known_metrics()
@@ -127,9 +133,9 @@ def test_links_of_the_documentation_are_valid() -> None:
     assert untold == []
 
 
-def test_the_example_settings_are_valid() -> None:
-    """With a secret, coterie.toml is complete."""
-    node = load({}, {"COTERIE_SECRET": "x" * 32}, file=DEPLOY / "coterie.toml")
+def test_the_example_settings_are_valid(tmp_path: Path) -> None:
+    node = example_node(tmp_path)
+    assert node.access and node.has_tls and node.has_https
     assert node.http.port in PORTS and node.listen.port in PORTS
     assert len(node.peers) == 2 and node.node not in node.peers
     assert all(

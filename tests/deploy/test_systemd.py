@@ -14,9 +14,8 @@ import pytest
 from coterie import app
 from coterie.cli.admin import backup
 from coterie.cli.admin.serve import command
-from coterie.config.loading import load
 from coterie.config.settings import DEFAULTS
-from tests.deploy.files import DEPLOY
+from tests.deploy.files import DEPLOY, example_node
 
 UNIT = DEPLOY / "coterie.service"
 EXPOSURE_MAX = 2.0
@@ -84,9 +83,9 @@ def test_the_command_of_the_backup_service_is_valid() -> None:
     assert found.params["file"] == Path("/var/lib") / unit["StateDirectory"]
 
 
-def test_the_data_folder_is_that_of_the_unit() -> None:
+def test_the_data_folder_is_that_of_the_unit(tmp_path: Path) -> None:
     """Other users cannot read it."""
-    node = load({}, {"COTERIE_SECRET": "x" * 32}, file=DEPLOY / "coterie.toml")
+    node = example_node(tmp_path)
     assert str(node.data) == f"/var/lib/{service()['StateDirectory']}"
     assert service()["StateDirectoryMode"] == "0700"
 
@@ -98,6 +97,8 @@ def test_the_stop_timeout_is_long_enough() -> None:
     assert int(service()["TimeoutStopSec"]) * 1000 > drain_ms + 2_000
 
 
-def test_an_unusable_data_folder_prevents_restarts() -> None:
-    """By its exit code."""
-    assert int(service()["RestartPreventExitStatus"]) == app.EXIT_DATA
+def test_only_incurable_errors_prevent_restarts() -> None:
+    """`on_systemd.py` tests this with a real systemd."""
+    codes = service()["RestartPreventExitStatus"].split()
+    assert list(map(int, codes)) == [app.EXIT_SETTINGS, app.EXIT_DATA]
+    assert service()["Restart"] == "always"

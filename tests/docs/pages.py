@@ -38,6 +38,7 @@ class Block:
         language: the first class, or the text after the fence; may be empty.
         classes: the other classes.
         title: name of the file that it shows; may be empty.
+        id: its anchor, by which `make deploy-test` runs it; may be empty.
     """
 
     page: str
@@ -46,6 +47,7 @@ class Block:
     classes: tuple[str, ...]
     text: str
     title: str = ""
+    id: str = ""
 
     @property
     def is_run(self) -> bool:
@@ -108,7 +110,8 @@ def _block(page: str, opening: re.Match[str], lines: Iterator[tuple[int, str]]) 
     language = classes.pop(0) if classes else ""
     text = textwrap.dedent("\n".join(inside))
     title = re.search(r'title="(.*?)"', opening[0])
-    return Block(page, first or 0, language, tuple(classes), text, title[1] if title else "")
+    id = "".join(re.findall(r" #([\w-]+)", opening["attributes"] or ""))
+    return Block(page, first or 0, language, tuple(classes), text, title[1] if title else "", id)
 
 
 def commands_of(block: Block) -> list[Command]:

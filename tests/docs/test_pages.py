@@ -43,9 +43,11 @@ SHOWN = {
 # Number of blocks per page that are not executed, with the reason.
 NOT_RUN = {
     "quickstart.md": 1,  # installation, and the start of the cluster that the tests use
-    # creates a secret in /etc, and starts a node; starts a further one; a lost disk; a schedule; a disaster
-    "operations.md": 8,
-    "containers.md": 4,  # needs Docker and Kubernetes; tests/deploy runs them without
+    # starts a further node; a lost disk; a new address; a folder of backups; two disasters
+    "operations.md": 6,
+    # `make deploy-test` runs them, except for the network faults: see tests/deploy/test_cut.py.
+    "systemd.md": 13,
+    "containers.md": 16,
     "openapi.md": 1,  # tests/integration/recipes/test_go.py runs one of the generators
     "access.md": 3,  # the examples run in a cluster without access control, and without Kubernetes
     # needs data of the original system; tests/cli/importing/test_importing.py has examples

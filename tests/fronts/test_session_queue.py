@@ -530,6 +530,7 @@ class TestCluster:
             "WINDOW_SIZE": "1",
             "WINDOW_INTERVAL": "0",
             "ACTIVE_WINDOW_COUNT": "2000000",
+            "COTERIE_INSECURE": "on",
         }
         for secret, key in (("secret", KEY), ("", None)):
             settings = load({"node": "n1", "data": "d"}, environ | {"JWT_SECRET": secret})

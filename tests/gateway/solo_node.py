@@ -30,18 +30,18 @@ class SoloNode:
     """
 
     def __init__(self, folder: Path) -> None:
-        self._disk = OsDisk(folder)
+        self.disk = OsDisk(folder)
         self._now_s = 1000.0
         self._rounds_due = 0
         self._loop = asyncio.get_running_loop()
         use_clock(self._clock)
-        identity = Identity.open(self._disk, cluster="solo", node="n1", fresh_unique=folder.name)
+        identity = Identity.open(self.disk, cluster="solo", node="n1", fresh_unique=folder.name)
         self.node = Node(
             NodeSettings(node="n1", listen_first=0.0),
             admission=Admission(identity, (b"secret",)),
-            disk=self._disk,
+            disk=self.disk,
             clock=self._clock,
-            wall_ms=lambda: 0,
+            wall_ms=lambda: 1,
             rng=random.Random(7),
             send=lambda _peer, _frame: None,
             dumper=InlineDumper,
@@ -70,7 +70,7 @@ class SoloNode:
     def close(self) -> None:
         """Stop the node, and release its folder."""
         self.node.close()
-        self._disk.close()
+        self.disk.close()
 
     def _clock(self) -> float:
         return self._now_s

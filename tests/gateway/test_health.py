@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -82,7 +83,7 @@ async def test_metrics_of_the_disk_follow_its_files(
     engine = node.node.engine
 
     def values() -> dict[str, float]:
-        return {each.name: each.value for each in storage_metrics(engine, folder)}
+        return {each.name: each.value for each in storage_metrics(engine, node.disk)}
 
     assert values()["coterie_log_bytes"] == engine.journal.size_bytes > 0
     assert values()["coterie_disk_free_bytes"] > 0
@@ -94,8 +95,15 @@ async def test_metrics_of_the_disk_follow_its_files(
     for hours_ago, shown in ((2, 2), (-2, 0)):
         os.utime(snapshot, (0, time.time() - hours_ago * 3_600))
         assert values()["coterie_snapshot_age_seconds"] // 3_600 == shown
-    snapshot.unlink()
-    assert values().keys() == {"coterie_elections_started", "coterie_snapshot_failing"}
+    assert values()["coterie_data_files_missing"] == 0
+    (segment,) = folder.glob("*.seg")
+    for file in (snapshot, segment, folder / "identity"):
+        file.rename(tmp_path / "moved")
+        assert values()["coterie_data_files_missing"] == 1
+        (tmp_path / "moved").rename(file)
+    # The node would continue to write to the old file.
+    Path(shutil.copy(segment, tmp_path)).replace(segment)
+    assert values()["coterie_data_files_missing"] == 1
 
 
 async def test_metrics_have_their_documented_names(api: Api) -> None:

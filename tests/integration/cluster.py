@@ -376,6 +376,15 @@ class Cluster(LocalCluster):
         assert code == 0, out + err
         return out
 
+    async def until_status(self, code: int, text: str) -> str:
+        """Wait until `coterie status` exits with this code and prints this text; return its output."""
+
+        async def found() -> str | None:
+            ended_with, out, _ = await self.run("status")
+            return out if ended_with == code and text in out else None
+
+        return await until(found, f"the status {text}")
+
     async def start_empty(self, *names: str) -> None:
         """Kill nodes, and start them without their data."""
         await self.kill(*names)

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
-import signal
 from pathlib import Path
 
 import pytest
 
 from jepsen.progress import until
-from tests.cli.running import coterie, finish, line_of
+from tests.cli.running import coterie, finish
 from tests.integration.cluster import NAMES, Cluster, started
 from tests.integration.history import Load
 
@@ -140,22 +140,20 @@ async def test_a_killed_node_and_a_damaged_file(cluster: Cluster, tmp_path: Path
         await new.succeeds("init", "--from-backup", str(file))
 
 
-async def test_a_schedule_keeps_the_newest(cluster: Cluster, tmp_path: Path) -> None:
-    """Two schedules at the same time wait for each other; SIGTERM ends them."""
-    arguments = ("backup", "--every", "1s", "--keep", "2", "--endpoints", cluster.members["n1"].url)
+async def test_the_newest_backups_are_kept(cluster: Cluster, tmp_path: Path) -> None:
+    """Two commands at the same time wait for each other."""
     folders = [tmp_path / "a", tmp_path / "b"]
-    async with (
-        coterie(*arguments, str(folders[0])) as one,
-        coterie(*arguments, str(folders[1])) as two,
-    ):
-        for process in (one, two):
-            for _ in range(4):
-                assert " saved " in await line_of(process)
-            process.send_signal(signal.SIGTERM)
-            assert await process.wait() == 0
     for folder in folders:
-        assert len(list(folder.glob("local-*Z.backup"))) == 2
-        assert len(list(folder.iterdir())) == 2
+        folder.mkdir()
+        for year in (2001, 2002):
+            (folder / f"local-{year}0101T000000Z.backup").touch()
+    await asyncio.gather(
+        *(back_up(cluster, "--keep", "2", str(folder), nodes=("n1",)) for folder in folders)
+    )
+    for folder in folders:
+        older, newer = sorted(folder.iterdir())
+        assert older.name == "local-20020101T000000Z.backup"
+        await cluster.succeeds("backup", "verify", str(newer))
 
 
 async def test_a_full_disk_and_no_node(cluster: Cluster, tmp_path: Path) -> None:

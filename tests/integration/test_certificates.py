@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime as dt
-import signal
+import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 
@@ -120,5 +120,21 @@ async def test_replace_expired_certificates_without_a_restart(cluster: Certified
     assert "the certificate in tls_cert or tls_ca of n1 has expired" in out
     for name in NAMES:
         cluster.certify(name, cluster.new)
-        cluster.signal(name, signal.SIGHUP)
     await cluster.agree()
+
+
+async def test_status_reports_files_that_a_restart_could_not_use(cluster: Certified) -> None:
+    """First a damaged key, then a certificate of an authority that only this node trusts."""
+    (cluster.folder / "n1.key").write_text("damaged")
+    await cluster.until_status(1, "n1: it still uses earlier files")
+    own, authorities = trustme.CA(), cluster.folder / "own.pem"
+    await cluster.kill("n1")
+    cluster.certify("n1", cluster.new)
+    shutil.copy(cluster.folder / "authorities.pem", authorities)
+    cluster.configure("n1", tls_ca=authorities.name)
+    await cluster.repair()
+    own.cert_pem.write_to_path(authorities, append=True)
+    cluster.certify("n1", own)
+    await cluster.until_status(1, "n2: it could not connect to n1 again: [SSL")
+    cluster.certify("n1", cluster.new)
+    await cluster.until_status(0, "healthy")

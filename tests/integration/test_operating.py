@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import signal
 from pathlib import Path
 from unittest.mock import patch
 
@@ -71,18 +70,16 @@ async def test_replace_the_secret_under_load(cluster: Cluster) -> None:
     old, new = file.read_text(encoding="ascii").strip(), "a new secret of the cluster"
     async with Load(cluster, clients=6, locks=3) as load:
         for secrets, restarted in (([old, new], "n1"), ([new, old], "n2"), ([new], "n3")):
-            file.write_text("\n".join(secrets), encoding="ascii")
             logged = {name: len(lines) for name, lines in cluster.lines.items()}
+            file.write_text("\n".join(secrets), encoding="ascii")
             for name in cluster.members:
-                cluster.signal(name, signal.SIGHUP)
-            for name in cluster.members:
-                await until_logged(cluster, name, "secrets loaded", after=logged[name])
+                await until_logged(cluster, name, "files loaded", after=logged[name])
             await cluster.kill(restarted)
             await cluster.start(restarted)
             await cluster.until_ready(restarted)
             await load.grow(12)
     await cluster.kill("n1")
-    # Its own file, because the other nodes read the shared one again every 30 s.
+    # Its own file, because the other nodes read the shared one again.
     outdated = cluster.folder / "outdated-secret"
     outdated.touch(0o600)
     outdated.write_text(old, encoding="ascii")

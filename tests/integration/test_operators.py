@@ -299,8 +299,8 @@ async def test_a_copy_of_the_only_voter_stops_after_its_replacement(empty: Clust
     assert await empty.ended("n1") == OLD_COPY
 
 
-async def test_a_copy_that_meets_no_witness_is_not_detected(cluster: Cluster) -> None:
-    """A known limit: it forms a majority with a node that was down, and acknowledged writes are lost."""
+async def test_the_node_with_the_writes_that_a_copy_has_lost_keeps_them(cluster: Cluster) -> None:
+    """A known limit: the copy forms a majority with a node that was down, and meets no witness."""
     leader, (name, away) = await cluster.roles()
     await cluster.kill(away)
     copy = copy_of_running(cluster, name)
@@ -311,6 +311,19 @@ async def test_a_copy_that_meets_no_witness_is_not_detected(cluster: Cluster) ->
     await cluster.start(away)
     await cluster.leader(name, away)
     assert await next_token(cluster, name) < token
+    # The copy stops when it meets the former leader, but the other node has its log.
+    await cluster.kill(name)
+    await cluster.start(leader)
+    assert await cluster.ended(leader) == OLD_COPY
+    await cluster.kill(away)
+    await cluster.start(leader)
+    assert await cluster.ended(leader) == OLD_COPY
+    assert sum("KEEP THIS DATA FOLDER" in line for line in cluster.lines[leader]) == 2
+    kept = (cluster.folder / leader).rename(cluster.folder / "kept")
+    await cluster.start_empty(*NAMES)
+    await cluster.succeeds("recover", "--from", str(kept))
+    assert (await cluster.get(name, "/v1/tubes/mail")).body["ready"] == 50
+    assert await next_token(cluster, name) > token
 
 
 # Restores

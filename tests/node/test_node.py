@@ -1343,6 +1343,41 @@ def test_a_restarted_node_is_ready_when_it_has_caught_up(make: Make) -> None:
     assert any("behind" in (reason or "") for reason in reasons), reasons
 
 
+def test_a_follower_that_is_not_ready_does_not_count_as_a_spare(make: Make) -> None:
+    nodes = make(engine=EngineSettings(apply_entries_max=1, apply_bytes_max=1))
+    leader = nodes.elect("a")
+    for number in range(100):
+        nodes.answer(nodes.submit("a", PutJob("t", str(number).encode())))
+    nodes.run(1.0)
+    nodes.restart("c")
+    nodes.until(lambda: leader.status().nodes[2].lag > 0)
+    assert not nodes["c"].status().ready
+    assert leader.status().failures_tolerated == 0
+    nodes.until(lambda: leader.status().failures_tolerated == 1)
+    assert nodes["c"].status().ready
+
+
+def test_the_last_backup_outlasts_all_restarts_and_its_node(make: Make) -> None:
+    """A later backup replaces it, even if the clock was ahead."""
+    nodes = make()
+    nodes.elect("a")
+    for name, at_ms in (("c", 9_000), ("b", 1_000)):
+        nodes.session("a", nonce=name)
+        nodes[name].replica.last_backup = nodes["a"].applied_index, at_ms
+        nodes.run(2.0)
+    for name in "abc":
+        nodes.crash(name)
+    assert nodes.start("a").status().nodes[0].backup_at_ms == 1_000
+
+
+def test_peers_get_problems_of_any_size(make: Make) -> None:
+    nodes = make()
+    nodes.elect("a")
+    nodes["c"].health.set_problems(["\udcff" + "x" * 5_000] * 100)
+    nodes.run(0.6)
+    assert nodes["a"].status().nodes[2].problems == ("?" + "x" * 1_023,) * 16
+
+
 def test_an_election_without_a_restart_does_not_make_followers_wait(make: Make) -> None:
     """They are ready as soon as the new leader has reported its commit index."""
     nodes = make()

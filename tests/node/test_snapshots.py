@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from coterie.gateway.routes.metrics import storage_metrics
 from coterie.machine.invariants import summary
 from coterie.node.capacity import measure_storage
 from coterie.replication.base import EngineSettings
+from coterie.storage.disk import OsDisk
 from tests.node.nodes import Make, Nodes
 
 OFTEN = EngineSettings(snapshot_entries=10)
@@ -36,12 +38,12 @@ def test_an_unreadable_snapshot_replaces_nothing(
         nodes[name].machine.jobs.store.jobs[1].ttr_ms = None
     put_jobs(nodes)
     assert (engine.snapshots.latest, engine.first_index) == before
-    # The disk is simulated, and the status reads the size of the real file.
-    (tmp_path / f"snapshot-{before[0].index}-{before[0].term}.snap").touch()
     reason = 'row "jobs": Expected `int`, got `null`'
-    assert reason in measure_storage(engine, tmp_path).snapshot_error
     assert reason in caplog.text
-    metrics = {one.name: one.value for one in storage_metrics(engine, tmp_path)}
+    # The disk of the node is simulated, and the status reads a real one.
+    with contextlib.closing(OsDisk(tmp_path)) as disk:
+        assert reason in measure_storage(engine, disk).snapshot_error
+        metrics = {one.name: one.value for one in storage_metrics(engine, disk)}
     assert metrics["coterie_snapshot_failing"] == 1
 
     nodes.restart("b")

@@ -37,6 +37,7 @@ from coterie.peers.transport import (
 )
 from coterie.version import FORMAT
 from coterie.wire.members import FormerAddress
+from tests.name_server import name_server
 from tests.peers.introductions import SECRET, admission, members_of
 from tests.polling import until
 
@@ -1003,3 +1004,39 @@ async def test_a_probe_of_a_former_address_leaves_no_trace(
     assert (caplog.messages, empty.admission.contact) == ([], None)
     for node in (member, empty):
         assert (node.events, node.transport.stats, node.admission.refused_by) == ([], {}, {})
+
+
+async def test_a_slow_name_server_delays_only_the_first_connection() -> None:
+    """Each lookup takes longer than an attempt to connect. The first address refuses connections."""
+    listener = bound()
+    with name_server() as dns:
+        dns.addresses = ["::1", "127.0.0.1"]
+        pace = dataclasses.replace(HASTY, silence_s=600.0)
+        one = Node("n1", bound(), {"n2": (dns.name, address(listener)[1])}, pace=pace)
+        two = Node("n2", listener, {}, pace=PATIENT)
+        async with running(one, two):
+            stats = one.transport.stats["n2"]
+            await until(lambda: stats.last_error)
+            assert f"DNS: cannot resolve {dns.name}" in (stats.last_error or "")
+            await until(lambda: dns.lookups)
+            dns.responds.set()
+            dns.responds.clear()
+            await until(lambda: stats.connects == 1)
+            one.transport._outbound["n2"].fail("a test")
+            await until(lambda: stats.connects == 2)
+
+
+async def test_a_secret_that_would_prevent_the_next_connection_is_reported() -> None:
+    """The open connections continue, and trial handshakes do not count as refusals."""
+    one, two = pair(pace=dataclasses.replace(PATIENT, trial_s=0.01, redial_max_s=0.01))
+    async with running(one, two):
+        await until(lambda: all(node.transport._outbound for node in (one, two)))
+        one.admission.secrets = [b"a new secret", SECRET]
+        await until(lambda: one.transport.problems)
+        assert one.transport.problems == [
+            "it could not connect to n2 again: refused by the other side: it has another cluster secret"
+        ]
+        assert (two.transport.problems, one.transport.strangers.refused) == ([], 0)
+        one.admission.secrets = [SECRET]
+        await until(lambda: not one.transport.problems)
+        assert one.events == ["+n2"]

@@ -11,11 +11,13 @@ from hypothesis import strategies as st
 
 from coterie.replication.guard import (
     EngineFault,
+    LogsDiverged,
     NormalisedAppend,
     Pipeline,
     PreVote,
     ReadIndex,
     SnapshotTransfer,
+    check_append,
     log_is_current,
     normalise,
 )
@@ -153,8 +155,13 @@ def test_entries_that_were_compacted_are_not_asked_for() -> None:
 )
 def test_a_leader_that_differs_at_the_floor_stops_the_process(message: Append) -> None:
     """A final entry has another term: the logs differ, and must not be changed."""
-    with pytest.raises(EngineFault, match="committed entry 3"):
-        normalise(message, Log(OURS), FLOOR)
+    with pytest.raises(LogsDiverged, match="committed entry 3"):
+        check_append(message, Log(OURS), FLOOR)
+
+
+def test_a_leader_with_a_shorter_log_that_differs_stops_the_process() -> None:
+    with pytest.raises(LogsDiverged, match="committed entry 2"):
+        check_append(append(2, 2), Log(OURS), FLOOR)
 
 
 def test_a_log_without_its_own_floor_stops_the_process() -> None:
@@ -172,6 +179,7 @@ class Follower:
 
     def receive(self, message: Append, leader: Log) -> None:
         """Process a message of the current leader; `leader` is its whole log."""
+        check_append(message, self.log, self.floor)
         normal = normalise(message, self.log, self.floor)
         log = self.log
         if log.term_at(normal.prev_index) != normal.prev_term:

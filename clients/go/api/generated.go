@@ -2573,9 +2573,9 @@ type ClaimedTicket struct {
 // Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the
 // cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs
 // to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are
-// unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members
-// that reach this node, but not each other; one of each pair also counts as failed. `refusals` says
-// why the last connection with an unreachable member was refused, if it was.
+// unreachable, not ready, diverged or without their data have failed already. `missing_connections`
+// has the pairs of members that reach this node, but not each other; one of each pair also counts as
+// failed. `refusals` says why the last connection with an unreachable member was refused, if it was.
 //
 // `uncommitted_voters` is empty unless this node has a change of the members that it does not know to
 // be committed. It then has the voters after that change; this node already needs a majority of them.
@@ -3307,11 +3307,13 @@ type NoTicketFree struct {
 // peers. `why_not_promoted` is null unless a joining node has to stay a learner because voters are
 // unreachable.
 //
-// `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
-// backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
-// `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings,
-// and `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are
-// as last reported.
+// `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of the last complete
+// backup of the cluster that it knows of, in milliseconds since 1970. `access`: it requires access
+// tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its
+// settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready`
+// is null if it serves requests. `problems` are faults that a restart or a lost connection would turn
+// into a failure, such as an unreadable certificate, or a secret that a peer does not accept. These
+// and `storage` are as last reported.
 type NodeView struct {
 	ID                  string            `json:"id"`
 	HTTP                string            `json:"http"`
@@ -3336,6 +3338,8 @@ type NodeView struct {
 	RoundTripMs         *int64            `json:"round_trip_ms"`
 	MeasuredRoundTripMs *int64            `json:"measured_round_trip_ms"`
 	LeaderPriority      *int64            `json:"leader_priority"`
+	WhyNotReady         string            `json:"why_not_ready"`
+	Problems            []string          `json:"problems"`
 }
 
 // NotHolder is a schema of the API. The session is not the holder.
@@ -4104,7 +4108,8 @@ type StaleToken struct {
 // written at `snapshot_at_ms` since 1970.
 //
 // `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps
-// its log, and tries again.
+// its log, and tries again. `missing_file` is null unless a file of the data folder was deleted or
+// replaced while the node runs: it still serves, but cannot restart.
 type Storage struct {
 	DiskBytes     int64  `json:"disk_bytes"`
 	DiskFreeBytes int64  `json:"disk_free_bytes"`
@@ -4112,6 +4117,7 @@ type Storage struct {
 	SnapshotBytes *int64 `json:"snapshot_bytes"`
 	SnapshotAtMs  *int64 `json:"snapshot_at_ms"`
 	SnapshotError string `json:"snapshot_error,omitzero"`
+	MissingFile   string `json:"missing_file,omitzero"`
 }
 
 // TaskHistory is a schema of the API. The last attempts of a scheduled task, newest first.

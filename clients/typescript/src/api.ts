@@ -2233,7 +2233,7 @@ export type Trends = {
   objects: number;
   complete: boolean;
 };
-/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be committed. It then has the voters after that change; this node already needs a majority of them. */
+/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, not ready, diverged or without their data have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be committed. It then has the voters after that change; this node already needs a majority of them. */
 export type ClusterView = {
   cluster: string;
   cluster_id: string | null;
@@ -2254,7 +2254,7 @@ export type ClusterView = {
   refusals: Record<string, string>;
   nodes: Array<NodeView>;
 };
-/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable. `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete backup since its process started, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported. */
+/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable. `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of the last complete backup of the cluster that it knows of, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready` is null if it serves requests. `problems` are faults that a restart or a lost connection would turn into a failure, such as an unreadable certificate, or a secret that a peer does not accept. These and `storage` are as last reported. */
 export type NodeView = {
   id: string;
   http: string;
@@ -2279,8 +2279,10 @@ export type NodeView = {
   round_trip_ms: number | null;
   measured_round_trip_ms: number | null;
   leader_priority: number | null;
+  why_not_ready: string | null;
+  problems: Array<string>;
 };
-/** The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970. `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its log, and tries again. */
+/** The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970. `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its log, and tries again. `missing_file` is null unless a file of the data folder was deleted or replaced while the node runs: it still serves, but cannot restart. */
 export type Storage = {
   disk_bytes: number;
   disk_free_bytes: number;
@@ -2288,6 +2290,7 @@ export type Storage = {
   snapshot_bytes: number | null;
   snapshot_at_ms: number | null;
   snapshot_error?: string | null;
+  missing_file?: string | null;
 };
 /** Found a cluster of this node and its `peers`, which must all run and be empty. To restore a backup, upload it to this node, and give the name of the upload in `backup`. Fencing tokens then continue above `above`. If the backup has access tokens, `keep_tokens` must list the ids of those that stay valid, or `*` for all. A backup whose objects contradict each other is refused, unless `accept_broken_rules` is true. */
 export type Init = {

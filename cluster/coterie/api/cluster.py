@@ -70,7 +70,8 @@ class Storage(msgspec.Struct, frozen=True):
     """The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970.
 
     `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its
-    log, and tries again.
+    log, and tries again. `missing_file` is null unless a file of the data folder was deleted or replaced while
+    the node runs: it still serves, but cannot restart.
     """
 
     disk_bytes: Count
@@ -79,6 +80,7 @@ class Storage(msgspec.Struct, frozen=True):
     snapshot_bytes: Count | None
     snapshot_at_ms: Count | None
     snapshot_error: str | None = None
+    missing_file: str | None = None
 
 
 class NodeView(msgspec.Struct, frozen=True):
@@ -93,10 +95,12 @@ class NodeView(msgspec.Struct, frozen=True):
     member that came back without its data, or with an old copy) or none. `address` is that for its peers.
     `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable.
 
-    `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of its last complete
-    backup since its process started, in milliseconds since 1970. `access`: it requires access tokens.
+    `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of the last complete
+    backup of the cluster that it knows of, in milliseconds since 1970. `access`: it requires access tokens.
     `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and
-    `measured_round_trip_ms` is the longest round trip from it to a voter. These and `storage` are as last reported.
+    `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready` is null if it serves requests.
+    `problems` are faults that a restart or a lost connection would turn into a failure, such as an unreadable
+    certificate, or a secret that a peer does not accept. These and `storage` are as last reported.
     """
 
     id: str
@@ -122,6 +126,8 @@ class NodeView(msgspec.Struct, frozen=True):
     round_trip_ms: int | None
     measured_round_trip_ms: int | None
     leader_priority: int | None
+    why_not_ready: str | None
+    problems: list[str]
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -130,7 +136,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the
     cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs
     to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are
-    unreachable, lost or diverged have failed already. `missing_connections` has the pairs of members that
+    unreachable, not ready, diverged or without their data have failed already. `missing_connections` has the pairs of members that
     reach this node, but not each other; one of each pair also counts as failed. `refusals` says why
     the last connection with an unreachable member was refused, if it was.
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from typing import ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from coterie.config.settings import Config, ConfigError
 from coterie.config.values import reason_of
@@ -18,6 +18,24 @@ from coterie.config.values import reason_of
 EXPIRES_SOON_S: Final = 14 * 86_400
 _EXPIRED: Final = 10
 """X509_V_ERR_CERT_HAS_EXPIRED of OpenSSL."""
+
+
+class _Renewable(ssl.SSLContext):
+    """Makes each connection with the latest context.
+
+    A context that is in use cannot be renewed: it would forget no authority, and an error between certificate and
+    key would leave it unusable.
+    """
+
+    _latest: ssl.SSLContext
+
+    def use(self, context: ssl.SSLContext) -> None:
+        """Replace the context."""
+        self._latest, self.verify_mode = context, context.verify_mode
+
+    def wrap_bio(self, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        """Begin a connection. The event loop uses no other method."""
+        return self._latest.wrap_bio(*arguments, **options)
 
 
 class Certificates:
@@ -44,45 +62,32 @@ class Certificates:
     def __init__(self, config: Config):
         self._node = config.node
         self._cert, self._key, self._ca = (getattr(config, key) for key in self.settings)
-        self._seen = self._stamp()
-        self.server, self.client = self._contexts()
-        self.expires_s, self.expiring = self._check(self.server, self.client)
+        self.server = _Renewable(ssl.PROTOCOL_TLS_SERVER)
+        self.client = _Renewable(ssl.PROTOCOL_TLS_CLIENT)
+        self._loaded: list[bytes] = []
+        self.renew()
 
     def renew(self) -> bool:
-        """Load the files again if they have changed since the last call.
+        """Load the files unless their contents are in use. Any thread may call it.
 
         Returns:
             whether the files had changed.
 
         Raises:
-            ConfigError: the new files cannot be used; the old certificate stays in use.
+            ConfigError: the files cannot be used; the old certificate stays in use.
         """
-        seen = self._stamp()
-        if seen == self._seen:
+        contents = []
+        for setting, path in zip(self.settings, (self._cert, self._key, self._ca), strict=True):
+            with _reading(f'{setting}: "{path}"', "a file"):
+                contents.append(b"" if path is None else path.read_bytes())
+        if contents == self._loaded:
             return False
-        self._seen = seen
-        found = self._check(*self._contexts())
-        for context in (self.server, self.client):
-            if self._ca is not None:
-                # This adds authorities. Removing one requires a restart.
-                context.load_verify_locations(self._ca)
-            context.load_cert_chain(self._cert, self._key)
-        self.expires_s, self.expiring = found
+        server, client = self._contexts()
+        self.expires_s, self.expiring = self._check(server, client)
+        self.server.use(server)
+        self.client.use(client)
+        self._loaded = contents
         return True
-
-    def _stamp(self) -> tuple[tuple[int, int, int], ...]:
-        """Return values that change when a file is written or replaced, also through a symbolic
-        link.
-        """
-        found = []
-        for path in filter(None, (self._cert, self._key, self._ca)):
-            try:
-                status = path.stat()
-            except OSError:
-                found.append((0, 0, 0))
-            else:
-                found.append((status.st_ino, status.st_mtime_ns, status.st_size))
-        return tuple(found)
 
     def _contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         with _reading(f'tls_ca: "{self._ca}"', "certificates of the authority (PEM)"):
@@ -96,8 +101,9 @@ class Certificates:
     def _load_key(self, context: ssl.SSLContext) -> None:
         cert, key, _ = self.settings
         named = f'{cert} and {key}: "{self._cert}" and "{self._key}"'
-        with _reading(named, "a certificate and its own key (PEM)"):
-            context.load_cert_chain(self._cert, self._key)
+        with _reading(named, "a certificate and its own key (PEM, without a password)"):
+            # OpenSSL would wait for a password from the terminal.
+            context.load_cert_chain(self._cert, self._key, password="")
 
     def _check(self, server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[float, str]:
         """Perform a test handshake; return the earliest expiry and the setting it
@@ -117,6 +123,9 @@ class Certificates:
             if error.verify_code == _EXPIRED:
                 return 0.0, " or ".join(dict.fromkeys((cert, self.authority)))
             why = f'{cert}: "{self._cert}" would be rejected: {error.verify_message}'
+            raise ConfigError([f"{why}; use {self.expected.format(self._node)}"]) from error
+        except ssl.SSLError as error:
+            why = f'{cert}: "{self._cert}" fails in a handshake: {error.reason}'
             raise ConfigError([f"{why}; use {self.expected.format(self._node)}"]) from error
         certificate = dialling.getpeercert()
         assert certificate is not None
@@ -154,7 +163,8 @@ class ApiCertificates(Certificates):
         client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         client.check_hostname = False
         client.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
-        client.load_verify_locations(self._cert)
+        with _reading(f'http_tls_cert: "{self._cert}"', "a certificate (PEM)"):
+            client.load_verify_locations(self._cert)
         return server, client
 
 

@@ -195,13 +195,12 @@ def _check_access(
     if bool(values["jwt_issuers"]) != (values["jwt_keys"] is not None):
         problems.append("jwt_issuers: needs jwt_keys, and the reverse; give both or none")
     if not values["access"]:
-        is_protected = values["insecure"] or values["http_tls_client_ca"] is not None
-        if not values["http"].is_loopback and not is_protected:
-            problems.append(
-                f"http: every machine that can reach {values['http']} could do everything; set access to on "
-                "(tokens are then required: see coterie tokens root --help), or insecure to on if only trusted "
-                "machines can reach it"
-            )
+        problems.extend(
+            f"{key}: every machine that can reach {values[key]} could do everything there; set access to on "
+            "(tokens are then required: see coterie tokens root --help), or insecure to on if only trusted "
+            "machines can reach it"
+            for key in _unprotected(values)
+        )
         return
     if origins["secret"].kind == "derived":
         problems.append(
@@ -214,6 +213,19 @@ def _check_access(
             f"front_role: not set, but the clients of {fronts[0]} have no tokens; set the role whose rights "
             "they have"
         )
+
+
+def _unprotected(values: Mapping[str, Any]) -> list[str]:
+    """Return the settings of the ports at which other machines need no certificate.
+
+    The gate does not count, because it serves only the rooms that are marked for it.
+    """
+    if values["insecure"]:
+        return []
+    keys = ["http", *(key for name, key in FRONTS.items() if name != "gate")]
+    if values["http_tls_client_ca"] is not None:
+        keys = [] if values["front_tls"] else keys[1:]
+    return [key for key in keys if values[key] is not None and not values[key].is_loopback]
 
 
 def _settle_secret(

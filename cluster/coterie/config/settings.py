@@ -402,7 +402,7 @@ class Config:
         if isinstance(value, bool):
             return "on" if value else "off"
         if isinstance(value, tuple) and not isinstance(value, Address):
-            return ",".join(value)
+            return ",".join(map(str, value))
         return "" if value is None else str(value)
 
     def _plain(self, entry: Setting) -> object:

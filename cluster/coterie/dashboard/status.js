@@ -16,9 +16,12 @@ export function troubleOf(node) {
   if (node.member === "lost") return "has lost its data";
   if (node.state === "unreachable") return "is unreachable";
   if (node.diverged) return "has a different state";
+  if (node.storage?.missing_file) return "has lost data files: make a backup now";
+  if (node.problems.length) return `has a problem: ${node.problems[0]}`;
   if (node.storage?.snapshot_error) return "cannot write a snapshot";
   if (node.expired_certificates.length) return "has an expired certificate";
   if (node.lag > LAG_MAX) return `is ${number(node.lag)} entries behind`;
+  if (node.why_not_ready && node.member === "voter") return "is not ready";
   if ((node.memory ?? 0) > MEMORY_MAX) return "is low on memory";
   if (node.storage && node.storage.disk_free_bytes < DISK_FREE_MIN) return "is low on disk space";
   return null;

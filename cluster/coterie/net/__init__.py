@@ -1,4 +1,4 @@
-"""Connections of clients: the HTTP server, its limits, TLS and WebSocket.
+"""Connections: the HTTP server, its limits, TLS, WebSocket and DNS.
 
 Nothing here depends on the cluster.
 """

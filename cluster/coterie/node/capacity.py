@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import logging
-import shutil
 from collections.abc import Collection, Iterator, Mapping
-from pathlib import Path
 from typing import NamedTuple
 
 from coterie.api.rooms import SetRoom
@@ -14,6 +12,8 @@ from coterie.errors import DiskFull, MemoryFull, MemoryShareExceeded
 from coterie.machine.machine import Machine
 from coterie.replication.engine import Engine
 from coterie.shares import EVERYBODY, ROOT
+from coterie.storage import identity
+from coterie.storage.disk import OsDisk
 from coterie.storage.snapshots import JOURNAL_ROOM_BYTES
 from coterie.wire.frames import Storage
 
@@ -155,24 +155,23 @@ class Capacity:
                 yield _Use(needed / max(disk.disk_free_bytes, 1), node, "disk")
 
 
-def measure_storage(engine: Engine, folder: Path) -> Storage | None:
-    """Return the sizes of the disk, the log and the newest snapshot; None if the system reports an error.
-
-    Args:
-        folder: the data folder of the node.
-    """
-    snapshot, file = engine.snapshots.latest, None
+def measure_storage(engine: Engine, disk: OsDisk) -> Storage | None:
+    """Return the state of the disk, the log and the newest snapshot; None if the system reports an error."""
+    snapshot, names = engine.snapshots.latest, [identity.FILE_NAME, *engine.journal.file_names]
+    if snapshot is not None:
+        names.append(f"snapshot-{snapshot.index}-{snapshot.term}.snap")
     try:
-        disk = shutil.disk_usage(folder)
-        if snapshot is not None:
-            file = (folder / f"snapshot-{snapshot.index}-{snapshot.term}.snap").stat()
+        used_bytes, free_bytes = disk.usage()
+        files = {name: disk.find(name) for name in names}
     except OSError:
         return None
+    file = None if snapshot is None else files[names[-1]]
     return Storage(
-        disk_bytes=disk.used + disk.free,
-        disk_free_bytes=disk.free,
+        disk_bytes=used_bytes + free_bytes,
+        disk_free_bytes=free_bytes,
         log_bytes=engine.journal.size_bytes,
         snapshot_bytes=None if file is None else file.st_size,
         snapshot_at_ms=None if file is None else int(file.st_mtime * 1_000),
         snapshot_error=engine.snapshot_error,
+        missing_file=next((name for name, found in files.items() if found is None), None),
     )

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import replace
 
 from coterie import errors
@@ -21,7 +22,9 @@ from coterie.node.replica import Replica
 from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission
 from coterie.replication.engine import Engine
-from coterie.wire.frames import Status, Storage
+from coterie.wire.frames import PROBLEMS_MAX, TEXT_LENGTH_MAX, Status, Storage
+
+logger = logging.getLogger(__name__)
 
 _STARTING = "this node has not applied the first entries of its cluster yet"
 
@@ -39,6 +42,7 @@ class Health:
         round_at: when the latest round began; set by the node.
         is_draining: the node shuts down; set by the node.
         expired_certificates: names of settings; set by the application, which reads the files.
+        problems: see `set_problems`.
     """
 
     def __init__(
@@ -61,6 +65,8 @@ class Health:
         self.round_at = clock()
         self.is_draining = False
         self.expired_certificates: tuple[str, ...] = ()
+        self.problems: tuple[str, ...] = ()
+        self._was_ready = False
         self._settings = settings
         self._engine = engine
         self._admission = admission
@@ -100,6 +106,24 @@ class Health:
             if (first is None or first[1] is None) and not machine.core.is_repeat(command):
                 raise
 
+    @property
+    def missing_file(self) -> str | None:
+        """A file that a restart would need, but that was deleted from the data folder."""
+        return None if self._storage is None else self._storage.missing_file
+
+    def set_problems(self, problems: Iterable[str]) -> None:
+        """Report the faults of the host that a restart or a lost connection would turn into a failure."""
+        before, self.problems = self.problems, tuple(map(_as_text, problems))[:PROBLEMS_MAX]
+        for problem in self.problems:
+            if problem not in before:
+                logger.error("this node has a problem", extra={"reason": problem})
+        if before and not self.problems:
+            logger.info("this node has no problems any more")
+
+    def has_readiness_changed(self, now: float) -> bool:
+        """Return whether the last status for the peers is out of date in this respect."""
+        return (self._why_not_ready(now) is None) != self._was_ready
+
     def status(self) -> ClusterStatus:
         """Return the state of the cluster as known to this node.
 
@@ -126,7 +150,9 @@ class Health:
             diverged=self._replica.digests.is_diverged,
             memory=round(self._memory, 3),
             storage=self._storage,
-            backup_at_ms=self._replica.backup_at_ms,
+            backup_at_ms=self._replica.last_backup[1] or None,
+            why_not_ready=why,
+            problems=self.problems,
             access=self._settings.access,
             expired_certificates=self.expired_certificates,
             leader_priority=self._settings.leader_priority,
@@ -188,7 +214,12 @@ class Health:
     def measure(self, now: float) -> None:
         """Measure memory, disk and round trips, and combine them with the reports of the peers."""
         engine, state_bytes = self._engine, self._replica.machine.bytes_max
-        self._storage = self._measure_storage(engine)
+        was_whole, self._storage = self.missing_file is None, self._measure_storage(engine)
+        if was_whole and self.missing_file is not None:
+            logger.critical(
+                "data files were deleted or replaced: run coterie backup now, and do not restart this node before",
+                extra={"file": self.missing_file},
+            )
         self._memory = self._measure_memory(state_bytes + engine.journal.size_bytes + PROCESS_BYTES)
         reports = self._peers.reports(now, engine.members_index)
         reports[self._settings.node] = Report(
@@ -210,6 +241,8 @@ class Health:
         """
         engine, settings, replica = self._engine, self._settings, self._replica
         leads = replica.cluster_clock.leads
+        why = self._why_not_ready(now)
+        self._was_ready = why is None
         return Status(
             boot=replica.origin.boot,
             role=engine.role if leads or not engine.is_leader else "follower",
@@ -229,7 +262,8 @@ class Health:
             starts=self._admission.starts(),
             memory=int(self._memory * 1_000),
             storage=self._storage,
-            backup_at_ms=replica.backup_at_ms,
+            backup_at_ms=replica.last_backup[1] or None,
+            backup_index=replica.last_backup[0],
             access=settings.access,
             expired_certificates=self.expired_certificates,
             acknowledged=self._admission.acknowledged(),
@@ -240,7 +274,9 @@ class Health:
             sent_ms=int(now * 1000),
             echoes_ms=self._peers.echoes_ms(now),
             leader_priority=settings.leader_priority,
-            is_ready=self._why_not_ready(now) is None,
+            is_ready=why is None,
+            why_not_ready=why and _as_text(why),
+            problems=self.problems,
         )
 
     def on_status(self, peer: str, status: Status, now: float) -> None:
@@ -252,6 +288,9 @@ class Health:
         if index:
             self._replica.digests.receive(peer, index, digest)
         self._wall_clock.note(peer, status.wall_ms)
+        if status.backup_at_ms and self._replica.is_member:
+            backup = status.backup_index, status.backup_at_ms
+            self._replica.last_backup = max(self._replica.last_backup, backup)
         if status.role == "leader" and status.term == self._engine.term:
             self._replica.cluster_clock.see(now, status.now_ms)
             self._note_commit(now, status.commit_index)
@@ -311,3 +350,8 @@ class Health:
         """Return the last time at which the local state is known to have reflected all commits."""
         reported_at, commit_index = self._reported
         return reported_at if self._engine.applied_index >= commit_index else self._current_at
+
+
+def _as_text(message: str) -> str:
+    """Return a message as a status can carry it. Peers would refuse the whole status otherwise."""
+    return message.encode(errors="replace").decode()[:TEXT_LENGTH_MAX]

@@ -38,6 +38,7 @@ from coterie.peers.admission import Admission, PeerHello
 from coterie.peers.dialling import Addresses, addresses_to_dial
 from coterie.replication import positions
 from coterie.replication.engine import Engine
+from coterie.replication.guard import LogsDiverged
 from coterie.shares import FairPool
 from coterie.storage.background import Background, inline
 from coterie.storage.backups import BackupStream
@@ -491,7 +492,11 @@ class Node:
         if not admission.admit_message(sender, message):
             return
         if isinstance(message, RaftMessage):
-            engine.receive(peer, message)
+            try:
+                engine.receive(peer, message)
+            except LogsDiverged as error:
+                self.identity.mark_as_diverged(str(error))
+                raise
             stored = positions.stored_by_sender(message, engine)
             admission.note(sender.identity, sender.start, stored)
             return
@@ -518,6 +523,8 @@ class Node:
         self._members.step(now)
         self._founding.step(now)
         self._transfers.sweep(now)
+        if self.health.has_readiness_changed(now):
+            self._status_at = now
 
     def _report(self, now: float) -> None:
         """Send the status to the peers. All that it states is on disk."""
@@ -529,9 +536,13 @@ class Node:
         admission.committed = max(admission.committed, positions.last_committed(engine))
         position = positions.position_at(engine, engine.commit_index)
         admission.note(self.identity.unique, self.identity.start, position)
-        if now >= self._store_at:
-            self._store_at = now + _STORE_EVERY_S
-            admission.store()
+        # In a deleted folder, these writes would fail and end the process, which has the last copy of the data.
+        engine.may_compact = is_whole = self.health.missing_file is None
+        if is_whole:
+            self.identity.store_backup(self.replica.last_backup)
+            if now >= self._store_at:
+                self._store_at = now + _STORE_EVERY_S
+                admission.store()
         sync_s = self._proposer.pace.sync_s = self._transfers.sync_times.mean_s
         self.window.delay_s = self.settings.after(
             DELAY_S + _SYNCS_PER_WRITE * sync_s, round_trips=2

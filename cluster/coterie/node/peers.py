@@ -31,7 +31,7 @@ class NodeStatus:
     it has the log), lost (a member that came back without its data, or with an old copy) or none.
     why_not_promoted: see `membership.why_not_promoted`.
     memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates,
-    not_connected_to, round_trip_ms, measured_round_trip_ms, leader_priority: see `Status`.
+    not_connected_to, round_trip_ms, measured_round_trip_ms, leader_priority, why_not_ready, problems: see `Status`.
     """
 
     id: str
@@ -59,6 +59,15 @@ class NodeStatus:
     round_trip_ms: int | None = None
     measured_round_trip_ms: int | None = None
     leader_priority: int | None = None
+    why_not_ready: str | None = None
+    problems: tuple[str, ...] = ()
+
+    @property
+    def is_working(self) -> bool:
+        """Whether it is reachable and ready, and stores its data."""
+        if self.state == "unreachable" or self.diverged or self.why_not_ready:
+            return False
+        return self.storage is None or self.storage.missing_file is None
 
 
 class RoundTrips(Protocol):
@@ -139,11 +148,7 @@ class ClusterStatus:
 
         Each pair without a connection counts as the failure of one of the two.
         """
-        working = {
-            node.id
-            for node in self.nodes
-            if node.member == "voter" and node.state != "unreachable" and not node.diverged
-        }
+        working = {node.id for node in self.nodes if node.member == "voter" and node.is_working}
         missing = self.missing_connections
         while ends := Counter(n for pair in missing if working.issuperset(pair) for n in pair):
             working.remove(max(ends, key=ends.__getitem__))
@@ -321,4 +326,6 @@ class Peers:
             round_trip_ms=None if status is None else status.round_trip_ms,
             measured_round_trip_ms=None if status is None else status.measured_round_trip_ms,
             leader_priority=None if status is None else status.leader_priority,
+            why_not_ready="it has not reported yet" if status is None else status.why_not_ready,
+            problems=() if status is None else status.problems,
         )

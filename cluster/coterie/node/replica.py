@@ -36,7 +36,7 @@ class Replica:
         is_member: the members in force name this node and its data folder.
         first_level: see `Members`.
         replays_to: the last entry that was in the log at the start.
-        backup_at_ms: wall time of the last backup that was sent completely.
+        last_backup: see `Identity.backup`. The position decides which is the last, because a clock can be wrong.
         on_entry: called with the position and the outcomes of each applied entry.
         on_snapshot: called with the position of a snapshot that has replaced the state.
     """
@@ -57,7 +57,7 @@ class Replica:
         self.cluster_clock = ClusterClock()
         self.digests = Digests()
         self.replays_to = 0
-        self.backup_at_ms: int | None = None
+        self.last_backup = admission.identity.backup
         self.on_entry: Callable[[int, Sequence[RequestOutcome]], None] = lambda index, outcomes: (
             None
         )
@@ -105,7 +105,7 @@ class Replica:
         )
 
         def on_sent() -> None:
-            self.backup_at_ms = wall_ms
+            self.last_backup = max(self.last_backup, (info.index, wall_ms))
 
         try:
             self._backup = BackupStream(info, self.dump, on_sent)

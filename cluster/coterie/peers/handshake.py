@@ -220,6 +220,11 @@ class Dialler(_Side):
         self._target = target
         self._expected = _CHALLENGE
 
+    @property
+    def has_proved(self) -> bool:
+        """Whether it has sent its proof."""
+        return self._expected == _WELCOME
+
     def hello(self) -> bytes:
         """Return the first bytes to send on a new connection."""
         self._transcript = _message(_HELLO, _VERSION_AND_NONCE.pack(FORMAT, self._nonce))
@@ -341,7 +346,7 @@ class Listener(_Side):
     def _check_proof(self, body: bytes) -> bytes:
         """Return the key of the secret that the dialler has used."""
         mac, transcript = body[:_MAC_BYTES], self._transcript + body[_MAC_BYTES:]
-        for secret in self._admission.secrets:
+        for secret in tuple(self._admission.secrets):
             prk = _extract(self._nonces, secret)
             if hmac.compare_digest(mac, _mac(prk, b"coterie dialler", transcript)):
                 break

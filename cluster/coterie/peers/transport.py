@@ -13,6 +13,9 @@ unless it has sent other frames, and the listener confirms received bytes at the
 that receives nothing for `silence_s` closes the connection, so a peer that hangs or is unreachable is
 not reported as connected. A node that stops sends a frame of length 2**32 - 1 without a payload, and the
 peer then closes the connection.
+
+A connection outlasts a change of secrets, certificates or firewalls that would prevent the next one. So a dialler
+regularly makes a trial handshake beside it, and reports a failure while the cluster still works.
 """
 
 from __future__ import annotations
@@ -31,7 +34,8 @@ from functools import partial
 from hashlib import blake2b
 from typing import Protocol, cast
 
-from coterie.peers.admission import Admission, PeerHello
+from coterie.net.resolver import NotResolved, resolve_async
+from coterie.peers.admission import Admission, PeerHello, Probe, Reason
 from coterie.peers.dialling import Addresses, Observer, Senders, addresses_to_probe
 from coterie.peers.handshake import (
     NONCE_BYTES,
@@ -75,6 +79,7 @@ class TransportTimeouts:
             one.
         redial_max_s: maximum delay between two attempts.
         steady_s: a connection that was open for at least this time is reopened without a delay.
+        trial_s: interval between two trial handshakes with a connected peer.
         goodbye_s: time limit for sending buffered data when the transport is closed.
     """
 
@@ -84,6 +89,7 @@ class TransportTimeouts:
     redial_min_s: float = 0.05
     redial_max_s: float = 0.5
     steady_s: float = 0.5
+    trial_s: float = 5.0
     goodbye_s: float = 0.5
 
 
@@ -301,6 +307,15 @@ class PeerTransport:
         """The peers to which frames can be sent, as a live view."""
         return self._senders.chosen.keys()
 
+    @property
+    def problems(self) -> list[str]:
+        """Why this node could not connect again to peers that it is connected to."""
+        return [
+            f"it could not connect to {peer} again: {wire.trial_error}"
+            for peer, wire in sorted(self._outbound.items())
+            if wire.trial_error is not None
+        ]
+
     def send(self, peer: str, frame: bytes) -> bool:
         """Queue a frame for a peer. Never blocks.
 
@@ -479,7 +494,7 @@ class PeerTransport:
                 wire = wire or await self._dial(peer, address)
             if wire is not None:
                 since = self._clock()
-                await wire.lost.wait()
+                await self._try_until_lost(wire)
                 if self._clock() - since >= pace.steady_s:
                     wait_s = pace.redial_min_s
                     continue
@@ -498,18 +513,36 @@ class PeerTransport:
             except TimeoutError:
                 pass
 
+    async def _try_until_lost(self, wire: _Outbound) -> None:
+        """Wait until a connection is lost, and check meanwhile that a new one would be accepted."""
+
+        async def keep_trying() -> None:
+            own, has_failed = self._admission, False
+            while True:
+                await asyncio.sleep(self._pace.redial_max_s if has_failed else self._pace.trial_s)
+                probe = Probe(own.identity.cluster, own.node, own.secrets, {})
+                trial = await self._open_to(wire.peer, wire.address, probe)
+                # One failure may be a pause of a machine, or a peer that is stopping.
+                wire.trial_error = trial.error if has_failed and not trial.has_reached else None
+                has_failed = not trial.has_reached
+
+        trying = asyncio.create_task(keep_trying())
+        try:
+            await wire.lost.wait()
+        finally:
+            trying.cancel()
+            await asyncio.wait([trying])
+
     async def _keep_probing(self, former: FormerAddress) -> None:
         """Look for an old copy as often as for a peer that is down. No outcome is an error."""
         while True:
             await asyncio.sleep(self._pace.redial_max_s * (1 + self._rng.random()) / 2)
             if all(wire.address != former.address for wire in self._outbound.values()):
-                probe = self._admission.probe(former)
-                await self._connect(_Outbound(self, former.name, former.address, probe))
+                await self._open_to(former.name, former.address, self._admission.probe(former))
 
     async def _dial(self, peer: str, address: str) -> _Outbound | None:
         """Try once to connect; return the established connection, or None after storing the reason."""
-        wire = _Outbound(self, peer, address, self._admission)
-        await self._connect(wire)
+        wire = await self._open_to(peer, address, self._admission)
         if wire.session is None:
             self._note(
                 peer, f"connecting to {self._connect_to.get(address, address)}: {wire.error}"
@@ -517,26 +550,42 @@ class PeerTransport:
             return None
         return wire
 
-    async def _connect(self, wire: _Outbound) -> None:
+    async def _open_to(self, peer: str, address: str, admission: Admission) -> _Outbound:
+        """Try each IP address of a peer until it is reached; return the most informative attempt."""
+        host, port = split_address(self._connect_to.get(address, address))
+        attempt = partial(_Outbound, self, peer, address, admission)
+        try:
+            ips = await resolve_async(host, self._pace.handshake_s)
+        except NotResolved as error:
+            (wire := attempt()).fail(str(error))
+            return wire
+        failed = []
+        for ip in ips:
+            await self._connect(wire := attempt(), ip, port)
+            if wire.has_reached:
+                return wire
+            failed.append(wire)
+        return max(failed, key=lambda wire: wire.was_open)
+
+    async def _connect(self, wire: _Outbound, ip: str, port: int) -> None:
         """Open a connection, and run its handshake within the time limit."""
-        host, port = split_address(self._connect_to.get(wire.address, wire.address))
         try:
             async with asyncio.timeout(self._pace.handshake_s):
                 await asyncio.get_running_loop().create_connection(
                     lambda: wire,
-                    host,
+                    ip,
                     port,
                     ssl=self._ssl_client,
                     server_hostname=wire.peer if self._ssl_client else None,
                 )
                 await wire.ready.wait()
         except TimeoutError:
-            wire.given_up("the handshake timed out")
+            wire.given_up("the handshake timed out" if wire.was_open else f"no response from {ip}")
         except asyncio.CancelledError:
             if wire.session is None:
                 wire.given_up("this node is closing")
             raise
-        except (OSError, UnicodeError) as error:
+        except OSError as error:
             wire.fail(f"{error}")
 
     def _established(self, wire: _Outbound) -> None:
@@ -602,6 +651,7 @@ class _Wire(asyncio.Protocol):
         self.error: str | None = None
         self.refused_peer: str | None = None
         """The authenticated name of a peer that was refused for another reason."""
+        self.refusal: Reason | None = None
         self.is_dead = False
         self.received_s = owner._clock()
         self.has_received = False
@@ -764,7 +814,7 @@ class _Wire(asyncio.Protocol):
             if refused.final_bytes:
                 self._transport.write(refused.final_bytes)
             self.error = str(refused)
-            self.refused_peer = refused.peer
+            self.refused_peer, self.refusal = refused.peer, refused.reason
             self.close()
             return b""
         if answer:
@@ -851,10 +901,20 @@ class _Outbound(_Wire):
     """A connection opened by this node."""
 
     def __init__(self, owner: PeerTransport, peer: str, address: str, admission: Admission):
-        super().__init__(owner, Dialler(admission, peer, os.urandom(NONCE_BYTES)))
+        self._dialler = Dialler(admission, peer, os.urandom(NONCE_BYTES))
+        super().__init__(owner, self._dialler)
         self.peer = peer
         self.address = address
+        self.trial_error: str | None = None
+        """Why the latest trial handshakes beside this connection have failed."""
         self._sent_at_ping = 0
+
+    @property
+    def has_reached(self) -> bool:
+        """Whether the peer has accepted it, or everything but the missing identity of a probe."""
+        return self.session is not None or (
+            self._dialler.has_proved and self.refusal is Reason.MALFORMED
+        )
 
     def ping(self) -> None:
         if self._sent == self._sent_at_ping:

@@ -388,6 +388,10 @@ class EngineBase(syncobj.SyncObj):
     def _floor(self) -> int:
         return max(self.commit_index, self.applied_index)
 
+    def _committed(self) -> int:
+        """Return the last entry that is known to be committed, also from before the start."""
+        return max(self._floor(), self.journal.floor)
+
     def _from_present_leader(self, peer: Peer, message: Append | Snapshot) -> bool:
         """Return whether a message is from the current leader, and note that it is alive. Called
         before the library's handler.

@@ -14,7 +14,7 @@ from pysyncobj.config import SERIALIZER_STATE
 
 from coterie.api.schema.levels import LevelNotSupported
 from coterie.replication.base import EngineBase
-from coterie.replication.guard import SnapshotTransfer
+from coterie.replication.guard import SnapshotTransfer, check_committed
 from coterie.replication.library import Peer
 from coterie.storage.background import Background
 from coterie.storage.snapshots import (
@@ -44,6 +44,7 @@ class CatchUp(EngineBase):
         # The state in the snapshot of `_receiving`, from its last chunk until it is installed.
         self._decoding: Future[Any] | None = None
         self.snapshots_installed = 0
+        self.may_compact = True
         # Why the last attempt to write a snapshot failed; None since there is a newer snapshot.
         self.snapshot_error: str | None = None
         self._transfers: dict[str, SnapshotTransfer] = {}
@@ -65,7 +66,7 @@ class CatchUp(EngineBase):
     def _consider_compaction(self) -> None:
         if self._receiving is not None and self._receiving[1].index <= self.applied_index:
             self._drop_receiving()  # Another leader has sent the entries instead.
-        if self._serializer.busy or self._now() < self._dump_not_before:
+        if self._serializer.busy or self._now() < self._dump_not_before or not self.may_compact:
             return
         applied = self.applied_index - self.first_index
         settings = self.settings
@@ -174,6 +175,8 @@ class CatchUp(EngineBase):
         head, known = message.head, self._receiving
         if head is None and self.is_decoding and known is not None and known[0] == message.term:
             head = known[1]  # Treat the heartbeat as a repeated chunk of this leader.
+        if head is not None and head.index <= self._committed():
+            check_committed(head.index, self.term_at(head.index), head.term)
         if head is None:
             self._acknowledge_snapshot(peer, 0, 0)
         elif head.index <= self._floor():

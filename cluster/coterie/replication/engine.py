@@ -28,7 +28,7 @@ from pysyncobj.config import FAIL_REASON
 from coterie.replication.application import Application, ProposalResult, Source
 from coterie.replication.base import MEMBERS, NO_OP, REGULAR, EngineSettings
 from coterie.replication.elections import Elections
-from coterie.replication.guard import EngineFault, normalise
+from coterie.replication.guard import EngineFault, check_append, normalise
 from coterie.replication.library import LEADER, Peer, check_library, use_clock
 from coterie.replication.membership import refuse_change
 from coterie.replication.notices import CommitNotices
@@ -376,6 +376,7 @@ class Engine(Elections):
     def _on_append(self, peer: Peer, append: Append) -> None:
         if not self._from_present_leader(peer, append):
             return
+        check_append(append, self, self._committed())
         normal = normalise(append, self, self._floor())
         self._answer_beat, self._answer_claim = append.beat, normal.claim
         self._answer_is_wanted = append.beat > 0 or bool(append.entries)

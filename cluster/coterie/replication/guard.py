@@ -24,6 +24,10 @@ class EngineFault(Exception):
     """A safety property of Raft is violated. The process must stop, and must not send anything."""
 
 
+class LogsDiverged(EngineFault):
+    """The leader lacks an entry that this node knows to be committed."""
+
+
 class LogView(Protocol):
     """The part of the local log that the checks need."""
 
@@ -59,10 +63,10 @@ def normalise(append: Append, log: LogView, floor: int) -> NormalisedAppend:
     leader has not confirmed.
 
     Args:
-        append: a message of the current or a higher term.
+        append: a message of the current or a higher term that has passed `check_append`.
         floor: max(commit index, applied index); all entries up to it are final.
     Raises:
-        EngineFault: the leader's log differs from the local log at or below the floor.
+        EngineFault: the log lacks the entry at the floor.
     """
     prev_index, prev_term, entries = append.prev_index, append.prev_term, append.entries
     end = prev_index + len(entries)
@@ -70,14 +74,10 @@ def normalise(append: Append, log: LogView, floor: int) -> NormalisedAppend:
     if floor_term is None:
         raise EngineFault(f"the log has no entry at its own commit index {floor}")
     if end < floor:
-        # All entries are final already. Compacted entries cannot be checked.
+        # All entries are final already.
         prev_index, prev_term, entries, end = floor, floor_term, (), floor
     elif prev_index < floor:
-        entries = entries[floor - prev_index - 1 :]
-        _check_floor(floor, floor_term, entries[0][1])
-        prev_index, prev_term, entries = floor, floor_term, entries[1:]
-    elif prev_index == floor:
-        _check_floor(floor, floor_term, prev_term)
+        prev_index, prev_term, entries = floor, floor_term, entries[floor - prev_index :]
 
     claim = None
     if log.term_at(prev_index) == prev_term:
@@ -96,11 +96,32 @@ def normalise(append: Append, log: LogView, floor: int) -> NormalisedAppend:
     return NormalisedAppend(prev_index, prev_term, entries, min(append.commit_index, end), claim)
 
 
-def _check_floor(floor: int, ours: int, theirs: int) -> None:
-    if ours != theirs:
-        raise EngineFault(
-            f"committed entry {floor} has term {ours} on this node and term {theirs} on the "
-            "leader: the logs have diverged; do not delete anything, and compare the data folders"
+def check_append(append: Append, log: LogView, committed: int) -> None:
+    """Raise LogsDiverged if an append contradicts the entries up to `committed`.
+
+    If two logs have the same term at one index, all earlier entries match. So the last one is enough.
+    """
+    count = committed - append.prev_index
+    if count >= 0:
+        entries = append.entries[:count]
+        theirs = entries[-1][1] if entries else append.prev_term
+        index = append.prev_index + len(entries)
+        check_committed(index, log.term_at(index), theirs)
+
+
+def check_committed(index: int, ours: int | None, theirs: int) -> None:
+    """Raise LogsDiverged unless a committed entry has the same term on the leader.
+
+    Args:
+        ours: None if the entry is compacted.
+    """
+    if ours is not None and ours != theirs:
+        raise LogsDiverged(
+            f"committed entry {index} has term {ours} on this node and term {theirs} on the leader: the logs "
+            "have diverged, probably because a node was started from an old copy of its data folder. KEEP THIS "
+            "DATA FOLDER: it may have the only copy of acknowledged writes. To continue with them, stop all "
+            "nodes and run coterie recover --from with only this folder. To continue without them, start this "
+            "node with an empty folder"
         )
 
 

@@ -155,6 +155,8 @@ class OsDisk:
         self._path = path.absolute()
         self._failure = ""
         self._spare: list[int] = []
+        # The files that are open for writing, by name.
+        self.opened: dict[str, os.stat_result] = {}
         with self._fatal("open", "directory"):
             self._path.mkdir(parents=True, exist_ok=True)
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
@@ -277,6 +279,19 @@ class OsDisk:
             found = os.statvfs(self._path)
             return found.f_bavail * found.f_frsize
 
+    def usage(self) -> tuple[int, int]:
+        """Return the used and the available bytes of the file system, even if the directory was deleted."""
+        found = os.fstatvfs(self._lock)
+        return (found.f_blocks - found.f_bfree) * found.f_frsize, found.f_bavail * found.f_frsize
+
+    def find(self, name: str) -> os.stat_result | None:
+        """Return the status of a file; None if it was deleted, or replaced while it is open."""
+        try:
+            found = self._at(name).stat()
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        return found if os.path.samestat(found, self.opened.get(name, found)) else None
+
     def fail(self, what: str, name: str, error: OSError) -> NoReturn:
         """Store the first failure and raise it; the files call this too."""
         reason = error.strerror or str(error)
@@ -339,6 +354,7 @@ class _OsFile:
         self._size = size
         self._filled = size
         self._reserve = reserve
+        disk.opened[name] = os.fstat(descriptor)
 
     @property
     def size(self) -> int:
@@ -375,6 +391,7 @@ class _OsFile:
         if self._descriptor >= 0:
             os.close(self._descriptor)
             self._descriptor = -1
+            self._disk.opened.pop(self._name, None)
 
     def reserve_step(self, end: int) -> None:
         """Fill the next part of the reserved space with zeros, one step beyond `end`.

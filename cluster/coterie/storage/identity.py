@@ -24,7 +24,7 @@ from coterie.version import FORMAT, describe_format
 from coterie.wire.frames import Acknowledged, Position
 
 _STARTS_MAX = 100
-_NAME = "identity"
+FILE_NAME = "identity"
 _TEMPORARY = "identity.tmp"
 
 
@@ -64,6 +64,8 @@ class _Stored(msgspec.Struct):
     began: dict[str, Position] = {}
     acknowledged: Acknowledged = {}
     refused_by: str = ""
+    diverged: str = ""
+    backup: tuple[int, int] = (0, 0)
 
 
 class Identity:
@@ -94,8 +96,8 @@ class Identity:
                 copy, or its identity is missing.
         """
         names = disk.names()
-        if _NAME in names:
-            stored = _parse(disk.read(_NAME))
+        if FILE_NAME in names:
+            stored = _parse(disk.read(FILE_NAME))
             for what, ours, theirs in (
                 ("cluster", cluster, stored.cluster),
                 ("node", node, stored.node),
@@ -119,6 +121,8 @@ class Identity:
         del stored.history[: -copies.HISTORY_MAX]
         identity = cls(disk, stored)
         identity.check_not_a_copy()
+        if stored.diverged:
+            raise IdentityMismatch(stored.diverged)
         identity._store()
         return identity
 
@@ -129,7 +133,7 @@ class Identity:
         Raises:
             IdentityMismatch: it is damaged.
         """
-        return cls(disk, _parse(disk.read(_NAME)))
+        return cls(disk, _parse(disk.read(FILE_NAME)))
 
     @property
     def cluster(self) -> str:
@@ -181,6 +185,11 @@ class Identity:
         self._stored.refused_by = witness
         self._store()
 
+    def mark_as_diverged(self, message: str) -> None:
+        """Store that the leader lacks committed entries of this folder. Its snapshot would replace them."""
+        self._stored.diverged = message
+        self._store()
+
     def check_not_a_copy(self) -> None:
         """Raise IdentityMismatch after `mark_as_copy`, also in all later starts."""
         if witness := self._stored.refused_by:
@@ -199,6 +208,17 @@ class Identity:
         """Store what the peers have acknowledged, unless it is unchanged."""
         if acknowledged != self._stored.acknowledged:
             self._stored.acknowledged = acknowledged
+            self._store()
+
+    @property
+    def backup(self) -> tuple[int, int]:
+        """Log position and wall time in ms of the last known backup of the cluster; zeros without one."""
+        return self._stored.backup
+
+    def store_backup(self, backup: tuple[int, int]) -> None:
+        """Store the last backup, unless it is unchanged."""
+        if backup != self._stored.backup:
+            self._stored.backup = backup
             self._store()
 
     @property
@@ -245,14 +265,14 @@ class Identity:
         file.append(b"%08x %s\n" % (zlib.crc32(body), body))
         file.sync()
         file.close()
-        disk.rename(_TEMPORARY, _NAME)
+        disk.rename(_TEMPORARY, FILE_NAME)
         disk.sync_directory()
 
 
 def check_format(folder: Path) -> None:
     """Raise OtherFormat if this version cannot use the folder. Unlike `OsDisk`, it writes no lock file."""
     try:
-        _parse((folder / _NAME).read_bytes())
+        _parse((folder / FILE_NAME).read_bytes())
     except OtherFormat:
         raise
     except (OSError, IdentityMismatch):

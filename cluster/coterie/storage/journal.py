@@ -255,6 +255,11 @@ class Journal(list["Entry"]):
         return self._size_bytes
 
     @property
+    def file_names(self) -> list[str]:
+        """The segments, which a restart needs."""
+        return [_segment_name(number) for number, _ in self._segments]
+
+    @property
     def synced_index(self) -> int:
         """The last durable index; 0 if there is none."""
         return self._synced_index

@@ -820,9 +820,7 @@ def _leave_parent(parent: int, sending: int, mask: set[int]) -> None:
             os.dup2(null, descriptor, inheritable=False)
     signal.set_wakeup_fd(-1)
     for number in signal.valid_signals():
-        if number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP) or callable(
-            signal.getsignal(number)
-        ):
+        if number in (signal.SIGINT, signal.SIGTERM) or callable(signal.getsignal(number)):
             signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
     os.nice(_NICE)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
+import atexit
 import json
 import logging
 import sys
@@ -13,8 +13,13 @@ from typing import Any, TextIO
 import msgspec
 import structlog
 
+from coterie.telemetry.log_queue import LogQueue
+
 LEVELS = ("debug", "info", "warning", "error")
 FORMATS = ("auto", "console", "json")
+
+DRAIN_S = 2.0
+"""How long a process that ends waits for the reader of its log."""
 
 
 class AuditWriter:
@@ -26,13 +31,13 @@ class AuditWriter:
     """
 
     def __init__(self, name: str) -> None:
-        self.stream: TextIO | None = None
+        self.stream: TextIO | LogQueue | None = None
         self._name = name
         self._logger = logging.getLogger(name)
         self._logger.setLevel(logging.INFO)
 
-    def write(self, event: str, fields: Mapping[str, object]) -> None:
-        """Write one line."""
+    def write(self, event: str, fields: Mapping[str, object], *, is_routine: bool = False) -> None:
+        """Write one line; for `is_routine`, see `LogQueue.write`."""
         if self.stream is None:
             self._logger.info(event, extra=fields)
             return
@@ -42,10 +47,10 @@ class AuditWriter:
             text = _to_json(line)
         except UnicodeEncodeError:
             text = json.dumps(line, default=datetime.isoformat)  # A path was not UTF-8.
-        # As with `logging`, requests do not fail because the log is closed or full.
-        with contextlib.suppress(OSError, ValueError):
+        if isinstance(self.stream, LogQueue):
+            self.stream.write(text + "\n", is_routine=is_routine)
+        else:
             self.stream.write(text + "\n")
-            self.stream.flush()
 
 
 AUDIT = AuditWriter("coterie.audit")
@@ -54,6 +59,18 @@ AUDIT = AuditWriter("coterie.audit")
 _TRACEBACKS = structlog.processors.ExceptionRenderer(
     structlog.tracebacks.ExceptionDictTransformer(show_locals=False)
 )
+
+
+def queue_stderr() -> LogQueue:
+    """Replace standard error by a queue, which then also gets warnings and tracebacks of libraries."""
+    sys.stderr = queue = LogQueue(2, _describe_gap)
+    atexit.register(queue.drain, DRAIN_S)
+    return queue
+
+
+def _describe_gap(count: int) -> str:
+    line = {"event": "log lines dropped", "logger": "coterie", "level": "error"}
+    return _to_json({**line, "timestamp": datetime.now(UTC), "count": count}) + "\n"
 
 
 def configure(

@@ -77,12 +77,17 @@ class Exporter:
 
     async def run(self, metrics: Metrics) -> None:
         """Send the metrics regularly. When this is cancelled, send the remaining data."""
+        # The threads are daemons, so that a dead collector or name server does not keep the process running.
+        sending: Thread | None = None
         try:
             while True:
                 await asyncio.sleep(METRICS_INTERVAL_S)
-                await asyncio.to_thread(self._metrics.export, self._read(metrics))
+                if sending is None or not sending.is_alive():
+                    sending = Thread(
+                        target=self._metrics.export, args=[self._read(metrics)], daemon=True
+                    )
+                    sending.start()
         finally:
-            # A daemon, so that an unreachable collector does not keep the process running.
             last = Thread(target=self._flush, args=[self._read(metrics)], daemon=True)
             last.start()
             await asyncio.to_thread(last.join, TIMEOUT_S)

@@ -25,7 +25,9 @@ NodeName = Annotated[str, msgspec.Meta(min_length=1, max_length=64)]
 Key = Annotated[str, msgspec.Meta(min_length=1, max_length=255)]
 Fingerprint = Annotated[bytes, msgspec.Meta(max_length=64)]
 Word = Annotated[str, msgspec.Meta(max_length=64)]
-Text = Annotated[str, msgspec.Meta(max_length=1024)]
+TEXT_LENGTH_MAX = 1024
+PROBLEMS_MAX = 16
+Text = Annotated[str, msgspec.Meta(max_length=TEXT_LENGTH_MAX)]
 Position = tuple[Count, Count, Count]
 """The current term of a node, and term and index of an entry in its log."""
 Acknowledged = Annotated[dict[Text, dict[Word, Position]], msgspec.Meta(max_length=64)]
@@ -208,12 +210,12 @@ class Status(PeerMessage, frozen=True, tag=24):
     1970. least_level, newest_level: feature levels that its version reads. digest_at: a recent
     position, and the running digest of the node there. sync_us: average duration of a disk sync; 0 if
     unknown. memory: used share of its memory limit, in thousandths. backup_at_ms: wall time at which
-    the last complete backup of this process started. access: it requires access tokens.
+    the last complete backup of the cluster started; backup_index: its log position. access: it requires access tokens.
     expired_certificates: the settings with their files. not_connected_to: the members to which it cannot
     send. memory_max: its memory limit in bytes; 0 if unknown. round_trip_ms: its setting.
     measured_round_trip_ms: the longest one to a voter. sent_ms: its monotonic clock. echoes_ms: by peer, the
     last `sent_ms` of that peer plus the time since it arrived. leader_priority: its setting. is_ready: it
-    serves requests.
+    serves requests. problems: see `NodeView`.
     """
 
     boot: Count
@@ -246,6 +248,9 @@ class Status(PeerMessage, frozen=True, tag=24):
     echoes_ms: Annotated[dict[NodeName, Count], msgspec.Meta(max_length=64)] = {}
     leader_priority: Count = 0
     is_ready: bool = False
+    why_not_ready: Text | None = None
+    backup_index: Count = 0
+    problems: Annotated[tuple[Text, ...], msgspec.Meta(max_length=PROBLEMS_MAX)] = ()
 
 
 class TransferRequest(PeerMessage, frozen=True, tag=25):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import signal
 import ssl
 import subprocess
 import sys
@@ -88,7 +87,7 @@ def ports() -> Iterator[list[int]]:
 
 @pytest.mark.long
 async def test_a_node_with_these_certificates(folder: Path, ports: list[int]) -> None:
-    """It serves clients with a certificate, and loads renewed files when it gets SIGHUP."""
+    """It serves clients with a certificate, and loads renewed files."""
     make("node", "n1")
     make("client", "alice")
     http, peers = ports
@@ -123,6 +122,5 @@ async def test_a_node_with_these_certificates(folder: Path, ports: list[int]) ->
             code, out, err = await finish("doctor", *words)
             assert code in {0, 1} and "http_tls_cert expires in 365 days" in out, out + err
             make("node", "n1", "--days", "30")
-            node.send_signal(signal.SIGHUP)
-            while b'"certificate loaded"' not in (line := await node.stdout.readline()):
+            while b'"files loaded"' not in (line := await node.stdout.readline()):
                 assert line

@@ -51,6 +51,38 @@ def test_print_config_as_json(tmp_path: Path) -> None:
     assert json.loads(shown.stdout)["round_trip_ms"] == {"value": 50, "origin": f"file {file}"}
 
 
+@pytest.mark.parametrize("output", ["table", "json"])
+def test_print_config_shows_a_value_of_every_setting(tmp_path: Path, output: str) -> None:
+    file = tmp_path / "file"
+    file.write_text("a secret that is long enough")
+    by_shape = {
+        "NAME": "n1",
+        "TEXT": "text",
+        "ROLE": "role",
+        "URL": "http://a.example:1",
+        "FILE": str(file),
+        "DIR": str(tmp_path),
+        "HOST:PORT": "[::1]:1",
+        "NAME=URL,…": "a=https://a.example,b=https://b.example",
+        "NAME,…": "a.example,b.example",
+        "NETWORK,…": "10.0.0.0/8,::1/128",
+        "NODE=HOST:PORT,…": "n2=a:1,n3=b:1",
+        "HOST:PORT=HOST:PORT,…": "a:1=c:1,b:1=c:2",
+    }
+    given = {
+        entry.variable: by_shape.get(entry.shape)
+        or ("on" if isinstance(entry.default, bool) else str(entry.default))
+        for entry in SETTINGS
+        if entry.key != "secret"
+    }
+    shown = CliRunner().invoke(main, ["serve", "--print-config", "-o", output], env=given)
+    assert shown.exit_code == 0, shown.output
+    for variable, value in given.items():
+        assert f"environment {variable}" in shown.stdout
+        if output == "table" and "," in value:
+            assert value in shown.stdout
+
+
 def test_invalid_settings_end_with_2() -> None:
     """All of them are reported."""
     shown = CliRunner().invoke(main, ["serve", "--http", "nowhere"])
@@ -112,4 +144,4 @@ async def test_invalid_certificates_end_with_2(tmp_path: Path) -> None:
         reason = json.loads(err.splitlines()[-1])["reason"]
         assert reason.startswith(named)
         assert "cannot be used" in reason
-        assert reason.endswith("(PEM)")
+        assert reason.endswith(("(PEM)", "(PEM, without a password)"))

@@ -26,7 +26,7 @@ def node(name: str, **more: Any) -> dict[str, Any]:
     """Return a node as in `/v1/cluster`."""
     told = {"id": name, "http": f"http://{name}", "state": "follower", "applied": 5, "lag": 0}
     told |= {"fronts": {}, "diverged": False, "member": "voter", "address": f"{name}:7201"}
-    told |= {"expired_certificates": []}
+    told |= {"expired_certificates": [], "problems": []}
     return told | {"connected": True, "digest": "aa", "last_heard_ms": 3, "version": "1"} | more
 
 
@@ -111,6 +111,7 @@ class TestVerdicts:
                 {},
                 "n2 cannot write a snapshot, so its log grows: no space",
             ),
+            ({"nodes": [node("n2", problems=["no key"])]}, {}, "n2: no key"),
             ({}, {"http://a:1": "refused"}, "http://a:1 does not respond: refused"),
             (
                 {"nodes": [node("n2", state="unreachable", http="http://a:1")]},
@@ -141,6 +142,11 @@ class TestVerdicts:
         assert (verdict, len(reasons)) == (UNAVAILABLE, 2)
         assert reasons[0] == "no leader, according to n1: writes are not possible"
         assert reasons[1].startswith(said)
+
+    def test_a_node_that_is_not_ready_is_reported_if_there_is_a_leader(self) -> None:
+        nodes = [node("n2", why_not_ready="far behind")]
+        assert judge(state(nodes=nodes), {}) == (DEGRADED, ["n2 is not ready: far behind"])
+        assert len(judge(state(nodes=nodes, leader=None), {})[1]) == 1
 
     def test_an_empty_node_shows_its_advice(self) -> None:
         empty = state(leader=None, why_not_ready="run coterie init")
@@ -173,7 +179,7 @@ class TestCommand:
         assert code == 0
         assert out.splitlines()[-2:] == [
             "1 voter, tolerates no failure; cluster id c1",
-            "last backup: none since the nodes started",
+            "last backup: none",
         ]
 
     async def test_priorities_are_shown(self) -> None:

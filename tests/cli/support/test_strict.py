@@ -48,7 +48,7 @@ def test_no_command_accepts_a_single_value_twice() -> None:
         ("tasks put a --file b --data c", "--data cannot"),
         ("sessions open --meta a=1 --meta a=2", '"a" is given more than once'),
         ("backup - --keep 2", "--keep needs a folder"),
-        ("backup - --every 1h", "--every needs a folder"),
+        ("backup - --keep 1", "--keep needs a folder"),
         ("backup list", "No such command 'list'"),
         ("backup --timeout 1s list", "No such command 'list'"),
     ],

@@ -162,13 +162,14 @@ async def test_a_timeout_before_the_connection_is_a_definite_error(
     monkeypatch.setattr(socket, "getaddrinfo", resolve_late)
     with socket.create_server(("127.0.0.1", 0)) as server:
         try:
-            endings = await both(f"node.example:{server.getsockname()[1]}", WRITE, timeout_ms=100)
+            endings = await both(f"late.example:{server.getsockname()[1]}", WRITE, timeout_ms=100)
         finally:
             has_failed.set()
         assert [each[1:3] for each in endings] == [("unreachable", True)] * 2
-        # The thread of the blocking client cannot be cancelled, so it still connects.
-        with server.accept()[0] as connection:
-            assert connection.recv(1) == b""
+        assert all("DNS: cannot resolve late.example" in str(each) for each in endings)
+        server.setblocking(False)
+        with pytest.raises(BlockingIOError):
+            server.accept()
 
 
 async def test_tls_certificates_are_verified(tmp_path: Path) -> None:

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 
 from coterie.client.aio import AsyncClient
-from coterie.client.rpc import channel, polls, retry, transport
+from coterie.client.rpc import channel, operations, polls, retry, transport
+from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.events import Event
 from coterie.client.rpc.retry import Policy
 from coterie.gateway.server import Gateway, GatewaySettings
@@ -20,6 +21,7 @@ from coterie.net.keepalive import keep_alive
 from coterie.testing.local_node import LocalNode
 from tests.client.network import Proxy
 from tests.host.systems import needs_linux
+from tests.name_server import name_server
 from tests.polling import until
 
 FAST_RETRIES = Policy(attempt_ms=1_000, connect_ms=500, pause_first_ms=1, pause_most_ms=5)
@@ -227,13 +229,32 @@ async def test_a_name_is_resolved_again_if_its_address_does_not_respond(
 ) -> None:
     """The node has moved."""
     _, _, port = node.http.rpartition(":")
-    loop = asyncio.get_running_loop()
-    addresses = ["127.0.0.2", "127.0.0.1"]
+    addresses, real = ["127.0.0.2", "127.0.0.2", "127.0.0.1"], socket.getaddrinfo
 
-    async def getaddrinfo(host: str, port: int, **_: object) -> list[Any]:
+    def getaddrinfo(host: str, port: int, *more: Any, **options: Any) -> list[Any]:
+        if host != "node.example":
+            return real(host, port, *more, **options)
         address = addresses.pop(0) if len(addresses) > 1 else addresses[0]
         return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, port))]
 
-    monkeypatch.setattr(loop, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     async with AsyncClient(f"node.example:{port}", policy=FAST_RETRIES) as client:
         assert (await client.cluster()).node == "n1"
+
+
+@pytest.mark.parametrize("uses_channel", [True, False])
+async def test_new_connections_do_not_wait_for_dns(
+    node: LocalNode, monkeypatch: pytest.MonkeyPatch, uses_channel: bool
+) -> None:
+    """With a dead name server, a failover would take 5 s. The first address refuses connections."""
+    monkeypatch.setenv("COTERIE_NO_CHANNEL", "" if uses_channel else "1")
+    with name_server() as dns:
+        endpoint = f"{dns.name}:{node.http.rpartition(':')[2]}"
+        dns.addresses = ["::1", "127.0.0.1"]
+        dns.responds.set()
+        for _ in range(2):
+            async with AsyncClient(endpoint, timeout_ms=30_000) as client:
+                assert (await client.cluster()).node == "n1"
+            blocking = BlockingClient([f"http://{endpoint}"], timeout_ms=30_000)
+            assert (await asyncio.to_thread(blocking.send, operations.get_cluster())).node == "n1"
+            dns.responds.clear()

@@ -67,6 +67,17 @@ async def client(root: Caller, principal: str, *rights: str) -> Caller:
     return Caller(root.api, f"ct_{principal}_secret")
 
 
+async def test_backups_have_their_own_right(make_api: MakeApi) -> None:
+    """It also shows the cluster, but changes nothing. No right to read includes it."""
+    _, root = await guarded(make_api)
+    saver = await client(root, "saver", "admin backups")
+    assert (await saver.call("GET /v1/cluster/backup")).status == 200
+    assert (await saver.call("GET /v1/cluster")).status == 200
+    assert (await saver.call("DELETE /v1/cluster/members/n2")).status == 403
+    other = await client(root, "other", "use *", "admin cluster")
+    assert (await other.call("GET /v1/cluster/backup")).status == 403
+
+
 async def test_requests_need_a_token(make_api: MakeApi) -> None:
     """Only health checks and the documentation are open."""
     api, root = await guarded(make_api)

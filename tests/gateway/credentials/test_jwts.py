@@ -183,7 +183,7 @@ async def test_a_wait_ends_when_its_key_is_removed(node: Node, provider: Provide
 
 
 async def test_renewed_keys_replace_the_old_ones(node: Node, provider: Provider) -> None:
-    """A file that cannot be used is reported once, and changes nothing."""
+    """A file that cannot be used is reported each time, and changes nothing."""
     await node.set_role(ROLE, "read *")
     old = provider.sign()
     assert (await node.call(old)).status == 200
@@ -192,7 +192,8 @@ async def test_renewed_keys_replace_the_old_ones(node: Node, provider: Provider)
         provider.file.write_text(text, encoding="utf-8")
         with pytest.raises(ConfigError, match="expected a readable JWKS file"):
             node.issuer.renew()
-        assert not node.issuer.renew()
+        with pytest.raises(ConfigError):
+            node.issuer.renew()
     assert (await node.call(old)).status == 200
     provider.renew()
     assert node.issuer.renew()

@@ -63,6 +63,8 @@ async def test_show_the_cluster(api: Api) -> None:
                 "round_trip_ms": None,
                 "measured_round_trip_ms": None,
                 "leader_priority": None,
+                "why_not_ready": None,
+                "problems": [],
             }
         ],
     }

@@ -21,7 +21,6 @@ from coterie.api.schema.durations import roughly
 from coterie.cli.admin.status import is_empty, request_states, several_clusters
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
-    Duration,
     cluster_options,
     echo_err,
     exit_with,
@@ -49,7 +48,7 @@ EPILOG = """
 Examples:
   coterie backup /backups/orders.backup
   coterie backup - | ssh backup-host 'cat > orders.backup'
-  coterie backup --every 1h --keep 24 /backups
+  coterie backup --keep 24 /backups
   coterie backup verify /backups/orders.backup
 
 Exit codes: 0 success, 1 the file cannot be written, is not a complete backup, or breaks rules, 2 invalid
@@ -88,13 +87,11 @@ def command() -> None:
 
 @command.command("create", epilog=EPILOG)
 @click.argument("file", type=click.Path(path_type=Path, allow_dash=True))
-@click.option("--every", "every_ms", type=Duration(1_000), help="Repeat it; FILE is a folder then.")
 @click.option("--keep", type=click.IntRange(1), help="Delete all but the newest; FILE is a folder.")
 @timeout_option("Time limit for finding a node that sends a backup.", "1m")
 @cluster_options
 def create(
     file: Path,
-    every_ms: int | None,
     keep: int | None,
     timeout_ms: int,
     endpoints: tuple[str, ...],
@@ -103,22 +100,15 @@ def create(
 
     The file appears when it is complete. It includes every write that was acknowledged before the start of the command. If FILE is a folder,
     the name contains the cluster and the time; with `-`, the backup is written to standard output.
+
+    With access control, it needs the right "admin backups". For regular backups, run it from a timer or a CronJob.
     """
     if str(file) == "-":
-        for flag in ("--every", "--keep"):
-            refuse_option(flag, "needs a folder, not standard output")
+        refuse_option("--keep", "needs a folder, not standard output")
     # Remove the unfinished file.
-    signal.signal(
-        signal.SIGTERM, lambda *_: sys.exit(exits.DONE if every_ms else exits.UNAVAILABLE)
-    )
-    is_folder = file.is_dir() or every_ms is not None or keep is not None
-    due_s = time.monotonic()
-    while True:
-        code = _back_up(file, endpoints, timeout_ms / 1_000, is_folder=is_folder, keep=keep)
-        if every_ms is None:
-            exit_with(code)
-        due_s += every_ms / 1_000
-        time.sleep(max(0.0, due_s - time.monotonic()))
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(exits.UNAVAILABLE))
+    is_folder = file.is_dir() or keep is not None
+    exit_with(_back_up(file, endpoints, timeout_ms / 1_000, is_folder=is_folder, keep=keep))
 
 
 @command.command("verify")
@@ -199,6 +189,10 @@ class _DownloadFailed(Exception):
     """No node has sent a complete backup."""
 
 
+class _Denied(_DownloadFailed):
+    """The client may not make a backup."""
+
+
 def _save(
     file: Path, endpoints: tuple[str, ...], until_s: float, *, is_folder: bool
 ) -> tuple[BackupInfo, int, Path]:
@@ -277,8 +271,11 @@ def _download(
                 return reader.finish(), reader.size
             except (BackupInvalid, _DownloadFailed) as error:
                 failures.append(str(error))
-                if isinstance(error, BackupInvalid) and reader.size and reader.info is None:
-                    # The node writes another format, and would do so again.
+                is_other_format = (
+                    isinstance(error, BackupInvalid) and reader.size and not reader.info
+                )
+                if is_other_format or isinstance(error, _Denied):
+                    # The node would do the same again.
                     until_s = 0
             if reader.size:
                 if not file.seekable():
@@ -318,7 +315,8 @@ def _pieces(url: str) -> Iterator[bytes]:
                 yield piece
     except urllib.error.HTTPError as error:
         with error, contextlib.suppress(ValueError, KeyError, TypeError):
-            raise _DownloadFailed(f"{url}: {json.load(error)['detail']}") from None
+            failed = _Denied if error.code in {401, 403} else _DownloadFailed
+            raise failed(f"{url}: {json.load(error)['detail']}") from None
         raise _DownloadFailed(f"{url}: {error}") from None
     except http.client.IncompleteRead:
         raise _DownloadFailed(

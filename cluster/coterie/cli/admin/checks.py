@@ -134,7 +134,7 @@ def certificate(config: Config, now_s: float) -> list[Finding]:
         left_s = each.expires_s - now_s
         found = f"{each.expiring} {validity_text(each.expires_s, now_s)}"
         state: State = "ok" if left_s >= EXPIRES_SOON_S else "warning" if left_s > 0 else "wrong"
-        hint = "renew it on every node; running nodes load the new files within 30 s"
+        hint = "renew it on every node; running nodes load the new files within seconds"
         findings.append(Finding(check, state, found, "" if state == "ok" else hint))
     return findings
 

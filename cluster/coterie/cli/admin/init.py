@@ -250,7 +250,11 @@ class _Nodes:
                 # A fixed position: with clients at work, some node always lags.
                 first = first or (state if state.ready else None)
                 wanted = max(2, (first or state).commit)
-                late = [n.id for n in state.nodes if not n.connected or (n.applied or 0) < wanted]
+                late = [
+                    n.id
+                    for n in state.nodes
+                    if not n.connected or n.why_not_ready or (n.applied or 0) < wanted
+                ]
                 if first and state.ready and not late:
                     return first
             if time.monotonic() >= deadline_s:

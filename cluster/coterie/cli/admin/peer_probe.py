@@ -16,6 +16,7 @@ from coterie.cli.admin.checks import Finding
 from coterie.config.certificates import Certificates
 from coterie.config.settings import Config
 from coterie.config.values import Address, reason_of
+from coterie.net.resolver import NotResolved, resolve_async
 from coterie.peers.admission import Probe, Reason
 from coterie.peers.handshake import NONCE_BYTES, Dialler, HandshakeRefused
 
@@ -37,10 +38,12 @@ async def probe(config: Config, peer: str, address: Address) -> Finding:
         config: settings of this node.
     """
     try:
+        host, port = config.connect_to.get(str(address), address)
+        ips = await resolve_async(host)
         async with asyncio.timeout(TIMEOUT_S):
             anonymous = Probe(config.cluster, config.node, [config.secret[0].encode()], {})
             dialler = Dialler(anonymous, peer, secrets.token_bytes(NONCE_BYTES))
-            if await _handshake(dialler, config, peer, address):
+            if await _handshake(dialler, config, peer, ips, port):
                 return Finding(f"peer {peer}", "ok", f"{address} accepts this node")
         found = f"{address} closed the connection"
         hint = "check that it is the peer address of a node, and that both or neither use TLS"
@@ -50,6 +53,8 @@ async def probe(config: Config, peer: str, address: Address) -> Finding:
     except TimeoutError:
         found = f"{address} does not respond"
         hint = "check that it is the peer address of a node, and the firewall"
+    except NotResolved as error:
+        found, hint = str(error), "check its address in peers, and the name servers"
     except ssl.SSLError as error:
         found = f"{address}: TLS error: {error.reason or error}"
         hint = "check tls_cert, tls_key and tls_ca"
@@ -59,27 +64,30 @@ async def probe(config: Config, peer: str, address: Address) -> Finding:
     return Finding(f"peer {peer}", "wrong", found, hint)
 
 
-async def _handshake(dialler: Dialler, config: Config, peer: str, address: Address) -> bool:
+async def _handshake(
+    dialler: Dialler, config: Config, peer: str, ips: list[str], port: int
+) -> bool:
     """Return whether the peer accepted everything but the identity; False if it disconnected."""
     context = Certificates(config).client if config.has_tls else None
-    reader, writer = await asyncio.open_connection(
-        *config.connect_to.get(str(address), address),
-        ssl=context,
-        server_hostname=peer if context else None,
-    )
-    has_proved = False
+    for ip in ips:
+        try:
+            reader, writer = await asyncio.open_connection(
+                ip, port, ssl=context, server_hostname=peer if context else None
+            )
+            break
+        except OSError as error:
+            if ip == ips[-1] or isinstance(error, ssl.SSLError):
+                raise
     try:
         writer.write(dialler.hello())
         while True:
             data = await reader.read(1024)
             if not data:
                 return False
-            proof = dialler.receive(data)
-            has_proved = has_proved or bool(proof)
-            writer.write(proof)
+            writer.write(dialler.receive(data))
     except HandshakeRefused as refusal:
         # The identity is checked last, after our proof that we know the secret.
-        if refusal.reason is Reason.MALFORMED and has_proved:
+        if refusal.reason is Reason.MALFORMED and dialler.has_proved:
             return True
         raise
     finally:

@@ -24,21 +24,31 @@ from coterie.cli.support.options import (
 )
 from coterie.cli.support.rendering import FORMATS, table
 from coterie.client.rpc import operations
+from coterie.client.rpc.environment import hosts_of
 from coterie.client.rpc.known_cluster import conflict_of
 from coterie.client.rpc.responses import ClusterView, NodeView
 from coterie.client.rpc.retry import UNREACHABLE_HINT, Policy
-from coterie.errors import CoterieError, WrongCluster
+from coterie.errors import CoterieError, Refused, WrongCluster
 from coterie.host.clock import wall_ms
 
 POLL_S = 0.2
-HEALTHY, DEGRADED, UNAVAILABLE = 0, 1, 4
-VERDICTS = {HEALTHY: "healthy", DEGRADED: "degraded", UNAVAILABLE: "unavailable"}
+# Two dead name servers delay a lookup by 10 s.
+DNS_S_MAX = 15.0
+HEALTHY, DEGRADED, UNKNOWN, UNAVAILABLE = 0, 1, 2, 4
+VERDICTS = {
+    HEALTHY: "healthy",
+    DEGRADED: "degraded",
+    UNKNOWN: "unknown",
+    UNAVAILABLE: "unavailable",
+}
 KEEP_ONE_CLUSTER = (
     "each can grant the same lock: find the cluster with your data (coterie status --endpoints URL), and "
     "stop the nodes of the others, or correct the endpoints"
 )
 FINISH_UPGRADE = "if the new version works well, run: coterie upgrade finish"
 _START_NODES = "start the nodes that are down, and check their logs"
+_DENIED = "access denied"
+_SIGN_IN = 'set COTERIE_ACCESS_TOKEN to a token with the right "read cluster"'
 
 EPILOG = """
 \b
@@ -47,8 +57,8 @@ Examples:
   coterie status --wait 1m                        # after the restart of a node
   coterie status --endpoints 10.0.0.1:7101 -o json | jq -r .leader
 
-Exit codes: 0 healthy, 1 degraded (it serves requests, but has a problem), 4 unavailable (no leader,
-no node responds, or the endpoints belong to different clusters).
+Exit codes: 0 healthy, 1 degraded (it serves requests, but has a problem), 2 unknown (access is denied),
+4 unavailable (no leader, no node responds, or the endpoints belong to different clusters).
 """
 
 
@@ -86,7 +96,7 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
             verdict, reasons = DEGRADED, lagging
         if conflict := several_clusters(states):
             best, verdict, reasons = None, UNAVAILABLE, [conflict, KEEP_ONE_CLUSTER]
-        if verdict == HEALTHY or time.monotonic() >= end_s:
+        if verdict in {HEALTHY, UNKNOWN} or time.monotonic() >= end_s:
             break
         time.sleep(POLL_S)
     health = {"health": VERDICTS[verdict], "reasons": reasons, "failures": failures}
@@ -94,7 +104,7 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
     leader = best.leader if best else None
     rendering.echo(output, view, name=leader, text=_as_table(best, verdict, reasons))
     if not states:
-        click.echo(UNREACHABLE_HINT, err=True)
+        click.echo(_SIGN_IN if verdict == UNKNOWN else UNREACHABLE_HINT, err=True)
     exit_with(verdict)
 
 
@@ -156,9 +166,15 @@ def judge(best: ClusterView | None, failures: Mapping[str, str]) -> tuple[int, l
         best: the most reliable view; None if no node responded.
         failures: errors by endpoint.
     """
-    silent = {url: f"{url} does not respond: {why}" for url, why in failures.items()}
+    denied = {url: why for url, why in failures.items() if why.startswith(_DENIED)}
+    silent = {
+        url: f"{url} does not respond: {why}" for url, why in failures.items() if url not in denied
+    }
     problems = [] if best is None else list(_problems(best, silent))
     problems += [Problem(reason, _START_NODES) for reason in silent.values()]
+    problems += [Problem(f"{url}: {why}", _SIGN_IN) for url, why in denied.items()]
+    if best is None and denied:
+        return UNKNOWN, problems
     if best is None or best.leader is None:
         return UNAVAILABLE, problems
     return (DEGRADED if problems else HEALTHY), problems
@@ -198,6 +214,11 @@ def _problems(best: ClusterView, silent: dict[str, str]) -> Iterator[Problem]:
                 yield Problem(f"{reason}: {why}", "check its address, settings and data folder")
             else:
                 yield Problem(reason, _START_NODES)
+        elif node.why_not_ready and best.leader and node.member != "joining" and not node.diverged:
+            yield Problem(
+                f"{node.id} is not ready: {node.why_not_ready}",
+                "wait before you stop another node; if this does not end, see its log",
+            )
     for one, other in best.missing_connections:
         yield Problem(
             f"{one} and {other} have no connection, and may elect no leader if this one fails: compare "
@@ -248,6 +269,15 @@ def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
             f"{node.id} cannot write a snapshot, so its log grows: {node.storage.snapshot_error}",
             "nothing is lost, and it tries again; check its disk and memory, or report a bug",
         )
+    if node.storage and node.storage.missing_file:
+        yield Problem(
+            f"the file {node.storage.missing_file} of {node.id} was deleted or replaced, so a restart "
+            "loses its data: run coterie backup now",
+            "then start it with an empty data folder and replace it, one node at a time; or restore the backup",
+        )
+    if node.state != "unreachable":
+        for problem in node.problems:
+            yield Problem(f"{node.id}: {problem}", "correct this before you restart any node")
     if node.access is False and any(other.access for other in best.nodes):
         yield Problem(
             f"{node.id} has no access control, unlike other nodes: its clients may do everything",
@@ -256,7 +286,7 @@ def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
     for name in node.expired_certificates:
         yield Problem(
             f"the certificate in {name} of {node.id} has expired: new connections fail",
-            "replace the files; running nodes load them within 30 s",
+            "replace the files; running nodes load them within seconds",
         )
 
 
@@ -290,6 +320,10 @@ def request_each(
     endpoints: Iterable[str], timeout_ms: int
 ) -> dict[str, ClusterView | CoterieError]:
     """Request the view of every endpoint at the same time; return views or errors by URL."""
+    from coterie.net import resolver
+
+    # Slow DNS is not a failure of a node.
+    resolver.prefetch(hosts_of(endpoints := list(endpoints)), DNS_S_MAX)
     # A retry would hide a problem.
     policy = Policy(attempt_ms=timeout_ms, connect_ms=timeout_ms, attempts_max=1)
     clients = {url: blocking_client([url], timeout_ms, policy) for url in endpoints}
@@ -321,6 +355,8 @@ def request_states(
         why = result.detail.removeprefix(f"{url}: ")
         if result.code.startswith("http_"):
             why = f"unexpected status {result.code[5:]}: this address is not that of a node"
+        elif isinstance(result, Refused) and result.status in {401, 403}:
+            why = f"{_DENIED}: {why}"
         hint = exits.address_hint(result)
         failures[url] = why if hint is None else f"{why}; {hint}"
     return states, failures
@@ -366,7 +402,7 @@ def _summary(best: ClusterView) -> list[str]:
     voters, tolerated = len(best.voters), best.failures_tolerated
     if not voters:
         return []
-    backup = "none since the nodes started"
+    backup = "none"
     if at_ms := max(node.backup_at_ms or 0 for node in best.nodes):
         backup = f"{roughly(max(0, wall_ms() - at_ms))} ago"
     failures = f"{tolerated} failures" if tolerated > 1 else f"{tolerated or 'no'} failure"

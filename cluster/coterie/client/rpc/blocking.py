@@ -23,7 +23,7 @@ from coterie.api.schema.durations import roughly
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.environment import proxy_for, shuffled
+from coterie.client.rpc.environment import hosts_of, proxy_for, shuffled
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import (
@@ -39,8 +39,9 @@ from coterie.client.rpc.retry import (
 )
 from coterie.client.rpc.slots import Slots
 from coterie.errors import CoterieError, WrongCluster
+from coterie.net import resolver
 
-# Attempts have their own time limits, but resolving a name can take longer.
+# Attempts have their own time limits, but these apply to each address of a host, and to each read.
 OVERTIME_MS = 500
 
 
@@ -68,6 +69,7 @@ class BlockingClient:
         self._policy = Policy() if policy is None else policy
         self._tls = tls
         self._slots = Slots()
+        resolver.prefetch(hosts_of(self._endpoints))
 
     def send(self, request: ApiRequest[R]) -> R:
         """Send the request of an operation as `call` does, and return its decoded response."""
@@ -162,9 +164,7 @@ class BlockingClient:
                     continue
                 sent, sending = next(iter(running.values()))
                 if sending.acquire(blocking=False):
-                    outcome = AttemptFailed(
-                        "unsent", "no connection in time; check the name service"
-                    )
+                    outcome = AttemptFailed("unsent", "no connection in time")
                 else:
                     outcome = AttemptFailed("late", "no response in time")
             if running.pop(sent.endpoint, None) is None:
@@ -236,7 +236,7 @@ class BlockingClient:
         host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
         try:
             if (proxy := proxy_for(step.endpoint)) is None:
-                made = socket.create_connection((host, port), step.connect_ms / 1_000)
+                made = _connect(host, port, step.connect_ms / 1_000)
             else:
                 made = _tunnel(proxy, host, port, step.connect_ms / 1_000)
         except TimeoutError as error:
@@ -258,6 +258,15 @@ class BlockingClient:
             raise AttemptFailed("unsent", _reason(error)) from error
 
 
+def _connect(host: str, port: int, timeout_s: float) -> socket.socket:
+    """Connect to the first address of a host that accepts it."""
+    *others, last = resolver.resolve(host, timeout_s)
+    for ip in others:
+        with contextlib.suppress(OSError):
+            return socket.create_connection((ip, port), timeout_s)
+    return socket.create_connection((last, port), timeout_s)
+
+
 def _tunnel(proxy: str, host: str, port: int, timeout_s: float) -> socket.socket:
     """Return a connection through an HTTP proxy."""
     url, headers = urlsplit(proxy), {}
@@ -267,6 +276,8 @@ def _tunnel(proxy: str, host: str, port: int, timeout_s: float) -> socket.socket
         credentials = unquote(f"{url.username}:{url.password or ''}").encode()
         headers["Proxy-Authorization"] = f"Basic {base64.b64encode(credentials).decode()}"
     connection = http.client.HTTPConnection(url.hostname or "", url.port, timeout_s)
+    # The hook by which `http.client` connects.
+    connection._create_connection = lambda at, *_: _connect(at[0], at[1], timeout_s)  # type: ignore[attr-defined]
     connection.set_tunnel(host, port, headers)
     try:
         connection.connect()

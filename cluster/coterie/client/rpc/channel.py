@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import contextlib
 import math
 import os
 import re
 import ssl
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeAlias, cast
 from urllib.parse import urlsplit
@@ -27,6 +28,7 @@ from coterie.client.rpc.retry import CLUSTER, RESPONSE_BYTES_MAX, AttemptFailed,
 from coterie.client.rpc.running_attempt import RunningAttempt
 from coterie.net import websocket
 from coterie.net.keepalive import keep_alive
+from coterie.net.resolver import NotResolved, resolve_async
 
 # Larger requests use HTTP, so that they do not delay keepalives. The window limits its own calls.
 ITEM_BYTES_MAX: Final = TEXT_LENGTH_MAX
@@ -116,6 +118,7 @@ class Channel(asyncio.Protocol):
         self._used_at = loop.time()
         self._confirm_by = math.inf
         self._is_open = self._is_suspect = self._is_retired = self._is_closed = False
+        self._is_resolved = False
         self._patient_until = self._used_at + BUSY_NODE_S * should_work
         self._timer = loop.call_later(open_s, self._time_out)
         self.closed: asyncio.Future[None] = loop.create_future()
@@ -213,20 +216,32 @@ class Channel(asyncio.Protocol):
                 fields[CLUSTER] = self.cluster_id
             request = websocket.handshake(PATH, self._key, JSON, fields)
             tls = (self._tls or _default_tls()) if url.scheme == "https" else None
-            stream, _ = await self._loop.create_connection(
-                lambda: self, url.hostname or "", url.port or 443, ssl=tls
-            )
+            stream = await self._open_stream(url.hostname or "", url.port or 443, tls)
             keep_alive(stream.get_extra_info("socket"))
             stream.write(request)
         except asyncio.CancelledError:
             # uvloop does not report the end of a connection that is cancelled as it is made.
             self.connection_lost(None)
             raise
-        except ConnectionRefusedError as error:
+        except (ConnectionRefusedError, NotResolved) as error:
             self.close(str(error))
         except (OSError, ValueError, RuntimeError) as error:
             # If HTTP has the same error, the caller gets it from there.
             self._fail(str(error))
+
+    async def _open_stream(
+        self, host: str, port: int, tls: ssl.SSLContext | None
+    ) -> asyncio.Transport:
+        """Connect to the first address of a host that accepts it."""
+        *others, last = await resolve_async(host)
+        self._is_resolved = True
+        connect = partial(
+            self._loop.create_connection, lambda: self, ssl=tls, server_hostname=tls and host
+        )
+        for ip in others:
+            with contextlib.suppress(OSError):
+                return (await connect(ip, port))[0]
+        return (await connect(last, port))[0]
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._stream = cast(asyncio.Transport, transport)
@@ -239,6 +254,9 @@ class Channel(asyncio.Protocol):
 
     def _time_out(self) -> None:
         why = "no handshake in time"
+        if not self._is_resolved:
+            self.close(why)  # HTTP reports the reason.
+            return
         if self._loop.time() >= self._patient_until:
             self._fail(why)
             return

@@ -48,6 +48,11 @@ def shuffled(urls: Iterable[str]) -> list[str]:
     return order
 
 
+def hosts_of(urls: Iterable[str]) -> list[str]:
+    """Return the hosts that a client connects to for these base URLs."""
+    return [urlsplit(proxy_for(url) or url).hostname or "" for url in urls]
+
+
 def proxy_for(url: str) -> str | None:
     """Return the URL of the proxy for an HTTPS URL, by HTTPS_PROXY and NO_PROXY; None without one.
 

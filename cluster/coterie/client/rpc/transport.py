@@ -27,7 +27,7 @@ from coterie.api.schema.durations import roughly
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.channel import Channel, ChannelCallbacks, Push
-from coterie.client.rpc.environment import proxy_for
+from coterie.client.rpc.environment import hosts_of, proxy_for
 from coterie.client.rpc.requests import Response
 from coterie.client.rpc.retry import (
     RESPONSE_BYTES_MAX,
@@ -43,6 +43,7 @@ from coterie.client.rpc.retry import (
 from coterie.client.rpc.running_attempt import RunningAttempt, wake
 from coterie.client.rpc.window import Window
 from coterie.errors import ClientClosed
+from coterie.net import resolver
 from coterie.net.keepalive import keep_alive
 
 # How long a node is asked over HTTP after a channel to it has not worked.
@@ -101,6 +102,8 @@ class Transport:
         # The number of first polls in progress. They have their own window, so that they never wait for puts.
         self.acquires = 0
         self.acquire_window = Window(self._open_channel)
+        # A failover must not wait for DNS.
+        resolver.prefetch(hosts_of(endpoints))
 
     async def close(self) -> None:
         """Close all connections."""
@@ -222,13 +225,9 @@ class Transport:
     def node_is_silent(self, endpoint: str, since: float) -> None:
         """Move requests that wait at a node without a timely response to the next node.
 
-        The node's name is resolved again.
-
         Args:
             since: loop time of the request. Channels that were silent since then are replaced.
         """
-        if self._http is not None and isinstance(self._http.connector, aiohttp.TCPConnector):
-            self._http.connector.clear_dns_cache()
         self._cancel_polls(endpoint)
         for channel in self._channels[endpoint]:
             channel.suspect(since)
@@ -362,6 +361,8 @@ class Transport:
                     limit=0,
                     ssl=True if self._tls is None else self._tls,
                     socket_factory=_socket,
+                    resolver=_Resolver(),
+                    use_dns_cache=False,
                 ),
                 timeout=aiohttp.ClientTimeout(total=None),
                 # Proxies may set cookies; the API does not use them.
@@ -371,6 +372,30 @@ class Transport:
             # nothing was sent.
             self._http._retry_connection = False
         return self._http
+
+
+class _Resolver(aiohttp.abc.AbstractResolver):
+    """Passes the lookups of aiohttp to `net/resolver.py`."""
+
+    async def resolve(
+        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
+    ) -> list[aiohttp.abc.ResolveResult]:
+        running = _ATTEMPT.get(None)
+        timeout_s = None if running is None else running.sent.connect_ms / 1_000
+        return [
+            {
+                "hostname": host,
+                "host": ip,
+                "port": port,
+                "family": socket.AF_INET6 if ":" in ip else socket.AF_INET,
+                "proto": 0,
+                "flags": socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
+            }
+            for ip in await resolver.resolve_async(host, timeout_s)
+        ]
+
+    async def close(self) -> None:
+        pass
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -436,10 +461,11 @@ def _reason(error: Exception) -> str:
         error, aiohttp.ClientSSLError
     ):
         return str(error)
-    number = error.os_error.errno
-    # Numbers below 0 are errors of name resolution, which have their own text.
-    reason = os.strerror(number) if number and number > 0 else error.os_error.strerror
     prefix = "HTTPS_PROXY: " if isinstance(error, aiohttp.ClientProxyConnectionError) else ""
+    if isinstance(error.os_error, resolver.NotResolved):
+        return prefix + str(error.os_error)
+    number = error.os_error.errno
+    reason = os.strerror(number) if number else error.os_error.strerror
     return prefix + (reason.lower() if reason else str(error))
 
 

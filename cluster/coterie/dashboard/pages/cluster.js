@@ -10,6 +10,7 @@ import { amount, badge, code, facts, heading, hint, meter, moment, section, smal
 export async function cluster(reader) {
   const view = await reader.get("/v1/cluster");
   const canUpgrade = view.nodes.every((node) => (node.newest_level ?? 0) > view.level);
+  const backupAtMs = Math.max(...view.nodes.map((node) => node.backup_at_ms ?? 0));
   return [
     heading("Cluster", `As node ${view.node} sees it.`, backup(view.cluster)),
     facts({
@@ -22,6 +23,7 @@ export async function cluster(reader) {
       ],
       Term: number(view.term),
       "Log position": number(view.commit),
+      "Last complete backup": backupAtMs ? moment(backupAtMs) : "none",
       "Feature level": [view.level, small(canUpgrade && ["Raise it with ", code("coterie upgrade finish")])],
     }),
     section(
@@ -50,12 +52,8 @@ export async function cluster(reader) {
           (storage.snapshot_at_ms
             ? [bytes(storage.snapshot_bytes), small(relative(storage.snapshot_at_ms))]
             : "none yet"),
-        "Last complete backup": (node) => moment(node.backup_at_ms),
       }),
-      hint(
-        "A node forgets its last backup when it restarts. For regular backups, use ",
-        code("coterie backup --every 1h --keep 24 FOLDER"),
-      ),
+      hint("For regular backups, let a timer run ", code("coterie backup --keep 24 FOLDER")),
     ),
   ];
 }
@@ -86,7 +84,7 @@ const backup = (name) =>
     label: "Download backup",
     question: "Download a backup?",
     effect: "The file contains the whole state, including the bodies of jobs. The cluster keeps serving.",
-    needs: ["admin cluster"],
+    needs: ["admin backups"],
     async run() {
       const response = await request("/v1/cluster/backup");
       const href = URL.createObjectURL(await response.blob());

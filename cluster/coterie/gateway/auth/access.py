@@ -65,7 +65,10 @@ def check(
     principal = request.principal
     if command is not None:
         return request, check_command(machine, command, principal)
-    if isinstance(route, Backup) or (isinstance(route, Local) and route.method != "GET"):
+    if isinstance(route, Backup):
+        # Not `read`: a backup has secrets, which `read *` must not show.
+        needs = [Need("admin", "backups")]
+    elif isinstance(route, Local) and route.method != "GET":
         needs = [Need("admin", route.tag)]
     elif "prefix" in request.query and not request.path and route.tag not in {"watch", "overview"}:
         # A list: only the names that may be read.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from coterie.api.batch import Batch, Batched
@@ -61,12 +61,7 @@ class AuditLog:
 
     def covers(self, command: Command | None, needs: Iterable[Need]) -> bool:
         """Return whether a write that needs these rights belongs in this log."""
-        for need in needs:
-            if need.verb == "admin":
-                return True
-        if type(command) is Batch:
-            return any(self.covers(one, ()) for one in command.commands)
-        return self._has_all_writes or type(command) in _REVOCATIONS
+        return self._has_all_writes or _is_administration(command, needs)
 
     def changed(
         self,
@@ -75,7 +70,7 @@ class AuditLog:
         call: str,
         status: int,
         *,
-        needs: Iterable[Need],
+        needs: Collection[Need],
         index: int | None,
         command: Command | None,
         outcome: Outcome | None,
@@ -98,7 +93,7 @@ class AuditLog:
                     described["refused"] = one.code
         elif command is not None:
             line["commands"] = [_describe(command)]
-        logs.AUDIT.write("request", line)
+        logs.AUDIT.write("request", line, is_routine=not _is_administration(command, needs))
 
     def unchanged(self, principal: Principal, address: str, call: str, status: int) -> bool:
         """Log a request without an effect, or only count it if there are many. Return whether it was logged."""
@@ -108,7 +103,8 @@ class AuditLog:
         self._counts[key] += 1
         if self._counts[key] > SAMPLE_LINES:
             return False
-        logs.AUDIT.write("request", _line(principal, address, call[:_SAMPLE_CALL_MAX], status))
+        line = _line(principal, address, call[:_SAMPLE_CALL_MAX], status)
+        logs.AUDIT.write("request", line, is_routine=True)
         return True
 
     def summarize(self) -> None:
@@ -120,6 +116,15 @@ class AuditLog:
             if count > SAMPLE_LINES:
                 line = {"principal": principal, "status": status, "count": count - SAMPLE_LINES}
                 logs.AUDIT.write("requests left out", line)
+
+
+def _is_administration(command: Command | None, needs: Iterable[Need]) -> bool:
+    for need in needs:
+        if need.verb == "admin":
+            return True
+    if type(command) is Batch:
+        return any(type(one) in _REVOCATIONS for one in command.commands)
+    return type(command) in _REVOCATIONS
 
 
 def _line(principal: Principal, address: str, call: str, status: int) -> dict[str, object]:

@@ -44,7 +44,7 @@ class JwtIssuers:
         """Read the files again; return whether one has changed.
 
         Raises:
-            ConfigError: a file cannot be used; its old keys stay in use. The same error is raised only once.
+            ConfigError: a file cannot be used; its old keys stay in use.
         """
         before, problems = self.revision, []
         for name in self._names.values():
@@ -55,9 +55,8 @@ class JwtIssuers:
                 text = ""
             if text == self._texts.get(name):
                 continue
-            self._texts[name] = text
             if keys := _keys_in(text):
-                self._keys[name] = keys
+                self._texts[name], self._keys[name] = text, keys
                 self.revision += 1
             else:
                 wanted = f"a readable JWKS file with keys for {' or '.join(ALGORITHMS)}"

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 KIND_OF: Final = {kind: "jobs" if kind == "tube" else f"{kind}s" for kind in COLLECTIONS}
 """The kinds of objects in rights, by those of the state machine."""
 
-KINDS: Final = (*KIND_OF.values(), "access", "cluster")
+KINDS: Final = (*KIND_OF.values(), "access", "cluster", "backups")
 """All kinds that rights can name."""
 
 KNOWN_BYTES_MAX: Final = 8 * 1024 * 1024
@@ -91,6 +91,9 @@ class Principal:
                 if included == "use":
                     # Whoever may use anything needs sessions, which belong to it.
                     self._prefixes["use", "sessions"] = ("",)
+        if self.may("admin", "backups", ""):
+            # `coterie backup` first checks that its endpoints belong to one cluster.
+            self._prefixes["read", "cluster"] = ("",)
 
     @property
     def has_expired(self) -> bool:
@@ -229,7 +232,7 @@ class Principals:
         start, _, secret = text.rpartition("_")
         id = start.removeprefix("ct_")
         if id == ROOT:
-            known = [root_token(key).encode() for key in self._secrets]
+            known = [root_token(key).encode() for key in tuple(self._secrets)]
             matches = [hmac.compare_digest(token, text.encode()) for token in known]
             return Principal(ROOT, ("admin *",), token_id=ROOT) if any(matches) else None
         token = access.tokens.names.get(id)

@@ -6,7 +6,6 @@ import dataclasses
 import time
 from collections.abc import Iterator, Mapping
 from operator import attrgetter
-from pathlib import Path
 
 import msgspec
 
@@ -20,6 +19,8 @@ from coterie.node.api import NodeApi
 from coterie.node.capacity import measure_storage
 from coterie.node.settings import SYNC_BOUNDS_S
 from coterie.replication.engine import Engine
+from coterie.storage.disk import OsDisk
+from coterie.telemetry.log_queue import LogQueue
 from coterie.telemetry.metrics import MetricValue
 
 _SHARES_MAX = 10
@@ -29,8 +30,12 @@ _SHARES_MAX = 10
 def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
     """Yield the metrics of the node, its peers and the replicated state."""
     status = node.status()
-    version = next(each.version for each in status.nodes if each.id == status.node)
-    labels = {"cluster": status.cluster, "cluster_id": status.cluster_id or "", "version": version}
+    here = next(each for each in status.nodes if each.id == status.node)
+    labels = {
+        "cluster": status.cluster,
+        "cluster_id": status.cluster_id or "",
+        "version": here.version,
+    }
     yield MetricValue("coterie_info", "The cluster and the version of this node.", 1, labels)
     members = sum(each.member != "none" for each in status.nodes)
     yield MetricValue("coterie_members", "Voters and learners.", members)
@@ -40,7 +45,7 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
     )
     yield MetricValue(
         "coterie_last_backup_timestamp_seconds",
-        "Start of the last complete backup of any node since it started; 0 if there was none.",
+        "Start of the last complete backup of the cluster; 0 if there was none.",
         max(each.backup_at_ms or 0 for each in status.nodes) / 1000,
     )
     yield MetricValue("coterie_raft_term", "Term of this node.", status.term)
@@ -57,6 +62,11 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
         "coterie_raft_has_leader", "1 if this node knows a leader.", status.leader is not None
     )
     yield MetricValue("coterie_ready", "1 if this node can serve requests.", status.ready)
+    yield MetricValue(
+        "coterie_problems",
+        "Faults that a restart or a lost connection would turn into a failure.",
+        len(here.problems),
+    )
     if status.stale_ms is not None:
         yield MetricValue(
             "coterie_stale_seconds",
@@ -112,12 +122,8 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
         yield _counter(f"coterie_node_{kind}", meaning, count)
 
 
-def storage_metrics(engine: Engine, folder: Path) -> Iterator[MetricValue]:
-    """Yield the metrics of the log, the newest snapshot and the disk.
-
-    Args:
-        folder: the data folder of the node.
-    """
+def storage_metrics(engine: Engine, disk: OsDisk) -> Iterator[MetricValue]:
+    """Yield the metrics of the log, the newest snapshot and the disk."""
     yield MetricValue(
         "coterie_elections_started",
         "Elections in which this node was a candidate.",
@@ -129,16 +135,28 @@ def storage_metrics(engine: Engine, folder: Path) -> Iterator[MetricValue]:
         "1 if the last attempt to write a snapshot has failed.",
         int(engine.snapshot_error is not None),
     )
-    used = measure_storage(engine, folder)
+    used = measure_storage(engine, disk)
     if used is None:
         return
     free_bytes, log_bytes, size = used.disk_free_bytes, used.log_bytes, used.snapshot_bytes
     yield MetricValue("coterie_disk_free_bytes", "Free space for the data folder.", free_bytes)
+    yield MetricValue(
+        "coterie_data_files_missing",
+        "1 if files of the data folder were deleted or replaced.",
+        int(used.missing_file is not None),
+    )
     yield MetricValue("coterie_log_bytes", "Size of the log since the last snapshot.", log_bytes)
     if size is not None and used.snapshot_at_ms is not None:
         age_s = max(0.0, time.time() - used.snapshot_at_ms / 1000)
         yield MetricValue("coterie_snapshot_bytes", "Size of the newest snapshot.", size)
         yield MetricValue("coterie_snapshot_age_seconds", "Age of the newest snapshot.", age_s)
+
+
+def log_metrics(queue: LogQueue) -> Iterator[MetricValue]:
+    """Yield the metrics of the log messages."""
+    yield _counter(
+        "coterie_log_lines_dropped", "Log messages that could not be written.", queue.dropped
+    )
 
 
 def certificate_metrics(certificates: Mapping[str, Certificates]) -> Iterator[MetricValue]:
