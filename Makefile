@@ -86,7 +86,11 @@ $(LONG): long-%: toxiproxy programs
 		*) exit 1 ;; \
 	esac
 
-ON ?= systemd compose kubernetes
+ON = systemd compose kubernetes
+# Only from the command line: the test changes what they name.
+ENGINE =
+CONTEXT =
+LOAD =
 
 .PHONY: deploy-test
 deploy-test: $(TESTING) ## the manual's commands on real systemd, Docker and Kubernetes (see CONTRIBUTING.md)

@@ -46,6 +46,7 @@ services:
       - n4-certs:/certs/n4
       - n5-certs:/certs/n5
     read_only: true
+    tmpfs: [/var/lib/coterie]
     cap_drop: [ALL]
     cap_add: [CHOWN]
     security_opt: ["no-new-privileges:true"]

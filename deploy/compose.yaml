@@ -11,9 +11,8 @@ name: coterie
 
 x-node: &node
   image: coterie
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  # n1 builds it. Several builds of one name can conflict.
+  pull_policy: never
   restart: unless-stopped
   # Longer than the 5 s that a node may need to shut down.
   stop_grace_period: 15s
@@ -38,6 +37,9 @@ x-environment: &environment
 services:
   n1:
     <<: *node
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
     environment:
       <<: *environment
       COTERIE_NODE: n1
@@ -71,6 +73,7 @@ services:
     environment: *command
     depends_on: [n1, n2, n3]
     restart: "no"
+    tmpfs: [/var/lib/coterie]
     healthcheck: {disable: true}
 
   # With --profile learners: two more nodes that serve clients, but do not vote.
@@ -104,6 +107,7 @@ services:
     depends_on:
       init: {condition: service_completed_successfully}
     restart: "no"
+    tmpfs: [/var/lib/coterie]
     healthcheck: {disable: true}
 
 volumes:

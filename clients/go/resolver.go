@@ -16,6 +16,8 @@ const (
 	lookupWait = time.Second
 	// freshWait is how long the attempt that starts a lookup waits if there are earlier addresses. A node may have moved.
 	freshWait = 100 * time.Millisecond
+	// refreshPause is the time between two lookups of a host, so that a failover finds its present address.
+	refreshPause = 10 * time.Second
 )
 
 var errSlowDNS = errors.New("no response yet; check the name servers in resolv.conf")
@@ -85,8 +87,15 @@ func (r *resolver) resolve(ctx context.Context, host string) ([]string, error) {
 func (r *resolver) refresh(host string) (known *resolved, running chan struct{}, wait time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	known = cmp.Or(r.hosts[host], &resolved{})
-	r.hosts[host] = known
+	if known = r.hosts[host]; known == nil {
+		known = &resolved{}
+		r.hosts[host] = known
+		r.background.start(func() {
+			for sleep(r.ctx, refreshPause) {
+				r.refresh(host)
+			}
+		})
+	}
 	if known.running == nil {
 		known.running, wait = make(chan struct{}), freshWait
 		r.background.start(func() {

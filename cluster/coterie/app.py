@@ -483,14 +483,12 @@ def _die(error: BaseException) -> None:
     is_unusable = isinstance(error, IdentityMismatch | LogsDiverged)
     if is_old:
         log.critical("this node stops until it is upgraded", reason=str(error))
-    elif isinstance(error, LogsDiverged):
-        log.critical(
-            "this node stops, because the leader lacks some of its data", reason=str(error)
-        )
     elif is_unusable:
-        log.critical("this node stops until it is replaced", reason=str(error))
+        log.critical(
+            "this node stops, and will not start with this data folder again", reason=str(error)
+        )
     else:
         log.critical("fatal error: this node stops", exc_info=error)
     if isinstance(sys.stderr, LogQueue):
-        sys.stderr.drain(logs.DRAIN_S)
+        sys.stderr.finish(logs.DRAIN_S)
     os._exit(EXIT_DATA if is_old or is_unusable else EXIT_FATAL)

@@ -1,4 +1,4 @@
-# Not part of the kustomization: a pod in which you can read the backups with kubectl exec. Delete it afterwards, because
+# Not part of the kustomization: a pod in which you can verify and restore backups with kubectl exec. Delete it afterwards, because
 # the CronJob cannot use the volume on another machine in the meantime.
 apiVersion: v1
 kind: Pod
@@ -20,6 +20,14 @@ spec:
       image: coterie:0.4.0.dev0
       imagePullPolicy: IfNotPresent
       command: ["sleep", "infinity"]
+      env:
+        - name: COTERIE_ENDPOINTS
+          value: coterie-0.coterie-peers:7101
+        - name: COTERIE_SECRET
+          valueFrom:
+            secretKeyRef:
+              name: coterie
+              key: secret
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
@@ -29,7 +37,12 @@ spec:
         - name: backups
           mountPath: /backups
           readOnly: true
+        - name: tls
+          mountPath: /etc/coterie
+          readOnly: true
   volumes:
+    - name: tls
+      secret: {secretName: coterie-tls, optional: true, items: [{key: ca.pem, path: ca.pem}]}
     - name: backups
       persistentVolumeClaim:
         claimName: coterie-backups

@@ -6,7 +6,7 @@ spec:
   serviceName: coterie-peers
   # No `replicas`: applying this file again would set it back, and stop members. Use `kubectl scale`.
   # Start all pods at once: the first one cannot become ready without a second. Updates still restart
-  # one pod at a time, and wait until it is ready.
+  # one pod at a time, but also while another one is down: begin them only if `coterie status` is healthy.
   podManagementPolicy: Parallel
   updateStrategy:
     type: RollingUpdate

@@ -52,7 +52,12 @@ def _shell(group: Path, script: subprocess.Popen[bytes]) -> Shell:
     ):
         assert script.poll() is None and time.monotonic() < deadline, f"{group.name} does not boot"
         time.sleep(0.1)
-    shell = Shell(["nsenter", "--all", "--target", found[0].split()[0]], "/root/coterie", ENVIRON)
+    shell = Shell(
+        ["nsenter", "--all", "--target", found[0].split()[0]],
+        "/root/coterie",
+        ENVIRON,
+        is_new_for_blocks=True,
+    )
     shell.until("systemctl is-active multi-user.target")
     return shell
 

@@ -10,6 +10,7 @@ import io
 import json
 import os
 import shlex
+import signal
 import subprocess
 import sys
 import tarfile
@@ -27,6 +28,9 @@ from tests.docs.pages import blocks_of, commands_of, text_of
 COMMAND_S_MAX = 900
 TTL = "15s"
 MARKS = [pytest.mark.long, pytest.mark.timeout(3_600)]
+
+# Containers and namespaces must also be removed if a CI system cancels the run.
+signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
 def given(variable: str, example: str) -> str:
@@ -55,9 +59,18 @@ class Shell:
         enter: the words that run a command on the machine.
         folder: a new folder there.
         environ: all variables of the first command.
+        is_new_for_blocks: each block of a page runs as in a new terminal.
     """
 
-    def __init__(self, enter: Sequence[str], folder: str, environ: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        enter: Sequence[str],
+        folder: str,
+        environ: Mapping[str, str],
+        *,
+        is_new_for_blocks: bool = False,
+    ) -> None:
+        self._is_new_for_blocks = is_new_for_blocks
         self._bash = [*enter, "env", "-i", *map("=".join, environ.items()), "bash", "-euc"]
         self._prelude = (
             f"set -o pipefail; mkdir -p {folder}; cd {folder}; touch .exported; . ./.exported\n"
@@ -98,12 +111,15 @@ class Shell:
         """
         page, _, id = block.partition("#")
         (found,) = (each for each in blocks_of(page, text_of(page)) if each.id == id)
-        script = "\n".join(command.text for command in commands_of(found))
+        # `set -e` alone would ignore a failure before `&&`.
+        script = "\n".join(f"{command.text}\n[ $? = 0 ]" for command in commands_of(found))
         for old, new in (replacements or {}).items():
             assert old in script, f"{block} lacks {old}"
             script = script.replace(old, new)
         print(time.strftime("%X"), block, flush=True)
-        return self.run(script)
+        return self.run(
+            f"(unset ${{!COTERIE_*}}\n{script}\n)" if self._is_new_for_blocks else script
+        )
 
     def until(self, script: str, within_s: float = 300) -> str:
         """Repeat commands until they succeed."""

@@ -13,6 +13,7 @@ from tests.deploy.manual import MARKS, Application, Shell, given
 pytestmark = MARKS
 
 PROJECT = f"coterie-test-{os.getpid()}"
+HAS_LEARNERS = "coterie status > out; [ $(grep -c learner out) = 2 ]"
 
 
 @pytest.fixture
@@ -28,6 +29,8 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
 
 def test_a_lock_outlasts_maintenance_and_a_backup_is_restored(shell: Shell) -> None:
     shell.follow("containers.md#compose")
+    shell.follow("containers.md#compose-learners")
+    shell.until(HAS_LEARNERS)
     shell.follow("containers.md#compose-tls")
     assert shell.run("docker compose exec n1 ls /certs").split() == [
         "ca.pem",
@@ -46,5 +49,5 @@ def test_a_lock_outlasts_maintenance_and_a_backup_is_restored(shell: Shell) -> N
     shell.follow("containers.md#compose-restore", own)
     shop.check_restored(token)
 
-    shell.run("docker compose --profile learners up --detach")
-    shell.until("coterie status > out; [ $(grep -c learner out) = 2 ]")
+    shell.run("docker compose up --detach")
+    shell.until(HAS_LEARNERS)

@@ -70,8 +70,8 @@ def test_a_lock_outlasts_maintenance_and_a_backup_is_restored(shell: Shell) -> N
     shop = start_client(shell)
     shop.sign_up(lambda arguments: shell.run(f"kubectl exec coterie-0 -- coterie {arguments}"))
     shop.put()
-    made = shell.follow("containers.md#backups") + shell.run("kubectl logs job/first-backup")
-    # The CronJob may make another one meanwhile.
+    shell.follow("containers.md#backups")
+    made = shell.follow("containers.md#backups")
     (backup,) = re.findall(r"coterie-\w+\.backup", made)
 
     with shop.holding() as token:

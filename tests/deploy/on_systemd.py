@@ -26,8 +26,10 @@ class Site(NamedTuple):
     def copy_certificates(self) -> None:
         """Do what the manual leaves to `scp`."""
         for n, node in enumerate(self.nodes, 1):
-            packed = self.admin.attempt(f"tar --create certs/{{secret,ca.pem,n{n}.pem,n{n}.key}}")
-            node.run("tar --extract", packed.stdout)
+            packed = self.admin.attempt(
+                f"tar --create --directory /etc/coterie secret ca.pem n{n}.pem n{n}.key"
+            )
+            node.run("mkdir -p ~/certs; tar --extract --directory ~/certs", packed.stdout)
 
     def until_status(self, code: int, text: str) -> None:
         """Wait until `coterie status` exits with this code, and prints this text."""
@@ -51,8 +53,12 @@ def installed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
             node.follow("systemd.md#configure", own)
             node.follow("systemd.md#start")
         admin.follow("systemd.md#found")
+        admin.run(". /etc/coterie/admin.sh")
         site.nodes[0].follow("systemd.md#doctor")
-        assert ".backup" in admin.follow("systemd.md#backups")
+        # An operator may repeat these steps.
+        for _ in range(2):
+            admin.follow("systemd.md#authority")
+            assert ".backup" in admin.follow("systemd.md#backups")
         yield site
 
 
@@ -125,14 +131,14 @@ def test_a_key_is_loaded_when_it_becomes_readable(site: Site) -> None:
     node = site.nodes[0]
     site.admin.follow("systemd.md#certificates", {"--host": "--days 100 --host"})
     site.copy_certificates()
-    node.run("install --mode 0600 certs/n1.pem certs/n1.key /etc/coterie")
+    node.run("install --mode 0600 ~/certs/n1.* /etc/coterie")
     site.until_status(1, "n1: .*permission denied")
     doctor = node.attempt("coterie doctor --config /etc/coterie/coterie.toml")
     assert (doctor.returncode, b"permission denied" in doctor.stdout) == (1, True)
     node.run("chown coterie /etc/coterie/n1.*")
     site.until_status(0, "healthy")
     served = "openssl s_client -connect 10.0.0.1:7101 < /dev/null | openssl x509"
-    assert node.run(served) == node.run("cat certs/n1.pem")
+    assert node.run(served) == node.run("cat ~/certs/n1.pem")
 
 
 def test_journald_keeps_all_lines_of_a_burst(site: Site) -> None:

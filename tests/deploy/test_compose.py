@@ -48,6 +48,7 @@ class Service(msgspec.Struct, forbid_unknown_fields=True):
     cap_drop: list[str] = []
     security_opt: list[str] = []
     cap_add: list[str] = []
+    tmpfs: list[str] = []
     user: str = ""
     working_dir: str = ""
     pull_policy: str = ""

@@ -47,7 +47,7 @@ NOT_RUN = {
     "operations.md": 6,
     # `make deploy-test` runs them, except for the network faults: see tests/deploy/test_cut.py.
     "systemd.md": 13,
-    "containers.md": 16,
+    "containers.md": 17,
     "openapi.md": 1,  # tests/integration/recipes/test_go.py runs one of the generators
     "access.md": 3,  # the examples run in a cluster without access control, and without Kubernetes
     # needs data of the original system; tests/cli/importing/test_importing.py has examples

@@ -101,6 +101,13 @@ async def test_metrics_of_the_disk_follow_its_files(
         file.rename(tmp_path / "moved")
         assert values()["coterie_data_files_missing"] == 1
         (tmp_path / "moved").rename(file)
+    # As `cp` does it.
+    for file in (snapshot, segment, folder / "identity"):
+        content = file.read_bytes()
+        file.write_bytes(bytes(len(content) if file is segment else 1))
+        assert values()["coterie_data_files_missing"] == 1
+        file.write_bytes(content)
+    assert values()["coterie_data_files_missing"] == 0
     # The node would continue to write to the old file.
     Path(shutil.copy(segment, tmp_path)).replace(segment)
     assert values()["coterie_data_files_missing"] == 1

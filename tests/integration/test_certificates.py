@@ -127,6 +127,8 @@ async def test_status_reports_files_that_a_restart_could_not_use(cluster: Certif
     """First a damaged key, then a certificate of an authority that only this node trusts."""
     (cluster.folder / "n1.key").write_text("damaged")
     await cluster.until_status(1, "n1: it still uses earlier files")
+    code, out, error = await finish("doctor", "--config", str(cluster.folder / "n1.toml"))
+    assert (code, "tls_key" in out, error) == (1, True, "")
     own, authorities = trustme.CA(), cluster.folder / "own.pem"
     await cluster.kill("n1")
     cluster.certify("n1", cluster.new)

@@ -66,6 +66,16 @@ async def test_a_node_serves_and_stops_while_its_log_is_not_read(environ: dict[s
             assert await asyncio.wait_for(node.wait(), 60) == 0
 
 
+async def test_closed_standard_streams_do_no_harm(environ: dict[str, str]) -> None:
+    """The journal would get the number of standard error."""
+    async with coterie("serve", environ=environ, preexec_fn=lambda: os.closerange(1, 3)) as node:
+        await found(environ)
+        node.terminate()
+        assert await node.wait() == 0
+    async with coterie("serve", environ=environ):
+        assert (await finish("status", "--wait", "1m", environ=environ))[0] == 0
+
+
 async def test_sighup_is_ignored_from_the_start(environ: dict[str, str], tmp_path: Path) -> None:
     """The node waits for its settings in a named pipe."""
     os.mkfifo(file := tmp_path / "coterie.toml")

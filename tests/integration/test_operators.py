@@ -319,11 +319,42 @@ async def test_the_node_with_the_writes_that_a_copy_has_lost_keeps_them(cluster:
     await cluster.start(leader)
     assert await cluster.ended(leader) == OLD_COPY
     assert sum("KEEP THIS DATA FOLDER" in line for line in cluster.lines[leader]) == 2
-    kept = (cluster.folder / leader).rename(cluster.folder / "kept")
+    kept = shutil.copytree(cluster.folder / leader, cluster.folder / "kept")
     await cluster.start_empty(*NAMES)
     await cluster.succeeds("recover", "--from", str(kept))
     assert (await cluster.get(name, "/v1/tubes/mail")).body["ready"] == 50
     assert await next_token(cluster, name) > token
+
+
+async def test_two_logs_of_one_term_are_not_merged(cluster: Cluster) -> None:
+    """After a full stop, the copy votes in the term in which its original has voted, so the terms match."""
+    await put_jobs(cluster, "n1")
+    await cluster.agree()
+    await cluster.kill(*NAMES)
+    copy = shutil.copytree(cluster.folder / "n2", cluster.folder / "copy")
+    # n2 would wait long for an election, so that each side has only one.
+    cluster.configure("n2", round_trip_ms=500)
+    await cluster.start("n1", "n2")
+    term = (await cluster.until_ready()).term
+    await put_jobs(cluster, "n1")
+    await cluster.kill("n1")
+    await put_back(cluster, "n2", copy)
+    await cluster.start("n3")
+    assert (await cluster.until_ready()).term == term
+    for _ in range(2):
+        await put_jobs(cluster, "n3")
+    await cluster.start_empty("n2")
+    await cluster.start("n1")
+
+    async def has_explained() -> bool:
+        return any("KEEP THIS DATA FOLDER" in line for line in cluster.lines["n1"])
+
+    await until(has_explained, "the message of n1")
+    await cluster.kill(*cluster.running)
+    kept = shutil.copytree(cluster.folder / "n1", cluster.folder / "kept")
+    await cluster.start_empty(*NAMES)
+    await cluster.succeeds("recover", "--from", str(kept))
+    assert (await cluster.get("n1", "/v1/tubes/mail")).body["ready"] == 100
 
 
 # Restores

@@ -11,6 +11,7 @@ import random
 import pytest
 
 from coterie import errors
+from coterie.api.cluster import Storage
 from coterie.api.jobs import PutJob
 from coterie.api.locks import AcquireLock, LockGranted, LockHeld, LockReleased
 from coterie.api.schema.base import Command, KeyReused, Queued, SessionExpired, SessionNotFound
@@ -1368,6 +1369,15 @@ def test_the_last_backup_outlasts_all_restarts_and_its_node(make: Make) -> None:
     for name in "abc":
         nodes.crash(name)
     assert nodes.start("a").status().nodes[0].backup_at_ms == 1_000
+
+
+def test_a_backup_causes_no_write_on_a_full_disk(make: Make) -> None:
+    """It would stop the node."""
+    nodes = make()
+    nodes.storage["c"] = Storage(2**30, 0, 0, None, None)
+    nodes.elect("a").replica.last_backup = 1, 1_000
+    nodes.run(2.0)
+    assert [nodes[name].identity.backup[1] for name in "abc"] == [1_000, 1_000, 0]
 
 
 def test_peers_get_problems_of_any_size(make: Make) -> None:

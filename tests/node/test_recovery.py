@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import tracemalloc
 from pathlib import Path
 from typing import Any
 
@@ -192,6 +193,23 @@ def test_broken_rules_are_reported_and_can_be_accepted(tmp_path: Path) -> None:
         restore(backup)
     counts = load_checked(restore(backup, accept_broken_rules=True).decoded.dump()).counts()
     assert (counts.locks, counts.jobs, counts.jobs_reserved) == (0, 1, 0)
+
+
+def test_a_restore_needs_memory_for_two_copies_of_the_state() -> None:
+    """The container of a node has no more."""
+    drive = Drive()
+    for number in range(400):
+        drive.one(PutJob("t", number.to_bytes(2) * 30_000))
+    backup, upload = backup_of(drive.machine), Upload("a")
+    tracemalloc.start()
+    try:
+        for offset in range(0, len(backup), 1 << 20):
+            upload.append("a", offset, backup[offset : offset + (1 << 20)])
+        level = levels.LEVEL
+        first_state(upload, RestoreOptions("a"), now_ms=NOW_MS, level=level, newest=level)
+        assert tracemalloc.get_traced_memory()[1] < 2.5 * len(backup)
+    finally:
+        tracemalloc.stop()
 
 
 def test_an_incomplete_or_foreign_upload_is_refused() -> None:

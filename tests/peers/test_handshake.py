@@ -19,7 +19,7 @@ from coterie.peers.handshake import (
     HandshakeRefused,
     Listener,
 )
-from coterie.storage.identity import Identity
+from coterie.storage.identity import Identity, IdentityMismatch
 from coterie.wire.frames import Append, AppendResponse, Status, VoteResponse
 from coterie.wire.members import Member, Members
 from jepsen.simulation.disk import SimDisk
@@ -495,3 +495,24 @@ def test_a_removed_node_is_refused_when_its_removal_is_committed() -> None:
     refusal = node.admit(other.hello("n1"))
     assert refusal is not None
     assert refusal.reason is Reason.REMOVED
+
+
+@pytest.mark.parametrize("can_compare", ["leader", "follower"])
+def test_a_node_stops_if_its_leader_has_another_entry_of_the_same_term(can_compare: str) -> None:
+    """Only the node with the longer log has both entries."""
+    nodes = {"leader": admission("n1", members=THREE), "follower": admission("n2", members=THREE)}
+    nodes["leader"].lead(True)
+    for name, node in nodes.items():
+        own = 7, 2, len(name)
+        node.sample_at = {None: own, 7: own}.get if name == can_compare else {None: own}.get
+    dialling = nodes["follower" if can_compare == "leader" else "leader"]
+    listening = nodes[can_compare]
+    dialler = Dialler(dialling, listening.node, bytes(32))
+    listener = Listener(listening, bytes(32))
+    with pytest.raises(HandshakeRefused, match="KEEP THIS DATA FOLDER") as refused:
+        listener.receive(dialler.receive(listener.receive(dialler.hello())))
+    with pytest.raises(HandshakeRefused, match="KEEP THIS DATA FOLDER"):
+        dialler.receive(refused.value.final_bytes)
+    nodes["leader"].identity.check_not_a_copy()
+    with pytest.raises(IdentityMismatch, match="n1 is the leader, and has other committed entries"):
+        nodes["follower"].identity.check_not_a_copy()

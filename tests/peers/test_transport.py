@@ -1040,3 +1040,16 @@ async def test_a_secret_that_would_prevent_the_next_connection_is_reported() -> 
         one.admission.secrets = [SECRET]
         await until(lambda: not one.transport.problems)
         assert one.events == ["+n2"]
+
+
+async def test_a_name_that_a_restart_could_not_resolve_is_reported() -> None:
+    listener = bound()
+    with name_server() as dns:
+        dns.responds.set()
+        pace = dataclasses.replace(PATIENT, trial_s=0.01)
+        one = Node("n1", bound(), {"n2": (dns.name, address(listener)[1])}, pace=pace)
+        async with running(one, Node("n2", listener, {}, pace=PATIENT)):
+            await until(lambda: one.events)
+            dns.addresses = []
+            await until(lambda: one.transport.problems)
+            assert f"n2 again: DNS: cannot resolve {dns.name}" in one.transport.problems[0]

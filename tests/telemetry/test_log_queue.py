@@ -47,6 +47,16 @@ def test_each_line_is_written_or_counted(piped: tuple[LogQueue, TextIO]) -> None
     assert (rare, reported) == (["a new leader\n"], queue.dropped)
 
 
+def test_routine_lines_do_not_delay_the_last_words(piped: tuple[LogQueue, TextIO]) -> None:
+    queue, reader = piped
+    for _ in range(LINES_MAX // 2):
+        queue.write(LINE, is_routine=True)
+    queue.write("fatal error\n")
+    queue.finish(0)
+    written = len(list(iter(reader.readline, "fatal error\n")))
+    assert written <= LINES_MAX // 4 < queue.dropped
+
+
 def test_a_closed_pipe_drops_all_lines(piped: tuple[LogQueue, TextIO]) -> None:
     queue, reader = piped
     reader.close()

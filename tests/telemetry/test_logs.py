@@ -5,12 +5,14 @@ from __future__ import annotations
 import io
 import json
 import logging
+import os
 from collections.abc import Iterator
 
 import pytest
 import structlog
 
 from coterie.telemetry import logs
+from coterie.telemetry.log_queue import LogQueue
 
 
 @pytest.fixture(autouse=True)
@@ -22,7 +24,7 @@ def as_it_was() -> Iterator[None]:
     root.handlers[:] = handlers
     root.setLevel(level)
     structlog.reset_defaults()
-    logs.AUDIT.stream = None
+    logs.AUDIT.stream = logs.AUDIT.formatter = None
 
 
 def test_json_lines_contain_the_logged_fields() -> None:
@@ -93,6 +95,17 @@ def test_the_audit_log_has_no_level(log_format: str) -> None:
     for call in ("/", "/\udcff"):
         logs.AUDIT.write("request", {"principal": "ann", "call": call})
     assert ["ann" in line for line in stream.getvalue().splitlines()] == [True, True]
+
+
+@pytest.mark.parametrize("log_format", ["json", "console"])
+def test_routine_lines_of_the_audit_log_are_dropped_first(log_format: str) -> None:
+    with open(os.devnull, "wb") as null:  # noqa: PTH123 - only its descriptor is used
+        queue = LogQueue(null.fileno(), lambda _: "", length_max=2_000)
+        logs.configure(log_format=log_format, stream=queue)
+        for is_routine in (False, True):
+            logs.AUDIT.write("request", {"call": "x" * 1_000}, is_routine=is_routine)
+            assert queue.drain(60)
+            assert queue.dropped == is_routine
 
 
 def test_an_invalid_setting_is_refused() -> None:

@@ -266,6 +266,7 @@ test("at most a window of puts overtakes one, and a queued call can end", async 
 test("a lookup outlives its attempt, and its result outlives DNS", async () => {
   const responses: ((fails: boolean) => void)[] = [];
   const lookup = createLookup(
+    new AbortController().signal,
     () =>
       new Promise((resolve, reject) =>
         responses.push((fails) =>

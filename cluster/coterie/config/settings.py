@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import dataclasses
 import json
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Network, IPv6Network
@@ -403,7 +404,8 @@ class Config:
             return "on" if value else "off"
         if isinstance(value, tuple) and not isinstance(value, Address):
             return ",".join(map(str, value))
-        return "" if value is None else str(value)
+        # A URL may contain a password.
+        return "" if value is None else re.sub(r"(?<=://)[^/]*@", "(hidden)@", str(value))
 
     def _plain(self, entry: Setting) -> object:
         value = getattr(self, entry.key)

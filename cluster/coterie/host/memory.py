@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
 import resource
 import sys
@@ -44,6 +45,12 @@ def used_bytes(needed: int) -> int:
         needed: maximum that the present objects can need.
     """
     return min(resident_bytes(), needed)
+
+
+def release_freed() -> None:
+    """Return freed memory to the system. Otherwise, glibc keeps it for the thread that has allocated it."""
+    if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):
+        trim(0)
 
 
 def resident_bytes() -> int:

@@ -22,6 +22,9 @@ logger = logging.getLogger(__name__)
 FRESH_S: Final = 0.1
 """How long the caller that starts a lookup waits for it if there are earlier addresses. A host may have moved."""
 
+REFRESH_S: Final = 10.0
+"""How often a client looks up its endpoints, so that a failover finds their present addresses."""
+
 
 class NotResolved(OSError):
     """A name has no known address. The message begins with "DNS"."""
@@ -53,7 +56,7 @@ class _Name:
         if self.addresses:
             return self.addresses
         why = self.error or "no response yet; check the name servers in resolv.conf"
-        raise NotResolved(f"DNS: cannot resolve {self.host}: {why}")
+        raise NotResolved(_describe(self.host, why))
 
     def _look_up(self, lookup: Future[None]) -> None:
         try:
@@ -64,8 +67,7 @@ class _Name:
             had_worked = self.addresses and self.error is None
             self.error = (getattr(error, "strerror", None) or str(error)).lower()
             if had_worked:
-                message = "DNS: cannot resolve %s: %s; using its last address"
-                logger.warning(message, self.host, self.error)
+                logger.warning("%s; using its last address", _describe(self.host, self.error))
         finally:
             lookup.set_result(None)
 
@@ -110,6 +112,24 @@ def prefetch(hosts: Iterable[str], timeout_s: float = 0.0) -> None:
     for name in names:
         name.refresh(None)
     wait([name.lookup for name in names], timeout_s)
+
+
+def refresh(hosts: Iterable[str]) -> bool:
+    """Start a lookup of each name; return False if all hosts are IP addresses."""
+    names = list(filter(None, map(_name_of, hosts)))
+    for name in names:
+        name.refresh(None)
+    return bool(names)
+
+
+def last_error(host: str) -> str | None:
+    """Return why the last lookup of a host has failed; None if it has not."""
+    name = _names.get(host)
+    return None if name is None or name.error is None else _describe(host, name.error)
+
+
+def _describe(host: str, why: str) -> str:
+    return f"DNS: cannot resolve {host}: {why}"
 
 
 def _name_of(host: str) -> _Name | None:

@@ -22,6 +22,7 @@ from coterie.node.replica import Replica
 from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission
 from coterie.replication.engine import Engine
+from coterie.storage.snapshots import JOURNAL_ROOM_BYTES
 from coterie.wire.frames import PROBLEMS_MAX, TEXT_LENGTH_MAX, Status, Storage
 
 logger = logging.getLogger(__name__)
@@ -110,6 +111,11 @@ class Health:
     def missing_file(self) -> str | None:
         """A file that a restart would need, but that was deleted from the data folder."""
         return None if self._storage is None else self._storage.missing_file
+
+    @property
+    def has_disk_space(self) -> bool:
+        """Whether there is room for writes that could wait. A write that fails ends the process."""
+        return self._storage is None or self._storage.disk_free_bytes > JOURNAL_ROOM_BYTES
 
     def set_problems(self, problems: Iterable[str]) -> None:
         """Report the faults of the host that a restart or a lost connection would turn into a failure."""

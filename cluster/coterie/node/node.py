@@ -142,6 +142,7 @@ class Node:
         replica.replays_to = engine.last_index
         identity.begin(positions.position_at(engine, engine.last_index))
         admission.committed = positions.last_committed(engine)
+        admission.sample_at = lambda index: positions.sample_at(engine, index)
         self._capacity = capacity = Capacity(settings.engine.snapshot_bytes, settings.segment_bytes)
         self._peers = peers = Peers(settings.peers, fresh_for=settings.unreachable_after)
         self._leadership = Leadership(engine, node=settings.node, counters=counters, now=now)
@@ -539,7 +540,8 @@ class Node:
         # In a deleted folder, these writes would fail and end the process, which has the last copy of the data.
         engine.may_compact = is_whole = self.health.missing_file is None
         if is_whole:
-            self.identity.store_backup(self.replica.last_backup)
+            if self.health.has_disk_space:
+                self.identity.store_backup(self.replica.last_backup)
             if now >= self._store_at:
                 self._store_at = now + _STORE_EVERY_S
                 admission.store()

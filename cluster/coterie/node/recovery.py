@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import logging
+from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,9 +21,11 @@ from coterie.api.schema.base import Command
 from coterie.api.schema.levels import LEAST, LevelNotSupported
 from coterie.api.sessions import CloseSession
 from coterie.errors import Refused
+from coterie.host.memory import release_freed
 from coterie.machine import invariants
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
+from coterie.node.garbage import dismantle
 from coterie.replication.base import MEMBERS, REGULAR
 from coterie.replication.engine import FirstState
 from coterie.storage.backups import (
@@ -113,11 +116,16 @@ class Upload:
         except (BackupInvalid, LevelNotSupported, ValueError) as error:
             raise _invalid(str(error)) from None
 
+    def clear(self) -> None:
+        """Free the memory. Another restore needs a new upload."""
+        self.name, self._chunks = "", []
+        release_freed()
+
     def _check(self, name: str) -> None:
         if name != self.name:
             raise _invalid(
-                f'backup: this node has no upload "{name}", because it was restarted or another '
-                "upload has begun; send the backup again"
+                f'backup: this node has no upload "{name}", because it was restarted, or has begun another '
+                "upload or restore; send the backup again"
             )
 
 
@@ -155,9 +163,12 @@ def first_state(
     _check_rules(machine, is_accepted=options.accept_broken_rules)
     deleted = _tokens_to_delete(machine, options.keep_tokens)
     now_ms += _lead_ms(machine, info.wall_ms)
+    # A node has memory for two copies of the largest state, so each step frees the input of the one before.
+    upload.clear()
     try:
         renew(machine, now_ms=now_ms, above=options.above, deleted_tokens=deleted)
         chunks = list(snapshot.encode(machine.dump()))
+        deque(dismantle(machine), maxlen=0)
         # Loaded again, so that this node begins exactly like the others.
         machine = Machine.load(snapshot.decode(chunks), newest)
     except Exception as error:

@@ -30,6 +30,7 @@ from coterie.wire.members import FormerAddress, Members
 FIELD_BYTES_MAX = 128
 """Maximum length of a cluster name, node name or identity in UTF-8."""
 
+DIVERGED: Final = f"has other committed entries: {copies.KEEP_FOLDER}"
 
 _COUNTED: Final = frozenset({AppendResponse, SnapshotResponse, VoteResponse, PreVoteResponse})
 """Messages that count for a majority."""
@@ -52,6 +53,7 @@ class Reason(enum.IntEnum):
     START = 9
     LEVEL = 10
     CERTIFICATE = 11
+    DIVERGED = 12
 
 
 class PeerRefusal(NamedTuple):
@@ -72,7 +74,7 @@ class PeerHello(msgspec.Struct, frozen=True, kw_only=True):
         start: id of this start. history: those of the latest starts of the data folder.
         least, most: feature levels that the node can read.
         began: see `Identity.began`. acknowledged: the known positions of the other side.
-        committed: see `Admission`.
+        committed: see `Admission`. sample: of a committed entry. leads: it is the leader.
     """
 
     cluster: _Text
@@ -86,6 +88,8 @@ class PeerHello(msgspec.Struct, frozen=True, kw_only=True):
     began: dict[_Text, Position] = {}
     acknowledged: Acknowledged = {}
     committed: tuple[_Number, _Number] = (0, 0)
+    sample: tuple[_Number, _Number, _Number] | None = None
+    leads: bool = False
 
 
 class Admission:
@@ -108,6 +112,7 @@ class Admission:
         reached: the peers that this node has dialled successfully.
         contact: while this node belongs to no cluster, the latest member of one that it has met.
         committed: term and index of the last entry that this node or a peer knows to be committed.
+        sample_at: see `replication.positions.sample_at`.
         on_change: called when the open connections must be checked again.
     Raises:
         ValueError: a secret is empty, or a name is empty or too long.
@@ -136,6 +141,7 @@ class Admission:
         self.contact: PeerHello | None = None
         self.committed = 0, 0
         self.on_change: Callable[[], None] = lambda: None
+        self.sample_at: Callable[[int | None], copies.Sample | None] = lambda index: None
         self.identity = identity
         self._leads = False
         # By name, the identity of a member that came back with an empty folder or an old copy.
@@ -176,6 +182,8 @@ class Admission:
             began=copies.latest(identity.began),
             acknowledged={theirs: self._seen_of(theirs)} if theirs else {},
             committed=self.committed,
+            sample=self.sample_at(None),
+            leads=self._leads,
         )
 
     def probe(self, former: FormerAddress) -> Probe:
@@ -205,6 +213,7 @@ class Admission:
             self.refusals[peer.node] = f"{self.node} refused it: {refusal.detail}"
             if refusal.reason in (Reason.IDENTITY, Reason.START):
                 self._lost[peer.node] = self._identity_of(peer.node)
+            self._stop_if_diverged(peer, refusal)
         return refusal
 
     def _believe(self, peer: PeerHello) -> None:
@@ -215,8 +224,15 @@ class Admission:
         if peer.cluster_id == self.cluster_id:
             self.committed = max(self.committed, peer.committed)
 
-    def note_refusal(self, peer: str, refusal: PeerRefusal) -> None:
-        """Remember that a peer has refused this node."""
+    def _stop_if_diverged(self, peer: PeerHello, refusal: PeerRefusal) -> None:
+        """Stop for good if a leader has another log. After its next snapshot, this would not be noticed."""
+        if refusal.reason is Reason.DIVERGED and peer.leads:
+            self.identity.mark_as_diverged(f"{peer.node} is the leader, and {DIVERGED}")
+
+    def note_refusal(self, peer: str, refusal: PeerRefusal, hello: PeerHello | None) -> None:
+        """Remember that a peer has refused this node; `hello` is None unless it has proved this."""
+        if hello is not None:
+            self._stop_if_diverged(hello, refusal)
         self.refused_by[peer] = refusal
         self.refusals[peer] = f"it refused {self.node}: {refusal.detail}"
 
@@ -266,6 +282,10 @@ class Admission:
                 f"{name} has acknowledged more than it has now: its data folder is an old copy, or a "
                 f"copy of it runs; start it with an empty one and run coterie members replace {name}",
             )
+        if peer.sample and peer.cluster_id == self.cluster_id:
+            ours = self.sample_at(peer.sample[0])
+            if ours is not None and ours[:2] == peer.sample[:2] and ours != peer.sample:
+                return PeerRefusal(Reason.DIVERGED, f"{name} {DIVERGED}")
         return None
 
     def lead(self, leads: bool) -> None:
@@ -426,7 +446,7 @@ class Probe(Admission):
     def meet(self, peer: PeerHello) -> None:
         """Learn nothing."""
 
-    def note_refusal(self, peer: str, refusal: PeerRefusal) -> None:
+    def note_refusal(self, peer: str, refusal: PeerRefusal, hello: PeerHello | None) -> None:
         """Ignore it."""
 
     def admit(self, peer: PeerHello, own: PeerHello | None = None) -> PeerRefusal:

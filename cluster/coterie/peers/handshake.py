@@ -33,7 +33,7 @@ from typing import NoReturn, TypeVar
 
 import msgspec
 
-from coterie.peers.admission import Admission, PeerHello, PeerRefusal, Reason
+from coterie.peers.admission import DIVERGED, Admission, PeerHello, PeerRefusal, Reason
 from coterie.version import FORMAT
 
 T = TypeVar("T")
@@ -251,10 +251,11 @@ class Dialler(_Side):
         mac, fields = proof[:_MAC_BYTES], proof[_MAC_BYTES:]
         expected = _mac(self._prk, b"coterie refusal %d" % reason, self._transcript + fields)
         is_proven = self._expected == _WELCOME and hmac.compare_digest(mac, expected)
-        if is_proven:
-            self._admission.meet(self._decode(fields, PeerHello))
+        hello = self._decode(fields, PeerHello) if is_proven else None
+        if hello is not None:
+            self._admission.meet(hello)
         refusal = PeerRefusal(reason, _DESCRIPTIONS[reason], is_proven)
-        self._admission.note_refusal(self._target, refusal)
+        self._admission.note_refusal(self._target, refusal, hello)
 
     def _enter(self, body: bytes, whole: bytes) -> None:
         mac, fields = body[:_MAC_BYTES], body[_MAC_BYTES:]
@@ -378,6 +379,7 @@ _DESCRIPTIONS = {
         "it knows that this node has acknowledged more: the data folder is an old copy; use an empty "
         "one and run coterie members replace"
     ),
+    Reason.DIVERGED: f"it {DIVERGED}",
     Reason.LEVEL: "the cluster uses features that this version does not know; upgrade this node",
 }
 

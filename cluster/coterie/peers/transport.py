@@ -34,7 +34,7 @@ from functools import partial
 from hashlib import blake2b
 from typing import Protocol, cast
 
-from coterie.net.resolver import NotResolved, resolve_async
+from coterie.net.resolver import NotResolved, last_error, resolve_async
 from coterie.peers.admission import Admission, PeerHello, Probe, Reason
 from coterie.peers.dialling import Addresses, Observer, Senders, addresses_to_probe
 from coterie.peers.handshake import (
@@ -519,12 +519,15 @@ class PeerTransport:
         async def keep_trying() -> None:
             own, has_failed = self._admission, False
             while True:
-                await asyncio.sleep(self._pace.redial_max_s if has_failed else self._pace.trial_s)
+                is_unconfirmed = has_failed and wire.trial_error is None
+                await asyncio.sleep(self._pace.trial_s / (5 if is_unconfirmed else 1))
                 probe = Probe(own.identity.cluster, own.node, own.secrets, {})
                 trial = await self._open_to(wire.peer, wire.address, probe)
+                # After a restart, this node would not know the last address.
+                host = split_address(self._connect_to.get(wire.address, wire.address))[0]
+                error = last_error(host) if trial.has_reached else trial.error
                 # One failure may be a pause of a machine, or a peer that is stopping.
-                wire.trial_error = trial.error if has_failed and not trial.has_reached else None
-                has_failed = not trial.has_reached
+                wire.trial_error, has_failed = error if has_failed else None, error is not None
 
         trying = asyncio.create_task(keep_trying())
         try:

@@ -17,6 +17,7 @@ from typing import Protocol
 
 import msgspec
 
+from coterie.storage.copies import KEEP_FOLDER
 from coterie.wire.frames import Append, SnapshotHead
 
 
@@ -117,11 +118,7 @@ def check_committed(index: int, ours: int | None, theirs: int) -> None:
     """
     if ours is not None and ours != theirs:
         raise LogsDiverged(
-            f"committed entry {index} has term {ours} on this node and term {theirs} on the leader: the logs "
-            "have diverged, probably because a node was started from an old copy of its data folder. KEEP THIS "
-            "DATA FOLDER: it may have the only copy of acknowledged writes. To continue with them, stop all "
-            "nodes and run coterie recover --from with only this folder. To continue without them, start this "
-            "node with an empty folder"
+            f"committed entry {index} has term {ours} on this node and term {theirs} on the leader: {KEEP_FOLDER}"
         )
 
 

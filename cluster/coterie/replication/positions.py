@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
-from coterie.replication.base import EngineBase
+import zlib
+
+from coterie.replication.base import REGULAR, EngineBase
+from coterie.storage.copies import Sample
 from coterie.wire.frames import Append, AppendResponse, Position, RaftMessage
+
+# An entry begins with the time of its leader.
+_SAMPLE_BYTES = 256
+_SAMPLE_DISTANCE_MAX = 100
 
 
 def position_at(engine: EngineBase, index: int) -> Position:
@@ -26,3 +33,17 @@ def stored_by_sender(message: RaftMessage, engine: EngineBase) -> Position:
     elif type(message) is AppendResponse and message.success and message.term == engine.term:
         index = message.next_index - 1
     return message.term, engine.term_at(index) or 0, index
+
+
+def sample_at(engine: EngineBase, index: int | None) -> Sample | None:
+    """Return the sample of an entry with commands; None if the log has no such entry there.
+
+    Args:
+        index: None for a recently committed one.
+    """
+    if index is None:
+        last = last_committed(engine)[1]
+        found = (sample_at(engine, at) for at in range(last, last - _SAMPLE_DISTANCE_MAX, -1))
+        return next(filter(None, found), None)
+    term, command = engine.entry(index) or (0, b"")
+    return (index, term, zlib.crc32(command[:_SAMPLE_BYTES])) if command[:1] == REGULAR else None

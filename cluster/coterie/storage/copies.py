@@ -11,7 +11,7 @@ has acknowledged, so the position of a real folder never falls below an acknowle
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 from coterie.wire.frames import Position
 
@@ -22,6 +22,17 @@ STARTS_KEPT: Final = 4
 """Number of starts of each peer whose positions are kept and sent."""
 
 NOTHING: Final = (0, 0, 0)
+
+Sample: TypeAlias = tuple[int, int, int]
+"""Index, term and checksum of an entry. Raft compares only terms, but a copy can vote in a term again, which then
+has two leaders and two logs."""
+
+KEEP_FOLDER: Final = (
+    "the logs have diverged, probably because a node was started from an old copy of its data folder. KEEP THIS "
+    "DATA FOLDER: it may have the only copy of acknowledged writes. Stop all nodes, and run coterie recover --from "
+    "with only the folder whose writes you need. If the other nodes have a leader and you need only their writes, "
+    "start this node with an empty folder instead"
+)
 
 
 def is_old_copy(

@@ -22,6 +22,7 @@ RESERVE_STEP_BYTES: Final = 1 << 20
 loop."""
 
 _SPARE_DESCRIPTORS: Final = 4
+_CHECKED_BYTES: Final = 64
 
 # After a larger write, Linux caches the file in units of that size, and each sync processes a whole unit.
 _ZEROS: Final = bytes(4096)
@@ -156,7 +157,9 @@ class OsDisk:
         self._failure = ""
         self._spare: list[int] = []
         # The files that are open for writing, by name.
-        self.opened: dict[str, os.stat_result] = {}
+        self.opened: dict[str, _OsFile] = {}
+        # The sizes of the other files, since `find` has first seen them.
+        self._sizes: dict[str, int] = {}
         with self._fatal("open", "directory"):
             self._path.mkdir(parents=True, exist_ok=True)
             flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
@@ -254,6 +257,7 @@ class OsDisk:
     def rename(self, old: str, new: str) -> None:
         """See `Disk`."""
         self.check()
+        self._sizes.pop(new, None)
         with self._fatal("rename", old):
             self._at(old).replace(self._at(new))
 
@@ -285,12 +289,14 @@ class OsDisk:
         return (found.f_blocks - found.f_bfree) * found.f_frsize, found.f_bavail * found.f_frsize
 
     def find(self, name: str) -> os.stat_result | None:
-        """Return the status of a file; None if it was deleted, or replaced while it is open."""
+        """Return the status of a file; None if it was deleted, or another process has changed it."""
         try:
             found = self._at(name).stat()
         except (FileNotFoundError, NotADirectoryError):
             return None
-        return found if os.path.samestat(found, self.opened.get(name, found)) else None
+        if (file := self.opened.get(name)) is not None:
+            return found if file.is_intact(found) else None
+        return found if self._sizes.setdefault(name, found.st_size) == found.st_size else None
 
     def fail(self, what: str, name: str, error: OSError) -> NoReturn:
         """Store the first failure and raise it; the files call this too."""
@@ -307,6 +313,7 @@ class OsDisk:
 
     @contextlib.contextmanager
     def _fatal(self, what: str, name: str) -> Iterator[None]:
+        self._sizes.pop(name, None)
         self._spend_spare()
         try:
             yield
@@ -345,7 +352,7 @@ class OsDisk:
 class _OsFile:
     """An open file with its descriptor, its size, and the end of its reserved space."""
 
-    __slots__ = ("_descriptor", "_disk", "_filled", "_name", "_reserve", "_size")
+    __slots__ = ("_descriptor", "_disk", "_filled", "_name", "_reserve", "_seen", "_size")
 
     def __init__(self, disk: OsDisk, name: str, descriptor: int, size: int, reserve: int) -> None:
         self._disk = disk
@@ -354,7 +361,9 @@ class _OsFile:
         self._size = size
         self._filled = size
         self._reserve = reserve
-        disk.opened[name] = os.fstat(descriptor)
+        # The offset and the last bytes of the data at the last check.
+        self._seen = 0, b""
+        disk.opened[name] = self
 
     @property
     def size(self) -> int:
@@ -392,6 +401,15 @@ class _OsFile:
             os.close(self._descriptor)
             self._descriptor = -1
             self._disk.opened.pop(self._name, None)
+
+    def is_intact(self, named: os.stat_result) -> bool:
+        """Return whether its name still leads to it, and its data was not overwritten since the last check."""
+        offset, data = self._seen
+        if os.pread(self._descriptor, len(data), offset) != data:
+            return False
+        offset = max(0, self._size - _CHECKED_BYTES)
+        self._seen = offset, os.pread(self._descriptor, self._size - offset, offset)
+        return os.path.samestat(named, os.fstat(self._descriptor))
 
     def reserve_step(self, end: int) -> None:
         """Fill the next part of the reserved space with zeros, one step beyond `end`.

@@ -121,8 +121,6 @@ class Identity:
         del stored.history[: -copies.HISTORY_MAX]
         identity = cls(disk, stored)
         identity.check_not_a_copy()
-        if stored.diverged:
-            raise IdentityMismatch(stored.diverged)
         identity._store()
         return identity
 
@@ -191,13 +189,9 @@ class Identity:
         self._store()
 
     def check_not_a_copy(self) -> None:
-        """Raise IdentityMismatch after `mark_as_copy`, also in all later starts."""
-        if witness := self._stored.refused_by:
-            raise IdentityMismatch(
-                f"the data folder is an old copy: {witness} knows that {self.node} has acknowledged "
-                "more, or runs with another copy; start it with an empty folder, and run coterie "
-                f"members replace {self.node}"
-            )
+        """Raise IdentityMismatch after `mark_as_copy` or `mark_as_diverged`, also in all later starts."""
+        if self._stored.refused_by or self._stored.diverged:
+            raise IdentityMismatch(_refusal(self._stored))
 
     @property
     def acknowledged(self) -> Acknowledged:
@@ -277,6 +271,24 @@ def check_format(folder: Path) -> None:
         raise
     except (OSError, IdentityMismatch):
         pass  # The folder is new, or opening it reports the problem.
+
+
+def why_refused(folder: Path) -> str:
+    """Return why no node will start with a folder again; empty if it is not marked so."""
+    try:
+        return _refusal(_parse((folder / FILE_NAME).read_bytes()))
+    except (OSError, IdentityMismatch):
+        return ""
+
+
+def _refusal(stored: _Stored) -> str:
+    if stored.diverged or not stored.refused_by:
+        return stored.diverged
+    return (
+        f"the data folder is an old copy: {stored.refused_by} knows that {stored.node} has acknowledged "
+        "more, or runs with another copy; start it with an empty folder, and run coterie "
+        f"members replace {stored.node}"
+    )
 
 
 def _parse(data: bytes) -> _Stored:

@@ -11,11 +11,15 @@ import io
 import os
 import select
 import threading
+from collections import deque
 from collections.abc import Callable
 from typing import Final
 
 LENGTH_MAX: Final = 8 << 20
 """Characters that may wait."""
+
+_WRITE_LENGTH: Final = 128 << 10
+"""Characters in one write. After each, the thread may wait 5 ms for the interpreter, so single lines are too slow."""
 
 
 class LogQueue(io.TextIOBase):
@@ -35,7 +39,8 @@ class LogQueue(io.TextIOBase):
         self.dropped = 0
         self._descriptor = descriptor
         self._length_max = length_max
-        self._texts: list[str] = []
+        # Each text, and whether it is routine.
+        self._texts: deque[tuple[str, bool]] = deque()
         # It includes the texts that the thread is writing.
         self._length = 0
         self._changed = threading.Condition()
@@ -51,7 +56,7 @@ class LogQueue(io.TextIOBase):
             if self._length + len(text) > self._length_max // (2 if is_routine else 1):
                 self.dropped += text.count("\n")
             else:
-                self._texts.append(text)
+                self._texts.append((text, is_routine))
                 self._length += len(text)
                 self._changed.notify_all()
         return len(text)
@@ -61,19 +66,28 @@ class LogQueue(io.TextIOBase):
         with self._changed:
             return self._changed.wait_for(lambda: not self._length, timeout_s)
 
+    def finish(self, timeout_s: float) -> None:
+        """Wait before the process ends. If the reader is slow, drop routine lines, so that it gets the last others."""
+        if not self.drain(timeout_s / 4):
+            with self._changed:
+                routine = [text for text, is_routine in self._texts if is_routine]
+                self._texts = deque(each for each in self._texts if not each[1])
+                self._length -= sum(map(len, routine))
+                self.dropped += len(routine)
+            self.drain(timeout_s * 3 / 4)
+
     def isatty(self) -> bool:
         """Return whether the descriptor is a terminal."""
         return os.isatty(self._descriptor)
 
     def _run(self) -> None:
-        reported = 0
+        reported, separator = 0, b""
         while True:
-            with self._changed:
-                self._changed.wait_for(lambda: self._texts)
-                texts, self._texts = self._texts, []
-            # One write for all: after each, this thread may wait 5 ms for the interpreter.
-            text = "".join(texts)
-            lost = self._write_all(text.encode(errors="backslashreplace")).count(b"\n")
+            text = self._take()
+            rest = self._write_all(separator + text.encode(errors="backslashreplace"))
+            lost = min(rest.count(b"\n"), text.count("\n"))
+            # An error may have cut a line.
+            separator = b"\n" if rest else b""
             with self._changed:
                 self._length -= len(text)
                 self.dropped += lost
@@ -81,6 +95,16 @@ class LogQueue(io.TextIOBase):
                     self.write(self._describe_gap(self.dropped - reported))
                     reported = self.dropped
                 self._changed.notify_all()
+
+    def _take(self) -> str:
+        """Wait for texts, and remove those for one write."""
+        texts, length = [], 0
+        with self._changed:
+            self._changed.wait_for(lambda: self._texts)
+            while self._texts and length < _WRITE_LENGTH:
+                texts.append(self._texts.popleft()[0])
+                length += len(texts[-1])
+        return "".join(texts)
 
     def _write_all(self, data: bytes) -> bytes:
         """Write the data; return the rest after an error, such as a full disk or a closed pipe."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import json
 import logging
+import os
 import sys
 from collections.abc import Mapping
 from datetime import UTC, datetime
@@ -18,6 +19,8 @@ from coterie.telemetry.log_queue import LogQueue
 LEVELS = ("debug", "info", "warning", "error")
 FORMATS = ("auto", "console", "json")
 
+_STDERR = 2
+
 DRAIN_S = 2.0
 """How long a process that ends waits for the reader of its log."""
 
@@ -26,12 +29,14 @@ class AuditWriter:
     """Writes the audit log, whatever the log level is.
 
     Attributes:
-        stream: gets the lines as JSON. There is one for every write, so they bypass `logging`, which takes
-            many times as long. None: they go through `logging`.
+        stream: gets the lines; None: they go through `logging`. There is one for every write, so JSON
+            bypasses `logging`, which takes many times as long.
+        formatter: for lines that are not JSON.
     """
 
     def __init__(self, name: str) -> None:
         self.stream: TextIO | LogQueue | None = None
+        self.formatter: logging.Formatter | None = None
         self._name = name
         self._logger = logging.getLogger(name)
         self._logger.setLevel(logging.INFO)
@@ -41,12 +46,23 @@ class AuditWriter:
         if self.stream is None:
             self._logger.info(event, extra=fields)
             return
-        now = datetime.now(UTC)
-        line = {"event": event, "logger": self._name, "level": "info", "timestamp": now, **fields}
-        try:
-            text = _to_json(line)
-        except UnicodeEncodeError:
-            text = json.dumps(line, default=datetime.isoformat)  # A path was not UTF-8.
+        if self.formatter is None:
+            now = datetime.now(UTC)
+            line = {
+                "event": event,
+                "logger": self._name,
+                "level": "info",
+                "timestamp": now,
+                **fields,
+            }
+            try:
+                text = _to_json(line)
+            except UnicodeEncodeError:
+                text = json.dumps(line, default=datetime.isoformat)  # A path was not UTF-8.
+        else:
+            make = self._logger.makeRecord
+            record = make(self._name, logging.INFO, "", 0, event, (), None, extra=fields)
+            text = self.formatter.format(record)
         if isinstance(self.stream, LogQueue):
             self.stream.write(text + "\n", is_routine=is_routine)
         else:
@@ -62,9 +78,16 @@ _TRACEBACKS = structlog.processors.ExceptionRenderer(
 
 
 def queue_stderr() -> LogQueue:
-    """Replace standard error by a queue, which then also gets warnings and tracebacks of libraries."""
-    sys.stderr = queue = LogQueue(2, _describe_gap)
-    atexit.register(queue.drain, DRAIN_S)
+    """Replace standard error by a queue, which then also gets warnings and tracebacks of libraries.
+
+    Call it before any file is opened.
+    """
+    # If a standard descriptor is closed, the next file gets its number, and the log would overwrite it.
+    while (descriptor := os.open(os.devnull, os.O_RDWR)) <= _STDERR:
+        pass
+    os.close(descriptor)
+    sys.stderr = queue = LogQueue(_STDERR, _describe_gap)
+    atexit.register(queue.finish, DRAIN_S)
     return queue
 
 
@@ -114,7 +137,7 @@ def configure(
     )
     handler = logging.StreamHandler(target)
     handler.setFormatter(formatter)
-    AUDIT.stream = target if is_json else None
+    AUDIT.stream, AUDIT.formatter = target, None if is_json else formatter
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())

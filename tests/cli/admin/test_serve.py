@@ -59,7 +59,7 @@ def test_print_config_shows_a_value_of_every_setting(tmp_path: Path, output: str
         "NAME": "n1",
         "TEXT": "text",
         "ROLE": "role",
-        "URL": "http://a.example:1",
+        "URL": "http://ann:hush@a.example:1",
         "FILE": str(file),
         "DIR": str(tmp_path),
         "HOST:PORT": "[::1]:1",
@@ -77,6 +77,7 @@ def test_print_config_shows_a_value_of_every_setting(tmp_path: Path, output: str
     }
     shown = CliRunner().invoke(main, ["serve", "--print-config", "-o", output], env=given)
     assert shown.exit_code == 0, shown.output
+    assert "hush" not in shown.output
     for variable, value in given.items():
         assert f"environment {variable}" in shown.stdout
         if output == "table" and "," in value:

@@ -111,6 +111,11 @@ class TestVerdicts:
                 {},
                 "n2 cannot write a snapshot, so its log grows: no space",
             ),
+            (
+                {"nodes": [node("n2", storage=FULL_DISK | {"snapshot_error": None})]},
+                {},
+                "the disk of n2 is full",
+            ),
             ({"nodes": [node("n2", problems=["no key"])]}, {}, "n2: no key"),
             ({}, {"http://a:1": "refused"}, "http://a:1 does not respond: refused"),
             (

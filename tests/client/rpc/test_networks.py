@@ -16,6 +16,7 @@ from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.events import Event
 from coterie.client.rpc.retry import Policy
 from coterie.gateway.server import Gateway, GatewaySettings
+from coterie.net import resolver
 from coterie.net.http import HttpConnection
 from coterie.net.keepalive import keep_alive
 from coterie.testing.local_node import LocalNode
@@ -258,3 +259,15 @@ async def test_new_connections_do_not_wait_for_dns(
             blocking = BlockingClient([f"http://{endpoint}"], timeout_ms=30_000)
             assert (await asyncio.to_thread(blocking.send, operations.get_cluster())).node == "n1"
             dns.responds.clear()
+
+
+async def test_the_names_of_all_endpoints_are_kept_current(
+    node: LocalNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The other nodes may move before a failover."""
+    monkeypatch.setattr(resolver, "REFRESH_S", 0.01)
+    with name_server() as dns:
+        dns.responds.set()
+        async with AsyncClient([node.http, f"{dns.name}:1"], timeout_ms=30_000) as client:
+            await client.cluster()
+            await until(lambda: dns.lookups > 5)

@@ -30,7 +30,8 @@ export function createPlatform({
       { cause },
     );
   }
-  const lookup = createLookup();
+  const closed = new AbortController();
+  const lookup = createLookup(closed.signal);
   const agents = {
     http: new http.Agent({ keepAlive: true, lookup }),
     https: new https.Agent({ keepAlive: true, lookup, ...tls }),
@@ -79,6 +80,7 @@ export function createPlatform({
       }),
 
     close() {
+      closed.abort();
       agents.http.destroy();
       agents.https.destroy();
     },

@@ -1,10 +1,13 @@
 import dns, { type LookupAddress } from "node:dns";
 import type { LookupFunction } from "node:net";
+import { onAbort } from "../signals.js";
 
 /** How long an attempt waits for the first addresses of a host. */
 const LOOKUP_MS = 1000;
 /** How long the attempt that starts a lookup waits if there are earlier addresses. A node may have moved. */
 const FRESH_MS = 100;
+/** The time between two lookups of a host, so that a failover finds its present address. */
+const REFRESH_MS = 10_000;
 
 interface Resolved {
   addresses: LookupAddress[];
@@ -19,20 +22,29 @@ interface Resolved {
  * the attempt that has started it, and attempts use the last addresses meanwhile.
  */
 export function createLookup(
+  closed: AbortSignal,
   lookUp = (host: string) => dns.promises.lookup(host, { all: true }),
 ): LookupFunction {
   const hosts = new Map<string, Resolved>();
 
-  async function resolve(host: string): Promise<LookupAddress[]> {
-    const known = hosts.get(host) ?? { addresses: [] };
-    hosts.set(host, known);
-    const waitMs = known.addresses.length === 0 ? LOOKUP_MS : known.running ? 0 : FRESH_MS;
-    const running = (known.running ??= lookUp(host)
+  function refresh(known: Resolved, host: string): Promise<void> {
+    return (known.running ??= lookUp(host)
       .then(
         (addresses) => void (known.addresses = addresses),
         (error: Error) => void (known.error = error),
       )
       .finally(() => delete known.running));
+  }
+
+  async function resolve(host: string): Promise<LookupAddress[]> {
+    const known = hosts.get(host) ?? { addresses: [] };
+    if (!hosts.has(host) && !closed.aborted) {
+      hosts.set(host, known);
+      const refreshing = setInterval(() => void refresh(known, host), REFRESH_MS).unref();
+      onAbort(closed, () => clearInterval(refreshing));
+    }
+    const waitMs = known.addresses.length === 0 ? LOOKUP_MS : known.running ? 0 : FRESH_MS;
+    const running = refresh(known, host);
     await new Promise((done) => {
       const timer = setTimeout(done, waitMs);
       void running.then(done).then(() => clearTimeout(timer));

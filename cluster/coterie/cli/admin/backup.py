@@ -13,12 +13,13 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import IO, TYPE_CHECKING
+from urllib.parse import urlsplit
 
 import click
 import msgspec
 
 from coterie.api.schema.durations import roughly
-from coterie.cli.admin.status import is_empty, request_states, several_clusters
+from coterie.cli.admin.status import is_empty, request_states, several_clusters, wait_for_dns
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
     cluster_options,
@@ -32,13 +33,14 @@ from coterie.cli.support.progress import progress_bar
 from coterie.cli.support.strict import check_options, refuse_option
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
-from coterie.client.rpc.environment import proxy_for
+from coterie.client.rpc.retry import AttemptFailed
 from coterie.storage.disk import sync
 
 if TYPE_CHECKING:
     from coterie.storage.backups import BackupInfo
 
 PIECE_BYTES = 1 << 20
+CONNECT_MS = 3_000
 SILENCE_S_MAX = 60.0
 PAUSE_S = 0.5
 ABANDONED_S = 86_400
@@ -51,7 +53,7 @@ Examples:
   coterie backup --keep 24 /backups
   coterie backup verify /backups/orders.backup
 
-Exit codes: 0 success, 1 the file cannot be written, is not a complete backup, or breaks rules, 2 invalid
+Exit codes: 0 success, 1 access is denied, or the file cannot be written, is not a complete backup, or breaks rules, 2 invalid
 arguments, 4 no node has sent a complete backup.
 """
 
@@ -157,6 +159,7 @@ def _back_up(
     """Make one backup, print one line, and return the exit code."""
     started_s = time.monotonic()
     try:
+        wait_for_dns(endpoints)
         states, failures = request_states(endpoints, 1_000)
         # A backup of the wrong cluster could replace the right ones.
         if conflict := several_clusters(states):
@@ -174,7 +177,7 @@ def _back_up(
                 _delete_old(file.parent, info.cluster, keep)
     except _DownloadFailed as error:
         echo_err(f"coterie backup: {error}; nothing was saved")
-        return exits.UNAVAILABLE
+        return exits.REFUSED if isinstance(error, _Denied) else exits.UNAVAILABLE
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         echo_err(f"coterie backup: cannot write {file}: {reason}; nothing was saved")
@@ -258,7 +261,7 @@ def _download(
     from coterie.storage.backups import BackupInvalid, BackupReader
 
     while True:
-        failures = []
+        failures: list[Exception] = []
         for url in endpoints:
             reader = BackupReader(url, advice="")
             try:
@@ -270,7 +273,7 @@ def _download(
                         progress(reader.size, None)
                 return reader.finish(), reader.size
             except (BackupInvalid, _DownloadFailed) as error:
-                failures.append(str(error))
+                failures.append(error)
                 is_other_format = (
                     isinstance(error, BackupInvalid) and reader.size and not reader.info
                 )
@@ -279,11 +282,12 @@ def _download(
                     until_s = 0
             if reader.size:
                 if not file.seekable():
-                    raise _DownloadFailed(failures[-1])
+                    raise _DownloadFailed(str(failures[-1]))
                 file.seek(0)
                 file.truncate()
         if time.monotonic() >= until_s:
-            raise _DownloadFailed("; ".join(failures))
+            is_denied = any(isinstance(failure, _Denied) for failure in failures)
+            raise (_Denied if is_denied else _DownloadFailed)("; ".join(map(str, failures)))
         time.sleep(PAUSE_S)
 
 
@@ -300,31 +304,33 @@ def _pieces(url: str) -> Iterator[bytes]:
         _DownloadFailed: the node cannot send one, or the connection was closed.
     """
     import http.client
-    import urllib.error
-    import urllib.request
 
-    proxies = {"https": proxy} if (proxy := proxy_for(url)) else {}
-    opener = urllib.request.build_opener(
-        urllib.request.ProxyHandler(proxies), urllib.request.HTTPSHandler(context=tls_context())
-    )
+    from coterie.client.rpc.blocking import connect
+
+    connection = http.client.HTTPConnection(urlsplit(url).netloc)
     try:
-        target = url + operations.get_cluster_backup.path
-        request = urllib.request.Request(target, headers=authorization())  # noqa: S310 - endpoints are http or https
-        with opener.open(request, timeout=SILENCE_S_MAX) as response:
+        connection.sock = connect(url, tls_context(), CONNECT_MS, SILENCE_S_MAX)
+        connection.request("GET", operations.get_cluster_backup.path, headers=authorization())
+        with connection.getresponse() as response:
+            if response.status != 200:
+                why = f"unexpected status {response.status}"
+                with contextlib.suppress(ValueError, KeyError, TypeError):
+                    why = json.loads(response.read(PIECE_BYTES))["detail"]
+                raise (_Denied if response.status in {401, 403} else _DownloadFailed)(
+                    f"{url}: {why}"
+                )
             while piece := response.read1(PIECE_BYTES):
                 yield piece
-    except urllib.error.HTTPError as error:
-        with error, contextlib.suppress(ValueError, KeyError, TypeError):
-            failed = _Denied if error.code in {401, 403} else _DownloadFailed
-            raise failed(f"{url}: {json.load(error)['detail']}") from None
-        raise _DownloadFailed(f"{url}: {error}") from None
+    except AttemptFailed as error:
+        raise _DownloadFailed(f"{url}: {error.why}") from None
     except http.client.IncompleteRead:
         raise _DownloadFailed(
             f"{url}: the node has not completed the backup; see its log"
         ) from None
     except (OSError, http.client.HTTPException) as error:
-        reason = error.reason if isinstance(error, urllib.error.URLError) else error
-        raise _DownloadFailed(f"{url}: {str(reason) or type(error).__name__}") from None
+        raise _DownloadFailed(f"{url}: {str(error) or type(error).__name__}") from None
+    finally:
+        connection.close()
 
 
 def _time_of(info: BackupInfo) -> str:

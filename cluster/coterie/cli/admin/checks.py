@@ -32,7 +32,7 @@ from coterie.gateway.credentials.principals import Principal
 from coterie.host.clock import SKEW_MS_MAX, monotonic
 from coterie.node.peers import round_trip_problems
 from coterie.storage.disk import DiskFailed, DiskLocked, OsDisk
-from coterie.storage.identity import OtherFormat, check_format
+from coterie.storage.identity import OtherFormat, check_format, why_refused
 from coterie.version import describe_format
 
 State = Literal["ok", "warning", "wrong"]
@@ -67,14 +67,21 @@ def data_folder(config: Config) -> list[Finding]:
     except OtherFormat as error:
         hint = "run that version, or found a new cluster with empty folders"
         return [Finding("data folder", "wrong", f"it {describe_format(error.found)}", hint)]
+    if why := why_refused(config.data):
+        return [Finding("data folder", "wrong", why)]
     folder = nearest(config.data)
     if not os.access(folder, os.W_OK | os.X_OK):
+        fix = (
+            "make the node's user its owner"
+            if config.data.exists()
+            else f"create {config.data} for the node's user"
+        )
         return [
             Finding(
                 "data folder",
                 "wrong",
                 f"{folder} is not writable for user {os.getuid()}",
-                "make the node's user its owner, and run the doctor as that user",
+                f"{fix}, and run the doctor as that user",
             )
         ]
     note = "" if config.data.exists() else " (created at the first start)"

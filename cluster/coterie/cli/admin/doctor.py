@@ -130,15 +130,17 @@ async def examine(
     """
     from coterie.cli.admin import checks
     from coterie.cli.admin.peer_probe import probe
-    from coterie.cli.admin.status import request_states
+    from coterie.cli.admin.status import request_states, wait_for_dns
     from coterie.host.clock import wall_ms
 
     own: tuple[str, ...] = () if config is None else (_own_url(config),)
     first = endpoints or own or parse_endpoints(DEFAULT_ENDPOINTS, is_secure=False)
+    wait_for_dns((*first, *own))
     states, failures = request_states((*first, *own), timeout_ms)
     if not endpoints:
         # Other nodes may have a different view.
         urls = [url for url in _node_urls(states.values()) if url not in states | failures]
+        wait_for_dns(urls)
         more_states, more_failures = request_states(urls, timeout_ms)
         states |= more_states
         failures |= more_failures

@@ -14,7 +14,7 @@ import ssl
 
 from coterie.cli.admin.checks import Finding
 from coterie.config.certificates import Certificates
-from coterie.config.settings import Config
+from coterie.config.settings import Config, ConfigError
 from coterie.config.values import Address, reason_of
 from coterie.net.resolver import NotResolved, resolve_async
 from coterie.peers.admission import Probe, Reason
@@ -37,13 +37,32 @@ async def probe(config: Config, peer: str, address: Address) -> Finding:
     Args:
         config: settings of this node.
     """
+    host, port = config.connect_to.get(str(address), address)
     try:
-        host, port = config.connect_to.get(str(address), address)
+        context = Certificates(config).client if config.has_tls else None
         ips = await resolve_async(host)
+    except ConfigError:
+        return Finding(
+            f"peer {peer}", "warning", "not checked, because the certificate cannot be used"
+        )
+    except NotResolved as error:
+        hint = "check its address in peers, and the name servers"
+        return Finding(f"peer {peer}", "wrong", str(error), hint)
+    findings = await asyncio.gather(
+        *(_probe_at(config, peer, address, Address(ip, port), context) for ip in ips)
+    )
+    return min(findings, key=lambda finding: finding.state != "ok")
+
+
+async def _probe_at(
+    config: Config, peer: str, address: Address, at: Address, context: ssl.SSLContext | None
+) -> Finding:
+    """Check one IP address of a peer."""
+    try:
         async with asyncio.timeout(TIMEOUT_S):
             anonymous = Probe(config.cluster, config.node, [config.secret[0].encode()], {})
             dialler = Dialler(anonymous, peer, secrets.token_bytes(NONCE_BYTES))
-            if await _handshake(dialler, config, peer, ips, port):
+            if await _handshake(dialler, peer, at, context):
                 return Finding(f"peer {peer}", "ok", f"{address} accepts this node")
         found = f"{address} closed the connection"
         hint = "check that it is the peer address of a node, and that both or neither use TLS"
@@ -53,8 +72,6 @@ async def probe(config: Config, peer: str, address: Address) -> Finding:
     except TimeoutError:
         found = f"{address} does not respond"
         hint = "check that it is the peer address of a node, and the firewall"
-    except NotResolved as error:
-        found, hint = str(error), "check its address in peers, and the name servers"
     except ssl.SSLError as error:
         found = f"{address}: TLS error: {error.reason or error}"
         hint = "check tls_cert, tls_key and tls_ca"
@@ -65,19 +82,12 @@ async def probe(config: Config, peer: str, address: Address) -> Finding:
 
 
 async def _handshake(
-    dialler: Dialler, config: Config, peer: str, ips: list[str], port: int
+    dialler: Dialler, peer: str, at: Address, context: ssl.SSLContext | None
 ) -> bool:
     """Return whether the peer accepted everything but the identity; False if it disconnected."""
-    context = Certificates(config).client if config.has_tls else None
-    for ip in ips:
-        try:
-            reader, writer = await asyncio.open_connection(
-                ip, port, ssl=context, server_hostname=peer if context else None
-            )
-            break
-        except OSError as error:
-            if ip == ips[-1] or isinstance(error, ssl.SSLError):
-                raise
+    reader, writer = await asyncio.open_connection(
+        *at, ssl=context, server_hostname=peer if context else None
+    )
     try:
         writer.write(dialler.hello())
         while True:

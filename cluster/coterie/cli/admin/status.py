@@ -32,6 +32,7 @@ from coterie.errors import CoterieError, Refused, WrongCluster
 from coterie.host.clock import wall_ms
 
 POLL_S = 0.2
+DISK_FULL_BYTES = 1 << 20
 # Two dead name servers delay a lookup by 10 s.
 DNS_S_MAX = 15.0
 HEALTHY, DEGRADED, UNKNOWN, UNAVAILABLE = 0, 1, 2, 4
@@ -81,6 +82,7 @@ class Problem(NamedTuple):
 )
 def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: str) -> None:
     """Show the state of the cluster: its leader, the progress of each node, and problems."""
+    wait_for_dns(endpoints)
     end_s = time.monotonic() + wait_ms / 1000
     while True:
         states, failures = request_states(endpoints, timeout_ms)
@@ -269,6 +271,8 @@ def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
             f"{node.id} cannot write a snapshot, so its log grows: {node.storage.snapshot_error}",
             "nothing is lost, and it tries again; check its disk and memory, or report a bug",
         )
+    elif node.storage and node.storage.disk_free_bytes < DISK_FULL_BYTES:
+        yield Problem(f"the disk of {node.id} is full, so it may stop soon", "free some space")
     if node.storage and node.storage.missing_file:
         yield Problem(
             f"the file {node.storage.missing_file} of {node.id} was deleted or replaced, so a restart "
@@ -316,14 +320,17 @@ def role_of(node: NodeView) -> str | None:
     return node.member if is_other or node.member == "lost" else node.state
 
 
+def wait_for_dns(endpoints: Iterable[str]) -> None:
+    """Resolve the names of the endpoints before the time limit of a node begins."""
+    from coterie.net import resolver
+
+    resolver.prefetch(hosts_of(endpoints), DNS_S_MAX)
+
+
 def request_each(
     endpoints: Iterable[str], timeout_ms: int
 ) -> dict[str, ClusterView | CoterieError]:
     """Request the view of every endpoint at the same time; return views or errors by URL."""
-    from coterie.net import resolver
-
-    # Slow DNS is not a failure of a node.
-    resolver.prefetch(hosts_of(endpoints := list(endpoints)), DNS_S_MAX)
     # A retry would hide a problem.
     policy = Policy(attempt_ms=timeout_ms, connect_ms=timeout_ms, attempts_max=1)
     clients = {url: blocking_client([url], timeout_ms, policy) for url in endpoints}

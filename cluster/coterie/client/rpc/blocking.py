@@ -202,7 +202,9 @@ class BlockingClient:
         url = urlsplit(step.endpoint)
         connection = http.client.HTTPConnection(url.netloc)
         try:
-            connected = connection.sock = self._connected(step, until_ms)
+            connected = connect(step.endpoint, self._tls, step.connect_ms, _left_s(until_ms))
+            connection.sock = connected
+            connected.settimeout(_left_s(until_ms))
             if not sending.acquire(blocking=False):
                 raise AttemptFailed("unsent", "no connection in time")
             fields = authorization() | step.headers
@@ -231,34 +233,42 @@ class BlockingClient:
             connection.close()
         return response.status, cast("Mapping[str, str]", response.headers), body
 
-    def _connected(self, step: Send, until_ms: int) -> socket.socket:
-        url = urlsplit(step.endpoint)
-        host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
-        try:
-            if (proxy := proxy_for(step.endpoint)) is None:
-                made = _connect(host, port, step.connect_ms / 1_000)
-            else:
-                made = _tunnel(proxy, host, port, step.connect_ms / 1_000)
-        except TimeoutError as error:
-            raise AttemptFailed("unsent", f"no connection within {step.connect_ms} ms") from error
-        except OSError as error:
-            raise AttemptFailed("unsent", _reason(error)) from error
-        # The header and the body are sent separately. macOS refuses options after a reset, which
-        # the first write then reports.
-        with contextlib.suppress(OSError):
-            made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        made.settimeout(_left_s(until_ms))
-        if url.scheme != "https":
-            return made
-        try:
-            context = self._tls or ssl.create_default_context()
-            return context.wrap_socket(made, server_hostname=host)
-        except OSError as error:
-            made.close()
-            raise AttemptFailed("unsent", _reason(error)) from error
+
+def connect(
+    endpoint: str, tls: ssl.SSLContext | None, connect_ms: int, timeout_s: float
+) -> socket.socket:
+    """Return a connection to a base URL, whose operations have the time limit `timeout_s`.
+
+    Raises:
+        AttemptFailed: there is none.
+    """
+    url = urlsplit(endpoint)
+    host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
+    try:
+        if (proxy := proxy_for(endpoint)) is None:
+            made = _connect_to_host(host, port, connect_ms / 1_000)
+        else:
+            made = _tunnel(proxy, host, port, connect_ms / 1_000)
+    except TimeoutError as error:
+        raise AttemptFailed("unsent", f"no connection within {connect_ms} ms") from error
+    except OSError as error:
+        raise AttemptFailed("unsent", _reason(error)) from error
+    # The header and the body are sent separately. macOS refuses options after a reset, which
+    # the first write then reports.
+    with contextlib.suppress(OSError):
+        made.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    made.settimeout(timeout_s)
+    if url.scheme != "https":
+        return made
+    try:
+        context = tls or ssl.create_default_context()
+        return context.wrap_socket(made, server_hostname=host)
+    except OSError as error:
+        made.close()
+        raise AttemptFailed("unsent", _reason(error)) from error
 
 
-def _connect(host: str, port: int, timeout_s: float) -> socket.socket:
+def _connect_to_host(host: str, port: int, timeout_s: float) -> socket.socket:
     """Connect to the first address of a host that accepts it."""
     *others, last = resolver.resolve(host, timeout_s)
     for ip in others:
@@ -277,7 +287,7 @@ def _tunnel(proxy: str, host: str, port: int, timeout_s: float) -> socket.socket
         headers["Proxy-Authorization"] = f"Basic {base64.b64encode(credentials).decode()}"
     connection = http.client.HTTPConnection(url.hostname or "", url.port, timeout_s)
     # The hook by which `http.client` connects.
-    connection._create_connection = lambda at, *_: _connect(at[0], at[1], timeout_s)  # type: ignore[attr-defined]
+    connection._create_connection = lambda at, *_: _connect_to_host(at[0], at[1], timeout_s)  # type: ignore[attr-defined]
     connection.set_tunnel(host, port, headers)
     try:
         connection.connect()

@@ -102,12 +102,18 @@ class Transport:
         # The number of first polls in progress. They have their own window, so that they never wait for puts.
         self.acquires = 0
         self.acquire_window = Window(self._open_channel)
-        # A failover must not wait for DNS.
-        resolver.prefetch(hosts_of(endpoints))
+        self._refreshing: asyncio.TimerHandle | None = None
+        self._refresh_names()
+
+    def _refresh_names(self) -> None:
+        if resolver.refresh(hosts_of(self._endpoints)):
+            self._refreshing = self.loop.call_later(resolver.REFRESH_S, self._refresh_names)
 
     async def close(self) -> None:
         """Close all connections."""
         self._is_closed = True
+        if self._refreshing is not None:
+            self._refreshing.cancel()
         # Closing the pool does not wake a watch that waits for data.
         for endpoint in self.polls:
             self._cancel_polls(endpoint)
