@@ -5,8 +5,11 @@ from __future__ import annotations
 import pytest
 
 from coterie.errors import CoterieError, Refused, ShuttingDown
+from coterie.machine.machine import Machine
 from coterie.node.founding import CONTACT_S
+from coterie.node.recovery import RestoreOptions
 from tests.node.nodes import Ask, Make, Nodes
+from tests.node.test_recovery import backup_of
 from tests.peers.introductions import admission, members_of
 
 
@@ -98,3 +101,18 @@ def test_a_node_that_stops_responds_to_the_request(make: Make) -> None:
     ask = init(nodes, "a")
     nodes["a"].close()
     assert isinstance(ask.error, ShuttingDown)
+
+
+def test_a_restore_can_be_repeated_if_a_peer_fails_while_it_is_prepared(make: Make) -> None:
+    nodes, options = make(empty=True), RestoreOptions("saved")
+    founder = nodes["a"]
+    founder.receive_backup("saved", 0, backup_of(Machine()))
+    founder.init(options, (first := Ask("a")).take)
+    nodes.until(lambda: founder._founding._attempt.preparing is not None)
+    nodes.crash("c")
+    nodes.until(lambda: first.is_over, within=60)
+    assert first.error.code == "peers_missing"
+    nodes.start("c")
+    founder.init(options, (second := Ask("a")).take)
+    nodes.answer(second)
+    assert founder.cluster_id is not None

@@ -246,3 +246,18 @@ def test_a_path_is_not_a_valid_name(tmp_path: pathlib.Path) -> None:
         with pytest.raises(ValueError, match="plain file name"):
             disk.create(name)
     disk.close()
+
+
+def test_an_overwritten_file_stays_damaged_until_it_is_made_again(tmp_path: pathlib.Path) -> None:
+    """Also if it is closed before the next check, as a full segment is."""
+    disk = OsDisk(tmp_path)
+    for is_overwritten in (True, False):
+        file = disk.create("a")
+        file.append(b"new")
+        assert disk.find("a") is not None
+        if is_overwritten:
+            (tmp_path / "a").write_bytes(b"old")
+        file.close()
+        assert (disk.find("a") is None) == is_overwritten
+        disk.unlink("a")
+    disk.close()

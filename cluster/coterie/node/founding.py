@@ -87,6 +87,8 @@ class Founding:
         self._contact_until = now
         self._attempt: _Attempt | None = None
         self._upload = Upload("")
+        # A restore uses up its upload, so a repeat of the request needs the result.
+        self._prepared: tuple[RestoreOptions | None, FirstState] | None = None
 
     def advice(self, now: float) -> str:
         """Return what an operator must do with this node, which knows no members."""
@@ -113,7 +115,7 @@ class Founding:
         if (objection := self._objection(now)) is not None:
             raise objection
         if offset == 0 and name != self._upload.name:
-            self._upload = Upload(name)
+            self._upload, self._prepared = Upload(name), None
         self._upload.append(name, offset, data)
 
     def init(self, restore: RestoreOptions | None, on_reply: OnReply, now: float) -> None:
@@ -128,8 +130,8 @@ class Founding:
     def step(self, now: float) -> None:
         """Do the next step of `init`, if one is in progress."""
         objection, attempt = self._objection(now), self._attempt
-        if self._admission.cluster_id and self._upload.name:
-            self._upload = Upload("")
+        if self._admission.cluster_id and (self._upload.name or self._prepared):
+            self._upload, self._prepared = Upload(""), None
         if attempt is None or now < self._listens_until:
             return
         if objection is not None:
@@ -226,6 +228,10 @@ class Founding:
         """Continue when all peers have agreed."""
         responses, settings = attempt.responses, self._settings
         level = min([settings.newest_level, *(one.newest_level for one in responses.values())])
+        if self._prepared is not None:
+            options, state = self._prepared
+            if options == attempt.restore and state.head.level <= level:
+                attempt.state = state
         if attempt.restore is not None and attempt.state is None:
             # Tokens follow the time, so a slow clock must not decide.
             now_ms = max([self._wall_ms(), *(one.wall_ms for one in responses.values())])
@@ -267,6 +273,7 @@ class Founding:
         except Refused as error:
             self._fail(error)
             return
+        self._prepared = attempt.restore, attempt.state
         # This may have taken minutes, so ask again.
         attempt.preparing, attempt.responses, attempt.id, attempt.ask_at = None, {}, 0, now
         attempt.deadline, attempt.missing = now + _PEERS_WAIT_S, set(self._settings.peers)

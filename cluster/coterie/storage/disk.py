@@ -158,7 +158,7 @@ class OsDisk:
         self._spare: list[int] = []
         # The files that are open for writing, by name.
         self.opened: dict[str, _OsFile] = {}
-        # The sizes of the other files, since `find` has first seen them.
+        # The sizes of the other files, since `find` has first seen them; -1 for a damaged one.
         self._sizes: dict[str, int] = {}
         with self._fatal("open", "directory"):
             self._path.mkdir(parents=True, exist_ok=True)
@@ -298,6 +298,13 @@ class OsDisk:
             return found if file.is_intact(found) else None
         return found if self._sizes.setdefault(name, found.st_size) == found.st_size else None
 
+    def note_closing(self, name: str) -> None:
+        """Forget an open file, but not that another process has changed it."""
+        with contextlib.suppress(OSError):
+            if self.find(name) is None:
+                self._sizes[name] = -1
+        self.opened.pop(name, None)
+
     def fail(self, what: str, name: str, error: OSError) -> NoReturn:
         """Store the first failure and raise it; the files call this too."""
         reason = error.strerror or str(error)
@@ -398,9 +405,9 @@ class _OsFile:
     def close(self) -> None:
         """See `File`."""
         if self._descriptor >= 0:
+            self._disk.note_closing(self._name)
             os.close(self._descriptor)
             self._descriptor = -1
-            self._disk.opened.pop(self._name, None)
 
     def is_intact(self, named: os.stat_result) -> bool:
         """Return whether its name still leads to it, and its data was not overwritten since the last check."""

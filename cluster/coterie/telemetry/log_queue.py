@@ -18,7 +18,7 @@ from typing import Final
 LENGTH_MAX: Final = 8 << 20
 """Characters that may wait."""
 
-_WRITE_LENGTH: Final = 128 << 10
+_WRITE_LENGTH: Final = 32 << 10
 """Characters in one write. After each, the thread may wait 5 ms for the interpreter, so single lines are too slow."""
 
 

@@ -1,6 +1,5 @@
 import dns, { type LookupAddress } from "node:dns";
 import type { LookupFunction } from "node:net";
-import { onAbort } from "../signals.js";
 
 /** How long an attempt waits for the first addresses of a host. */
 const LOOKUP_MS = 1000;
@@ -8,6 +7,8 @@ const LOOKUP_MS = 1000;
 const FRESH_MS = 100;
 /** The time between two lookups of a host, so that a failover finds its present address. */
 const REFRESH_MS = 10_000;
+/** The pause after one of these lookups has failed. */
+const FAILED_MS = 60_000;
 
 interface Resolved {
   addresses: LookupAddress[];
@@ -30,19 +31,26 @@ export function createLookup(
   function refresh(known: Resolved, host: string): Promise<void> {
     return (known.running ??= lookUp(host)
       .then(
-        (addresses) => void (known.addresses = addresses),
+        (addresses) => void Object.assign(known, { addresses, error: undefined }),
         (error: Error) => void (known.error = error),
       )
       .finally(() => delete known.running));
   }
 
+  /** Look up one host after the other, with pauses: a lookup keeps the process alive, and delays those of the program. */
+  function keepCurrent(turn: number, pauseMs: number): void {
+    setTimeout(async () => {
+      if (closed.aborted) return;
+      const [host, known] = [...hosts][turn % hosts.size]!;
+      await refresh(known, host);
+      keepCurrent(turn + 1, known.error ? FAILED_MS : REFRESH_MS / hosts.size);
+    }, pauseMs).unref();
+  }
+
   async function resolve(host: string): Promise<LookupAddress[]> {
     const known = hosts.get(host) ?? { addresses: [] };
-    if (!hosts.has(host) && !closed.aborted) {
-      hosts.set(host, known);
-      const refreshing = setInterval(() => void refresh(known, host), REFRESH_MS).unref();
-      onAbort(closed, () => clearInterval(refreshing));
-    }
+    if (hosts.size === 0) keepCurrent(0, REFRESH_MS);
+    hosts.set(host, known);
     const waitMs = known.addresses.length === 0 ? LOOKUP_MS : known.running ? 0 : FRESH_MS;
     const running = refresh(known, host);
     await new Promise((done) => {

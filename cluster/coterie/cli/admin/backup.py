@@ -309,7 +309,8 @@ def _pieces(url: str) -> Iterator[bytes]:
 
     connection = http.client.HTTPConnection(urlsplit(url).netloc)
     try:
-        connection.sock = connect(url, tls_context(), CONNECT_MS, SILENCE_S_MAX)
+        connection.sock = connect(url, tls_context(), CONNECT_MS, CONNECT_MS / 1_000)
+        connection.sock.settimeout(SILENCE_S_MAX)
         connection.request("GET", operations.get_cluster_backup.path, headers=authorization())
         with connection.getresponse() as response:
             if response.status != 200:
@@ -329,6 +330,9 @@ def _pieces(url: str) -> Iterator[bytes]:
         ) from None
     except (OSError, http.client.HTTPException) as error:
         raise _DownloadFailed(f"{url}: {str(error) or type(error).__name__}") from None
+    except ValueError:
+        # The message of this error contains the token.
+        raise _Denied("the access token has invalid characters") from None
     finally:
         connection.close()
 

@@ -102,18 +102,16 @@ class Transport:
         # The number of first polls in progress. They have their own window, so that they never wait for puts.
         self.acquires = 0
         self.acquire_window = Window(self._open_channel)
-        self._refreshing: asyncio.TimerHandle | None = None
-        self._refresh_names()
+        _keep_resolving(weakref.ref(self), hosts_of(endpoints))
 
-    def _refresh_names(self) -> None:
-        if resolver.refresh(hosts_of(self._endpoints)):
-            self._refreshing = self.loop.call_later(resolver.REFRESH_S, self._refresh_names)
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` was called."""
+        return self._is_closed
 
     async def close(self) -> None:
         """Close all connections."""
         self._is_closed = True
-        if self._refreshing is not None:
-            self._refreshing.cancel()
         # Closing the pool does not wake a watch that waits for data.
         for endpoint in self.polls:
             self._cancel_polls(endpoint)
@@ -378,6 +376,13 @@ class Transport:
             # nothing was sent.
             self._http._retry_connection = False
         return self._http
+
+
+def _keep_resolving(owner: weakref.ref[Transport], hosts: list[str]) -> None:
+    """Look up the names among the hosts regularly, until their transport is closed or dropped."""
+    transport = owner()
+    if transport is not None and not transport.is_closed and resolver.refresh(hosts):
+        transport.loop.call_later(resolver.REFRESH_S, _keep_resolving, owner, hosts)
 
 
 class _Resolver(aiohttp.abc.AbstractResolver):
