@@ -76,9 +76,8 @@ def serve(config: Config) -> int:
     Returns:
         the exit code of the process; 0 after SIGTERM or SIGINT.
     """
-    signal.signal(
-        signal.SIGHUP, signal.SIG_IGN
-    )  # Also if the program was not started by `__main__`.
+    # `__main__` does this earlier, unless options precede the command.
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
     _allow_many_files()
     use_clock(monotonic)  # The clock of the library runs Python code at each of its many calls.
     logs.queue_stderr()
