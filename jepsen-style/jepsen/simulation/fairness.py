@@ -125,7 +125,12 @@ class Fairness(Checker):
     def _granted_holds(self, entry: Entry) -> Iterator[tuple[Contender, Outcome | None]]:
         decisions = entry.machine.core.decisions
         for session, number, refusal in decisions.since(self._decisions) or ():
-            if refusal is None:
+            if refusal is None and (session, number) not in self._holds:
+                self.complain(
+                    LAW,
+                    f"at {entry.index}, hold {number} of {session} was granted, but did not wait",
+                )
+            elif refusal is None:
                 hold = self._holds.pop((session, number))
                 self._calls.pop((session, _note_of(hold.command)), None)
                 self.count("holds granted after a wait")
