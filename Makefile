@@ -87,7 +87,7 @@ $(LONG): long-%: toxiproxy programs
 	esac
 
 ON = systemd compose kubernetes
-# Only from the command line: the test changes what they name.
+# Only from the command line: the test changes the named engine and cluster.
 ENGINE =
 CONTEXT =
 LOAD =

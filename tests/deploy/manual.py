@@ -34,7 +34,7 @@ signal.signal(signal.SIGTERM, signal.default_int_handler)
 
 
 def given(variable: str, example: str) -> str:
-    """Return a variable of `make deploy-test`. None has a default, because the test changes what they name."""
+    """Return a variable of `make deploy-test`. There are no defaults, because the test changes the named engine and cluster."""
     if not (value := os.environ.get(f"DEPLOY_TEST_{variable}")):
         pytest.fail(f"{variable} is missing; for example: make deploy-test {variable}={example}")
     return value
@@ -107,7 +107,7 @@ class Shell:
         """Run the commands of a block such as `systemd.md#start`.
 
         Args:
-            replacements: for the texts that the page tells its reader to change.
+            replacements: for the example values that a reader of the page has to change.
         """
         page, _, id = block.partition("#")
         (found,) = (each for each in blocks_of(page, text_of(page)) if each.id == id)

@@ -55,6 +55,14 @@ def backup_pod() -> dict[str, Any]:
     return dict(kind("CronJob", "coterie-backup")["spec"]["jobTemplate"]["spec"]["template"])
 
 
+def kustomized(folder: str) -> str:
+    """Return the manifests that kubectl builds from a folder of `deploy/`; skip the test without kubectl."""
+    program = shutil.which("kubectl")
+    if program is None:
+        pytest.skip("kubectl is not on this machine; make deploy-test applies these folders")
+    return subprocess.check_output([program, "kustomize", str(DEPLOY / folder)], text=True)
+
+
 def environ_of(number: int, of: dict[str, Any] | None = None) -> dict[str, str]:
     """Return the environment of a node in a pod, with references resolved."""
     found: dict[str, str] = {}
@@ -88,28 +96,18 @@ def test_the_kustomization_has_all_files_except_the_examples() -> None:
 
 def test_kubectl_builds_the_kustomization() -> None:
     """If it is installed."""
-    program = shutil.which("kubectl")
-    if program is None:
-        pytest.skip("kubectl is not on this machine")
-    ended = subprocess.run(
-        [program, "kustomize", str(KUBERNETES)], capture_output=True, text=True, check=False
-    )
-    assert ended.returncode == 0, ended.stderr
-    assert ended.stdout.count("\nkind: ") == 7
+    built = kustomized("kubernetes")
+    assert built.count("\nkind: ") == 7
     # Only the nodes have their label, so deleting their claims keeps the backups.
-    for each in yaml.safe_load_all(ended.stdout):
+    for each in yaml.safe_load_all(built):
         if each["metadata"]["name"].startswith("coterie-backup"):
             assert "app.kubernetes.io/name: coterie\n" not in yaml.safe_dump(each)
 
 
 def test_the_kustomization_with_tls(tmp_path: Path) -> None:
     """Each pod uses its own certificate, and is checked with HTTPS."""
-    program = shutil.which("kubectl")
-    if program is None:
-        pytest.skip("kubectl is not on this machine")
-    words = [program, "kustomize", str(DEPLOY / "kubernetes-tls")]
-    built = subprocess.run(words, capture_output=True, check=True)
-    objects = {each["kind"]: each for each in yaml.safe_load_all(built.stdout)}
+    built = kustomized("kubernetes-tls")
+    objects = {each["kind"]: each for each in yaml.safe_load_all(built)}
     made, job = objects["StatefulSet"], objects["CronJob"]
     for version in VERSIONS:
         kubernetes_validate.validate(made, version, strict=True)
@@ -132,10 +130,7 @@ def test_the_kustomization_with_tls(tmp_path: Path) -> None:
 
 def test_the_kustomization_for_one_machine() -> None:
     """Its pods can share a machine. In both, a pod requests all the memory that it may fill."""
-    program = shutil.which("kubectl")
-    if program is None:
-        pytest.skip("kubectl is not on this machine")
-    built = subprocess.check_output([program, "kustomize", str(DEPLOY / "kubernetes-local")])
+    built = kustomized("kubernetes-local")
     (made,) = (each for each in yaml.safe_load_all(built) if each["kind"] == "StatefulSet")
     kubernetes_validate.validate(made, VERSIONS[0], strict=True)
     local = made["spec"]["template"]["spec"]

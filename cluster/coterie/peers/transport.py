@@ -527,7 +527,8 @@ class PeerTransport:
                 host = split_address(self._connect_to.get(wire.address, wire.address))[0]
                 error = last_error(host) if trial.has_reached else trial.error
                 # One failure may be a pause of a machine, or a peer that is stopping.
-                wire.trial_error, has_failed = error if has_failed else None, error is not None
+                wire.trial_error = error if has_failed else None
+                has_failed = error is not None
 
         trying = asyncio.create_task(keep_trying())
         try:

@@ -388,7 +388,7 @@ class EngineBase(syncobj.SyncObj):
     def _floor(self) -> int:
         return max(self.commit_index, self.applied_index)
 
-    def _committed(self) -> int:
+    def known_committed(self) -> int:
         """Return the last entry that is known to be committed, also from before the start."""
         return max(self._floor(), self.journal.floor)
 

@@ -175,7 +175,7 @@ class CatchUp(EngineBase):
         head, known = message.head, self._receiving
         if head is None and self.is_decoding and known is not None and known[0] == message.term:
             head = known[1]  # Treat the heartbeat as a repeated chunk of this leader.
-        if head is not None and head.index <= self._committed():
+        if head is not None and head.index <= self.known_committed():
             check_committed(head.index, self.term_at(head.index), head.term)
         if head is None:
             self._acknowledge_snapshot(peer, 0, 0)

@@ -376,7 +376,7 @@ class Engine(Elections):
     def _on_append(self, peer: Peer, append: Append) -> None:
         if not self._from_present_leader(peer, append):
             return
-        check_append(append, self, self._committed())
+        check_append(append, self, self.known_committed())
         normal = normalise(append, self, self._floor())
         self._answer_beat, self._answer_claim = append.beat, normal.claim
         self._answer_is_wanted = append.beat > 0 or bool(append.entries)

@@ -20,7 +20,7 @@ def position_at(engine: EngineBase, index: int) -> Position:
 
 def last_committed(engine: EngineBase) -> tuple[int, int]:
     """Return term and index of the last entry that this node knows to be committed, also after a restart."""
-    index = max(engine.journal.floor, engine.commit_index)
+    index = engine.known_committed()
     return engine.term_at(index) or 0, index
 
 
@@ -42,7 +42,7 @@ def sample_at(engine: EngineBase, index: int | None) -> Sample | None:
         index: None for a recently committed one.
     """
     if index is None:
-        last = last_committed(engine)[1]
+        last = engine.known_committed()
         found = (sample_at(engine, at) for at in range(last, last - _SAMPLE_DISTANCE_MAX, -1))
         return next(filter(None, found), None)
     term, command = engine.entry(index) or (0, b"")

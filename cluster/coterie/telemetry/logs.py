@@ -77,7 +77,7 @@ _TRACEBACKS = structlog.processors.ExceptionRenderer(
 )
 
 
-def queue_stderr() -> LogQueue:
+def queue_stderr() -> None:
     """Replace standard error by a queue, which then also gets warnings and tracebacks of libraries.
 
     Call it before any file is opened.
@@ -88,7 +88,6 @@ def queue_stderr() -> LogQueue:
     os.close(descriptor)
     sys.stderr = queue = LogQueue(_STDERR, _describe_gap)
     atexit.register(queue.finish, DRAIN_S)
-    return queue
 
 
 def _describe_gap(count: int) -> str:
