@@ -11,73 +11,50 @@ from structlog.testing import capture_logs
 
 from coterie.app import log_skews
 from coterie.host import clock
-from coterie.node.clock import ClusterClock, WallClock
+from coterie.node.clock import FollowerClock, LeaderClock, WallClock
 
 
 def test_a_leader_moves_cluster_time_from_where_the_log_left_it() -> None:
     """It follows the leader's monotonic clock, whatever its value."""
-    cluster = ClusterClock()
-    assert not cluster.leads
-    cluster.lead(500.0, 7_000)
-    assert cluster.leads
+    cluster = LeaderClock(500.0, 7_000)
     assert [cluster.now_ms(at) for at in (500.0, 500.25, 503.0)] == [7_000, 7_250, 10_000]
-
-
-def test_cluster_time_stands_still_without_a_leader() -> None:
-    """An election does not shorten any session."""
-    cluster = ClusterClock()
-    cluster.lead(500.0, 7_000)
-    last = cluster.now_ms(501.0)
-    cluster.follow()
-    assert not cluster.leads
-    cluster.lead(900.0, last)
-    assert cluster.now_ms(900.0) == last
 
 
 def test_a_time_in_which_the_leader_stood_still_is_left_out() -> None:
     """Cluster time continues from its previous value, at the normal rate."""
-    cluster = ClusterClock()
-    cluster.lead(500.0, 7_000)
+    cluster = LeaderClock(500.0, 7_000)
     cluster.exclude(3_600.0)
     assert [cluster.now_ms(at) for at in (4_100.0, 4_101.0)] == [7_000, 8_000]
 
 
 def test_time_never_falls_over_any_chain_of_leaders(rng: random.Random) -> None:
-    """Each leader continues from the last entry of the previous one."""
-    clocks = [ClusterClock() for _ in range(3)]
-    origins = [rng.uniform(0, 1e5) for _ in clocks]
+    """Each leader continues from the last entry of the previous one, so elections take no time."""
+    origins = [rng.uniform(0, 1e5) for _ in range(3)]
     now, sealed = 0.0, 0
     for _ in range(200):
         now += rng.uniform(0, 3)
-        leader = rng.randrange(3)
-        clocks[leader].lead(origins[leader] + now, sealed)
+        origin = rng.choice(origins)
+        leader = LeaderClock(origin + now, sealed)
+        assert leader.now_ms(origin + now) == sealed
         for _ in range(rng.randrange(5)):
             now += rng.uniform(0, 2)
-            said = clocks[leader].now_ms(origins[leader] + now)
+            said = leader.now_ms(origin + now)
             if rng.random() < 0.5:
                 assert said >= sealed
                 sealed = said
-        clocks[leader].follow()
         # Never ahead of real time, so that no session ends early.
         assert sealed <= now * 1000
 
 
 def test_a_follower_extrapolates_the_time_only_briefly() -> None:
     """It is only used to show remaining times, so a follower without messages must not run ahead."""
-    cluster = ClusterClock()
+    cluster = FollowerClock()
     cluster.see(10.0, 5_000)
     assert [cluster.guess_ms(at) for at in (10.0, 10.5, 11.0, 60.0)] == [5_000, 5_500, 6_000, 6_000]
     cluster.see(60.0, 4_000)
     assert cluster.guess_ms(60.0) == 6_000
     cluster.see(60.0, 20_000)
     assert cluster.guess_ms(60.25) == 20_250
-
-
-def test_a_leaders_guess_is_its_time() -> None:
-    """On the leader, reads and writes use the same clock."""
-    cluster = ClusterClock()
-    cluster.lead(500.0, 7_000)
-    assert cluster.guess_ms(504.0) == cluster.now_ms(504.0) == 11_000
 
 
 class TestWallClock:

@@ -400,7 +400,7 @@ async def test_a_response_does_not_wait_for_the_sync_of_the_next_entry() -> None
             wait_for_disk()
 
         # The second entry follows in the round that commits the first.
-        driver._disk_s, node._proposer.pace.sync_s, node._status_at = 0.002, 100.0, math.inf
+        driver._disk_s, node.leadership.term.pace.sync_s, node._status_at = 0.002, 100.0, math.inf
         node.submit(OpenSession("x", 600_000), lambda _: loop.call_soon(responded.set))
         node.end_round = submit_the_second  # type: ignore[method-assign]
         await until(lambda: waited)

@@ -118,11 +118,12 @@ def test_failed_transfers_become_rare(make: Make, caplog: pytest.LogCaptureFixtu
 
 def test_the_wait_doubles_up_to_a_limit_and_is_reset_after_a_calm_time() -> None:
     priorities, now = Priorities(10.0), 0.0
+    due_at: dict[str, float] = {}
 
     def wait_s() -> float:
         nonlocal now
         began = now
-        while priorities.choose({"b": 1}, now) is None:
+        while priorities.choose({"b": 1}, due_at, now) is None:
             now += 1.0
         return now - began
 

@@ -249,6 +249,29 @@ def test_an_upgrade_is_finished_after_the_set_time(make: Make) -> None:
     assert nodes["b"].status().level == 2
 
 
+def test_the_time_until_an_upgrade_is_finished_begins_again_with_each_term(make: Make) -> None:
+    """As a follower, the node does not notice that another one went back to the earlier version."""
+    nodes = make(newest=1, finish_upgrade_after=10.0)
+    nodes.elect("a")
+    nodes.session("a")
+    for name in "abc":
+        restart(nodes, name, 2)
+
+    def transfer(to: str) -> None:
+        nodes[to].transfer(to, Ask(to).take)
+        nodes.until(lambda: nodes.leader == to)
+        nodes.run(1.0)
+
+    transfer("a")
+    transfer("b")
+    restart(nodes, "c", 1)
+    nodes.run(10.0)
+    restart(nodes, "c", 2)
+    transfer("a")
+    assert nodes["a"].status().level == 1
+    nodes.until(lambda: nodes["a"].status().level == 2, within=11.0)
+
+
 def test_messages_of_a_later_version_are_ignored(make: Make) -> None:
     """Further fields are dropped; a node that sends unknown messages is not unreachable."""
     nodes = make()

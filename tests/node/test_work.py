@@ -13,8 +13,10 @@ from coterie.api.schema.base import Command
 from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession
 from coterie.api.tasks import NewTask, PutTasks, Work
 from coterie.machine.primitives.jobs.tubes import Job, JobQueue
+from coterie.node.leadership import LeaderTerm
 from coterie.node.proposer import SlotProposer
 from coterie.node.schedules import following, parse_cron
+from coterie.node.settings import NodeSettings
 from tests.machine.drive import Drive, set_steps
 from tests.node.nodes import Make
 
@@ -55,7 +57,8 @@ def test_principals_take_turns_for_their_slots() -> None:
     for drive.principal in "ann", "bob":
         drive.ask(PutTasks(drive.principal, tasks))
     replica, wall_clock = Mock(machine=drive.machine), Mock(now_ms=int)
-    SlotProposer(replica, requests, wall_clock=wall_clock, clock=float).step()
+    term = LeaderTerm(NodeSettings(node="a", peers={}))
+    SlotProposer(replica, requests, wall_clock=wall_clock, clock=float).step(term)
     assert [call.args[0].pool for call in requests.issue.mock_calls[:4]] == ["ann", "bob"] * 2
 
 

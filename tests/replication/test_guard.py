@@ -373,15 +373,6 @@ def test_a_non_member_confirms_nothing() -> None:
     assert served(reads, 9, "bc") == []
 
 
-def test_echoes_of_an_earlier_leadership_are_forgotten() -> None:
-    """Another node may have been leader in between."""
-    reads = ReadIndex(beat=10)
-    reads.echo("b", 11)
-    reads.lead()
-    Read(reads, 7)
-    assert served(reads, 9, "bc") == []
-
-
 def test_reads_are_served_each_by_its_own_heartbeat() -> None:
     """A later read waits for a later heartbeat."""
     reads = ReadIndex(beat=10)
@@ -392,15 +383,6 @@ def test_reads_are_served_each_by_its_own_heartbeat() -> None:
     assert served(reads, 9, "bc") == [7]
     reads.echo("b", 12)
     assert served(reads, 9, "bc") == [8]
-
-
-def test_a_deposed_leader_gives_all_reads_back() -> None:
-    """The engine reports None, and the reads are sent to another node."""
-    reads = ReadIndex()
-    Read(reads, 7)
-    Read(reads, 8)
-    assert [read.index for read in reads.take_all()] == [7, 8]
-    assert reads.take_all() == []
 
 
 # ---- snapshot transfers ---------------------------------------------------------------------

@@ -19,32 +19,32 @@ _REPORTS_KEPT = 8
 _GUESS_MS_MAX = 1_000
 
 
-class ClusterClock:
-    """Cluster time as known to one node. The argument `now` is monotonic time in seconds."""
+class LeaderClock:
+    """Cluster time on a leader. The argument `now` is monotonic time in seconds.
 
-    def __init__(self) -> None:
-        self.leads = False
-        self._base_ms = 0
-        self._base_at = 0.0
-        self._seen_ms = 0
-        self._seen_at = 0.0
+    Args:
+        applied_ms: the time of the last applied entry, from which it continues.
+    """
 
-    def lead(self, now: float, applied_ms: int) -> None:
-        """Start advancing cluster time from the time of the last applied entry."""
-        self.leads, self._base_ms, self._base_at = True, applied_ms, now
+    def __init__(self, now: float, applied_ms: int) -> None:
+        self._base_ms = applied_ms
+        self._base_at = now
 
     def exclude(self, seconds: float) -> None:
         """Exclude a time in which the leader was stopped, because no session could be renewed."""
         self._base_at += seconds
 
-    def follow(self) -> None:
-        """Stop advancing cluster time."""
-        self.leads = False
-
     def now_ms(self, now: float) -> int:
-        """Return cluster time on the leader."""
-        assert self.leads
+        """Return cluster time."""
         return self._base_ms + int((now - self._base_at) * 1000)
+
+
+class FollowerClock:
+    """An estimate of cluster time on any other node. The argument `now` is monotonic time in seconds."""
+
+    def __init__(self) -> None:
+        self._seen_ms = 0
+        self._seen_at = 0.0
 
     def see(self, now: float, cluster_ms: int) -> None:
         """Note that cluster time has reached `cluster_ms`, from an entry or a message of the
@@ -55,8 +55,6 @@ class ClusterClock:
 
     def guess_ms(self, now: float) -> int:
         """Return the estimated cluster time; only for remaining times in reads."""
-        if self.leads:
-            return self.now_ms(now)
         return self._seen_ms + min(int((now - self._seen_at) * 1000), _GUESS_MS_MAX)
 
 

@@ -236,7 +236,7 @@ class Health:
         self._capacity.update(
             reports, voters, state_bytes, self._replica.machine.core.accounts.pool_used
         )
-        if self._replica.cluster_clock.leads:
+        if self._leadership.term.clock:
             self._note_commit(now, engine.applied_index)
 
     def message(self, now: float, *, wall_ms: int, sync_s: float) -> Status:
@@ -246,12 +246,12 @@ class Health:
             wall_ms: this node's own wall clock. sync_s: the average duration of its syncs.
         """
         engine, settings, replica = self._engine, self._settings, self._replica
-        leads = replica.cluster_clock.leads
+        term = self._leadership.term
         why = self._why_not_ready(now)
         self._was_ready = why is None
         return Status(
             boot=replica.origin.boot,
-            role=engine.role if leads or not engine.is_leader else "follower",
+            role=engine.role if term.clock or not engine.is_leader else "follower",
             term=engine.term,
             commit_index=engine.commit_index,
             applied_index=engine.applied_index,
@@ -259,7 +259,7 @@ class Health:
             http=settings.http,
             version=settings.version,
             fronts=settings.fronts,
-            now_ms=replica.cluster_clock.now_ms(self.round_at) if leads else 0,
+            now_ms=term.now_ms(self.round_at),
             wall_ms=wall_ms,
             least_level=levels.LEAST,
             newest_level=settings.newest_level,
@@ -298,7 +298,7 @@ class Health:
             backup = status.backup_index, status.backup_at_ms
             self._replica.last_backup = max(self._replica.last_backup, backup)
         if status.role == "leader" and status.term == self._engine.term:
-            self._replica.cluster_clock.see(now, status.now_ms)
+            self._replica.follower_clock.see(now, status.now_ms)
             self._note_commit(now, status.commit_index)
 
     # ---- readiness

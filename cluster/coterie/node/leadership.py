@@ -1,13 +1,56 @@
-"""Notice and log changes of the leader."""
+"""Notice changes of the leader, and keep the state that only a leader has."""
 
 from __future__ import annotations
 
 import logging
+import math
 
-from coterie.node.settings import Counters
+from coterie.node.batcher import Batcher
+from coterie.node.clock import LeaderClock
+from coterie.node.pace import Pace
+from coterie.node.settings import Counters, NodeSettings
 from coterie.replication.engine import Engine
+from coterie.shares import Turns
 
 logger = logging.getLogger(__name__)
+
+
+class LeaderTerm:
+    """All state that a node has only as the leader of one term. Times are monotonic seconds.
+
+    Each change of role, leader or term replaces the whole object, so nothing in it is ever reset.
+    The queued requests are dropped with it; their nodes send them to the next leader.
+
+    Attributes:
+        clock: None until the leader has applied the entries of all earlier terms.
+        sealed_at: when it created its last entry.
+        slots, slot_revision, slots_again_at: see `SlotProposer`. The slots that were requested up to
+            this revision are queued, in progress, or stored.
+        upgradable_since: since when all nodes read the next feature level.
+        slow_disk_s: for how long a follower has had a much faster disk.
+        preferred_at: by voter with a higher priority, when to transfer the leadership to it.
+    """
+
+    def __init__(self, settings: NodeSettings) -> None:
+        self.batcher = Batcher(
+            requests_max=settings.queue_requests_max,
+            bytes_max=settings.queue_bytes_max,
+            # An entry takes this from each of three queues. The rest is for the names of principals.
+            entry_bytes_max=settings.engine.append_bytes_max // 4,
+        )
+        self.pace = Pace()
+        self.clock: LeaderClock | None = None
+        self.sealed_at = 0.0
+        self.slots: Turns[int, None] = Turns()
+        self.slot_revision = 0
+        self.slots_again_at = 0.0
+        self.upgradable_since = math.inf
+        self.slow_disk_s = 0.0
+        self.preferred_at: dict[str, float] = {}
+
+    def now_ms(self, now: float) -> int:
+        """Return cluster time; 0 without a clock."""
+        return self.clock.now_ms(now) if self.clock else 0
 
 
 class Leadership:
@@ -15,12 +58,16 @@ class Leadership:
 
     Attributes:
         lost_at: when this node last lost its leader, or started.
+        term: empty on a follower. Do not keep it beyond a call.
     """
 
-    def __init__(self, engine: Engine, *, node: str, counters: Counters, now: float) -> None:
+    def __init__(
+        self, settings: NodeSettings, *, engine: Engine, counters: Counters, now: float
+    ) -> None:
         self.lost_at = now
+        self.term = LeaderTerm(settings)
+        self._settings = settings
         self._engine = engine
-        self._node = node
         self._counters = counters
         self._seen = engine.leadership
         self._found_at = now
@@ -36,6 +83,7 @@ class Leadership:
         if current == self._seen:
             return False
         (_, leader, term), self._seen = self._seen, current
+        self.term = LeaderTerm(self._settings)
         if (engine.leader, engine.term) != (leader, term):
             self._log(leader, term, now, is_transferring=is_transferring)
         if engine.leader != leader:
@@ -51,7 +99,7 @@ class Leadership:
             leader, term: before the change.
         """
         engine = self._engine
-        if leader == self._node:
+        if leader == self._settings.node:
             if is_transferring:
                 reason = "leadership transferred"
             elif engine.term > term:

@@ -145,7 +145,7 @@ class Node:
         admission.sample_at = lambda index: positions.sample_at(engine, index)
         self._capacity = capacity = Capacity(settings.engine.snapshot_bytes, settings.segment_bytes)
         self._peers = peers = Peers(settings.peers, fresh_for=settings.unreachable_after)
-        self._leadership = Leadership(engine, node=settings.node, counters=counters, now=now)
+        self.leadership = Leadership(settings, engine=engine, counters=counters, now=now)
         self._reads = Reads(
             engine,
             send=send_message,
@@ -156,6 +156,7 @@ class Node:
             settings,
             engine=engine,
             replica=replica,
+            leadership=self.leadership,
             capacity=capacity,
             wall_clock=self.wall_clock,
             counters=counters,
@@ -166,7 +167,7 @@ class Node:
             settings,
             engine=engine,
             replica=replica,
-            batcher=self._proposer.batcher,
+            leadership=self.leadership,
             can_propose=self._proposer.can_propose,
             reads=self._reads,
             counters=counters,
@@ -180,6 +181,7 @@ class Node:
         self._transfers = Transfers(
             settings,
             engine=engine,
+            leadership=self.leadership,
             peers=peers,
             counters=counters,
             send=send_message,
@@ -212,7 +214,7 @@ class Node:
             engine=engine,
             admission=admission,
             replica=replica,
-            leadership=self._leadership,
+            leadership=self.leadership,
             peers=peers,
             members=self._members,
             founding=self._founding,
@@ -317,7 +319,9 @@ class Node:
         return lambda: self._listeners.pop(callback, None)
 
     def now_ms(self) -> int:
-        return max(self.machine.now_ms, self.replica.cluster_clock.guess_ms(self._clock()))
+        now, clock = self._clock(), self.leadership.term.clock
+        guess_ms = clock.now_ms(now) if clock else self.replica.follower_clock.guess_ms(now)
+        return max(self.machine.now_ms, guess_ms)
 
     def stale_ms(self) -> int | None:
         return self.health.stale_ms()
@@ -437,8 +441,8 @@ class Node:
         if now >= self._sweep_at:
             self._sweep_at = now + settings.sweep_every
             self._sweep(now)
-        if replica.cluster_clock.leads and replica.machine.tasks.slots:
-            self._scheduler.step()
+        if self.leadership.term.clock and replica.machine.tasks.slots:
+            self._scheduler.step(self.leadership.term)
         self.requests.submit_renewals(now)
         if self.requests.has_new:
             self.requests.send_new(now)
@@ -513,9 +517,9 @@ class Node:
         """Let each part check its deadlines."""
         self._follow_digests()
         self._consider_upgrade(now)
-        self.requests.sweep(now, self._leadership.lost_at)
+        self.requests.sweep(now)
         error: errors.CoterieError | None = None
-        without_leader = 0.0 if self.engine.leader is not None else now - self._leadership.lost_at
+        without_leader = 0.0 if self.engine.leader is not None else now - self.leadership.lost_at
         if without_leader >= self.settings.no_leader_after:
             error = no_leader(definite=True)
         elif self.replica.digests.is_diverged:
@@ -533,7 +537,7 @@ class Node:
         self._upgrades.check_not_left_behind()
         self._status_at = now + self.settings.status_every
         self.health.measure(now)
-        self._transfers.choose_leader(now, leads=self.replica.cluster_clock.leads)
+        self._transfers.choose_leader(now)
         admission.committed = max(admission.committed, positions.last_committed(engine))
         position = positions.position_at(engine, engine.commit_index)
         admission.note(self.identity.unique, self.identity.start, position)
@@ -545,7 +549,7 @@ class Node:
             if now >= self._store_at:
                 self._store_at = now + _STORE_EVERY_S
                 admission.store()
-        sync_s = self._proposer.pace.sync_s = self._transfers.sync_times.mean_s
+        sync_s = self.leadership.term.pace.sync_s = self._transfers.sync_times.mean_s
         self.window.delay_s = self.settings.after(
             DELAY_S + _SYNCS_PER_WRITE * sync_s, round_trips=2
         )
@@ -568,18 +572,15 @@ class Node:
 
     def _follow_leadership(self, now: float) -> None:
         engine = self.engine
-        if self._leadership.follow(now, is_transferring=self._transfers.has_handed_over):
-            if not engine.is_leader:
-                self._proposer.step_down()
+        if self.leadership.follow(now, is_transferring=self._transfers.has_handed_over):
             self._admission.lead(engine.is_leader)
             self._status_at = now
             if engine.leader is not None:
                 self._transfers.on_new_leader()
                 self._reads.on_new_leader()
                 self.requests.send_unresolved(now)
-        if not self.replica.cluster_clock.leads and engine.is_settled_leader:
+        if not self.leadership.term.clock and engine.is_settled_leader:
             self._proposer.lead(now)
-            self._scheduler.restart()
             # The followers are ready when they know what is committed.
             self._status_at = now
             # Now, because a new cluster serves no client before it has its level.
@@ -621,5 +622,6 @@ class Node:
             self._transfers.request(None, ignore_reply)
 
     def _consider_upgrade(self, now: float) -> None:
-        if self._upgrades.is_possible:
-            self._upgrades.step(self.status().nodes, now)
+        term = self.leadership.term
+        if term.clock and self._upgrades.is_possible:
+            self._upgrades.step(term, self.status().nodes, now)

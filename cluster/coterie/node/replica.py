@@ -11,7 +11,7 @@ from coterie.machine.kernel.entry import Origin, RequestOutcome
 from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.machine import Machine
 from coterie.node import digests
-from coterie.node.clock import ClusterClock
+from coterie.node.clock import FollowerClock
 from coterie.node.digests import DIVERGED, Digests
 from coterie.node.garbage import dismantle
 from coterie.node.settings import Counters, NodeSettings
@@ -54,7 +54,7 @@ class Replica:
         self.origin = Origin(admission.identity.node, admission.identity.boot)
         self.is_member = False
         self.first_level = levels.LEAST
-        self.cluster_clock = ClusterClock()
+        self.follower_clock = FollowerClock()
         self.digests = Digests()
         self.replays_to = 0
         self.last_backup = admission.identity.backup
@@ -134,7 +134,7 @@ class Replica:
             self.digests.note(index, self.machine.digest)
         self._counters.entries_applied += 1
         self._counters.commands_applied += len(outcomes)
-        self.cluster_clock.see(now, self.machine.now_ms)
+        self.follower_clock.see(now, self.machine.now_ms)
         self.on_entry(index, outcomes)
 
     def skip(self, index: int) -> None:
@@ -180,7 +180,7 @@ class Replica:
                 f"the snapshot of entry {index} contains the state of entry {machine.index}"
             )
         self.digests.forget_own()
-        self.cluster_clock.see(self._clock(), machine.now_ms)
+        self.follower_clock.see(self._clock(), machine.now_ms)
         self.on_snapshot(index)
 
     def _follow_level(self) -> None:

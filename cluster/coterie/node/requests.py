@@ -24,7 +24,8 @@ from coterie.api.sessions import KeepAlive, KeepAliveMany, SessionRenewed, Sessi
 from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.undo import undo
-from coterie.node.batcher import BYTES_LARGE, WORK_LARGE, Batcher
+from coterie.node.batcher import BYTES_LARGE, WORK_LARGE
+from coterie.node.leadership import Leadership
 from coterie.node.peers import Send
 from coterie.node.pending import (
     OnReply,
@@ -128,7 +129,7 @@ class Requests:
     """All writes in progress of one node. Times are monotonic seconds.
 
     Args:
-        batcher: receives the requests while this node is the leader.
+        leadership: its batcher receives the requests while this node is the leader.
         can_propose: returns whether this node is the leader, and could append them now.
         wake: called if a round should follow soon.
     """
@@ -139,7 +140,7 @@ class Requests:
         *,
         engine: Engine,
         replica: Replica,
-        batcher: Batcher,
+        leadership: Leadership,
         can_propose: Callable[[], bool],
         reads: Reads,
         counters: Counters,
@@ -152,7 +153,7 @@ class Requests:
         self._settings = settings
         self._engine = engine
         self._replica = replica
-        self._batcher = batcher
+        self._leadership = leadership
         self._can_propose = can_propose
         self._reads = reads
         self._counters = counters
@@ -380,9 +381,10 @@ class Requests:
             for seq in refused.seqs:
                 self._refuse(seq)
 
-    def sweep(self, now: float, leader_lost_at: float) -> None:
+    def sweep(self, now: float) -> None:
         """Fail requests that are too late, and send again requests that may be lost."""
         settings, leader = self._settings, self._engine.leader
+        leader_lost_at = self._leadership.lost_at
         overdue: list[PendingRequest] = []
         for seq, request in self.pending.items():
             if now >= request.deadline:
@@ -427,7 +429,8 @@ class Requests:
             for request in requests:
                 counters.commands_resent += request.attempts > 0
                 pending.mark_sent(request, now)
-            for seq in self._batcher.add(origin, ack, [one.encoded for one in requests], applied):
+            batcher = self._leadership.term.batcher
+            for seq in batcher.add(origin, ack, [one.encoded for one in requests], applied):
                 self._refuse(seq)
             return
         part: list[ForwardedRequest] = []
@@ -501,12 +504,12 @@ class Requests:
             for seq, closed in closing.items():
                 self._on_outcome(seq, closed, index)
         node, boot = self._replica.origin
-        leads = self._replica.cluster_clock.leads
+        leads = self._leadership.term.clock is not None
         for one in outcomes:
             request = one.request
             if request.node != node:
                 if leads:
-                    self._engine.notices.hurry(request.node)
+                    self._engine.notify_soon(request.node)
             elif request.boot == boot:
                 self._on_outcome(request.seq, one.outcome, index)
 

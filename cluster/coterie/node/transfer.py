@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from coterie.errors import CoterieError, NoLeader, Refused, Timeout
+from coterie.node.leadership import Leadership
 from coterie.node.peers import Peers, Send
 from coterie.node.pending import OnReply, Reply, RequestAnswered, RequestFailed
 from coterie.node.settings import Counters, NodeSettings
@@ -53,19 +54,22 @@ class Transfers:
         settings: NodeSettings,
         *,
         engine: Engine,
+        leadership: Leadership,
         peers: Peers,
         counters: Counters,
         send: Send,
         clock: Callable[[], float],
         request_ids: Iterator[int],
     ) -> None:
-        self.sync_times = SyncTimes(settings.slow_disk_after)
+        self.sync_times = SyncTimes()
+        self._slow_disk_after = settings.slow_disk_after
         # For the response of the leader, and for the election of the next one.
         self._timeout_s = settings.after(3.0, round_trips=8)
         self._priority = settings.leader_priority
         self._priorities = Priorities(settings.priority_after)
         self._lag_max = settings.engine.transfer_lag_max
         self._engine = engine
+        self._leadership = leadership
         self._peers = peers
         self._counters = counters
         self._send = send
@@ -128,7 +132,7 @@ class Transfers:
 
     def on_disconnected(self, peer: str) -> None:
         """A peer whose connection was closed has not been healthy all the time."""
-        self._priorities.forget_candidate(peer)
+        self._leadership.term.preferred_at.pop(peer, None)
 
     def sweep(self, now: float) -> None:
         """Fail transfers that take too long."""
@@ -142,11 +146,11 @@ class Transfers:
             for on_reply, _ in late:
                 on_reply(RequestFailed(Timeout("no new leader was found in time")))
 
-    def choose_leader(self, now: float, *, leads: bool) -> None:
+    def choose_leader(self, now: float) -> None:
         """Measure the syncs. A leader hands over to a voter with a much faster disk or a higher priority."""
         interval_s = self.sync_times.measure(now, self._counters.syncs, self._counters.sync_seconds)
-        if not leads:
-            self._priorities.choose({}, now)
+        term = self._leadership.term
+        if not term.clock:
             return
         voters = {
             peer: status
@@ -154,15 +158,21 @@ class Transfers:
             if peer in self._voters() and (self._engine.lag_of(peer) or 0) <= self._lag_max
         }
         syncs_s = {peer: status.sync_us / 1e6 for peer, status in voters.items()}
-        if to := self.sync_times.faster_peer(interval_s, syncs_s):
+        is_slow = _is_slow(self.sync_times.mean_s, syncs_s.values())
+        term.slow_disk_s = term.slow_disk_s + interval_s if is_slow else 0.0
+        if is_slow and term.slow_disk_s >= self._slow_disk_after:
+            term.slow_disk_s = 0.0
+            _, to = min((mean_s, name) for name, mean_s in syncs_s.items() if mean_s > 0)
             fields = {"to": to, "sync_ms": int(self.sync_times.mean_s * 1000)}
             fields |= {"its_sync_ms": int(syncs_s[to] * 1000), "term": self._engine.term}
             logger.warning("slow disk: transferring leadership", extra=fields)
             self._begin(to, _log_failure)
-        elif to := self._priorities.choose(self._preferred(voters, syncs_s), now):
-            fields = {"to": to, "term": self._engine.term}
+            return
+        candidates = self._preferred(voters, syncs_s)
+        if preferred := self._priorities.choose(candidates, term.preferred_at, now):
+            fields = {"to": preferred, "term": self._engine.term}
             logger.info("higher priority: transferring leadership", extra=fields)
-            self._begin(to, _log_failure)
+            self._begin(preferred, _log_failure)
 
     def _preferred(
         self, voters: Mapping[str, Status], syncs_s: Mapping[str, float]
@@ -214,22 +224,16 @@ def _is_slow(sync_s: float, others_s: Iterable[float]) -> bool:
 class SyncTimes:
     """The average duration of syncs of one node.
 
-    Args:
-        slow_for: a leader hands over after its disk was slow for this time in seconds, not counting
-            times without writes.
-
     Attributes:
         mean_s: of the last interval with syncs; 0 if there was none.
     """
 
-    def __init__(self, slow_for: float) -> None:
-        self._slow_for = slow_for
+    def __init__(self) -> None:
         self.mean_s = 0.0
-        self._slow_s = 0.0
         self._last = 0.0, 0, 0.0
 
     def measure(self, now: float, syncs: int, seconds: float) -> float:
-        """End an interval, and return how much of it counts for `faster_peer`.
+        """End an interval, and return how much of it counts as time with writes.
 
         Args:
             syncs, seconds: number and duration of all syncs since the start of the node.
@@ -240,22 +244,6 @@ class SyncTimes:
             return 0.0
         self.mean_s = (seconds - seconds_before) / (syncs - syncs_before)
         return min(now - at, _INTERVAL_S_MAX)
-
-    def faster_peer(self, interval_s: float, peers: Mapping[str, float]) -> str | None:
-        """Return the follower that should lead instead of this node, if there is one.
-
-        Args:
-            interval_s: returned by `measure`.
-            peers: average duration of syncs of the followers that can take over; 0 if unknown.
-        """
-        if not _is_slow(self.mean_s, peers.values()):
-            self._slow_s = 0.0
-            return None
-        self._slow_s += interval_s
-        if self._slow_s < self._slow_for:
-            return None
-        self._slow_s = 0.0
-        return min((mean_s, name) for name, mean_s in peers.items() if mean_s > 0)[1]
 
 
 class Priorities:
@@ -270,32 +258,28 @@ class Priorities:
 
     def __init__(self, wait_s: float) -> None:
         self._wait_s = wait_s
-        # By candidate: the time of the transfer.
-        self._due_at: dict[str, float] = {}
         # By voter: the number of recent attempts, and the time of the last one.
         self._attempts: dict[str, tuple[int, float]] = {}
 
-    def forget_candidate(self, name: str) -> None:
-        """Begin the wait for a voter again."""
-        self._due_at.pop(name, None)
-
-    def choose(self, candidates: Mapping[str, int], now: float) -> str | None:
+    def choose(
+        self, candidates: Mapping[str, int], due_at: dict[str, float], now: float
+    ) -> str | None:
         """Return the voter to hand over to now, if there is one, and count the attempt.
 
         Args:
             candidates: the priorities of the voters that should lead instead of this node. The wait for
                 all others begins again.
+            due_at: the time of the transfer to each candidate; updated here.
         """
-        self._due_at = {
-            name: self._due_at.get(name)
-            or now + self._wait_s * 2 ** self._recent_attempts(name, now)
-            for name in candidates
-        }
-        due = [name for name, at in self._due_at.items() if at <= now]
+        for name in due_at.keys() - candidates.keys():
+            del due_at[name]
+        for name in candidates:
+            due_at.setdefault(name, now + self._wait_s * 2 ** self._recent_attempts(name, now))
+        due = [name for name in candidates if due_at[name] <= now]
         if not due:
             return None
         to = max(due, key=candidates.__getitem__)
-        del self._due_at[to]
+        del due_at[to]
         self._attempts[to] = self._recent_attempts(to, now) + 1, now
         return to
 

@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from coterie import errors
 from coterie.api.schema.durations import roughly
 from coterie.api.schema.levels import LevelNotSupported, RaiseLevel
+from coterie.node.leadership import LeaderTerm
 from coterie.node.peers import NodeStatus
 from coterie.node.replica import Replica
 from coterie.node.requests import Requests
@@ -25,20 +26,18 @@ class Upgrades:
         self._replica = replica
         self._requests = requests
         self._admission = admission
-        self._upgradable_since = math.inf
         self._has_issued_first = False
 
     @property
     def is_possible(self) -> bool:
-        """Whether this node leads, and reads a newer level than that of the cluster."""
-        replica = self._replica
-        return replica.cluster_clock.leads and replica.level < replica.newest_level
+        """Whether this node reads a newer level than that of the cluster."""
+        return self._replica.level < self._replica.newest_level
 
     def command(self, nodes: Sequence[NodeStatus]) -> RaiseLevel:
         """Return the command that finishes the upgrade; raises like `level_of_all`."""
         return RaiseLevel(level_of_all(nodes), self._settings.version)
 
-    def step(self, nodes: Sequence[NodeStatus], now: float) -> None:
+    def step(self, term: LeaderTerm, nodes: Sequence[NodeStatus], now: float) -> None:
         """On the leader: raise the level of a new cluster at once, of others after a stated time."""
         if self._replica.level < (first := self._replica.first_level):
             # All founders read it, so this need not wait for their reports.
@@ -49,12 +48,12 @@ class Upgrades:
         try:
             command = self.command(nodes)
         except errors.Refused:
-            self._upgradable_since = math.inf
+            term.upgradable_since = math.inf
             return
-        self._upgradable_since = min(self._upgradable_since, now)
+        term.upgradable_since = min(term.upgradable_since, now)
         after = self._settings.finish_upgrade_after
-        if after is not None and now >= self._upgradable_since + after:
-            self._upgradable_since = math.inf
+        if after is not None and now >= term.upgradable_since + after:
+            term.upgradable_since = math.inf
             self._requests.issue(command)
 
     def check_not_left_behind(self) -> None:

@@ -7,7 +7,6 @@ votes, entries or snapshots.
 from __future__ import annotations
 
 import random
-from collections import defaultdict
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,7 +15,7 @@ from pysyncobj.config import FAIL_REASON, SyncObjConf
 
 from coterie.replication import library
 from coterie.replication.application import Application
-from coterie.replication.guard import EngineFault, Pipeline, PreVote, ReadIndex
+from coterie.replication.guard import EngineFault, LeaderState, PreVote
 from coterie.replication.library import LEADER, NoPoller, Outbox, Peer
 from coterie.replication.membership import MembersLog
 from coterie.storage.journal import Journal
@@ -109,15 +108,11 @@ class EngineBase(syncobj.SyncObj):
         # The other voters, and the learners.
         self._voters: dict[str, Peer] = {}
         self._learners: dict[str, Peer] = {}
-        self._pipelines: defaultdict[str, Pipeline] = defaultdict(Pipeline)
-        # Heartbeat from which on the responses of a new member count.
-        self._counts_from: dict[str, int] = {}
+        self._leading = LeaderState()
         self._out: list[tuple[str, bool, bytes]] = []
         self._is_synced = False
         self._prevote = PreVote(rng.getrandbits(48))
-        self._reads = ReadIndex()
         self._leader_seen_at = float("-inf")
-        self._responded_at: dict[str, float] = {}
         self._answer_beat = 0
         # Before the base class, whose constructor reads all properties.
         self._fit_journal()
@@ -351,8 +346,7 @@ class EngineBase(syncobj.SyncObj):
                 self._SyncObj__raftNextIndex[peer] = self.last_index + 1
                 self._SyncObj__raftMatchIndex[peer] = 0
                 self._SyncObj__lastResponseTime[peer] = self._now()
-                # A late response may be of an earlier member with this name.
-                self._counts_from[name] = self._reads.beat + 1 if before else 0
+                self._leading.counts_from[name] = self._leading.reads.beat + 1
         self.application.follow_members(latest, self._members.at(self.applied_index))
 
     # ---- outgoing messages: G2 and G11
@@ -408,8 +402,8 @@ class EngineBase(syncobj.SyncObj):
         return True
 
     def _note_response(self, peer: Peer, beat: int) -> None:
-        self._responded_at[peer.id] = self._now()
-        self._reads.echo(peer.id, beat)
+        self._leading.responded_at[peer.id] = self._now()
+        self._leading.reads.echo(peer.id, beat)
 
     def _fail_waiting(self) -> None:
         waiting = self._SyncObj__commandsWaitingCommit

@@ -47,7 +47,6 @@ class CatchUp(EngineBase):
         self.may_compact = True
         # Why the last attempt to write a snapshot failed; None since there is a newer snapshot.
         self.snapshot_error: str | None = None
-        self._transfers: dict[str, SnapshotTransfer] = {}
         self._receiving: tuple[int, SnapshotHead, SnapshotReceiver] | None = None
         self._not_taken: tuple[SnapshotHead, type[Exception]] | None = None
         self._receiving_since = 0.0
@@ -92,11 +91,11 @@ class CatchUp(EngineBase):
 
     def _transfer_is_moving(self) -> bool:
         now = self._now()
-        return any(now - t.progress_at < 5.0 for t in self._transfers.values())
+        return any(now - t.progress_at < 5.0 for t in self._leading.snapshots.values())
 
     def next_snapshot_chunk(self, peer: Peer) -> tuple[SnapshotHead, int, bool, bytes] | None:
         """Return the next chunk for `peer` in the library's format; None to wait."""
-        transfer = self._transfers.get(peer.id)
+        transfer = self._leading.snapshots.get(peer.id)
         if transfer is None:
             latest = self.snapshots.latest
             if latest is None:
@@ -104,25 +103,21 @@ class CatchUp(EngineBase):
             # Keep the file, even if a newer snapshot replaces it during the transfer.
             self.snapshots.hold(latest)
             transfer = SnapshotTransfer(latest, self._now())
-            self._transfers[peer.id] = transfer
+            self._leading.snapshots[peer.id] = transfer
         settings = self.settings
         offset = transfer.next_offset(settings.snapshot_window_bytes)
         if offset is None:
             return None
         data = self.snapshots.read(transfer.head, offset, settings.snapshot_chunk_bytes)
-        transfer.sent, transfer.sent_beat = offset + len(data), self._reads.beat
+        transfer.sent, transfer.sent_beat = offset + len(data), self._leading.reads.beat
         # Never marked as the last chunk: the transfer ends when the follower accepts an append.
         return transfer.head, offset, False, data
 
     def forget_transfer(self, peer: Peer) -> None:
         """End the transfer: the peer has the whole snapshot, or its connection is closed."""
-        transfer = self._transfers.pop(peer.id, None)
+        transfer = self._leading.snapshots.pop(peer.id, None)
         if transfer is not None:
             self.snapshots.release(transfer.head)
-
-    def _forget_transfers(self) -> None:
-        for peer in self._peers.values():
-            self.forget_transfer(peer)
 
     def _send_snapshot(
         self, peer: Peer, chunk: tuple[SnapshotHead, int, bool, bytes] | None
@@ -134,7 +129,9 @@ class CatchUp(EngineBase):
             head, offset, _, data = chunk
         self._post(
             peer.id,
-            Snapshot(term=self.term, beat=self._reads.beat, head=head, offset=offset, data=data),
+            Snapshot(
+                term=self.term, beat=self._leading.reads.beat, head=head, offset=offset, data=data
+            ),
         )
 
     def _let_out(self, peer: Peer) -> None:
@@ -151,7 +148,7 @@ class CatchUp(EngineBase):
         # a long transfer.
         self._SyncObj__lastResponseTime[peer] = self._now()
         self._note_response(peer, answer.beat)
-        transfer = self._transfers.get(peer.id)
+        transfer = self._leading.snapshots.get(peer.id)
         if transfer is None:
             return
         if transfer.head.index == answer.index and transfer.acknowledge(answer.offset, self._now()):

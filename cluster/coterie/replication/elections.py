@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from coterie.replication.catchup import CatchUp
-from coterie.replication.guard import EngineFault, LeadershipTransfer, log_is_current
+from coterie.replication.guard import EngineFault, LeadershipTransfer, LeaderState, log_is_current
 from coterie.replication.library import CANDIDATE, FOLLOWER, LEADER, Peer
 from coterie.wire.frames import (
     PreVoteRequest,
@@ -45,7 +45,6 @@ class Elections(CatchUp):
         self._campaign_is_handover = False
         self._held_deadline: float | None = None
         self._deposed_at: float | None = None
-        self._handover: LeadershipTransfer | None = None
         super().__init__(**parts)
 
     # ---- leadership transfer: G13
@@ -61,33 +60,33 @@ class Elections(CatchUp):
         if not self.is_leader:
             on_done("not_leader")
             return
-        if self._handover is not None:
+        if self._leading.handover is not None:
             on_done("transfer_running")
             return
         now = self._now()
         fresh = now - 2 * self.settings.heartbeat
         lag_max = self.settings.transfer_lag_max
         candidates = [
-            (self._responded_at.get(name, 0.0), name)
+            (self._leading.responded_at.get(name, 0.0), name)
             for name, peer in self._voters.items()
             if to in (None, name)
             and peer in self._SyncObj__connectedNodes
-            and self._responded_at.get(name, 0.0) >= fresh
+            and self._leading.responded_at.get(name, 0.0) >= fresh
             and self.last_index - self._SyncObj__raftMatchIndex[peer] <= lag_max
         ]
         if not candidates:
             on_done("no_candidate")
             return
         deadline = now + self.settings.election_min
-        self._handover = LeadershipTransfer(max(candidates)[1], deadline, on_done)
+        self._leading.handover = LeadershipTransfer(max(candidates)[1], deadline, on_done)
         self.tick_wanted = True
 
     def _step_handover(self, now: float) -> None:
-        handover = self._handover
+        handover = self._leading.handover
         if handover is None:
             return
         if now >= handover.deadline:
-            self._handover = None
+            self._leading.handover = None
             handover.on_done("transfer_timed_out")
             return
         if handover.sent:
@@ -255,23 +254,22 @@ class Elections(CatchUp):
             self._step_down()
         elif state == LEADER:
             self._deposed_at = None
-            self._reads.lead()
-            self._forget_transfers()
-            self._responded_at.clear()
+            self._leading = LeaderState()
 
     def _step_down(self) -> None:
-        """Clear all state that only a leader may have (G8)."""
+        """Drop the state of the leader, and answer the callers that wait for it (G8)."""
         now = self._now()
         # The old deadline has passed.
         self._SyncObj__raftElectionDeadline = now + self._SyncObj__generateRaftTimeout()
         self._held_deadline = None
         self._deposed_at = now
-        self._forget_transfers()
-        for read in self._reads.take_all():
+        ended, self._leading = self._leading, LeaderState()
+        for transfer in ended.snapshots.values():
+            self.snapshots.release(transfer.head)
+        for read in ended.reads.waiting:
             read.on_ready(None)
-        handover, self._handover = self._handover, None
-        if handover is not None:
-            handover.on_done(None)
+        if ended.handover is not None:
+            ended.handover.on_done(None)
 
     def _resolve_deposed(self, now: float) -> None:
         """Report entries of the previous leadership that were neither committed nor overwritten in

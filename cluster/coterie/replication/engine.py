@@ -10,8 +10,8 @@ disk, then to the network). Between ticks, `propose` and `apply_committed` do th
 a lower cost. Any exception must stop the process, because the memory may then contain
 data that is not on disk.
 
-Source: Ongaro & Ousterhout (2014); Ongaro's thesis (2014). Guards G1 to G13 are explained in
-`cluster/DESIGN.md`.
+Source: Ongaro & Ousterhout (2014); Ongaro's thesis (2014). The guards G1 to G14 are explained in
+`README.md` of this package.
 """
 
 from __future__ import annotations
@@ -31,7 +31,6 @@ from coterie.replication.elections import Elections
 from coterie.replication.guard import EngineFault, check_append, normalise
 from coterie.replication.library import LEADER, Peer, check_library, use_clock
 from coterie.replication.membership import refuse_change
-from coterie.replication.notices import CommitNotices
 from coterie.storage.background import Background, inline
 from coterie.storage.journal import Journal
 from coterie.storage.snapshots import Dumper, SnapshotStore
@@ -105,7 +104,6 @@ class Engine(Elections):
         self.source: Source | None = None
         self._encoded: tuple[Append, bytes] | None = None
         self._appends_sent = 0
-        self.notices = CommitNotices()
         # The receivers of the commit notification that is being sent.
         self._notified: Collection[str] = ()
         self._answer_is_wanted = True
@@ -130,7 +128,7 @@ class Engine(Elections):
         """Whether this node is a leader that knows all committed entries and may append one more."""
         return bool(
             self._SyncObj__raftState == LEADER
-            and self._handover is None
+            and self._leading.handover is None
             and self.journal[-1][1] - self._SyncObj__raftCommitIndex < self.settings.window
             and self._SyncObj__raftLastApplied >= self._SyncObj__noopIDx
         )
@@ -147,7 +145,7 @@ class Engine(Elections):
     def disconnected(self, peer: str) -> None:
         """The connection to `peer` is closed; recent messages may be lost."""
         self._outbox._onNodeDisconnected(self._peer(peer))
-        self._pipelines[peer].clear()
+        self._leading.pipelines[peer].clear()
 
     def receive(self, peer: str, message: RaftMessage) -> None:
         """Check a message and pass it to the library. `peer` is the authenticated sender (G11)."""
@@ -193,13 +191,13 @@ class Engine(Elections):
             self._SyncObj__raftElectionDeadline = self._held_deadline
         if self.is_leader:
             if self.commit_index > commit_index and self._appends_sent == appends_sent:
-                self.notices.committed(now)
+                self._leading.notices.committed(now)
             # G10, commit notification: otherwise followers would apply the entry one heartbeat later.
-            self._notified = self.notices.take_due(now, self._peers)
+            self._notified = self._leading.notices.take_due(now, self._peers)
             if self._notified:
                 self._SyncObj__sendAppendEntries()
                 self._notified = ()
-            for read in self._reads.take_ready(self.applied_index, self._voters):
+            for read in self._leading.reads.take_ready(self.applied_index, self._voters):
                 read.on_ready(read.index)
             self._step_handover(now)
         if self._SyncObj__raftCommitIndex > self._SyncObj__raftLastApplied:
@@ -212,8 +210,10 @@ class Engine(Elections):
             interval: the usual time. A member that only waits for a heartbeat may pause for longer.
         """
         if self.is_leader:
-            wait = min(self._SyncObj__newAppendEntriesTime, self.notices.due_at) - self._now()
-            is_idle = self._handover is None and self.commit_index == self.last_index
+            wait = (
+                min(self._SyncObj__newAppendEntriesTime, self._leading.notices.due_at) - self._now()
+            )
+            is_idle = self._leading.handover is None and self.commit_index == self.last_index
         else:
             # A new election deadline is always further away than this.
             wait = self.settings.election_min / 2
@@ -293,9 +293,13 @@ class Engine(Elections):
         if not self.is_leader or self.commit_index < self._SyncObj__noopIDx:
             on_ready(None)
             return
-        self._reads.add(self.commit_index, on_ready)
+        self._leading.reads.add(self.commit_index, on_ready)
         self._SyncObj__newAppendEntriesTime = 0
         self.tick_wanted = True
+
+    def notify_soon(self, peer: str) -> None:
+        """Send the commit index to `peer` without delay, because one of its clients waits."""
+        self._leading.notices.hurry(peer)
 
     # ---- messages from the library: G2 and G11
 
@@ -332,7 +336,7 @@ class Engine(Elections):
         if "serialized" in message:
             self._send_snapshot(peer, message["serialized"])
             return
-        entries, pipeline = message["entries"], self._pipelines[peer.id]
+        entries, pipeline = message["entries"], self._leading.pipelines[peer.id]
         if entries and pipeline.bytes_on_its_way >= self.settings.append_window_bytes:
             # The library has marked the entries as sent, and would continue with the following
             # ones.
@@ -346,7 +350,7 @@ class Engine(Elections):
         append = Append(
             term=message["term"],
             # A notification is not a heartbeat, and needs no response.
-            beat=0 if is_notice else self._reads.beat,
+            beat=0 if is_notice else self._leading.reads.beat,
             commit_index=message["commit_index"],
             prev_index=message["prevLogIdx"],
             prev_term=message["prevLogTerm"],
@@ -405,9 +409,9 @@ class Engine(Elections):
             return
         if peer not in self._SyncObj__raftMatchIndex:
             return
-        if answer.success and answer.beat < self._counts_from[peer.id]:
+        if answer.success and answer.beat < self._leading.counts_from.get(peer.id, 0):
             return
-        pipeline, next_index = self._pipelines[peer.id], self._SyncObj__raftNextIndex[peer]
+        pipeline, next_index = self._leading.pipelines[peer.id], self._SyncObj__raftNextIndex[peer]
         self._SyncObj__onMessageReceived(
             peer,
             {
@@ -417,7 +421,7 @@ class Engine(Elections):
                 "success": answer.success,
             },
         )
-        transfer = self._transfers.get(peer.id)
+        transfer = self._leading.snapshots.get(peer.id)
         if transfer is not None and answer.success and answer.next_index > transfer.head.index:
             self.forget_transfer(peer)
         # The library goes back after every response, and would send the entries in transit again.
@@ -427,15 +431,15 @@ class Engine(Elections):
         self._SyncObj__raftNextIndex[peer] = max(next_index, match + 1)
         if goes_back:
             pipeline.clear()
-            pipeline.rejected_beat = self._reads.beat
+            pipeline.rejected_beat = self._leading.reads.beat
         elif pipeline.confirm(match):
             self._SyncObj__newAppendEntriesTime = 0
             self.tick_wanted = True
         self._note_response(peer, answer.beat)
         if (
             match > self._SyncObj__raftCommitIndex
-            or self._reads.waiting
-            or self._handover is not None
+            or self._leading.reads.waiting
+            or self._leading.handover is not None
         ):
             self.tick_wanted = True
 
@@ -444,8 +448,8 @@ class Engine(Elections):
         again.
         """
         if not self._notified:
-            self._reads.beat += 1
-            self.notices.sent_to_all()
+            self._leading.reads.beat += 1
+            self._leading.notices.sent_to_all()
         self._appends_sent += 1
         super()._SyncObj__sendAppendEntries()
         for peer in self._left_out:
@@ -462,11 +466,6 @@ class Engine(Elections):
         """
         if not self._voters:
             self.journal.sync()
-
-    def _step_down(self) -> None:
-        super()._step_down()
-        for pipeline in self._pipelines.values():
-            pipeline.clear()
 
     def _SyncObj__deleteEntriesFrom(self, index: int) -> None:
         """A newer leader overwrites the end of this log: proposals in it are certainly discarded
@@ -539,7 +538,7 @@ class Engine(Elections):
         before = self.members
         if not self.is_settled_leader or before is None:
             return "not_leader"
-        if self._handover is not None or self._members.latest_index > self.commit_index:
+        if self._leading.handover is not None or self._members.latest_index > self.commit_index:
             return "change_running"
         refusal = refuse_change(before, members, self._name)
         if refusal is not None:
@@ -549,7 +548,7 @@ class Engine(Elections):
             if name not in self._voters and not self._has_log(name):
                 return "behind"
         fresh = self._now() - self.settings.check_quorum
-        responding = 1 + sum(self._responded_at.get(name, fresh) > fresh for name in others)
+        responding = 1 + sum(self._leading.responded_at.get(name, fresh) > fresh for name in others)
         return None if responding > len(members.voters) / 2 else "no_majority"
 
     def _is_being_demoted(self, learner: str) -> bool:
@@ -587,7 +586,7 @@ class Engine(Elections):
 
         self._applyCommand(REGULAR + payload, on_outcome)
         super()._checkCommandsToApply()
-        self.notices.appended(self._now())
+        self._leading.notices.appended(self._now())
         self._SyncObj__sendAppendEntries()
         if not self._voters:
             # In a cluster of one node, the flush of this round commits the entry.

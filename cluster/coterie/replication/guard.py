@@ -10,13 +10,14 @@ Source: Ongaro & Ousterhout, "In Search of an Understandable Consensus Algorithm
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Protocol
 
 import msgspec
 
+from coterie.replication.notices import CommitNotices
 from coterie.storage.copies import KEEP_FOLDER
 from coterie.wire.frames import Append, SnapshotHead
 
@@ -178,10 +179,6 @@ class ReadIndex:
     echoed: dict[str, int] = field(default_factory=dict)
     waiting: list[_Read] = field(default_factory=list)
 
-    def lead(self) -> None:
-        """Remove responses from an earlier leadership."""
-        self.echoed.clear()
-
     def add(self, commit_index: int, on_ready: Callable[[int | None], None]) -> None:
         """Wait for the next heartbeat; `on_ready` gets the index for the read, or None if the node
         is no longer the leader.
@@ -210,11 +207,6 @@ class ReadIndex:
                 r for r in self.waiting if r.beat > confirmed or r.index > applied_index
             ]
         return ready
-
-    def take_all(self) -> list[_Read]:
-        """Remove and return all reads, because this node is no longer the leader."""
-        waiting, self.waiting = self.waiting, []
-        return waiting
 
 
 @dataclass(slots=True)
@@ -315,3 +307,25 @@ class SnapshotTransfer:
         if beat > self.sent_beat and self.sent > self.asked:
             self.sent = self.acknowledged = self.asked
             self.is_probing = True
+
+
+@dataclass(slots=True)
+class LeaderState:
+    """All state that the engine adds to the library's for one term as leader.
+
+    The engine replaces the whole object when it wins or loses the leadership (G8). So nothing in it
+    has to be reset, and no response of an earlier term can count in a later one.
+
+    Attributes:
+        pipelines, snapshots, responded_at: by follower.
+        counts_from: by member that was added in this term, the first heartbeat whose response
+            counts. An earlier response may be from a former member with this name.
+    """
+
+    reads: ReadIndex = field(default_factory=ReadIndex)
+    notices: CommitNotices = field(default_factory=CommitNotices)
+    pipelines: defaultdict[str, Pipeline] = field(default_factory=lambda: defaultdict(Pipeline))
+    snapshots: dict[str, SnapshotTransfer] = field(default_factory=dict)
+    responded_at: dict[str, float] = field(default_factory=dict)
+    counts_from: dict[str, int] = field(default_factory=dict)
+    handover: LeadershipTransfer | None = None

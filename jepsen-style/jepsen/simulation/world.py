@@ -1043,8 +1043,8 @@ class World:
 
 def _overdue(subject: Node) -> str | None:
     """Return the overdue work that a healthy leader should have replicated."""
-    engine, machine, clock = subject.engine, subject.machine, subject.replica.cluster_clock
-    if not clock.leads or not engine.can_take_entry or engine.last_index > engine.applied_index:
+    engine, machine, clock = subject.engine, subject.machine, subject.leadership.term.clock
+    if not clock or not engine.can_take_entry or engine.last_index > engine.applied_index:
         return None
     now_ms, due_ms = clock.now_ms(subject.health.round_at), machine.next_deadline_ms()
     if due_ms is not None and now_ms > due_ms + LATE_MS:

@@ -211,7 +211,7 @@ def _snapshot_commits() -> Off:
     send, receive = Engine._send_snapshot, Engine._on_snapshot
 
     def sending(self: Engine, peer: Any, chunk: Any) -> None:
-        commits[self.term, self._reads.beat] = self.commit_index
+        commits[self.term, self._leading.reads.beat] = self.commit_index
         send(self, peer, chunk)
 
     def receiving(self: Engine, peer: Any, message: Snapshot) -> None:
@@ -394,10 +394,10 @@ def _commands_not_held() -> Off:
     check = Engine._checkCommandsToApply
 
     def careless(self: Engine) -> None:
-        handover, self._handover = self._handover, None
+        handover, self._leading.handover = self._leading.handover, None
         check(self)
         if self.is_leader:
-            self._handover = handover
+            self._leading.handover = handover
 
     return replaced(Engine, _checkCommandsToApply=careless)
 

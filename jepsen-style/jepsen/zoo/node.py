@@ -15,7 +15,7 @@ from coterie.gateway.events import matching, watchers
 from coterie.machine.kernel.events import Event
 from coterie.machine.machine import Machine
 from coterie.node import recovery, requests
-from coterie.node.clock import ClusterClock
+from coterie.node.clock import LeaderClock
 from coterie.node.health import Health
 from coterie.node.node import Node
 from coterie.node.peers import ClusterStatus
@@ -40,12 +40,9 @@ def _boot_not_counted() -> Off:
 
 def _own_clock() -> Off:
     """A new leader starts cluster time from its own clock."""
-    lead = ClusterClock.lead
-
-    def own(self: ClusterClock, now: float, applied_ms: int) -> None:
-        lead(self, now, max(applied_ms, int(now * 1000)))
-
-    return replaced(ClusterClock, lead=own)
+    return edited(
+        Proposer, "lead", ("now, machine.now_ms)", "now, max(machine.now_ms, int(now * 1000)))")
+    )
 
 
 def _no_time_entries() -> Off:
@@ -53,7 +50,7 @@ def _no_time_entries() -> Off:
     begin_round = Proposer.begin_round
 
     def forgetful(self: Proposer, now: float) -> None:
-        self._sealed_at = now
+        self._leadership.term.sealed_at = now
         begin_round(self, now)
 
     return replaced(Proposer, begin_round=forgetful)
@@ -61,18 +58,17 @@ def _no_time_entries() -> Off:
 
 def _clock_from_nothing() -> Off:
     """A new leader starts its clock at zero, so cluster time stands still until it catches up."""
-    lead = ClusterClock.lead
-    return replaced(ClusterClock, lead=lambda self, now, applied_ms: lead(self, now, 0))
+    return edited(Proposer, "lead", ("now, machine.now_ms)", "now, 0)"))
 
 
 def _clock_runs_ahead() -> Off:
     """The leader's clock runs 1.5 times as fast as real time."""
-    read = ClusterClock.now_ms
+    read = LeaderClock.now_ms
 
-    def hasty(self: ClusterClock, now: float) -> int:
+    def hasty(self: LeaderClock, now: float) -> int:
         return read(self, now + (now - self._base_at) / 2)
 
-    return replaced(ClusterClock, now_ms=hasty)
+    return replaced(LeaderClock, now_ms=hasty)
 
 
 def _always_ready() -> Off:

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from coterie.client.leases import keepalives
 from coterie.client.leases.lease import Lease
+from coterie.node.leadership import Leadership
 from coterie.node.proposer import Proposer
 from coterie.storage.journal import Journal
 from coterie.storage.snapshots import SnapshotReceiver, SnapshotStore
@@ -40,10 +41,10 @@ def _slip(
 PLANTS: Final = (
     _slip(
         "slip-deposed-clock",
-        "the clock of a deposed leader keeps running, and counts when it is leader again",
-        Proposer,
-        "step_down",
-        ("self._cluster_clock.follow()", "pass"),
+        "a deposed leader keeps its state, and its clock counts when it is leader again",
+        Leadership,
+        "follow",
+        ("self.term = LeaderTerm(self._settings)", "pass"),
         AHEAD,
     ),
     _slip(
@@ -51,7 +52,7 @@ PLANTS: Final = (
         "time in which the leader was paused counts for deadlines",
         Proposer,
         "begin_round",
-        ("self._cluster_clock.exclude(stood_still)", "pass"),
+        ("clock.exclude(stood_still)", "pass"),
         AHEAD,
     ),
     _slip(
