@@ -18,6 +18,7 @@ import pytest
 from coterie.replication.application import ProposalResult
 from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
+from coterie.replication.library import use_clock
 from coterie.storage.background import in_thread
 from coterie.storage.disk import DiskFailed
 from coterie.storage.journal import Journal
@@ -982,6 +983,18 @@ def test_an_overwritten_proposal_ends_discarded(make: Make) -> None:
     assert group.machine("a").outcome_of(b"lost") is ProposalResult.DISCARDED
     assert b"lost" not in group.machine("a").payloads
     assert engine.role == "follower"
+
+
+def test_a_payload_is_appended_although_the_process_is_paused(make: Make) -> None:
+    """After a pause, the library leaves a command in its queue, from which a later term could append it."""
+    group = make()
+    engine = group.elect("a")
+    before, readings = engine.last_index, itertools.count()
+    group.propose("a", b"taken")
+    use_clock(lambda: group.now() + 0.2 * next(readings))
+    engine.propose()
+    assert not group.machine("a").queue
+    assert engine.last_index == before + 1
 
 
 def test_a_proposal_of_a_deposed_leader_can_end_unknown(make: Make) -> None:

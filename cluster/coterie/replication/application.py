@@ -14,8 +14,6 @@ class ProposalResult(enum.Enum):
 
     OK = "ok"
     """Committed and applied on this node."""
-    NOT_LEADER = "not_leader"
-    """Certainly not appended."""
     DISCARDED = "discarded"
     """Certainly overwritten by an entry of another leader."""
     UNKNOWN = "unknown"

@@ -525,10 +525,9 @@ class Engine(Elections):
         def on_outcome(_: object, reason: int) -> None:
             on_done(None if reason == FAIL_REASON.SUCCESS else "unknown")
 
-        index, command = self.last_index + 1, MEMBERS + encode_members(members)
-        self.journal.add(command, index, self.term)
-        self._SyncObj__commandsWaitingCommit[index].append((self.term, on_outcome))
-        self._note_members(index, command)
+        command = MEMBERS + encode_members(members)
+        self._append(command, on_outcome)
+        self._note_members(self.last_index, command)
         self._follow_members()
         self._sync_if_alone()
         self._SyncObj__sendAppendEntries()
@@ -584,13 +583,18 @@ class Engine(Elections):
         def on_outcome(_: object, reason: int) -> None:
             source.on_outcome(payload, _OUTCOMES[reason])
 
-        self._applyCommand(REGULAR + payload, on_outcome)
-        super()._checkCommandsToApply()
+        self._append(REGULAR + payload, on_outcome)
         self._leading.notices.appended(self._now())
         self._SyncObj__sendAppendEntries()
         if not self._voters:
             # In a cluster of one node, the flush of this round commits the entry.
             self.tick_wanted = True
+
+    def _append(self, command: bytes, on_outcome: Callable[[object, int], None]) -> None:
+        """Append an entry. The library's queue is not used, because it keeps commands after a pause."""
+        index = self.last_index + 1
+        self.journal.add(command, index, self.term)
+        self._SyncObj__commandsWaitingCommit[index].append((self.term, on_outcome))
 
     def _SyncObj__applyLogEntries(self) -> bool:
         """Apply a limited number of entries, because heartbeats must continue, also after a
@@ -655,9 +659,6 @@ _AS_IN_APPEND = itemgetter(1, 2, 0)
 
 _OUTCOMES = {
     FAIL_REASON.SUCCESS: ProposalResult.OK,
-    FAIL_REASON.QUEUE_FULL: ProposalResult.NOT_LEADER,
-    FAIL_REASON.MISSING_LEADER: ProposalResult.NOT_LEADER,
-    FAIL_REASON.NOT_LEADER: ProposalResult.NOT_LEADER,
     FAIL_REASON.DISCARDED: ProposalResult.DISCARDED,
     FAIL_REASON.UNKNOWN_OUTCOME: ProposalResult.UNKNOWN,
 }

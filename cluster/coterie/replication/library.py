@@ -38,7 +38,6 @@ PRIVATE_METHODS = (
     "_SyncObj__generateRaftTimeout",
     "_onTick",
     "_checkCommandsToApply",
-    "_applyCommand",
     "transferLeadership",
     "forceLogCompaction",
 )
