@@ -76,8 +76,13 @@ class KeepaliveBatcher:
             for renewer in list(self._renewers):
                 if renewer.is_due_within(within_ms // 2):
                     renewer.renew_early()
-            self._connection.until_closed(self._send())
+            self._connection.until_closed(self._send()).add_done_callback(self._on_sent)
         return await waiter.result
+
+    def _on_sent(self, sending: asyncio.Task[None]) -> None:
+        """End the waits of a closed client, whose task may have been cancelled before it took them."""
+        while sending.cancelled() and self._waiters:
+            self._waiters.pop().result.cancel()
 
     async def _send(self) -> None:
         # The other sessions call `renew` in their own tasks, which start after this one was created.

@@ -493,12 +493,13 @@ class Connection:
         task.add_done_callback(self._background.discard)
         return task
 
-    def until_closed(self, coroutine: Coroutine[Any, Any, None]) -> None:
+    def until_closed(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a coroutine in a task; `close` cancels it."""
         self._forget_parent()
         task = asyncio.get_running_loop().create_task(coroutine)
         self._until_closed.add(task)
         task.add_done_callback(self._until_closed.discard)
+        return task
 
     def wait(self, task: asyncio.Task[Any], timeout_s: float) -> Awaitable[None]:
         """Wait until a task ends, like `asyncio.wait`, but with a shared timer."""
