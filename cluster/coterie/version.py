@@ -2,7 +2,7 @@
 
 __version__ = "0.4.0.dev0"
 
-FORMAT = 10
+FORMAT = 11
 """The version of data folders, backups and the peer protocol. A node refuses all others.
 
 Raising it is a break without an upgrade. After the first release, changes get a feature level instead
@@ -18,6 +18,7 @@ LAST_COMMITS = {
     7: "7d944a49",
     8: "fc320c80",
     9: "46c8d907",
+    10: "a105fb6b",
 }
 """For earlier formats, the last commit that reads them."""
 

@@ -29,7 +29,9 @@ NOT_REPLICATED = {
 
 NORMALIZED: dict[str, Callable[[Any], object]] = {
     "Deadlines": lambda timers: sorted(
-        (entry[3].deadline_ms, *entry[1:]) for entry in timers._heap if not timers._is_dead(entry)
+        (entry[3].deadline_ms, *entry[1:])
+        for entry in timers._heap
+        if id(entry[3]) not in timers._dead_of or timers._valid.get(id(entry[3])) is entry
     ),
     "Names": lambda names: (len(names), [*names]),
     "Lock.entries": lambda lock: lock.entries or None,

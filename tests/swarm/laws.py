@@ -3,7 +3,8 @@
 - No entry raises an exception, and every outcome can be sent to a client.
 - An atomic batch is executed whole or not at all.
 - All invariants hold after each entry, and every snapshot can be saved and loaded.
-- A twin that restarts from its snapshots has the same outcomes, events, steps and state.
+- A twin that restarts from its snapshots, and that asks for its next deadlines as a leader does, has the same
+  outcomes, events, steps and state.
 - This also holds with a tiny budget, which every third seed has.
 - The last state can be restored as a new cluster.
 """
@@ -94,6 +95,8 @@ def _play(rng: random.Random, focus: type[Command] | None) -> Iterator[tuple[Com
                 keys.add(request.key)
                 _check_atomic(request.command, one.outcome)
                 yield request.command, one.outcome
+        twin.next_deadline_ms()
+        twin.next_wall_ms()
         if index % restart_every == 0:
             twin = _restarted(twin, machine)
     found = [*differences(machine, twin)]

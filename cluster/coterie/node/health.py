@@ -280,7 +280,6 @@ class Health:
             sent_ms=int(now * 1000),
             echoes_ms=self._peers.echoes_ms(now),
             leader_priority=settings.leader_priority,
-            is_ready=why is None,
             why_not_ready=why and _as_text(why),
             problems=self.problems,
         )

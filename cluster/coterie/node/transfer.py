@@ -183,7 +183,7 @@ class Transfers:
             peer: status.leader_priority
             for peer, status in voters.items()
             if status.leader_priority > self._priority
-            and status.is_ready
+            and status.why_not_ready is None
             and voters.keys().isdisjoint(status.not_connected_to)
             # It would hand over again.
             and not _is_slow(syncs_s[peer], all_syncs_s)

@@ -214,7 +214,7 @@ class Status(PeerMessage, frozen=True, tag=24):
     expired_certificates: the settings with their files. not_connected_to: the members to which it cannot
     send. memory_max: its memory limit in bytes; 0 if unknown. round_trip_ms: its setting.
     measured_round_trip_ms: the longest one to a voter. sent_ms: its monotonic clock. echoes_ms: by peer, the
-    last `sent_ms` of that peer plus the time since it arrived. leader_priority: its setting. is_ready: it
+    last `sent_ms` of that peer plus the time since it arrived. leader_priority: its setting. why_not_ready: None if it
     serves requests. problems: see `NodeView`.
     """
 
@@ -247,7 +247,6 @@ class Status(PeerMessage, frozen=True, tag=24):
     sent_ms: Count | None = None
     echoes_ms: Annotated[dict[NodeName, Count], msgspec.Meta(max_length=64)] = {}
     leader_priority: Count = 0
-    is_ready: bool = False
     why_not_ready: Text | None = None
     backup_index: Count = 0
     problems: Annotated[tuple[Text, ...], msgspec.Meta(max_length=PROBLEMS_MAX)] = ()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 
+import pytest
+
 from coterie.machine.kernel.deadlines import DISARMED, SESSION_ENDS, WAIT_ENDS, Deadlines
 
 
@@ -112,15 +114,33 @@ def test_dead_entries_are_swept_when_they_are_the_larger_part() -> None:
     assert deadlines.next_ms() == 5000
 
 
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_a_timer_that_is_armed_again_has_only_its_new_order(is_leader: bool) -> None:
+    """Only a leader asks for the next deadline, which drops the old entry. All nodes must agree."""
+    deadlines, again, other = Deadlines(), Timer(100), Timer(200)
+    deadlines.arm(WAIT_ENDS, 1, again)
+    deadlines.disarm(again)
+    if is_leader:
+        deadlines.next_ms()
+    deadlines.arm(WAIT_ENDS, 2, other)
+    again.deadline_ms = 200
+    deadlines.arm(WAIT_ENDS, 3, again)
+    due = [deadlines.pop_due(200) for _ in range(3)]
+    assert due == [(WAIT_ENDS, other), (WAIT_ENDS, again), None]
+
+
 def test_agrees_with_a_sorted_list(rng: random.Random) -> None:
     """After random operations, the heap has the same order as a sorted list."""
     deadlines = Deadlines()
     armed: list[tuple[int, Timer]] = []
+    timers: list[Timer] = []
     now_ms = 0
     for order in range(3000):
         draw = rng.random()
         if draw < 0.4:
-            timer = Timer(now_ms + rng.randrange(1, 50))
+            timers = [*timers[-20:], Timer(DISARMED)]
+            timer = rng.choice([one for one in timers if one.deadline_ms == DISARMED])
+            timer.deadline_ms = now_ms + rng.randrange(1, 50)
             deadlines.arm(SESSION_ENDS, order, timer)
             armed.append((order, timer))
         elif draw < 0.55 and armed:
@@ -146,4 +166,5 @@ def test_agrees_with_a_sorted_list(rng: random.Random) -> None:
             assert deadlines.pop_due(now_ms) is None
             armed = [(number, timer) for number, timer in armed if timer.deadline_ms != DISARMED]
         assert len(deadlines) == len(armed)
-        assert deadlines.next_ms() == min((t.deadline_ms for _, t in armed), default=None)
+        if rng.random() < 0.2:
+            assert deadlines.next_ms() == min((t.deadline_ms for _, t in armed), default=None)

@@ -2,7 +2,8 @@
 
 The heap contains (deadline, kind, order, target). The target has its current deadline, which may be
 later than in the heap, or DISARMED. Such outdated entries are corrected or dropped when they reach the
-top of the heap. A keepalive therefore only sets an attribute. Timers are not part of snapshots: their
+top of the heap. A keepalive therefore only sets an attribute. Nodes drop such entries at different
+times, so a dead entry must never become valid again. Timers are not part of snapshots: their
 owners store the deadlines, and arm them again after a load.
 Source: Varghese & Lauck compare the alternatives; beanstalkd and asyncio do the same.
 """
@@ -50,12 +51,13 @@ _Entry = tuple[int, int, int, Timed]
 class Deadlines:
     """Timers in the order (deadline, kind, order)."""
 
-    __slots__ = ("_advanced", "_dead", "_heap")
+    __slots__ = ("_dead", "_dead_of", "_heap", "_valid")
 
     def __init__(self) -> None:
         self._heap: list[_Entry] = []
-        # The one valid entry of each armed target that has been advanced.
-        self._advanced: dict[Timed, _Entry] = {}
+        # By the `id` of a target that has dead entries: their number, and its valid entry if it is armed.
+        self._dead_of: dict[int, int] = {}
+        self._valid: dict[int, _Entry] = {}
         self._dead = 0
 
     def __len__(self) -> int:
@@ -63,28 +65,31 @@ class Deadlines:
         return len(self._heap) - self._dead
 
     def arm(self, kind: int, order: int, target: Timed) -> None:
-        """Arm a target once. (kind, order) must be unique.
+        """Arm a target that is not armed. (kind, order) must be unique.
 
         Its `deadline_ms` may be changed to a later time afterwards; for an earlier one, see `advance`.
         """
-        heapq.heappush(self._heap, (target.deadline_ms, kind, order, target))
+        entry = target.deadline_ms, kind, order, target
+        heapq.heappush(self._heap, entry)
+        if id(target) in self._dead_of:
+            self._valid[id(target)] = entry
 
     def advance(self, kind: int, order: int, target: Timed, deadline_ms: int) -> None:
         """Move the deadline of an armed target to an earlier time; do nothing if it is not earlier."""
         if deadline_ms < target.deadline_ms:
             target.deadline_ms = deadline_ms
-            entry = self._advanced[target] = deadline_ms, kind, order, target
+            entry = self._valid[id(target)] = deadline_ms, kind, order, target
             heapq.heappush(self._heap, entry)
-            self._count_dead()
+            self._count_dead(target)
 
     def disarm(self, target: Timed) -> None:
         """Disarm a target, if it is armed."""
         if target.deadline_ms == DISARMED:
             return
         target.deadline_ms = DISARMED
-        if self._advanced:
-            self._advanced.pop(target, None)
-        self._count_dead()
+        if self._valid:
+            self._valid.pop(id(target), None)
+        self._count_dead(target)
 
     def next_ms(self) -> int | None:
         """Return the earliest deadline; None if no timer is armed.
@@ -112,35 +117,38 @@ class Deadlines:
             return None
         _, kind, _, target = heapq.heappop(self._heap)
         target.deadline_ms = DISARMED
-        self._advanced.pop(target, None)
+        self._valid.pop(id(target), None)
         return kind, target
 
     def _correct(self) -> bool:
         """Move or drop the top of the heap if it is outdated. Return False if it is not."""
         heap = self._heap
         deadline_ms, kind, order, target = entry = heap[0]
-        if target.deadline_ms == deadline_ms:
-            return False
-        if self._is_dead(entry):
+        key = id(target)
+        if key in self._dead_of and self._valid.get(key) is not entry:
             heapq.heappop(heap)
             self._dead -= 1
+            if others := self._dead_of.pop(key) - 1:
+                self._dead_of[key] = others
+            else:
+                self._valid.pop(key, None)
+        elif target.deadline_ms == deadline_ms:
+            return False
         else:
             entry = target.deadline_ms, kind, order, target
             heapq.heapreplace(heap, entry)
-            if target in self._advanced:
-                self._advanced[target] = entry
+            if key in self._valid:
+                self._valid[key] = entry
         return True
 
-    def _is_dead(self, entry: _Entry) -> bool:
-        return entry[3].deadline_ms == DISARMED or self._advanced.get(entry[3], entry) is not entry
-
-    def _count_dead(self) -> None:
+    def _count_dead(self, target: Timed) -> None:
+        heap, dead_of, valid = self._heap, self._dead_of, self._valid
+        dead_of[id(target)] = dead_of.get(id(target), 0) + 1
         self._dead += 1
-        heap, advanced = self._heap, self._advanced
         # Amortised O(1): n entries are compacted after at least n / 2 calls.
         if len(heap) >= _COMPACT_FROM and self._dead * 2 > len(heap):
             # Keep the entries, although some have outdated deadlines: new tuples take four times as long.
-            heap = [entry for entry in heap if entry[3].deadline_ms != DISARMED]
-            self._heap = [entry for entry in heap if not self._is_dead(entry)] if advanced else heap
+            self._heap = [entry for entry in heap if id(entry[3]) not in dead_of]
+            self._heap += valid.values()
             heapq.heapify(self._heap)
-            self._dead = 0
+            self._dead, self._dead_of, self._valid = 0, {}, {}
