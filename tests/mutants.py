@@ -1,8 +1,10 @@
-"""Mutation testing: draw random mutants from mutmut, and run the tests that execute them.
+"""Mutation testing of a change: break each changed line, and run the tests that execute it.
 
-`mutmut run` cannot draw a sample, and selects tests by function instead of by statement, so only
-its mutations are used here. A mutant exists only in the memory of a forked process; no source file
-is written. "Mutation testing" in jepsen-style/README.md has the rules and the results.
+A surviving mutant shows a line whose effect no test checks. There is no score to reach: read each
+survivor, and prefer a law that covers many lines to a test for this one.
+
+`mutmut run` selects tests by function instead of by statement, so only its mutations are used here. A
+mutant exists only in the memory of a forked process; no source file is written.
 """
 
 from __future__ import annotations
@@ -18,9 +20,10 @@ import itertools
 import multiprocessing
 import os
 import pickle
-import random
+import re
 import resource
 import signal
+import subprocess
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -39,16 +42,6 @@ from mutmut.mutation.pragma_handling import IgnoredCode
 ROOT = Path(__file__).parents[1]
 PACKAGE = ROOT / "cluster" / "coterie"
 CACHE = ROOT / ".data" / "mutants"
-
-SOURCES = [
-    *(
-        path
-        for name in ("node", "replication", "gateway")
-        for path in sorted((PACKAGE / name).rglob("*.py"))
-    ),
-    *sorted((PACKAGE / "client/leases").glob("*.py")),
-]
-TEST_FOLDERS = ("node", "replication", "gateway", "client", "http", "telemetry", "testing")
 
 PLUGINS = ("pytest_asyncio.plugin", "pytest_aiohttp.plugin", "pytest_timeout")
 LIBRARIES = (*PLUGINS, "hypothesis.strategies", "msgspec", "prometheus_client", "structlog")
@@ -119,11 +112,36 @@ def mutants_of(path: Path) -> Iterator[tuple[str, Callable[[], Mutant]]]:
             yield name, functools.partial(create, name, mutation)
 
 
-def draw(count: int, seed: int) -> list[Mutant]:
-    """Return a uniform sample of all mutants."""
-    found = [create for path in SOURCES for _, create in mutants_of(path)]
-    print(f"{count} of {len(found)} mutants, seed {seed}")
-    return [create() for create in random.Random(seed).sample(found, count)]
+def changed_lines(diff_text: str) -> dict[Path, set[int]]:
+    """Return the new and changed lines in the output of `git diff --unified=0`, by file."""
+    lines: dict[Path, set[int]] = {}
+    for part in diff_text.split("\ndiff --git "):
+        if name := re.search(r"^\+\+\+ b/(.*\.py)$", part, re.MULTILINE):
+            hunks = re.findall(r"^@@ \S+ \+(\d+)(?:,(\d+))? @@", part, re.MULTILINE)
+            lines[ROOT / name[1]] = {
+                int(first) + offset for first, count in hunks for offset in range(int(count or 1))
+            }
+    return lines
+
+
+def of_change(base: str) -> list[Mutant]:
+    """Return the mutants of the lines that differ from a commit, also in files that git does not know yet."""
+
+    def git(*arguments: str) -> str:
+        return subprocess.check_output(["git", *arguments, "--", PACKAGE], cwd=ROOT, text=True)
+
+    changed = changed_lines(
+        git("diff", "--unified=0", "--no-color", "--src-prefix=a/", "--dst-prefix=b/", base)
+    )
+    new = [ROOT / name for name in git("ls-files", "--others", "--exclude-standard").splitlines()]
+    return [
+        create()
+        for path in sorted({*changed, *new})
+        if path.suffix == ".py"
+        and "do not edit" not in path.read_text(encoding="utf-8")[:200].lower()
+        for name, create in mutants_of(path)
+        if path in new or int(name.split(":")[1]) in changed[path]
+    ]
 
 
 def find(names: list[str]) -> list[Mutant]:
@@ -175,8 +193,8 @@ def run_pytest(plugin: object, *arguments: str) -> int:
 class Recorder:
     """A pytest plugin that records the duration and the lines of each test that passes."""
 
-    def __init__(self) -> None:
-        self._coverage = coverage.Coverage(None, include=map(str, SOURCES), config_file=False)
+    def __init__(self, sources: list[Path]) -> None:
+        self._coverage = coverage.Coverage(None, include=map(str, sources), config_file=False)
         self._seconds: dict[str, float] = defaultdict(float, {IMPORT: 0.0})
         self._not_passed: set[str] = set()
 
@@ -202,18 +220,25 @@ class Recorder:
         return [test for name, test in tests.items() if name not in self._not_passed]
 
 
-def measured_tests() -> Iterator[Test]:
+def test_files(source: Path) -> list[Path]:
+    """Return the tests of a module's package."""
+    first = source.relative_to(PACKAGE).parts[0]
+    if first.endswith(".py"):
+        return sorted(ROOT.glob(f"tests/test_{first}"))
+    return sorted(ROOT.glob(f"tests/{first}/**/test_*.py"))
+
+
+def measured_tests(sources: list[Path], files: list[Path]) -> Iterator[Test]:
     """Yield the tests that pass without a mutant. A file is run again if it or a source changes."""
-    sources = b"".join(path.read_bytes() for path in SOURCES)
+    text = b"".join(path.read_bytes() for path in sources)
     CACHE.mkdir(parents=True, exist_ok=True)
-    for folder in TEST_FOLDERS:
-        for file in sorted((ROOT / "tests" / folder).glob("test_*.py")):
-            cached = CACHE / hashlib.sha256(sources + file.read_bytes()).hexdigest()
-            if not cached.exists():
-                tests = forked(functools.partial(Recorder().record, file), 3600)
-                print(f"measured {file.relative_to(ROOT)}: {len(tests) - 1} tests pass")
-                cached.write_bytes(pickle.dumps(tests))
-            yield from pickle.loads(cached.read_bytes())
+    for file in files:
+        cached = CACHE / hashlib.sha256(text + file.read_bytes()).hexdigest()
+        if not cached.exists():
+            tests = forked(functools.partial(Recorder(sources).record, file), 3600)
+            print(f"measured {file.relative_to(ROOT)}: {len(tests) - 1} tests pass")
+            cached.write_bytes(pickle.dumps(tests))
+        yield from pickle.loads(cached.read_bytes())
 
 
 class Selection:
@@ -266,7 +291,7 @@ def select(mutant: Mutant, tests: list[Test], seconds: float) -> list[Test]:
     found = [test for test in in_file if not test.lines[file].isdisjoint(mutant.lines)]
     if any(test.name == IMPORT for test in found):
         found = [test for test in in_file if test.name != IMPORT]
-    own = f"tests/{file.partition('/')[0]}/test_{mutant.path.name}"
+    own = str(Path("tests", file).with_name(f"test_{mutant.path.name}"))
     found.sort(key=lambda test: (not test.name.startswith(own), test.seconds))
     totals = itertools.accumulate(test.seconds for test in found)
     found = found[: 1 + sum(total < seconds for total in totals)]
@@ -286,9 +311,15 @@ def killer(mutant: Mutant, tests: list[Test]) -> Test | None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
-    parser.add_argument("names", nargs="*", help="run these mutants instead of a sample")
-    parser.add_argument("--count", type=int, default=200, help="the size of the sample")
-    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("names", nargs="*", help="run these mutants instead of those of a change")
+    parser.add_argument("--base", default="HEAD", help="mutate what differs from this commit")
+    parser.add_argument(
+        "--tests",
+        type=Path,
+        action="append",
+        default=[],
+        help="a file of tests to use instead of those of the changed packages; can be repeated",
+    )
     parser.add_argument(
         "--seconds", type=float, default=20, help="the tests of one mutant may take this long"
     )
@@ -296,8 +327,12 @@ def main() -> None:
 
     for name in LIBRARIES:
         importlib.import_module(name)
-    mutants = find(arguments.names) if arguments.names else draw(arguments.count, arguments.seed)
-    tests = list(measured_tests())
+    mutants = find(arguments.names) if arguments.names else of_change(arguments.base)
+    sources = sorted({mutant.path for mutant in mutants})
+    files = [file.resolve() for file in arguments.tests]
+    files = files or sorted({file for source in sources for file in test_files(source)})
+    print(f"{len(mutants)} mutants in {len(sources)} files; {len(files)} files of tests")
+    tests = list(measured_tests(sources, files))
     killed = 0
     for mutant in mutants:
         selected = select(mutant, tests, arguments.seconds)
@@ -307,7 +342,7 @@ def main() -> None:
         else:
             print(f"{mutant.name} SURVIVES {len(selected)} tests\n{diff(mutant)}")
             print(f"replay: make mutants ARGS={mutant.name}\n")
-    print(f"killed {killed} of {len(mutants)} ({killed / len(mutants):.1%})")
+    print(f"{killed} killed, {len(mutants) - killed} to read")
 
 
 if __name__ == "__main__":
