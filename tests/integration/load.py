@@ -1,17 +1,13 @@
-"""Clients that acquire and release locks, and checks of the recorded history.
+"""Clients that use locks while a test does something else to the cluster.
 
-All times are from the clock of one process, so they show the order of events.
+Random faults, histories and their checkers are in `jepsen-style/`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import itertools
-import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from itertools import pairwise
 from typing import Self
 
 from coterie.client.aio import AsyncClient
@@ -29,134 +25,6 @@ CALL_MS = int(CALL_S * 1_000)
 HOLD_S = 0.03
 
 _numbers = itertools.count(1)
-
-
-@dataclass(slots=True)
-class Hold:
-    """An acknowledged grant.
-
-    Attributes:
-        granted_s: when the client received the response.
-        left_s: when the client started to release it; None before that.
-    """
-
-    lock: str
-    session: str
-    token: int
-    granted_s: float
-    left_s: float | None = None
-
-
-async def hold(cluster: Cluster, node: str, lock: str, session: str) -> Hold:
-    """Acquire a free lock through a node."""
-    token = await cluster.granted(node, lock, session)
-    return Hold(lock, session, token, time.monotonic())
-
-
-async def leave(cluster: Cluster, node: str, held: Hold) -> None:
-    """Release a lock through a node."""
-    held.left_s = time.monotonic()
-    await cluster.released(node, held.lock, held.session, held.token)
-
-
-@dataclass(slots=True)
-class History:
-    """All acknowledged grants of shared locks, in the order of their responses."""
-
-    holds: list[Hold] = field(default_factory=list)
-
-    def check(self) -> None:
-        """Check mutual exclusion, and that tokens increase.
-
-        Raises:
-            AssertionError: with the two conflicting grants.
-        """
-        seen: dict[int, Hold] = {}
-        by_lock: dict[str, list[Hold]] = {}
-        for hold in self.holds:
-            assert hold.token not in seen, f"one token for two grants: {seen[hold.token]}, {hold}"
-            seen[hold.token] = hold
-            by_lock.setdefault(hold.lock, []).append(hold)
-        for holds in by_lock.values():
-            # The tokens define the order of the grants, and the times must agree.
-            holds.sort(key=lambda hold: hold.token)
-            for earlier, later in pairwise(holds):
-                left_s = earlier.left_s
-                assert left_s is not None, f"held for ever, and yet granted: {earlier}, {later}"
-                assert left_s < later.granted_s, f"held by two at a time: {earlier}, {later}"
-
-
-def check_reads(replies: list[Reply], holds: list[Hold]) -> None:
-    """Check that reads include everything that was acknowledged before they were sent.
-
-    Args:
-        replies: responses to linearizable reads of a lock. Errors must be definite.
-        holds: all grants of this lock.
-
-    Raises:
-        AssertionError: with the response, and the grant that it should have.
-    """
-    for reply in replies:
-        if reply.status != 200:
-            assert reply.status in {503, 504} and reply.body["definite"], reply
-            continue
-        known = [hold for hold in holds if hold.granted_s < reply.sent_s]
-        newest = max(known, key=lambda hold: hold.token, default=None)
-        if newest is None:
-            continue
-        shown = [holder["token"] for holder in reply.body["holders"]]
-        if shown:
-            assert shown[0] >= newest.token, f"{reply} after {newest}"
-        else:
-            left_s = newest.left_s
-            assert left_s is not None and left_s < reply.responded_s, f"{reply} after {newest}"
-
-
-class Reads:
-    """Repeated reads of a lock at a node during the block.
-
-    Attributes:
-        replies: all responses in order.
-    """
-
-    def __init__(self, cluster: Cluster, node: str, lock: str, *, lanes: int = 4):
-        self.replies: list[Reply] = []
-        self._cluster = cluster
-        self._node = node
-        self._lock = lock
-        self._lanes = lanes
-        self._tasks: list[asyncio.Task[None]] = []
-
-    async def __aenter__(self) -> Self:
-        self._tasks = [asyncio.create_task(self._read()) for _ in range(self._lanes)]
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        for task in self._tasks:
-            task.cancel()
-        results = await asyncio.gather(*self._tasks, return_exceptions=True)
-        for result in results:
-            if isinstance(result, Exception):
-                raise result
-
-    async def until(self, fits: Callable[[Reply], bool]) -> Reply:
-        """Wait for a new response that matches."""
-        seen = len(self.replies)
-
-        async def found() -> Reply | None:
-            return next(filter(fits, self.replies[seen:]), None)
-
-        reply: Reply = await until(found, f"such an answer of {self._node}")
-        return reply
-
-    def check(self, holds: list[Hold]) -> None:
-        """Check that no response is stale, given all grants of this lock."""
-        check_reads(self.replies, holds)
-
-    async def _read(self) -> None:
-        path = path_of("locks", self._lock)
-        while True:
-            self.replies.append(await self._cluster.get(self._node, path))
 
 
 class Clients(ABC):
@@ -222,15 +90,18 @@ class Load(Clients):
     """Clients that acquire and release a few locks during the block.
 
     Each client also holds a lock of its own all the time. Clients use all nodes, and repeat
-    requests if that is safe. Each grant is a success. At the end, the history and the state of
-    the cluster are checked.
+    requests if that is safe. Each grant is a success. At the end, the state of the cluster is checked.
+
+    Attributes:
+        tokens: the latest fencing token of each shared lock.
     """
 
     def __init__(
         self, cluster: Cluster, *, clients: int, locks: int, asked: tuple[str, ...] | None = None
     ):
         super().__init__(cluster, clients)
-        self.history = History()
+        self.tokens: dict[str, int] = {}
+        self._in_use: set[str] = set()
         self._asked = asked or tuple(cluster.members)
         self._locks = locks
         # Not `id`, which can be reused, while the locks are still held.
@@ -245,7 +116,6 @@ class Load(Clients):
     async def __aexit__(self, kind: object, error: BaseException | None, _: object) -> None:
         await super().__aexit__(kind, error, _)
         if error is None:
-            self.history.check()
             await self._check_state()
 
     async def _client(self, number: int) -> None:
@@ -268,11 +138,13 @@ class Load(Clients):
             # The SDK cancels an overdue attempt, and the node then undoes its grant.
             assert refused.code in {"lock_held", "grant_ended"}, refused
             return
-        hold = Hold(lock, grant.id, grant.token, time.monotonic())
-        self.history.holds.append(hold)
+        assert lock not in self._in_use, f"{lock} has two holders"
+        assert grant.token > self.tokens.get(lock, 0), f"the token of {lock} did not increase"
+        self._in_use.add(lock)
+        self.tokens[lock] = grant.token
         self._count_success()
         await asyncio.sleep(HOLD_S)
-        hold.left_s = time.monotonic()
+        self._in_use.remove(lock)
         await client.release(session, lock, grant.token)
 
     async def _check_state(self) -> None:

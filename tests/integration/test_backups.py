@@ -12,7 +12,7 @@ import pytest
 from jepsen.progress import until
 from tests.cli.running import coterie, finish
 from tests.integration.cluster import NAMES, Cluster, started
-from tests.integration.history import Load
+from tests.integration.load import Load
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -61,7 +61,7 @@ async def test_restore_a_backup_that_was_made_under_load(cluster: Cluster, tmp_p
         # The Idempotency-Keys are kept too, on every node.
         for node in NAMES:
             assert {key: await put(new, key, node) for key in jobs} == jobs
-        highest = max(hold.token for hold in load.history.holds)
+        highest = max(load.tokens.values())
         assert await next_token(new, f"{load.name}/0") > max(highest, found["last_token"])
         assert await next_token(new, f"{load.name}/own/0") > highest
         assert (await new.get("n1", f"/v1/jobs/{later[0]}")).status == 404

@@ -16,7 +16,7 @@ from jepsen.ports import claimed_ports
 from jepsen.progress import until
 from tests.cli.running import finish
 from tests.integration.cluster import NAMES, Cluster
-from tests.integration.history import Load
+from tests.integration.load import Load
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

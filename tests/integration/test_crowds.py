@@ -25,7 +25,7 @@ from tests.integration.crowds import (
     streams,
     until_freed,
 )
-from tests.integration.history import Traffic
+from tests.integration.load import Traffic
 from tests.sessions import Session
 from tests.walks import scaled
 

@@ -1,6 +1,6 @@
-"""Requests that are repeated with their Idempotency-Key after faults.
+"""Waiting requests that are repeated at another node with their Idempotency-Key.
 
-Repeats go to another node, and the whole response is compared with the first one.
+The workload `exactly-once` of `jepsen-style` repeats all other requests, under random faults.
 """
 
 from __future__ import annotations
@@ -10,131 +10,9 @@ import asyncio
 import pytest
 
 from jepsen.progress import until
-from tests.integration.cluster import NAMES, Cluster, Reply
-from tests.sessions import UNKNOWN
+from tests.integration.cluster import NAMES, Cluster
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
-
-SNAPSHOT_ENTRIES = 40
-SETTINGS = {"snapshot_entries": SNAPSHOT_ENTRIES}
-
-
-class Scenario:
-    """Requests with keys and their first responses: put, acquire, release, and a refusal."""
-
-    def __init__(self, cluster: Cluster, name: str):
-        self.firsts: list[Reply] = []
-        self._cluster = cluster
-        self._name = name
-        self._asked: list[tuple[str, dict[str, object]]] = []
-
-    async def begin(self, node: str) -> None:
-        """Send all requests to a node."""
-        name, path = self._name, f"/v1/locks/{self._name}"
-        await self._ask(node, f"/v1/tubes/{name}/jobs", {"body": "a"})
-        session = await self._cluster.open_session(node)
-        granted = await self._ask(node, f"{path}/acquire", {"session": session})
-        held = {"session": session, "token": granted.body["token"]}
-        await self._ask(node, f"{path}/release", held)
-        other = await self._cluster.open_session(node)
-        await self._ask(node, f"{path}/acquire", {"session": other})
-        await self._ask(node, f"{path}/acquire", {"session": session})
-        codes = [reply.code for reply in self.firsts]
-        assert codes == [None, None, None, None, "lock_held"], self.firsts
-
-    async def again(self, node: str) -> None:
-        """Repeat the requests in reverse order. The refused one is a new attempt, and the first grant has ended."""
-        for number in reversed(range(len(self._asked))):
-            path, body = self._asked[number]
-            reply = await self._cluster.ask(node, "POST", path, body, key=self._key(number))
-            first = self.firsts[number]
-            if number == 1:
-                assert (reply.code, reply.body["token"]) == ("grant_ended", first.body["token"]), (
-                    reply
-                )
-                continue
-            assert (reply.status, reply.code) == (first.status, first.code), (reply, first)
-            assert first.code or reply.body == first.body, (reply, first)
-
-    async def other_bodies(self, node: str) -> None:
-        """Use the same keys for other requests, which are refused."""
-        for number, (path, body) in enumerate(self._asked):
-            other = body | ({"body": "b"} if "body" in body else {"session": UNKNOWN})
-            reply = await self._cluster.ask(node, "POST", path, other, key=self._key(number))
-            assert (reply.status, reply.code) == (422, "idempotency_key_reused"), reply
-            assert (reply.body["definite"], reply.body["retryable"]) == (True, False)
-
-    async def _ask(self, node: str, path: str, body: dict[str, object]) -> Reply:
-        key = self._key(len(self._asked))
-        self._asked.append((path, body))
-        self.firsts.append(await self._cluster.ask(node, "POST", path, body, key=key))
-        return self.firsts[-1]
-
-    def _key(self, number: int) -> str:
-        return f"{self._name}-{number}"
-
-
-async def fill(cluster: Cluster, node: str) -> None:
-    """Write until all nodes have a snapshot with everything before."""
-    position = (await cluster.see(node)).applied
-    session = await cluster.open_session(node)
-
-    async def is_compacted() -> bool:
-        # One after the other, so that each has its own entry.
-        token = await cluster.granted(node, "filling", session)
-        await cluster.released(node, "filling", session, token)
-        return all(cluster.snapshot_index(name) > position for name in cluster.running)
-
-    await until(is_compacted, f"snapshots behind {position}")
-
-
-async def test_repeats_after_the_leader_was_killed(
-    cluster: Cluster,
-) -> None:
-    """And again after another node was killed."""
-    leader, (asked, other) = await cluster.roles()
-    by_leader, by_follower = Scenario(cluster, "by-leader"), Scenario(cluster, "by-follower")
-    await by_leader.begin(leader)
-    await by_follower.begin(asked)
-    await cluster.kill(leader)
-    for node in (asked, other):
-        await by_leader.again(node)
-        await by_follower.again(node)
-    await by_leader.other_bodies(other)
-    await cluster.start(leader)
-    await cluster.until_ready()
-    await cluster.kill(asked)
-    await by_follower.again(leader)
-    await by_follower.other_bodies(leader)
-
-
-async def test_repeats_after_all_nodes_were_killed(
-    cluster: Cluster,
-) -> None:
-    """The responses are part of snapshots."""
-    scenario = Scenario(cluster, "from-snapshots")
-    await scenario.begin("n1")
-    await fill(cluster, "n2")
-    await cluster.kill(*NAMES)
-    await cluster.start()
-    await cluster.until_ready()
-    for node in NAMES:
-        await scenario.again(node)
-    await scenario.other_bodies("n3")
-
-
-async def test_repeats_at_a_node_that_loaded_a_snapshot(cluster: Cluster) -> None:
-    """It was down when the requests were executed."""
-    _, (away, other) = await cluster.roles()
-    await cluster.kill(away)
-    scenario = Scenario(cluster, "away")
-    await scenario.begin(other)
-    await fill(cluster, other)
-    await cluster.start(away)
-    await cluster.until_ready()
-    await scenario.again(away)
-    await scenario.other_bodies(away)
-    await cluster.agree()
 
 
 async def test_concurrent_repeats_are_one_request(cluster: Cluster) -> None:

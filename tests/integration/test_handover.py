@@ -10,7 +10,7 @@ import pytest
 from jepsen.progress import until
 from tests.cli.running import finish
 from tests.integration.cluster import NAMES, Cluster
-from tests.integration.history import Load, Traffic
+from tests.integration.load import Load, Traffic
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

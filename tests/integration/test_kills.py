@@ -12,10 +12,10 @@ from coterie.client.aio import AsyncClient
 from coterie.client.rpc.events import Event
 from coterie.client.rpc.requests import path_of
 from jepsen.progress import until
-from tests.integration.cluster import NAMES, Cluster
+from tests.integration.cluster import Cluster
 from tests.integration.crowds import Watcher, places, streams
-from tests.integration.history import Load, hold, leave
-from tests.walks import scaled
+from tests.integration.load import Load
+from tests.integration.stale_reads import hold, leave
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -33,45 +33,6 @@ async def test_kill_the_leader(cluster: Cluster) -> None:
         await load.grow(64)
         await cluster.start(victim)
         await load.grow(64)
-
-
-@pytest.mark.long
-async def test_kill_all_nodes(cluster: Cluster) -> None:
-    """At the same time."""
-    async with Load(cluster, clients=12, locks=3) as load:
-        await load.grow(24)
-        await cluster.kill(*cluster.members)
-        await cluster.start()
-        await load.grow(24)
-
-
-@pytest.mark.long
-async def test_kill_nodes_one_after_the_other(cluster: Cluster) -> None:
-    """Under load."""
-    async with Load(cluster, clients=12, locks=3) as load:
-        for victim in NAMES * scaled(1):
-            await cluster.kill(victim)
-            await load.grow(6)
-            await cluster.start(victim)
-            await load.grow(12)
-
-
-@pytest.mark.long
-async def test_compaction_under_load(cluster: Cluster) -> None:
-    """Nodes take snapshots while they serve, and start from them."""
-    before = {name: cluster.snapshot_index(name) for name in cluster.members}
-    async with Load(cluster, clients=12, locks=6) as load:
-        for victim in cluster.members:
-
-            async def compacted(victim: str = victim) -> bool:
-                return cluster.snapshot_index(victim) >= before[victim] + 2 * SNAPSHOT_ENTRIES
-
-            await until(compacted, f"two more snapshots of {victim}")
-            await cluster.kill(victim)
-            await load.grow(12)
-            await cluster.start(victim)
-            await cluster.until_ready(victim)
-            await load.grow(12)
 
 
 @pytest.mark.long
@@ -105,23 +66,6 @@ async def test_a_paused_leader_does_not_use_an_old_grant(
 
     await cluster.agree()
     assert await cluster.holders(old, lock) == [(sessions[1], holds[1].token)]
-
-
-@pytest.mark.long
-async def test_short_pauses_have_no_effect(cluster: Cluster) -> None:
-    """Shorter than the minimum election timeout, under load."""
-    async with Load(cluster, clients=9, locks=3) as load:
-        for number, name in enumerate(NAMES):
-            witness = NAMES[number - 1]
-
-            async def is_missed(name: str = name, witness: str = witness) -> bool:
-                seen = {node.id: node for node in (await cluster.see(witness)).nodes}
-                return (seen[name].last_heard_ms or 0) >= 200
-
-            cluster.pause(name)
-            await until(is_missed, f"{name} missed by {witness}")
-            cluster.resume(name)
-            await load.grow(9)
 
 
 @pytest.mark.long

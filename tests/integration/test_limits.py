@@ -21,7 +21,7 @@ from jepsen.progress import progress, until
 from tests.integration.cluster import NAMES, Cluster, Reply
 from tests.integration.crowds import descriptors, many_files, opened, until_freed
 from tests.integration.fronts.cluster import FrontCluster, started
-from tests.integration.history import Traffic
+from tests.integration.load import Traffic
 from tests.walks import scaled
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from coterie import AsyncClient
 from tests.integration.cluster import NAMES, Cluster, started
-from tests.integration.history import Load
+from tests.integration.load import Load
 
 
 async def voters(cluster: Cluster) -> dict[str, str]:

@@ -15,7 +15,7 @@ from jepsen.preload.disk import NodeDisk, build
 from jepsen.progress import until
 from jepsen.tools.debian_programs import TOOLS
 from tests.integration.cluster import NAMES, Cluster, Reply
-from tests.integration.history import Load
+from tests.integration.load import Load
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

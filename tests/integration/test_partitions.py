@@ -15,7 +15,8 @@ import pytest_asyncio
 from coterie.client.rpc.requests import path_of
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster, Reply, started
-from tests.integration.history import Load, Reads, hold, leave
+from tests.integration.load import Load
+from tests.integration.stale_reads import Reads, hold, leave
 from tests.integration.toxiproxy import Server
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

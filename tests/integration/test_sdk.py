@@ -1,6 +1,6 @@
 """The SDK with a cluster of three nodes, while nodes die and connections are blocked.
 
-`test_sdk_faults.py` tests what a separate program observes for each fault.
+The workloads `libraries` of `jepsen-style` and `handles` of the simulator test it under random faults.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from coterie.client.rpc.events import Event, Resync
 from coterie.client.session import AsyncSession
 from jepsen.progress import until
 from tests.integration.cluster import NAMES, Cluster
-from tests.integration.sdk_faults import Proxies
+from tests.integration.proxies import Proxies
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

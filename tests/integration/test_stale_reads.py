@@ -1,4 +1,4 @@
-"""The checks of histories must detect invalid ones."""
+"""The check of reads in `test_partitions.py` must detect stale ones."""
 
 from __future__ import annotations
 
@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cluster import NAMES, Cluster, Reply
-from tests.integration.history import History, Hold, Load, check_reads
+from tests.integration.load import Load
+from tests.integration.stale_reads import Hold, check_reads
 
 
 def held(token: int, granted_s: float, left_s: float | None) -> Hold:
@@ -27,33 +28,6 @@ def refused(status: int, *, definite: bool) -> Reply:
 
 
 GOOD = [held(5, 1.0, 2.0), held(7, 3.0, 4.0), held(9, 5.0, None)]
-
-
-@pytest.mark.parametrize("order", [[0, 1, 2], [2, 0, 1]])
-def test_a_valid_history(order: list[int]) -> None:
-    """The responses can be in any order."""
-    History([GOOD[number] for number in order]).check()
-
-
-@pytest.mark.parametrize(
-    ("holds", "complaint"),
-    [
-        ([held(5, 1.0, 2.0), held(7, 1.5, 4.0)], "two at a time"),
-        ([held(7, 1.0, 2.0), held(5, 3.0, 4.0)], "two at a time"),
-        ([held(5, 1.0, None), held(7, 3.0, 4.0)], "held for ever"),
-        ([held(5, 1.0, 2.0), held(5, 3.0, 4.0)], "one token"),
-    ],
-)
-def test_invalid_histories_are_detected(holds: list[Hold], complaint: str) -> None:
-    """Two holders, a smaller token, a grant that was never released, and a repeated token."""
-    with pytest.raises(AssertionError, match=complaint):
-        History(holds).check()
-
-
-def test_a_token_of_two_locks_is_detected() -> None:
-    """Tokens are unique in the whole cluster."""
-    with pytest.raises(AssertionError, match="one token"):
-        History([held(5, 1.0, 2.0), Hold("other", "session", 5, 3.0, 4.0)]).check()
 
 
 @pytest.mark.parametrize(

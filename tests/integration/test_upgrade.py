@@ -21,7 +21,7 @@ from jepsen.progress import until
 from jepsen.versions import DAMAGED, LATER, copy_with
 from tests.cli.running import finish
 from tests.integration.cluster import NAMES, started
-from tests.integration.history import Load
+from tests.integration.load import Load
 
 
 async def test_upgrade_under_load_and_go_back(tmp_path: Path) -> None:

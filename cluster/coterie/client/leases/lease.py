@@ -20,7 +20,7 @@ The guarantee: let M be the margin, max(TTL / 10, min(200 ms, TTL / 5)). From se
 The cluster grants the lock to another session at sent + TTL at the earliest. That leaves a gap of M: 1 s
 for a TTL of 10 s, and 200 ms for a TTL of 1 s. Code that never checks, such as a thread, a block without
 `await`, or a write in transit, is not limited by any clock. Whatever receives its writes has to check the
-fencing token (`coterie.fencing`). `tests/integration/sdk_faults.py` measures how much of the gap is left.
+fencing token (`coterie.fencing`).
 """
 
 from __future__ import annotations
