@@ -16,7 +16,7 @@ DOCS := $(VENV)/.docs
 READY := $(VENV)/.ready
 
 # For `make simulate` and `make swarm`: first:last+1.
-SEEDS ?= 0:100
+SEEDS ?= 0:400
 # For pytest: make test ARGS="-k locks".
 ARGS ?=
 
@@ -167,11 +167,11 @@ soak: $(READY) toxiproxy ## fault tests for hours, seed after seed; failing hist
 zoo: $(READY) toxiproxy ## planted bugs, each to be found by the check that it names (ARGS="--only …")
 	@$(BIN)/python -m jepsen.zoo --jobs 2 $(ARGS)
 
-MUTANTS ?= 200
+BASE ?= HEAD
 
 .PHONY: mutants
-mutants: $(VENV)/.mutants ## random changes of one line, each to be found by a short test (MUTANTS=200 SEED=1)
-	@$(BIN)/python -u -m tests.mutants --count $(MUTANTS) --seed $(SEED) $(ARGS)
+mutants: $(VENV)/.mutants ## break each line that differs from a commit, and run its tests (BASE=HEAD)
+	@$(BIN)/python -u -m tests.mutants --base $(BASE) $(ARGS)
 
 .PHONY: stock
 stock: $(READY) toxiproxy ## stock PySyncObj under the same faults and checks
@@ -182,11 +182,11 @@ crosscheck: $(READY) ## our linearizability checker against Porcupine on random 
 	@$(BIN)/python -m jepsen.crosscheck --histories 10000 $(ARGS)
 
 .PHONY: simulate
-simulate: $(TESTING) ## whole clusters under faults in virtual time (SEEDS=0:100)
+simulate: $(TESTING) ## whole clusters under faults in virtual time (SEEDS=0:400)
 	@$(BIN)/python -m jepsen.simulation --seeds $(SEEDS) --jobs 2
 
 .PHONY: swarm
-swarm: $(TESTING) ## random logs over all commands, with restarts from snapshots (SEEDS=0:100)
+swarm: $(TESTING) ## random logs over all commands, with restarts from snapshots (SEEDS=0:400)
 	@$(BIN)/python -m tests.swarm $(SEEDS)
 
 EXAMPLES ?= 300

@@ -9,9 +9,9 @@ from collections.abc import Callable
 DEADLINE_S = 60.0
 
 
-async def until(condition: Callable[[], object]) -> None:
+async def until(condition: Callable[[], object], *, deadline_s: float = DEADLINE_S) -> None:
     """Run the event loop until the condition is true. It may be a coroutine function."""
-    async with asyncio.timeout(DEADLINE_S):
+    async with asyncio.timeout(deadline_s):
         while True:
             result = condition()
             if inspect.iscoroutine(result):

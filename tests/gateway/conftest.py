@@ -18,7 +18,8 @@ from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.host.clock import monotonic
 from coterie.testing.local_node import LocalNode
 from coterie.wire import cbor
-from tests.gateway.solo_node import SoloNode
+from jepsen.at_rest import leftovers
+from tests.gateway.solo_node import STEP_MS, SoloNode
 from tests.polling import until
 from tests.sessions import Session, with_secrets
 
@@ -169,6 +170,22 @@ async def make_api() -> AsyncIterator[MakeApi]:
     for api in made:
         await api.close()
         await api.gateway.stop(grace_s=0.1)
+    for api in made:
+        await _assert_at_rest(api)
+
+
+async def _assert_at_rest(api: Api) -> None:
+    """Check that a gateway without clients, and its node, count no work in progress any more."""
+
+    def is_at_rest() -> bool:
+        if isinstance(api.time, SoloNode):
+            api.time.advance(STEP_MS)
+        return not leftovers(api.gateway)
+
+    try:
+        await until(is_at_rest, deadline_s=10.0)
+    except TimeoutError:
+        pytest.fail(f"work is left at rest: {leftovers(api.gateway)}")
 
 
 @pytest.fixture
@@ -196,9 +213,9 @@ def solo(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[
 
 @pytest.fixture(params=["local", "solo"])
 async def any_api(
-    request: pytest.FixtureRequest, make_api: MakeApi, solo: Callable[[], SoloNode]
+    request: pytest.FixtureRequest, solo: Callable[[], SoloNode], make_api: MakeApi
 ) -> Api:
-    """Start a server with a local node, and another with a real node."""
+    """Start a server with a local node, and another with a real node, which stops after the server."""
     made: Api
     if request.param == "local":
         made = await make_api()

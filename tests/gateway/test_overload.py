@@ -188,6 +188,7 @@ async def test_releases_advance_while_others_keep_the_window_full(make_api: Make
     with busy(api):
         await channel.send(*releases(session, 50))
         assert (await channel.next(50))[0] == 200
+    api.node.window.leave("", PLACES_MAX)
 
 
 async def test_an_election_does_not_move_the_whole_backlog_into_the_log(

@@ -18,9 +18,9 @@ import pytest
 from coterie.machine.kernel.sessions import Session
 from coterie.replication.engine import Engine
 from jepsen import nemeses, workloads
-from jepsen.simulation import faults, operators
 from jepsen.simulation import workloads as simulated_workloads
 from jepsen.simulation.plan import PROFILES
+from jepsen.simulation.run import FAULTS
 from jepsen.tools.go_programs import ROOT
 from jepsen.zoo import hunt
 from jepsen.zoo.bug import Plant, edited, planted, replaced
@@ -73,10 +73,7 @@ def test_the_searches_of_a_plant_are_valid(plant: Plant) -> None:
         assert one.laws
         assert not [law for law in one.laws if f'"{law}"' not in SIMULATOR_SOURCE]
         assert one.profile in PROFILES
-        assert set(one.faults) | set(one.settings.get("faults", ())) <= {
-            *faults.FAULTS,
-            *operators.FAULTS,
-        }
+        assert set(one.faults) | set(one.settings.get("faults", ())) <= FAULTS.keys()
         assert one.workload == simulated_workloads.HANDLES or simulated_workloads.find(one.workload)
     if plant.real is not None:
         assert plant.real.checks

@@ -33,10 +33,10 @@ from coterie.node.recovery import (
     renew,
 )
 from coterie.replication.engine import FirstState
-from jepsen.simulation.operators import backup_of
 from tests.gateway.solo_node import STEP_MS, SoloNode
 from tests.machine.drive import Drive
 from tests.machine.snapshots import load_checked
+from tests.node.backups import backup_of
 
 NOW_MS = (EPOCH_S + 10_000_000) * 1_000
 

@@ -18,8 +18,8 @@ from coterie.peers.admission import PeerRefusal, Reason
 from coterie.replication.engine import EngineSettings
 from coterie.wire import cbor
 from jepsen.simulation.next_version import next_version
-from jepsen.simulation.operators import backup_of
 from tests.machine.drive import Drive
+from tests.node.backups import backup_of
 from tests.node.nodes import Ask, Make, Nodes, nodes_by_hand
 
 NEW = ReleaseSemaphore("1-s", "pool", 7, units=2)

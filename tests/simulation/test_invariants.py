@@ -51,6 +51,8 @@ class Bench:
         node = self.nodes[name]
         for key, value in changes.items():
             setattr(node, key, value)
+        for voter in NAMES if changes.get("role") == "leader" else ():
+            self.checker._votes.setdefault((node.term, voter), name)
         self.checker.observe(name, node)
 
     def grow(self, name: str, terms: str, *, mark: bytes = b"x") -> None:
@@ -121,6 +123,21 @@ def test_a_second_election_in_a_term_is_detected(bench: Bench) -> None:
     bench.see("a", role="follower")
     with violated("election safety"):
         bench.see("a", role="leader")
+
+
+def test_a_leader_without_the_votes_of_a_majority_is_detected(bench: Bench) -> None:
+    bench.checker.vote("b", 1, "b")
+    bench.checker.vote("c", 1, "b")
+    with violated("election safety"):
+        bench.see("a", role="leader")
+
+
+def test_a_vote_that_a_restart_loses_is_detected(bench: Bench) -> None:
+    """Before the node has voted again."""
+    bench.checker.vote("c", 1, "a")
+    bench.checker.stopped("c")
+    with violated("one vote per term"):
+        bench.see("c")
 
 
 def test_two_votes_in_a_term_are_detected(bench: Bench) -> None:

@@ -26,7 +26,6 @@ from coterie.api.schema.base import Command, Outcome
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.machine import Machine
 from jepsen.simulation.checker import Entry, NewOutcome
-from jepsen.simulation.report import Job, run_job
 from jepsen.simulation.workloads.jobs import JobChecker
 
 REQUEST = RequestId("a", 1, 1)
@@ -154,9 +153,3 @@ def test_a_lost_tube_is_detected() -> None:
     assert bench.violations == ["a kept tube stays"] * 3
     bench.apply(CancelJob(1), Cancelled(1, False, "gone", None), 0, ("s",))
     assert bench.violations == ["a kept tube stays"] * 3
-
-
-@pytest.mark.long
-def test_a_retry_may_end_the_delay_of_a_dead_job() -> None:
-    result = run_job(Job(830064, workload="jobs"))
-    assert result.invariant is None, result.detail

@@ -22,11 +22,12 @@ from coterie.node.pending import Reply, RequestAnswered, RequestFailed
 from coterie.storage.copies import STARTS_KEPT
 from coterie.wire.frames import MembersRequest
 from jepsen.simulation.network import MS, SECOND
-from jepsen.simulation.operators import backup_of, post_init
-from jepsen.simulation.plan import make_plan
+from jepsen.simulation.operators import post_init
+from jepsen.simulation.plan import QUIET, Plan
 from jepsen.simulation.run import build_node
 from jepsen.simulation.trace import Trace
 from jepsen.simulation.world import Host, World
+from tests.node.backups import backup_of
 from tests.replication.group import library_clock
 
 
@@ -34,7 +35,7 @@ class Site(World):
     """Running empty nodes n1, n2, … that name each other, and two spare machines that are off."""
 
     def __init__(self, nodes: int) -> None:
-        plan = replace(make_plan(0, profile="quiet", nodes=nodes), spares=2, snapshot_entries=None)
+        plan = Plan(0, nodes, QUIET, 0.0, {}, spares=2, snapshot_entries=None, drift=0.0)
         super().__init__(plan, build_node, Trace())
         self.start(*self.names[:nodes])
 

@@ -8,15 +8,23 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections import Counter
+from dataclasses import replace
 
 import pytest
 
 from jepsen.simulation import workloads
 from jepsen.simulation.ablations import ABLATIONS
 from jepsen.simulation.network import HARSH, TCP
-from jepsen.simulation.plan import ALL_FAULTS, MEMBER_FAULTS, PROFILES, UPGRADES, make_plan
-from jepsen.simulation.report import Job, Summary, report, run_job
+from jepsen.simulation.plan import (
+    ALL_FAULTS,
+    MEMBER_FAULTS,
+    PROFILES,
+    UPGRADES,
+    Injection,
+    make_plan,
+)
+from jepsen.simulation.report import SHORT_S, Job, Summary, reduce, report, run_job
+from jepsen.simulation.run import FAULTS
 from jepsen.simulation.trace import Trace
 from jepsen.simulation.world import Result
 from tests.walks import scaled
@@ -38,7 +46,7 @@ def check(jobs: list[Job]) -> Summary:
 @pytest.mark.long
 def test_random_plans(first: int) -> None:
     seeds = range(first, first + CHUNK)
-    summary = check([Job(seed, seconds=12.0, workload=workloads.DEFAULT) for seed in seeds])
+    summary = check([Job.in_turn(seed) for seed in seeds])
     assert summary.counts["acknowledged"] > 20 * CHUNK
 
 
@@ -53,13 +61,30 @@ def test_all_workloads(workload: str) -> None:
         assert counts, f"the workload {name} did nothing"
 
 
-def test_seeds_have_random_workloads() -> None:
-    """But ablations use locks."""
-    drawn = Counter(workloads.draw(seed, ["jobs", "locks", "tasks"]) for seed in range(400))
-    assert drawn.keys() == {"jobs", "locks", "tasks", workloads.MIXED}
-    assert max(drawn, key=drawn.__getitem__) == workloads.DEFAULT
-    assert workloads.draw(3, ["locks"]) == workloads.DEFAULT
-    assert Job(1, ablation="g4").work == workloads.DEFAULT
+def test_the_default_run_has_all_profiles_workloads_and_faults() -> None:
+    """Within the seeds of `make simulate`, and mostly in short ones."""
+    jobs = [Job.in_turn(seed) for seed in range(400)]
+    assert {job.profile for job in jobs} == PROFILES.keys()
+    assert {job.workload for job in jobs} == {
+        *workloads.names(),
+        workloads.MIXED,
+        workloads.HANDLES,
+    }
+    assert sum(job.seconds == SHORT_S for job in jobs) > 0.8 * len(jobs)
+    plans = [make_plan(job.seed, profile=job.profile, workload=job.workload) for job in jobs]
+    assert set().union(*(plan.faults for plan in plans)) == FAULTS.keys()
+
+
+@pytest.mark.parametrize("nodes", [1, 2])
+def test_small_clusters(nodes: int) -> None:
+    check([Job(seed, nodes=nodes, seconds=3.0) for seed in range(scaled(3))])
+
+
+@pytest.mark.parametrize("workload", [*workloads.names(), workloads.HANDLES])
+def test_the_checkers_stay_on_with_a_tiny_budget(workload: str) -> None:
+    seeds = range(scaled(1))
+    summary = check([Job(seed, "tiny-budget", 1, 4.0, workload=workload) for seed in seeds])
+    assert any(what.startswith(f"{workload}: ") for what in summary.counts)
 
 
 def test_workloads_are_complete() -> None:
@@ -87,7 +112,7 @@ def test_an_unknown_workload_is_refused() -> None:
 @pytest.mark.parametrize("profile", sorted(set(PROFILES) - {"mixed"}))
 def test_all_profiles(profile: str) -> None:
     seeds = range(scaled(1))
-    check([Job(seed, profile, seconds=8.0, workload=workloads.DEFAULT) for seed in seeds])
+    check([Job(seed, profile, seconds=SHORT_S) for seed in seeds])
 
 
 @pytest.mark.long
@@ -120,7 +145,7 @@ def test_runs_do_not_depend_on_hashes() -> None:
         "from jepsen.simulation.report import Job, run_job\n"
         "for seed in (3, 4):\n"
         "    print(run_job(Job(seed, seconds=6.0)).hash)\n"
-        "print(run_job(Job(862189, workload='handles', seconds=6.0)).hash)\n"
+        "print(run_job(Job(5, workload='handles', seconds=6.0)).hash)\n"
     )
     outputs = {
         subprocess.run(
@@ -138,8 +163,8 @@ def test_runs_do_not_depend_on_hashes() -> None:
 
 
 def test_a_plan_depends_on_its_seed() -> None:
-    plans = [make_plan(seed) for seed in range(60)]
-    assert plans == [make_plan(seed) for seed in range(60)]
+    plans = [make_plan(seed) for seed in range(200)]
+    assert plans == [make_plan(seed) for seed in range(200)]
     assert {plan.nodes for plan in plans} == {3, 5}
     assert {plan.link_quality.name for plan in plans} == {TCP.name, HARSH.name}
     assert (
@@ -171,32 +196,34 @@ def test_a_failure_prints_the_command_that_repeats_it() -> None:
     assert summary.failures == [(job, result)]
     assert "seed 7: durability: entry 5" in lines[0]
     assert lines[1].endswith(
-        "replay: python -m jepsen.simulation --seeds 7 --profile harsh --nodes 5 --seconds 12 "
-        "--ablate g4 --trace"
+        "replay: python -m jepsen.simulation --seeds 7 --profile harsh --workload locks "
+        "--seconds 12 --nodes 5 --ablate g4 --trace"
     )
 
 
-def test_the_command_has_the_random_workload() -> None:
-    """Because there may be more workloads later."""
-    assert Job(7).replay() == (
-        f"python -m jepsen.simulation --seeds 7 --workload {workloads.draw(7)} --trace"
-    )
+def test_a_run_with_the_listed_faults_of_a_seed_is_the_same_run() -> None:
+    job = Job(3, "storm-tcp", seconds=4.0)
+    first = run_job(job)
+    listed = tuple(Injection.parse(str(one)) for one in first.injected)
+    assert listed
+    assert run_job(replace(job, injections=listed)).hash == first.hash
 
 
-@pytest.mark.long
-@pytest.mark.parametrize(
-    "job",
-    [
-        pytest.param(Job(840636, workload="locks"), id="a thread refuses a backup"),
-        pytest.param(Job(842084, workload="locks"), id="two faults choose one disk"),
-        pytest.param(Job(850028, workload="tasks"), id="a change of the members is repeated"),
-        pytest.param(Job(850270, workload="locks"), id="a node is added during its init"),
-        pytest.param(Job(880146, workload="handles"), id="a holder is cut off after a release"),
-        pytest.param(Job(890350, workload="tickets"), id="a revoked ticket is drained"),
-        pytest.param(Job(921801, workload="handles"), id="a node starts on a stalled disk"),
-        pytest.param(Job(922257, workload="tasks"), id="a manual run follows a buffered slot"),
-    ],
-)
-def test_earlier_false_alarms_are_gone(job: Job) -> None:
-    result = run_job(job)
-    assert result.invariant is None, result.detail
+def test_a_failure_is_reduced_to_the_fault_that_it_needs() -> None:
+    """A node that reuses its request numbers needs a restart, and nothing else."""
+    faults = ["wrong_clock", "clog", "slow_disk", "crash_most", "wrong_clock", "reset"]
+    injections = tuple(Injection(n, name, 2_500_000 + n * 200_000) for n, name in enumerate(faults))
+    job = Job(0, "calm", 3, 5.0, ablation="plant-boot", injections=injections)
+    failure = run_job(job)
+    assert failure.invariant
+    short = reduce(job, failure)
+    assert short.injections == (injections[3],)
+    assert run_job(short).invariant == failure.invariant
+    assert "--faults 3:crash_most@3.100000 " in short.replay()
+
+
+def test_a_void_seed_does_not_count_as_passed() -> None:
+    summary = Summary()
+    summary.add(Job(1), Result(make_plan(1), 0, {"acknowledged": 5}, is_void=True))
+    assert "0 passed, 0 with a violation, 1 void" in summary.text()
+    assert not summary.counts

@@ -40,7 +40,7 @@ class Bench:
         self.timeline = Timeline(lambda: self.now_us, complain, [checker(complain)])
         self.index = 1
         self.seq = 0
-        self.now_ms = 0
+        self.now_ms = self.wall_ms = 0
 
     def ask(self, command: Command, key: str | None = None) -> tuple[RequestId, ForwardedRequest]:
         """Return a request of node a."""
@@ -63,7 +63,7 @@ class Bench:
         self.now_us = max(self.now_us, at_ms * 1_000) if at_us is None else at_us
         requests = [request for _, request in asked]
         groups = [batch.EncodedGroup(Origin("a", 1), 0, requests)] if requests else []
-        payload = batch.encode(self.now_ms, 0, groups)
+        payload = batch.encode(self.now_ms, self.wall_ms, groups)
         self.timeline.commit(self.index, 1, b"\x00" + payload)
 
     def do(self, command: Command, at_ms: int = 0, key: str | None = None) -> RequestId:

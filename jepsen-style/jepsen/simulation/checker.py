@@ -48,8 +48,10 @@ class Entry:
             Idempotency-Key) are not included.
         queued: requests that started to wait. Their outcomes are in this entry or a later one.
         left: requests that left their queue without an outcome, because the client disconnected.
-        gone: sessions that ended in this entry, each at most once.
-        expired: those of them that expired.
+        gone: sessions that have lost their last object in this entry, each at most once.
+        ending: sessions that may lose objects in this entry: those of `gone`, and those whose end takes
+            several entries.
+        expired: sessions whose TTL ended in this entry.
         events: of this entry.
         machine: the state machine after the entry. Do not change it.
         tokens: new tokens, and their purpose.
@@ -69,6 +71,21 @@ class Entry:
     complain: Complain
     tokens: dict[int, object]
     requests: tuple[RequestId, ...] = ()
+    ending: frozenset[str] = frozenset()
+
+    def __post_init__(self) -> None:
+        self.ending |= self.gone
+
+    @property
+    def is_late(self) -> bool:
+        """Whether the budget has left timers or hand-overs to later entries. Nothing may be early even then."""
+        return self.machine.is_behind
+
+    def has_lost(self, session: str | None, token: int) -> bool:
+        """Return whether the end of its session has taken a grant, in this entry or before."""
+        if session in self.gone or session not in self.ending:
+            return session in self.gone
+        return token not in self.machine.sessions.ending[session].owned.values()
 
     def gave(self, token: int, what: object) -> None:
         """Note a new token. Their order is checked after all checkers have processed the entry."""

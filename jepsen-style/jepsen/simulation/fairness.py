@@ -60,6 +60,8 @@ class Fairness(Checker):
     def __init__(self, complain: Complain) -> None:
         super().__init__(complain)
         self._requests: dict[RequestId, Contender] = {}
+        # Also those of a node's previous start, which can be granted until an entry has steps to remove them.
+        self._ever_queued: dict[RequestId, Contender] = {}
         self._holds: dict[tuple[str, int], Contender] = {}
         self._used: set[tuple[str, int]] = set()
         # By session and note: when the call began to wait.
@@ -81,7 +83,7 @@ class Fairness(Checker):
             if isinstance(command, Release) and command.hold is not None:
                 released.append((command.session, command.hold))
             elif isinstance(command, Acquire):
-                new = self._requests.get(request) or contender(request, command)
+                new = self._ever_queued.get(request) or contender(request, command)
                 if self._is_new(entry, new, outcome) and outcome.granted():
                     served.append((new, outcome))
         served += self._granted_holds(entry)
@@ -100,7 +102,7 @@ class Fairness(Checker):
             if known.wait is new.wait if type(new.wait) is Parked else known.command == new.command:
                 new = known
                 break
-        self._requests[request] = new
+        self._requests[request] = self._ever_queued[request] = new
 
     def _is_new(self, entry: Entry, new: Contender, outcome: Outcome) -> bool:
         """Note the first acquire of a hold. Return False for later ones."""
@@ -131,12 +133,14 @@ class Fairness(Checker):
                     f"at {entry.index}, hold {number} of {session} was granted, but did not wait",
                 )
             elif refusal is None:
-                hold = self._holds.pop((session, number))
-                self._calls.pop((session, _note_of(hold.command)), None)
+                served = self._holds.pop((session, number))
+                self._calls.pop((session, _note_of(served.command)), None)
                 self.count("holds granted after a wait")
-                yield hold, entry.machine.holds.state(hold.command, entry.now_ms)
-            elif isinstance(refusal, SemaphoreTooSmall | Revoked):
-                self._holds.pop((session, number), None)
+                yield served, entry.machine.holds.state(served.command, entry.now_ms)
+            elif (hold := self._holds.get((session, number))) is not None and (
+                isinstance(refusal, SemaphoreTooSmall | Revoked) or hold.until_ms <= entry.now_ms
+            ):
+                del self._holds[session, number]
         self._decisions = decisions.total
 
     def _end_waits(self, entry: Entry, released: list[tuple[str, int]]) -> None:
@@ -148,7 +152,9 @@ class Fairness(Checker):
         self._holds = {
             hold: waiter
             for hold, waiter in self._holds.items()
-            if hold not in released and hold[0] not in entry.gone and waiter.until_ms > entry.now_ms
+            if hold not in released
+            and hold[0] not in entry.ending
+            and (waiter.until_ms > entry.now_ms or entry.is_late)
         }
 
 

@@ -1,7 +1,7 @@
 """Faults: one generator for each kind.
 
-Each generator yields the time to wait in µs. When it ends, its fault has ended or can be repaired
-by `heal`.
+Each generator yields the time to wait in µs. `heal` ends it at any of these points, and repairs what
+it has broken.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from coterie.api.sessions import OpenSession
 from coterie.errors import CoterieError
 from coterie.node.pending import RequestAnswered, RequestFailed
 from jepsen.simulation.network import MS, SECOND
+from jepsen.simulation.plan import QUIET, Injection
 from jepsen.simulation.world import Call, Host, World
 
 Nemesis = Generator[int, None, None]
@@ -22,24 +23,37 @@ Fault = Callable[[World, random.Random], Nemesis]
 
 
 def run(world: World, until_us: int, faults: Mapping[str, Fault]) -> Nemesis:
-    """Run random faults with the weights of the plan until the time is over."""
-    rng = world.rng_for("faults")
-    names = sorted(world.plan.faults)
-    weights = [world.plan.faults[name] for name in names]
-    if not names:
-        return
-    least_us, most_us = world.plan.gap_us
-    while True:
-        yield rng.randrange(least_us, most_us)
+    """Run the faults of the plan until the time is over."""
+    fixed = world.plan.injections
+    rng, weights = world.rng_for("faults"), world.plan.faults
+
+    def inject(number: int, name: str) -> None:
+        world.injected.append(Injection(number, name, world.now_us))
+        world.spawn_fault(faults[name](world, world.rng_for(f"fault {number}")))
+
+    for number, name, at_us in fixed or ():
+        yield max(0, at_us - world.now_us)
+        inject(number, name)
+    while fixed is None and weights:
+        top = world.raft.top
+        yield rng.randrange(*world.plan.gap_us)
+        # A cluster that never gets to work has nothing to lose, so most faults wait for progress.
+        for _ in range(100 if rng.random() < 0.6 else 0):
+            if world.raft.top > top + 2 and world.leader():
+                break
+            yield 20 * MS
         if world.now_us >= until_us:
             return
-        name = rng.choices(names, weights)[0]
-        world.spawn(faults[name](world, rng), lane=40)
+        inject(len(world.injected), rng.choices([*weights], [*weights.values()])[0])
 
 
 def heal(world: World) -> None:
     """End all faults, and start all nodes that can start."""
+    world.end_faults()
+    world.log("world", "all faults have ended")
+    world.network.link_quality = QUIET
     world.network.repair_all()
+    world.copies.clear()
     for host in world.hosts.values():
         disk = host.disk
         disk.fail_before = 0.0
@@ -48,6 +62,8 @@ def heal(world: World) -> None:
         host.sync_us = (20, 400)
         host.wall_ahead_ms = 0
         host.resume()
+        if host.copy is not None and not host.is_copy:
+            host.copy = None
         if host.newest == 1 and world.timeline.raised_us is not None:
             # The others refuse its version.
             host.upgrade()
@@ -161,6 +177,13 @@ def pause(world: World, rng: random.Random) -> Nemesis:
     host = victim(world, rng)
     if host.is_up:
         host.pause(rng.randrange(300 * MS, 3 * SECOND))
+    yield 0
+
+
+def pause_in_round(world: World, rng: random.Random) -> Nemesis:
+    """Pause a process inside a round, just after it has read its clock."""
+    for_us = rng.randrange(50 * MS, rng.choice((800 * MS, 3 * SECOND)))
+    victim(world, rng).pause_in_round = rng.randrange(rng.choice((3, 20))), for_us
     yield 0
 
 
@@ -353,6 +376,17 @@ def partition(world: World, rng: random.Random) -> Nemesis:
         left = set(names[: rng.randrange(1, len(names))])
         cuts = [(a, b) for a, b in _pairs(world) if (a in left) != (b in left)]
     world.log("network", f"partition ({kind}): {_show(cuts)}")
+    yield from _cut_for_a_while(world, rng, cuts)
+
+
+def cut_with_learners(world: World, rng: random.Random) -> Nemesis:
+    """Cut off the leader together with all nodes that do not vote. They must not count as a majority."""
+    leader = world.leader()
+    if leader is None or leader.replica is None:
+        return
+    others = set(leader.replica.voters) - {leader.name}
+    cuts = [(a, b) for a, b in _pairs(world) if (a in others) != (b in others)]
+    world.log("network", f"the leader is alone with its learners: {_show(cuts)}")
     yield from _cut_for_a_while(world, rng, cuts)
 
 
@@ -580,6 +614,7 @@ FAULTS: dict[str, Fault] = {
     "swap_version": swap_version,
     "finish_upgrade": finish_upgrade,
     "pause": pause,
+    "pause_in_round": pause_in_round,
     "slow_disk": slow_disk,
     "wrong_clock": wrong_clock,
     "stall": stall,
@@ -592,6 +627,7 @@ FAULTS: dict[str, Fault] = {
     "hand_over": hand_over,
     "away": away,
     "partition": partition,
+    "cut_with_learners": cut_with_learners,
     "one_way": one_way,
     "see_saw": see_saw,
     "two_tails": two_tails,

@@ -7,6 +7,9 @@ left. That includes the time that it needs to stop after a revocation.
 An operator revokes grants and sessions. A grant that was taken by force does not count for one TTL:
 by then, its holder must know. The operator also tries to release and to close with public ids, which must have no
 effect. Polls are short, so that each wait has many; `fairness.py` checks that they keep their positions.
+
+A task whose lease is lost must be cancelled soon after its process runs again, also after its machine has slept.
+The operator reads and takes backups through the gateways, which must show every acknowledged write.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
+import aiohttp
 from structlog.processors import format_exc_info
 from structlog.testing import capture_logs
 
@@ -32,6 +36,8 @@ from coterie.client.rpc.retry import Policy
 from coterie.client.session import AsyncSession
 from coterie.client.tickets import CLAIMED
 from coterie.errors import CoterieError
+from jepsen.at_rest import leftovers
+from jepsen.simulation.backups import check_backup
 from jepsen.simulation.fairness import note_of_call
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.processes import LANE, ClientProcess, Servers, deterministic
@@ -42,6 +48,8 @@ LIMIT = 3
 """Units of the semaphore. A lock has as many: a shared holder uses a fraction of one, an exclusive holder all."""
 
 POLL_US = 50 * MS
+CANCELLED_MS = 300
+"""Time until a running process must cancel a task whose lease is lost."""
 TTLS_S = (1.0, 2.0, 4.0)
 _COLLECTIONS = {"lock": "locks", "semaphore": "semaphores", "ticket": "resources"}
 
@@ -58,6 +66,7 @@ class Use:
     token: int
     session: str | None
     units: float
+    is_stopping: bool = False
 
     def __str__(self) -> str:
         return f"{self.program.name} with token {self.token} ({self.handle.state})"
@@ -104,6 +113,11 @@ class Holders:
     def check(self) -> None:
         """Check the law now."""
         by_target: dict[str, list[Use]] = {}
+        for use in self.uses:
+            late_ms = use.program.client.clock() - use.handle.lease.lost_at_ms
+            running_ms = (self._world.now_us - use.program.process.paused_us) / MS
+            if min(late_ms, running_ms) > CANCELLED_MS and not use.is_stopping:
+                self._world.complain("a holder stops in time", f"{use} still uses {use.target}")
         for use in filter(self._counts, self.uses):
             by_target.setdefault(use.target, []).append(use)
         for target, uses in by_target.items():
@@ -129,11 +143,13 @@ class Program:
             [f"{address}:1" for address in rng.sample([*servers.hosts], len(servers.hosts))],
             policy=Policy(attempt_ms=rng.choice((500, 5_000))),
             timeout_ms=rng.choice((2_000, 10_000)),
-            clock=lambda: int(process.time() * 1_000),
+            clock=lambda: int(process.boot_time() * 1_000),
         )
+        self.activities: list[asyncio.Task[None]] = []
+        self.may_close = asyncio.Event()
 
     def start(self, *activities: Callable[[], Awaitable[None]]) -> None:
-        """Run activities until the faults end, and then close the client."""
+        """Run activities until they are cancelled, and close the client when `may_close` is set."""
 
         async def repeat(activity: Callable[[], Awaitable[None]]) -> None:
             while not self.world.is_calm and not self.process.is_ending:
@@ -143,8 +159,8 @@ class Program:
 
         async def run() -> None:
             async with self.client, asyncio.TaskGroup() as group:
-                for activity in activities:
-                    group.create_task(repeat(activity))
+                self.activities = [group.create_task(repeat(one)) for one in activities]
+                await self.may_close.wait()
 
         def ended(task: asyncio.Task[None]) -> None:
             if not task.cancelled():
@@ -180,6 +196,8 @@ class Program:
                 await self.sleep(0.5)
         except asyncio.CancelledError:
             self.world.count("handles: uses cancelled")
+            for use in uses:
+                use.is_stopping = True
             await self.sleep(0.3)
             raise
         finally:
@@ -285,6 +303,25 @@ class Program:
         await self.client.tube("t").put("work", ttr=self.rng.choice(TTLS_S))
         await self.sleep(1.5)
 
+    async def read(self) -> None:
+        """Read a lock, or take a backup."""
+        world = self.world
+        floor = world.timeline.acknowledged
+        if self.rng.random() < 0.8:
+            response = await self.client.call(Request("GET", path_of("locks", "a")))
+            assert response.index is not None
+            world.timeline.read_served("a gateway", floor, response.index)
+            return
+        address = self.rng.choice([*self.process.servers.hosts])
+        with contextlib.suppress(aiohttp.ClientError, TimeoutError):
+            async with (
+                aiohttp.ClientSession() as http,
+                asyncio.timeout(2),
+                http.get(f"http://{address}:1/v1/backup") as backup,
+            ):
+                if backup.ok:
+                    check_backup(world, await backup.read(), floor, f"the backup from {address}")
+
     async def operate(self) -> None:
         """Take a grant or its session away; preferably one whose response is still on its way."""
         rng, used = self.rng, {use.token for use in self.holders.uses}
@@ -321,9 +358,46 @@ class Program:
             await self.client.call(request)
 
 
+def _disturb(
+    world: World, programs: list[Program], operator: Program
+) -> Generator[int, None, None]:
+    """Pause programs, cut their connections, or let their machines sleep. Stop all when the faults end."""
+    rng = world.rng_for("faults of programs")
+    while not world.is_calm:
+        process, fault = rng.choice(programs).process, rng.choice(("paused", "cut", "asleep"))
+        if rng.random() < 0.04 and process.paused_us <= world.now_us:
+            for_us = rng.randrange(5 * SECOND)
+            if fault == "asleep":
+                process.sleep(for_us)
+            else:
+                setattr(process, f"{fault}_us", world.now_us + for_us)
+            world.count(f"handles: processes {fault}")
+            world.log(process.name, f"is {fault} for {for_us / SECOND:.3f} s")
+        yield POLL_US
+    for program in (operator, *programs):
+        for activity in program.activities:
+            program.process.call_soon(activity.cancel)
+
+
+def _work_left(programs: list[Program], servers: Servers) -> list[str]:
+    """Examine the clients while they are open, then close them, and examine the gateways."""
+    for program in programs:
+        if not all(activity.done() for activity in program.activities):
+            return [f"{program.name} has not stopped"]
+        if not program.may_close.is_set():
+            if found := leftovers(program.client):
+                return [f"{program.name}: {field}" for field in found]
+            program.process.call_soon(program.may_close.set)
+    for program in programs:
+        if asyncio.all_tasks(program.process):
+            return [f"{program.name} has tasks after its close"]
+    gateways = {server.name: server.gateway for server in servers.running.values()}
+    return [f"{name}: {field}" for name in gateways for field in leftovers(gateways[name])]
+
+
 @contextlib.contextmanager
-def running(world: World) -> Iterator[None]:
-    """Run the programs during a block."""
+def running(world: World) -> Iterator[Callable[[], list[str]]]:
+    """Run the programs during a block. Yield a function that returns the work left in them and in the gateways."""
     rng = world.rng_for("handles")
     short_polls = mock.patch.object(polls, "POLL_MS_MAX", rng.choice((200, 1_000)))
     with deterministic(world), short_polls, capture_logs([format_exc_info]) as logs:
@@ -339,7 +413,9 @@ def running(world: World) -> Iterator[None]:
         ]
         for program in programs:
             program.start(*(getattr(program, name) for name in names or ["hold"]))
-        operator.start(operator.operate, *([operator.put] if "serve" in names else []))
+        operator.start(
+            operator.operate, operator.read, *([operator.put] if "serve" in names else [])
+        )
 
         def watch() -> Generator[int, None, None]:
             while True:
@@ -350,15 +426,11 @@ def running(world: World) -> Iterator[None]:
                     if "exception" in log:
                         world.complain("no exception in a gateway", log["exception"])
                 logs.clear()
-                if not world.is_calm and rng.random() < 0.02:
-                    process, fault = rng.choice(programs).process, rng.choice(("paused", "cut"))
-                    for_us = rng.randrange(5 * SECOND)
-                    setattr(process, f"{fault}_us", world.now_us + for_us)
-                    world.log(process.name, f"is {fault} for {for_us / SECOND:.3f} s")
 
         world.spawn(watch(), lane=LANE)
+        world.spawn(_disturb(world, programs, operator), lane=LANE)
         try:
-            yield
+            yield lambda: _work_left([operator, *programs], servers)
         finally:
             for program in (operator, *programs):
                 program.process.end()

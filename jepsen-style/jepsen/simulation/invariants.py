@@ -14,6 +14,10 @@ Entry = tuple[bytes, int, int]  # command, index, term
 _NO_OP = b"\x01"
 
 
+LIVENESS = "works again after healing"
+"""The one law of liveness that every seed checks, after all faults have ended."""
+
+
 class Violation(Exception):
     """An invariant was violated. `invariant` is its name in reports."""
 
@@ -95,6 +99,7 @@ class _Seen:
         "last",
         "leads",
         "role",
+        "sent_vote",
         "shadow",
         "snapshot",
         "synced",
@@ -109,6 +114,7 @@ class _Seen:
         self.snapshot = 0
         self.first = 1
         self.last = 0
+        self.sent_vote: tuple[int, str | None] = 0, None  # term and candidate of the latest one
         self.shadow: dict[int, Entry] = {}
         self.forget()
 
@@ -205,7 +211,7 @@ class RaftInvariants:
             self._check_kept(name, seen)
         role = replica.role
         if role != seen.role or (role == "leader" and seen.leads != seen.term):
-            self._change_role(name, seen, role)
+            self._change_role(name, seen, role, replica.voters)
 
     def compare_voters(self, name: str, replica: Replica) -> None:
         """Check after a complete step that nodes with the same log have the same voters.
@@ -234,6 +240,8 @@ class RaftInvariants:
             Violation: the node has voted for another candidate in this term.
         """
         before = self._votes.setdefault((term, name), candidate)
+        if term > self._seen[name].sent_vote[0]:
+            self._seen[name].sent_vote = term, candidate
         if before != candidate:
             raise Violation(
                 "one vote per term", f"{name} voted for {before} and {candidate} in term {term}"
@@ -259,6 +267,11 @@ class RaftInvariants:
             )
         if replica.is_transferring:
             raise Violation("transfer flag", f"{name} has the library's hand-over flag set")
+        if seen.term < 0 and (term, vote) != (sent := seen.sent_vote) and term <= sent[0]:
+            raise Violation(
+                "one vote per term",
+                f"{name} has sent the vote {sent}, and starts with {term, vote}",
+            )
         if term != seen.term:
             if term < seen.term:
                 raise Violation("term", f"{name} went back from term {seen.term} to {term}")
@@ -441,7 +454,7 @@ class RaftInvariants:
         if name in self._voters:
             self._wiped.add(name)
 
-    def _change_role(self, name: str, seen: _Seen, role: str) -> None:
+    def _change_role(self, name: str, seen: _Seen, role: str, voters: Collection[str]) -> None:
         seen.role = role
         if role != "leader":
             return
@@ -450,10 +463,16 @@ class RaftInvariants:
         other = self._leaders.setdefault(term, name)
         if other != name:
             raise Violation("election safety", f"{other} and {name} both lead term {term}")
-        if (term, name) in self._elected:
+        # The only voter elects itself before it syncs. If it dies in between, that term never existed.
+        is_first = len(voters) == 1 and self.committed[-1].term < term
+        if (term, name) in self._elected and not is_first:
             raise Violation("election safety", f"{name} was elected twice in term {term}")
         self._elected.add((term, name))
         self._check_completeness(name, seen, term)
+        votes = {name} | {one for one in voters if self._votes.get((term, one)) == name}
+        if 2 * len(votes) <= len(voters):
+            detail = f"{name} leads term {term} with the votes of {sorted(votes)}"
+            raise Violation("election safety", f"{detail}; the voters are {sorted(voters)}")
 
     def _check_completeness(self, name: str, seen: _Seen, term: int) -> None:
         shadow = seen.shadow

@@ -16,7 +16,6 @@ Watch = Generator[int, None, None]
 FIRST_LEADER_US = 3_000 * MS
 LEADERLESS_US = 200 * MS
 APPLIED_US = 60 * MS
-LATE_SESSION_MS = 700
 
 
 def a_leader_is_there(world: World) -> Watch:

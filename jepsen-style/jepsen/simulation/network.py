@@ -179,7 +179,6 @@ class Network:
             for number, (a, b) in enumerate(pairs)
         }
         self._senders = {name: Senders[Connection](_Observer(self, name)) for name in self._names}
-        self._is_calm = False
         self.sent = 0
         self.dropped = 0
 
@@ -224,7 +223,7 @@ class Network:
     def cut(self, source: str, target: str) -> None:
         """Block all messages from source to target until `repair`."""
         link = self._links[source, target]
-        if link.cut or self._is_calm:
+        if link.cut:
             return
         link.cut = True
         if link.connection is not None:
@@ -252,13 +251,11 @@ class Network:
 
     def clog(self, source: str, target: str, delay_us: int) -> None:
         """Delay all messages of a link by up to this time."""
-        if not self._is_calm:
-            self._links[source, target].clogged_us = delay_us
+        self._links[source, target].clogged_us = delay_us
 
     def reset(self, source: str, target: str) -> None:
         """Reset a connection, which is soon opened again."""
-        if not self._is_calm:
-            self._close(self._links[source, target])
+        self._close(self._links[source, target])
 
     def connections_of(self, name: str) -> list[tuple[str, str]]:
         """Return the established connections of a node."""
@@ -268,11 +265,6 @@ class Network:
     def is_cut(self, source: str, target: str) -> bool:
         """Return whether a direction is blocked."""
         return self._links[source, target].cut
-
-    def calm(self, link_quality: LinkQuality) -> None:
-        """Change the behaviour, and end all faults. Messages in transit are not affected."""
-        self._is_calm = True
-        self.link_quality = link_quality
 
     # ---- internal -----------------------------------------------------------------------------
 

@@ -7,21 +7,18 @@ with a member of the first one. A running, connected majority elects a leader.
 from __future__ import annotations
 
 import random
-import tempfile
 from collections.abc import Generator, Sequence
 from typing import Any, Final
 
 from coterie.errors import CoterieError
-from coterie.machine.machine import Machine
 from coterie.node.node import Node
 from coterie.node.pending import Reply, RequestAnswered, RequestFailed
 from coterie.node.recovery import RestoreOptions
-from coterie.storage.backups import BackupInfo, write_backup
-from coterie.wire import snapshot
 from coterie.wire.frames import MembersRequest
 from coterie.wire.members import Members
+from jepsen.simulation.backups import take_backup
 from jepsen.simulation.faults import Fault, Nemesis, down_us, victim
-from jepsen.simulation.invariants import Violation
+from jepsen.simulation.invariants import LIVENESS, Violation
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.world import Host, World
 
@@ -38,11 +35,21 @@ def found(world: World) -> Nemesis:
     """Run `init` until there is a cluster, often on several machines at once."""
     rng = world.rng_for("init")
     founders = [world.hosts[name] for name in world.names[: world.plan.nodes]]
+    rng.choice(founders).disk.stop_at = world.plan.founding_stop
     while not world.cluster_id:
-        for host in rng.sample(founders, rng.choice((1, 1, 2, len(founders)))):
+        for host in rng.sample(founders, min(rng.choice((1, 1, 2, 5)), len(founders))):
             host.may_found = True
             post_init(host, [])
         yield rng.randrange(1 * MS, 500 * MS)
+
+
+def add_learner(world: World) -> Nemesis:
+    """Add the first spare node as a learner."""
+    rng, host = world.rng_for("learner"), world.hosts[world.names[world.plan.nodes]]
+    while not any(host.name in members.nodes for members in world.committed):
+        if world.serving() is not None and not host.is_apart:
+            _ask_for(world, rng, "add", host.name, address=host.address, voter=False)
+        yield 100 * MS
 
 
 def post_init(host: Host, replies: list[Reply], backup: bytes = b"", above: int = 0) -> None:
@@ -108,24 +115,6 @@ def init_again(world: World, rng: random.Random) -> Nemesis:
             world.complain("one cluster", f"{host.name} has data, and accepted init")
 
 
-def backup_of(machine: Machine) -> bytes:
-    """Return a backup of a state."""
-    info = BackupInfo(
-        cluster="simulation",
-        node="n1",
-        index=machine.index,
-        term=1,
-        last_token=machine.tokens.last,
-        level=machine.level,
-        wall_ms=machine.core.wall_ms,
-        version="",
-    )
-    with tempfile.TemporaryFile() as file:
-        write_backup(file.fileno(), info, lambda: snapshot.save(machine))
-        file.seek(0)
-        return file.read()
-
-
 def restore_twice(world: World, rng: random.Random) -> Nemesis:
     """Restore a backup on spare nodes, and again with clocks that are ten minutes behind."""
     members = world.committed_members()
@@ -135,9 +124,13 @@ def restore_twice(world: World, rng: random.Random) -> Nemesis:
     if not hosts or any(host.is_refused for host in hosts):
         return
     world.disks_at_risk += 1
+    backup = yield from take_backup(world, victim(world, rng))
+    members = world.committed_members()
+    if not backup or members is None or any(host.name in members.nodes for host in hosts):
+        world.disks_at_risk -= 1
+        return
     machine = world.timeline.machine
     highest, above = max(machine.index, machine.tokens.last), 0
-    backup = backup_of(machine)
     for behind_ms in (0, 600_000):
         for host in hosts:
             host.wall_ahead_ms = -behind_ms
@@ -154,7 +147,7 @@ def restore_twice(world: World, rng: random.Random) -> Nemesis:
         world.count("restores")
     for host in hosts:
         # An earlier request may have added it meanwhile.
-        world.spawn(_replace(world, rng, host), lane=40)
+        world.spawn_fault(_replace(world, rng, host))
     world.disks_at_risk -= 1
 
 
@@ -233,7 +226,7 @@ def reshape(world: World, rng: random.Random) -> Nemesis:
 def _voter_to_lose(world: World, rng: random.Random) -> Host | None:
     """Return a voter without which a majority of the disks remains intact."""
     members = world.committed_members()
-    if members is None or world.disks_at_risk or len(members.voters) < 3 or world.is_calm:
+    if members is None or world.disks_at_risk or len(members.voters) < 3:
         return None
     host = world.hosts[rng.choice(members.voters)]
     is_intact = not host.is_refused and host.identity == members.nodes[host.name].identity
@@ -264,8 +257,6 @@ def wipe(world: World, rng: random.Random) -> Nemesis:
     world.disks_at_risk += 1
     host.stop()
     yield down_us(rng)
-    if world.is_calm:
-        return
     world.count("wiped")
     if rng.random() < 0.4 and (yield from _init_beside(world, [host])):
         yield rng.randrange(2 * SECOND)
@@ -288,9 +279,7 @@ def set_back(world: World, rng: random.Random) -> Nemesis:
     host.kill(power=False)
     yield down_us(rng)
     world.copies.clear()
-    if world.is_calm:
-        host.copy = None
-    elif host.copy is not None:
+    if host.copy is not None:
         host.stop()
         host.set_back()
         if rng.random() < 0.3:
@@ -344,7 +333,7 @@ def move(world: World, rng: random.Random) -> Nemesis:
     host.address = address
     world.count("moved")
     world.log(host.name, f"moves to {address}")
-    yield 0 if world.is_calm else down_us(rng)
+    yield down_us(rng)
     host.start()
     while True:
         yield rng.randrange(100 * MS, 2 * SECOND)
@@ -362,6 +351,43 @@ def finish_move(world: World) -> None:
         host.stop()
         host.named_peers = _right_peers(world, host)
         host.start()
+
+
+# ---- after the faults -----------------------------------------------------------------------
+
+
+def needs_repair(world: World) -> list[tuple[Host, str]]:
+    """Return the members that are not complete, each with the next step of an operator."""
+    members = world.committed_members()
+    steps = []
+    for name, member in () if members is None else members.nodes.items():
+        host = world.hosts[name]
+        assert members is not None
+        if host.is_refused:
+            continue
+        if host.is_copy or host.is_apart or host.identity in members.removed:
+            steps.append((host, "wipe"))
+        elif member.address != host.address:
+            steps.append((host, "update"))
+        elif member.identity != host.identity:
+            steps.append((host, "replace" if member.identity else "wait"))
+    return steps
+
+
+def repair(world: World) -> Nemesis:
+    """Complete the replacements and moves that the end of the faults has interrupted."""
+    rng = world.rng_for("repair")
+    while True:
+        for host, step in needs_repair(world):
+            if step == "wipe":
+                host.stop()
+                host.wipe()
+                host.start()
+            elif step == "update":
+                _ask_for(world, rng, step, host.name, address=host.address)
+            elif step == "replace":
+                _ask_for(world, rng, step, host.name)
+        yield 300 * MS
 
 
 def _possible_members(world: World) -> list[Members | None]:
@@ -412,7 +438,7 @@ def check_majority(world: World) -> None:
     possible += _possible_members(world)
     if not is_elected and has_majority(running):
         names = [host.name for host in running]
-        raise Violation("a majority elects a leader", f"{names} of {committed.voters} have none")
+        raise Violation(LIVENESS, f"the majority {names} of {committed.voters} elects no leader")
     for host in stopped:
         host.start()
 

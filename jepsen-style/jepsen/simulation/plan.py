@@ -1,7 +1,7 @@
 """The plan of a seed: network, number of nodes, faults and their intensity.
 
-It depends only on the seed and the fixed settings. By default, each seed leaves out some faults, so
-that every fault is also tested without the others.
+It depends only on the seed and the fixed settings. Most seeds have only a few kinds of faults, because
+one fault often prevents the situation that another one needs (Groce et al., "Swarm Testing", 2012).
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from typing import NamedTuple
 
 from coterie.replication.engine import EngineSettings
 from jepsen.simulation.network import HARSH, MS, SECOND, TCP, LinkQuality, MessageRule
@@ -53,7 +54,20 @@ ALL_FAULTS: Mapping[str, int] = {
     "stall": 3,
     "pause_all": 1,
     "cut_install": 6,
+    "pause_in_round": 4,
+    "two_tails": 2,
+    "flip_journal": 1,
+    "back_up": 1,
+    "recover": 1,
 }
+
+# Those that need no second node.
+LOCAL_FAULTS = frozenset(
+    {
+        *("crash", "pause", "pause_in_round", "slow_disk", "sick_disk", "stall", "wrong_clock"),
+        *("idle_restart", "back_up", "recover", "swap_version", "finish_upgrade"),
+    }
+)
 
 # Faults of clusters that have spare nodes; see operators.py.
 MEMBER_FAULTS: Mapping[str, int] = {
@@ -64,7 +78,26 @@ MEMBER_FAULTS: Mapping[str, int] = {
     "edit_peers": 3,
     "init_again": 2,
     "restore_twice": 3,
+    "cut_with_learners": 3,
 }
+
+
+class Injection(NamedTuple):
+    """A fault in a run. Its random numbers depend only on the seed and its number."""
+
+    number: int
+    name: str
+    at_us: int
+
+    def __str__(self) -> str:
+        return f"{self.number}:{self.name}@{self.at_us / SECOND:.6f}"
+
+    @classmethod
+    def parse(cls, text: str) -> Injection:
+        """Return the fault that `str` has written, such as `3:crash@1.250000`."""
+        number, _, rest = text.partition(":")
+        name, _, seconds = rest.partition("@")
+        return cls(int(number), name, round(float(seconds) * SECOND))
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,8 +127,11 @@ class Plan:
         drift: clocks run at 1 ± this.
         workload: name of the module in workloads/.
         versions: nodes start with an earlier version, and are upgraded to `jepsen.simulation.next_version` and back.
-        tiny_budget: an entry has steps for only a few actions. The checkers of the workloads expect that
-            nothing is late, so only the rules for all workloads are checked.
+        tiny_budget: an entry has steps for only a few actions, so timers and hand-overs are often late.
+        write_gap_us: mean time between the writes of a client that never waits; 0 without it.
+        has_learner: the first spare node is added as a learner, before the faults.
+        founding_stop: a founder dies at this disk operation, counted from its first start.
+        injections: exactly these faults, instead of random ones.
         principals: requests have a principal, which depends on their node.
         priorities: each start of a node has a random `leader_priority`.
     """
@@ -128,6 +164,10 @@ class Plan:
     faults_while_founding: bool = False
     principals: bool = False
     priorities: bool = False
+    write_gap_us: int = 0
+    has_learner: bool = False
+    founding_stop: int | None = None
+    injections: tuple[Injection, ...] | None = None
 
     def describe(self) -> str:
         """Return a summary for the head of the trace."""
@@ -139,6 +179,7 @@ class Plan:
             f"lulls of {self.lull_us // SECOND} s, {self.clients} clients, {self.workload}"
             f"{', two versions' if self.versions else ''}"
             f"{', leader priorities' if self.priorities else ''}"
+            f"{', tiny budget' if self.tiny_budget else ''}"
         )
 
 
@@ -146,7 +187,8 @@ class Plan:
 class Profile:
     """Settings from the command line; None: random.
 
-    `versions` is the share of seeds with two versions, `spares` of those with an operator.
+    `versions` is the share of seeds with two versions, `spares` of those with an operator, and
+    `tiny_budget` of those with a tiny budget.
     """
 
     link_quality: LinkQuality | None = None
@@ -166,11 +208,13 @@ class Profile:
     laws: tuple[str, ...] = ()
     is_swarm: bool = True
     versions: float = 0.0
-    spares: float = 0.4
-    tiny_budget: bool = False
+    spares: float = 0.25
+    tiny_budget: float = 0.1
 
 
-_WITHOUT_RARE = {k: v for k, v in ALL_FAULTS.items() if k not in ("flip", "sick_disk", "pause_all")}
+_RARE = ("flip", "flip_journal", "sick_disk", "pause_all")
+
+_WITHOUT_RARE = {name: weight for name, weight in ALL_FAULTS.items() if name not in _RARE}
 
 _STORM = {**_WITHOUT_RARE, "crash": 40, "crash_most": 12}
 
@@ -178,6 +222,19 @@ UPGRADES: Mapping[str, int] = {"swap_version": 10, "finish_upgrade": 4}
 
 PROFILES: Mapping[str, Profile] = {
     "mixed": Profile(versions=0.4),
+    # The rules of a primitive need no replication, and one node runs several times as fast.
+    "one-node": Profile(
+        link_quality=TCP,
+        nodes=1,
+        faults={"crash": 2, "slow_disk": 1, "wrong_clock": 2, "pause_in_round": 1},
+        stop_share=0.0,
+        snapshot_entries=100,
+        read_share=0.02,
+        clients=5,
+        think_us=30 * MS,
+        gap_us=(SECOND, 4 * SECOND),
+        tiny_budget=0.2,
+    ),
     "operators": Profile(spares=1.0, versions=0.1, gap_us=(100 * MS, 1_500 * MS)),
     "upgrades": Profile(
         link_quality=TCP,
@@ -194,7 +251,7 @@ PROFILES: Mapping[str, Profile] = {
         link_quality=HARSH, stop_share=0.003, is_swarm=False, kill_only=False, faults=_WITHOUT_RARE
     ),
     "compacting": Profile(link_quality=HARSH, snapshot_entries=10),
-    "tiny-budget": Profile(snapshot_entries=10, read_share=0.05, tiny_budget=True),
+    "tiny-budget": Profile(snapshot_entries=10, read_share=0.05, tiny_budget=1.0),
     "handover": Profile(faults={"transfer": 10, "crash": 3, "partition": 2, "pause": 2}),
     "slow-answers": Profile(
         link_quality=SLOW_ANSWERS,
@@ -233,7 +290,14 @@ PROFILES: Mapping[str, Profile] = {
         gap_us=(500 * MS, 1_500 * MS),
     ),
     "two-tails": Profile(
-        faults={"two_tails": 10, "see_saw": 4, "crash": 5}, gap_us=(300 * MS, 1_500 * MS)
+        nodes=3,
+        faults={"two_tails": 10, "see_saw": 4, "crash": 2},
+        snapshot_entries=1_000,
+        window=12,
+        clients=10,
+        think_us=20 * MS,
+        append_bytes_max=2_000,
+        gap_us=(300 * MS, 1_500 * MS),
     ),
     # Also in the current segment, where only incomplete writes may be removed.
     "rot": Profile(
@@ -341,9 +405,9 @@ def make_plan(
     drawn_nodes = rng.choice((3, 3, 5))
     kill_only = rng.random() < 0.25
     stop_share = rng.choice((0.0, 0.0, 0.001, 0.003))
-    snapshot_entries = rng.choice((10, 40, 40, 40, None))
-    faults = {name: weight for name, weight in ALL_FAULTS.items() if rng.random() < 0.7}
-    gap_us = rng.choice(((50 * MS, 800 * MS), (300 * MS, 2 * SECOND), (SECOND, 5 * SECOND)))
+    snapshot_entries = rng.choice((5, 10, 40, 40, None))
+    faults = _some(rng, ALL_FAULTS)
+    gap_us = rng.choice(((50 * MS, 600 * MS), (50 * MS, 600 * MS), (300 * MS, 2 * SECOND)))
     clients = rng.choice((2, 3, 4, 6))
     think_us = rng.choice((40 * MS, 100 * MS, 250 * MS))
     drift = rng.choice((0.0, 0.02, 0.1))
@@ -356,12 +420,14 @@ def make_plan(
     if not (fixed.link_quality or link_quality).stream:
         # If the network repeats a request, one copy can be accepted and the other one refused.
         queue = 50_000
-    if queue < 50_000:
+    if fixed.clients is not None:
+        queue = 50_000
+    elif queue < 50_000:
         clients, think_us = 3 * clients, think_us // 3
-    lull_us = rng.choice((0, 0, 8 * SECOND))
+    lull_us = rng.choice((0, 0, 8 * SECOND)) if seconds > 10 else 0
     spares = 2 if rng.random() < fixed.spares and fixed.faults is None else 0
     if spares:
-        faults |= MEMBER_FAULTS
+        faults |= _some(rng, MEMBER_FAULTS) | {"reshape": MEMBER_FAULTS["reshape"]}
     if fixed.faults is not None:
         faults, lull_us = dict(fixed.faults), fixed.lull_us
     if fixed.snapshot_entries is not None:
@@ -376,9 +442,12 @@ def make_plan(
     versions = rng.random() < fixed.versions and workload != HANDLES
     if versions:
         faults = {**faults, **UPGRADES}
+    nodes = nodes or fixed.nodes or drawn_nodes
+    if nodes + spares == 1:
+        faults = {name: weight for name, weight in faults.items() if name in LOCAL_FAULTS}
     return Plan(
         seed=seed,
-        nodes=nodes or fixed.nodes or drawn_nodes,
+        nodes=nodes,
         link_quality=fixed.link_quality or link_quality,
         seconds=seconds,
         faults=faults,
@@ -401,9 +470,20 @@ def make_plan(
         workload=workload,
         versions=versions,
         spares=spares,
-        tiny_budget=fixed.tiny_budget or (workload == HANDLES and rng.random() < 0.3),
+        tiny_budget=rng.random() < fixed.tiny_budget and not fixed.laws,
         faults_while_founding=spares > 0 and rng.random() < 0.2,
-        principals=seed % 3 == 1,
+        write_gap_us=0 if nodes + spares == 1 else rng.choice((0, 15 * MS, 50 * MS)),
+        has_learner=spares > 0 and rng.random() < 0.5,
+        founding_stop=rng.randrange(40) if rng.random() < 0.2 and not fixed.laws else None,
+        principals=rng.random() < 0.3,
         # The laws expect that only faults change the leader.
-        priorities=seed % 4 == 2 and not fixed.laws,
+        priorities=rng.random() < 0.25 and not fixed.laws,
     )
+
+
+def _some(rng: random.Random, weights: Mapping[str, int]) -> dict[str, int]:
+    """Return most of the faults, or only a few of them with random weights."""
+    if rng.random() < 0.3:
+        return {name: weight for name, weight in weights.items() if rng.random() < 0.7}
+    chosen = rng.choices([*weights], [*weights.values()], k=rng.randint(1, 5))
+    return {name: rng.randint(1, 12) for name in chosen}

@@ -24,7 +24,7 @@ from coterie.client.leases.session import SessionLease
 from coterie.errors import ShuttingDown
 from coterie.machine.kernel.entry import RequestId
 from coterie.net import websocket
-from coterie.node.pending import OnReply, Reply
+from coterie.node.pending import OnReply, Reply, RequestAnswered
 from coterie.testing.server import QuickGateway
 from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.world import Clock, Host, World
@@ -166,7 +166,7 @@ class Server(Process):
         super().__init__(host.world, host.name, host.clock)
         self._host = host
         self._node = host.subject
-        self._accept: Callable[[], asyncio.Protocol] | None = None
+        self.gateway: QuickGateway | None = None
 
     @property
     def is_up(self) -> bool:
@@ -176,10 +176,9 @@ class Server(Process):
 
     def accept(self) -> asyncio.Protocol:
         """Return the protocol of a new connection."""
-        if self._accept is None:
-            gateway = QuickGateway(_CheckedNode(self._host, self), clock=self.time)
-            self._accept = gateway.accept
-        return self._accept()
+        if self.gateway is None:
+            self.gateway = QuickGateway(_CheckedNode(self._host, self), clock=self.time)
+        return self.gateway.accept()
 
     def _resume(self) -> None:
         if self.is_up:
@@ -215,6 +214,17 @@ class _CheckedNode:
         self._world.timeline.given_up(request)
         return seq
 
+    def read(self, on_ready: OnReply, **options: Any) -> None:
+        def ready(reply: Reply) -> None:
+            if isinstance(reply, RequestAnswered):
+                self._world.timeline.read_served(self._host.name, floor, self._node.applied_index)
+                self._world.count("reads")
+            on_ready(reply)
+
+        floor = self._world.timeline.acknowledged
+        if not self._server.is_ending:
+            self._node.read(ready, **options)
+
     def abandon(self, seq: int, **options: Any) -> None:
         if not self._server.is_ending:
             self._node.abandon(seq, **options)
@@ -230,20 +240,20 @@ class Servers:
     def __init__(self, world: World) -> None:
         # IP addresses, because names would be resolved in a thread.
         self.hosts = {f"10.0.0.{host.lane}": host for host in world.hosts.values()}
-        self._running: dict[str, Server] = {}
+        self.running: dict[str, Server] = {}
 
     def find(self, address: str) -> Server | None:
         """Return the gateway that listens at an address."""
         self.end_stopped()
-        if address not in self._running:
-            self._running[address] = Server(self.hosts[address])
-        return self._running[address] if self._running[address].is_up else None
+        if address not in self.running:
+            self.running[address] = Server(self.hosts[address])
+        return self.running[address] if self.running[address].is_up else None
 
     def end_stopped(self, *, everywhere: bool = False) -> None:
         """End the gateways whose nodes have stopped."""
-        for address, server in list(self._running.items()):
+        for address, server in list(self.running.items()):
             if everywhere or not server.is_up:
-                self._running.pop(address).end()
+                self.running.pop(address).end()
 
 
 class ClientProcess(Process):
@@ -261,12 +271,24 @@ class ClientProcess(Process):
         self.servers = servers
         self.cut_us = 0
         self.uses_channels = True
+        self._slept_s = 0.0
         self._fault_share = rng.choice((0.0, 0.01, 0.04))
         self._addresses: dict[socket.socket, str] = {}
 
     def _run(self) -> None:
         os.environ["COTERIE_NO_CHANNEL"] = "" if self.uses_channels else "1"
         super()._run()
+
+    def boot_time(self) -> float:
+        """Return the time of the clock of leases, which continues while the machine sleeps."""
+        return self.time() + self._slept_s
+
+    def sleep(self, for_us: int) -> None:
+        """Suspend the machine. Unlike in a pause, the timers of the event loop stand still."""
+        self.paused_us = self.world.now_us + for_us
+        slept_s = self._clock.rate * for_us / SECOND
+        self._skipped_s -= slept_s
+        self._slept_s += slept_s
 
     def arrival_us(self) -> int:
         """Return when data that is sent now arrives. Some of it is delayed for seconds."""

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import os
+import random
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from jepsen.simulation import workloads
 from jepsen.simulation.ablations import ABLATIONS
-from jepsen.simulation.plan import make_plan
+from jepsen.simulation.plan import PROFILES, Injection, make_plan
 from jepsen.simulation.run import simulate
 from jepsen.simulation.trace import Trace
 from jepsen.simulation.world import Result
@@ -24,56 +25,110 @@ _OPERATORS = (
     "restores",
     "set back",
     "copies refused",
-    "copies that no reachable node could detect",
-    "runs broken by such a copy",
+    "backups checked",
     "bare majorities",
 )
 
 
+SHORT_S, LONG_S = 6.0, 25.0
+
+_ON_ONE_NODE = (*workloads.names(), *["jobs", "tasks", workloads.HANDLES] * 2)
+"""The workloads with the most rules get the most turns."""
+
+_ON_CLUSTERS = (*workloads.names(), workloads.MIXED, workloads.MIXED, workloads.HANDLES)
+
+_GENERAL = ("mixed", "operators", "compacting", "operators", "upgrades", "storm-tcp")
+"""The profiles with the most kinds of faults get further turns."""
+
+
+def turn_of(seed: int) -> tuple[str, str, float]:
+    """Return profile, workload and seconds of a seed in the default run.
+
+    Of three seeds, two run a workload on one node, which takes about half of the time. The third has a
+    general profile or the next of all profiles. Most bugs show within seconds or not at all, so few seeds are long.
+    """
+    turn, part = divmod(seed, 6)
+    seconds = LONG_S if random.Random(f"{seed}/turn").random() < 0.03 else SHORT_S
+    if part % 3:
+        return "one-node", _ON_ONE_NODE[(seed - seed // 3) % len(_ON_ONE_NODE)], seconds
+    profiles = _GENERAL if part == 0 else [name for name in PROFILES if name != "one-node"]
+    laps, at = divmod(turn, len(profiles))
+    # The other profiles aim at replication, for which the cheapest workload is as good as any.
+    is_any = part == 0 or laps % 3 == 0
+    workload = _ON_CLUSTERS[(laps + at) % len(_ON_CLUSTERS)] if is_any else workloads.DEFAULT
+    return profiles[at], workload, LONG_S if PROFILES[profiles[at]].lull_us else seconds
+
+
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A seed and its settings. All values are plain, so that they can be sent to another process."""
+    """A seed and its settings. All values are plain, so that they can be sent to another process.
+
+    Attributes:
+        ablation: the name of a planted bug.
+        has_hints: use the special settings of the search for that bug.
+        injections: exactly these faults, instead of random ones.
+    """
 
     seed: int
     profile: str = "mixed"
     nodes: int | None = None
-    seconds: float = 25.0
+    seconds: float = LONG_S
     ablation: str | None = None
-    workload: str | None = None
+    workload: str = workloads.DEFAULT
+    injections: tuple[Injection, ...] | None = None
+    has_hints: bool = True
 
-    @property
-    def work(self) -> str:
-        """Return the workload; by default a random one, unless a guard is turned off."""
-        if self.workload is not None:
-            return self.workload
-        return workloads.draw(self.seed) if self.ablation is None else workloads.DEFAULT
+    @classmethod
+    def in_turn(cls, seed: int) -> Job:
+        """Return the job of a seed in the default run."""
+        profile, workload, seconds = turn_of(seed)
+        return cls(seed, profile, seconds=seconds, workload=workload)
 
     def replay(self) -> str:
         """Return the command that repeats this run and prints its trace."""
-        arguments = ["python -m jepsen.simulation", f"--seeds {self.seed}"]
-        if self.profile != "mixed" or self.ablation is not None:
-            arguments.append(f"--profile {self.profile}")
+        arguments = [
+            f"python -m jepsen.simulation --seeds {self.seed} --profile {self.profile}",
+            f"--workload {self.workload} --seconds {self.seconds:g}",
+        ]
         if self.nodes is not None:
             arguments.append(f"--nodes {self.nodes}")
-        if self.seconds != 25.0:
-            arguments.append(f"--seconds {self.seconds:g}")
         if self.ablation is not None:
-            arguments.append(f"--ablate {self.ablation}")
-        if self.ablation is None or self.workload is not None:
-            arguments.append(f"--workload {self.work}")
+            arguments.append(f"--ablate {self.ablation}{'' if self.has_hints else ' --no-hints'}")
+        if self.injections is not None:
+            arguments.append(f"--faults {','.join(map(str, self.injections)) or 'none'}")
         return " ".join([*arguments, "--trace"])
 
 
 def run_job(job: Job, trace: Trace | None = None) -> Result:
     """Run a seed in this process."""
     plan = make_plan(
-        job.seed, profile=job.profile, nodes=job.nodes, seconds=job.seconds, workload=job.work
+        job.seed, profile=job.profile, nodes=job.nodes, seconds=job.seconds, workload=job.workload
     )
+    plan = replace(plan, injections=job.injections)
     if job.ablation is None:
         return simulate(plan, trace=trace)
     ablation = ABLATIONS[job.ablation]
+    plan = ablation.change(plan) if job.has_hints else plan
     with ablation.off():
-        return simulate(ablation.change(plan), trace=trace)
+        return simulate(plan, trace=trace)
+
+
+def reduce(job: Job, failure: Result) -> Job:
+    """Return a job that violates the same invariant with as few of the faults as possible.
+
+    Each fault keeps its time and its random numbers. Halves are left out first, then smaller parts (Zeller
+    and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002).
+    """
+    kept = failure.injected
+    size = len(kept)
+    while size:
+        for part in [kept[at : at + size] for at in range(0, len(kept), size)]:
+            fewer = tuple(one for one in kept if one not in part)
+            if len(fewer) < len(kept):
+                result = run_job(replace(job, injections=fewer))
+                kept = result.injected if result.invariant == failure.invariant else kept
+        size = min(size // 2, len(kept))
+    return replace(job, injections=kept)
 
 
 def run_jobs(jobs: Sequence[Job], workers: int) -> Iterator[tuple[Job, Result]]:
@@ -91,6 +146,7 @@ class Summary:
     """The sum of several results."""
 
     seeds: int = 0
+    void: int = 0
     virtual_us: int = 0
     counts: dict[str, int] = field(default_factory=dict)
     failures: list[tuple[Job, Result]] = field(default_factory=list)
@@ -98,6 +154,9 @@ class Summary:
     def add(self, job: Job, result: Result) -> None:
         """Add a result."""
         self.seeds += 1
+        if result.is_void:
+            self.void += 1
+            return
         self.virtual_us += result.virtual_us
         for name, number in result.counts.items():
             self.counts[name] = self.counts.get(name, 0) + number
@@ -114,8 +173,9 @@ class Summary:
                 work.setdefault(workload, []).append(f"{self.counts[name]} {what}")
         lines = "".join(f"\n  {name}: {', '.join(parts)}" for name, parts in work.items())
         return (
-            f"{self.seeds} seeds, {self.virtual_us / 3.6e9:.2f} virtual hours, "
-            f"{len(self.failures)} with a violation\n"
+            f"{self.seeds} seeds, {self.virtual_us / 3.6e9:.2f} virtual hours: "
+            f"{self.seeds - self.void - len(self.failures)} passed, {len(self.failures)} with a "
+            f"violation, {self.void} void (an old copy that no node could detect)\n"
             f"  {count['acknowledged']} commands acknowledged "
             f"({count['combined keepalives']} combined keepalives), {count['reads']} reads, "
             f"{count['expired']} sessions expired, {count['entries']} entries committed\n"
@@ -131,15 +191,27 @@ class Summary:
 
 
 def report(
-    jobs: Iterable[tuple[Job, Result]], echo: Callable[[str], None], *, failures_max: int
+    jobs: Iterable[tuple[Job, Result]],
+    echo: Callable[[str], None],
+    *,
+    failures_max: int,
+    reduces: bool = False,
 ) -> Summary:
-    """Summarize results, and print each violation with the command that repeats it."""
+    """Summarize results, and print each violation with the command that repeats it.
+
+    Args:
+        reduces: also print the command with only the faults that the violation needs.
+    """
     summary = Summary()
     for job, result in jobs:
         summary.add(job, result)
         if result.invariant is not None and len(summary.failures) <= failures_max:
             echo(f"seed {job.seed}: {result.invariant}: {result.detail[:400]}")
             echo(f"  at {result.at_us / 1e6:.3f} s; replay: {job.replay()}")
+            if reduces and result.injected:
+                short = reduce(job, result)
+                needed = f"{len(short.injections or ())} of {len(result.injected)} faults"
+                echo(f"  with {needed}: {short.replay()}")
         elif summary.seeds % 100 == 0:
             echo(f"... {summary.seeds} seeds, {len(summary.failures)} with a violation")
     return summary

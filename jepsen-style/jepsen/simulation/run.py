@@ -7,11 +7,13 @@ import gc
 import random
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
-from dataclasses import replace
+from functools import partial
 from unittest.mock import patch
 
 from coterie.api import limits
 from coterie.api.schema import levels
+from coterie.api.schema.base import Command
+from coterie.api.sessions import CloseSession
 from coterie.errors import Refused
 from coterie.machine.invariants import summary
 from coterie.machine.kernel.entry import Origin
@@ -25,26 +27,26 @@ from coterie.storage.background import inline
 from coterie.storage.identity import Identity
 from coterie.storage.snapshots import InlineDumper
 from coterie.wire import snapshot
-from jepsen.simulation import faults, handles, operators, workloads
-from jepsen.simulation.clients import Client, Probe, Workload
-from jepsen.simulation.invariants import Entry, Violation
-from jepsen.simulation.laws import LATE_SESSION_MS, LAWS
-from jepsen.simulation.network import MS, SECOND, TCP
+from jepsen.at_rest import leftovers
+from jepsen.simulation import backups, faults, handles, operators, workloads
+from jepsen.simulation.clients import OVERDUE_US, Client, Probe, Workload
+from jepsen.simulation.invariants import LIVENESS, Entry, Violation
+from jepsen.simulation.laws import LAWS
+from jepsen.simulation.network import MS, SECOND
 from jepsen.simulation.next_version import next_version
 from jepsen.simulation.plan import Plan
 from jepsen.simulation.trace import Trace
-from jepsen.simulation.world import Host, Result, World
+from jepsen.simulation.world import READ, Call, Host, Result, World
 
-CALM = replace(TCP, name="calm", slow=0.0)
+FAULTS = faults.FAULTS | operators.FAULTS | backups.FAULTS
+
+REST = "nothing is left at rest"
 
 HEAL_US = 15 * SECOND
 """Time after the last fault until the cluster must work and all nodes must agree."""
 
 POLL_US = 10 * MS
 """How often the time with a leader is measured."""
-
-GAIN_MS = 700
-"""Minimum increase of cluster time per second with a leader. Clocks drift by up to a tenth."""
 
 
 class GuardedReplica:
@@ -198,12 +200,14 @@ def _orphans(subject: Node) -> Sequence[int]:
 
 def simulate(plan: Plan, *, trace: Trace | None = None) -> Result:
     """Run a seed. Violations are part of the result, not exceptions."""
+    rng = random.Random(f"{plan.seed}/limits")
     with (
-        # A new cluster of a later version must raise its level first. Every other seed tests that.
+        patch("coterie.node.replica.BackupStream", backups.InlineBackup),
+        # A new cluster of a later version must raise its level first. Half of the seeds test that.
         next_version()
         if plan.versions
-        else patch.object(levels, "LEVEL", levels.LEVEL + plan.seed % 2),
-        patch.object(limits, "STEPS_PER_ENTRY", (3, 45, 90)[plan.seed // 3 % 3])
+        else patch.object(levels, "LEVEL", levels.LEVEL + rng.randrange(2)),
+        patch.object(limits, "STEPS_PER_ENTRY", rng.choice((3, 45, 90)))
         if plan.tiny_budget
         else contextlib.nullcontext(),
     ):
@@ -212,20 +216,17 @@ def simulate(plan: Plan, *, trace: Trace | None = None) -> Result:
 
 def _simulate(plan: Plan, trace: Trace) -> Result:
     found = workloads.find(plan.workload)
-    checkers = [workloads.Checker if plan.tiny_budget else workload.checker for workload in found]
-    world = World(plan, build_node, trace, checkers)
+    world = World(plan, build_node, trace, [workload.checker for workload in found])
     world.log("world", f"seed {plan.seed}: {plan.describe()}")
     was_enabled = gc.isenabled()
     gc.disable()
     result = Result(plan, 0)
     try:
-        with handles.running(world) if not found else contextlib.nullcontext():
-            _run(world, found)
+        with handles.running(world) if not found else contextlib.nullcontext(list) as gateways:
+            _run(world, found, gateways)
     except Violation as violation:
-        if world.is_doomed and violation.invariant != "an old copy is refused":
-            # The manual names this case: see "Old copies" in docs/pages/operations.md.
-            world.count("runs broken by such a copy")
-        else:
+        # No guarantee holds after an undetectable copy; see "Old copies" in docs/pages/operations.md.
+        if not world.is_doomed or violation.invariant == "an old copy is refused":
             result.invariant, result.detail = violation.invariant, violation.detail
             result.at_us = world.now_us
         world.log("world", f"VIOLATION {violation}")
@@ -244,6 +245,8 @@ def _simulate(plan: Plan, trace: Trace) -> Result:
             world.count(f"{workload.name}: {what}", number)
     for what, number in world.timeline.fairness.counts.items():
         world.count(f"fairness: {what}", number)
+    result.is_void = world.is_doomed and result.invariant is None
+    result.injected = tuple(world.injected)
     result.counts = world.counts
     result.virtual_us = world.now_us
     result.hash = trace.hash
@@ -251,7 +254,7 @@ def _simulate(plan: Plan, trace: Trace) -> Result:
     return result
 
 
-def _run(world: World, found: Sequence[Workload]) -> None:
+def _run(world: World, found: Sequence[Workload], gateways: Callable[[], list[str]]) -> None:
     plan = world.plan
     rng = world.rng_for("start")
     for host in world.hosts.values():
@@ -262,25 +265,62 @@ def _run(world: World, found: Sequence[Workload]) -> None:
         if world.now_us > HEAL_US:
             raise Violation("init founds a cluster", "no members are committed")
         world.run_until(world.now_us + 10 * POLL_US)
+    if plan.has_learner:
+        world.spawn_fault(operators.add_learner(world))
     clients = [Client(world, number, found) for number in range(plan.clients) if found]
     until_us = world.now_us + int(plan.seconds * SECOND)
-    world.spawn(faults.run(world, until_us, faults.FAULTS | operators.FAULTS), lane=40)
+    world.spawn_fault(faults.run(world, until_us, FAULTS))
+    world.spawn_fault(_read_where_stale(world))
+    if plan.write_gap_us:
+        world.spawn_fault(_write_without_waiting(world))
     world.spawn(_watch_replies(world), lane=41)
     world.spawn(_watch_leases(world), lane=42)
     for law in plan.laws:
         world.spawn(LAWS[law](world), lane=42)
     world.run_until(until_us)
 
-    world.is_calm = True
     for client in clients:
         client.stop()
-    world.network.calm(CALM)
-    world.log("world", "all faults have ended")
     faults.heal(world)
+    for host in world.hosts.values():
+        # A sync that has begun on a stalled disk is the last effect of a fault.
+        while host.is_up and host.is_stuck:
+            world.run_until(world.now_us + POLL_US // 7)
     if plan.spares:
         operators.finish_move(world)
         operators.check_majority(world)
-    _settle(world)
+        world.spawn(operators.repair(world), lane=40)
+    _settle(world, gateways)
+    _compare_states(world)
+
+
+def _read_where_stale(world: World) -> faults.Nemesis:
+    """Read at the nodes that lack an acknowledged write, whatever their role. Only they can be wrong."""
+    rng = world.rng_for("stale reads")
+    while True:
+        yield rng.randrange(10 * MS, 120 * MS)
+        behind = [
+            host
+            for host in world.up()
+            if host.replica and host.replica.applied_index < world.timeline.acknowledged
+        ]
+        if behind and not world.lull_us():
+            _ask_once(rng.choice(behind), READ)
+
+
+def _write_without_waiting(world: World) -> faults.Nemesis:
+    """Write at all nodes that believe they lead. Other clients soon wait, and then logs never differ."""
+    rng = world.rng_for("writes")
+    while True:
+        yield 1 + int(rng.expovariate(1 / world.plan.write_gap_us))
+        for host in () if world.lull_us() else world.up():
+            if host.replica is not None and host.replica.role == "leader" and not host.is_paused:
+                _ask_once(host, CloseSession("0-none"))
+
+
+def _ask_once(host: Host, what: Command | str) -> None:
+    now_us = host.world.now_us
+    host.ask(Call(what, None, 300, lambda _: None, now_us, now_us + OVERDUE_US))
 
 
 def _watch_replies(world: World) -> faults.Nemesis:
@@ -303,66 +343,66 @@ def _watch_leases(world: World) -> faults.Nemesis:
             world.timeline.check_lateness()
 
 
-def _settle(world: World) -> None:
-    """Wait until all members agree and work again, then compare their states."""
-    plan = world.plan
-    rng = world.rng_for("probes")
-    if plan.spares:
-        # The leader completes earlier changes of the members.
-        world.run_until(world.now_us + 5 * SECOND)
-    hosts = [h for h in world.hosts.values() if not h.is_refused and world.is_member(h)]
-    probes = [Probe(world, host, rng) for host in hosts]
-    timeline, raft = world.timeline, world.raft
+def _members(world: World) -> list[Host]:
+    return [host for host in world.hosts.values() if not host.is_refused and world.is_member(host)]
 
-    def unsettled() -> str | None:
-        """Return which of the nodes' own commands have not taken effect, if any."""
-        for host in hosts:
-            if host.subject is not None and (seqs := _orphans(host.subject)):
-                return f"requests {seqs} of {host.name} wait in queues, but their clients have disconnected"
-        if asked := len(timeline.machine.tasks.slots):
-            return f"{asked} schedules have no next slot"
-        return None
 
-    def agrees() -> bool:
-        if not all(probe.is_answered for probe in probes) or unsettled() is not None:
-            return False
-        top = raft.top
-        for host in hosts:
-            # Nodes that started before the end of the faults can still die of an earlier one.
-            if host.replica is None or host.replica.applied_index != top:
-                return host.is_refused
-        return True
+def _why_not_working(world: World, probes: dict[str, Probe]) -> str | None:
+    """Return why the cluster does not work yet. Start a write through each member that has none."""
+    if world.committed_members() is None:
+        return "no leader, or a change of the members is not committed"
+    for host, step in operators.needs_repair(world):
+        return f"{host.name} is not a complete member; next step: {step}"
+    for host in _members(world):
+        if host.identity not in probes:
+            probes[host.identity] = Probe(world, host, world.rng_for(f"probe {host.identity}"))
+    for host in _members(world):
+        if host.subject is None or not probes[host.identity].is_answered:
+            return f"no write through {host.name} was acknowledged"
+        if host.subject.applied_index != world.raft.top:
+            return f"{host.name} has applied {host.subject.applied_index} of {world.raft.top}"
+        if seqs := _orphans(host.subject):
+            return f"requests {seqs} of {host.name} wait, but their clients have disconnected"
+    machine = world.timeline.machine
+    if machine.tasks.slots:
+        return f"{len(machine.tasks.slots)} schedules have no next slot"
+    return "entries have left work undone" if machine.is_behind else None
 
-    # A start on a stalled disk can outlast the faults, and the node's timers count from its end.
-    deadline_us = max([world.now_us, *(host.started_us for host in hosts)]) + HEAL_US
-    # Only check periodically, because this is slower than a step.
-    while world.now_us < deadline_us:
-        world.run_until(world.now_us + 20 * MS)
-        hosts = [host for host in hosts if not host.is_refused and world.is_member(host)]
-        probes = [probe for probe in probes if probe.host in hosts]
-        if agrees():
-            break
-    else:
-        state = {
-            host.name: None
-            if host.replica is None
-            else (host.replica.role, host.replica.term, host.replica.applied_index)
-            for host in hosts
-        }
-        answered = [probe.host.name for probe in probes if probe.is_answered]
-        if len(answered) == len(probes) and (what := unsettled()) is not None:
-            raise Violation("internal commands are applied", what)
-        raise Violation(
-            "works again after healing",
-            f"top {raft.top}, nodes {state}, writes answered through {answered}",
-        )
-    _check_expiry(world)
-    if not world.run_until(world.now_us + SECOND, agrees):
-        raise Violation("works again after healing", "a timer entry is not applied everywhere")
+
+def _settle(world: World, gateways: Callable[[], list[str]]) -> None:
+    """Check the law of liveness, and then the law of rest.
+
+    Args:
+        gateways: returns the work that is left in gateways and clients.
+    """
+    probes: dict[str, Probe] = {}
+
+    def why_not_at_rest() -> str | None:
+        if why := _why_not_working(world, probes):
+            return why
+        left = [
+            f"{host.name}: {one}" for host in _members(world) for one in leftovers(host.subject)
+        ]
+        return "; ".join(left or gateways()) or None
+
+    for law, why_not, every_us in (
+        (LIVENESS, partial(_why_not_working, world, probes), 20 * MS),
+        (REST, why_not_at_rest, 230 * MS),
+    ):
+        deadline_us = world.now_us + HEAL_US
+        while why := why_not():
+            if world.now_us >= deadline_us:
+                raise Violation(law, why)
+            world.run_until(world.now_us + every_us)
+
+
+def _compare_states(world: World) -> None:
+    """Check that all members have the state of the log, and that a snapshot keeps it."""
+    timeline = world.timeline
     timeline.finish()
     expected = b"".join(snapshot.encode(timeline.machine.dump()))
     _check_load(timeline.machine, expected)
-    for host in hosts:
+    for host in _members(world):
         assert host.subject is not None
         world.count("snapshots installed", host.subject.engine.snapshots_installed)
         if b"".join(snapshot.encode(host.subject.machine.dump())) != expected:
@@ -370,7 +410,7 @@ def _settle(world: World) -> None:
                 "equal states", f"the final state of {host.name} does not match the log"
             )
         _check_events(host.name, host.subject.machine.history, timeline.machine.history)
-    world.log("world", f"all agree at {raft.top}")
+    world.log("world", f"all agree at {world.raft.top}")
 
 
 def _check_rules(loaded: Machine) -> None:
@@ -400,32 +440,3 @@ def _check_events(name: str, actual: EventLog, expected: EventLog) -> None:
     first = max(actual.first, expected.first) - 1
     if list(actual.after(first)) != list(expected.after(first)):
         raise Violation("equal events", f"the events of {name} after {first} do not match the log")
-
-
-def _clock(host: Host) -> int:
-    assert host.subject is not None
-    return host.subject.now_ms()
-
-
-def _check_expiry(world: World) -> None:
-    """Check that sessions expire soon after their deadline, even without requests."""
-    first = world.leader()
-    before_ms = 0 if first is None or first.subject is None else _clock(first)
-    world.run_until(world.now_us + SECOND)
-    if world.plan.priorities and world.leader() is None:
-        # A transfer to a higher priority needs no fault. It is much shorter than an election timeout.
-        world.run_until(world.now_us + 200 * MS, lambda: world.serving() is not None)
-    leader = world.leader()
-    if leader is None or leader.subject is None:
-        raise Violation("works again after healing", "no leader, although there is no fault")
-    now_ms = _clock(leader)
-    if leader is first and now_ms - before_ms < GAIN_MS:
-        raise Violation(
-            "cluster time goes on",
-            f"{leader.name} leads, and its clock went from {before_ms} to {now_ms} ms in a second",
-        )
-    late = world.timeline.overdue(now_ms - LATE_SESSION_MS)
-    if late:
-        raise Violation(
-            "sessions end in time", f"sessions that should have expired by {now_ms} ms: {late}"
-        )

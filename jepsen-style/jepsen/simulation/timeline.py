@@ -168,8 +168,11 @@ class Timeline:
         self._digests.append(machine.digest)
         if self.raised_us is None and machine.level > 1:
             self.raised_us = self._now_us()
-        if machine.now_ms < before_ms:
-            self._complain("cluster time", f"fell from {before_ms} to {machine.now_ms} at {index}")
+        if batch.now_ms < before_ms or machine.now_ms != batch.now_ms:
+            detail = (
+                f"entry {index} has {batch.now_ms} ms after {before_ms} ms; now {machine.now_ms}"
+            )
+            self._complain("cluster time goes on", detail)
         self._check_clock(index, batch.now_ms, sealed_us)
         self._read(index, batch, answers)
 
@@ -332,6 +335,7 @@ class Timeline:
         closed |= self._close_by_force(queued, fresh)
         if is_late:
             expired = self._expire(now_ms, is_late=True)
+        ending = frozenset(expired | closed | self._ending.keys())
         entry = Entry(
             index=index,
             now_ms=now_ms,
@@ -339,7 +343,8 @@ class Timeline:
             fresh=fresh,
             queued=queued,
             left=left,
-            gone=frozenset(expired | closed),
+            gone=ending - self.machine.sessions.ending.keys(),
+            ending=ending,
             expired=frozenset(expired),
             events=self.machine.core.events,
             machine=self.machine,

@@ -11,7 +11,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command
@@ -34,9 +34,12 @@ from jepsen.simulation.copies import OldCopy
 from jepsen.simulation.disk import SimDisk, Stopped
 from jepsen.simulation.invariants import RaftInvariants, Replica, Violation
 from jepsen.simulation.network import MS, REDIAL_US, SECOND, Connection, Network
-from jepsen.simulation.plan import VOTE_ANSWER_TAG, VOTE_REQUEST_TAG, Plan
+from jepsen.simulation.plan import VOTE_ANSWER_TAG, VOTE_REQUEST_TAG, Injection, Plan
 from jepsen.simulation.timeline import Timeline
 from jepsen.simulation.trace import Trace
+
+A = TypeVar("A")
+R = TypeVar("R")
 
 SPIN_ROUNDS_MAX = 2_000
 CLOCK_READS_MAX = 10_000
@@ -147,12 +150,16 @@ class Host:
         self._calls: list[Call] = []
         self._replies: list[tuple[Call, RequestAnswered | RequestFailed, int]] = []
         self._wake_us = -1  # the only valid wake-up
-        self.started_us = 0  # end of the syncs of the last start
         self._busy_us = 0  # end of the last round
         self._cost_us = 0  # of the current round
         self._is_syncing = False  # waiting for the disk between two parts of a round
         self._has_taken_in = False  # input has arrived meanwhile
         self._clock_reads = 0  # clock readings in the current round
+        self._clock_us = 0  # the last reading of this process
+        self._is_running = False  # inside its start or a round
+        self._stalled_us = 0  # end of the last long sync
+        # A pause for the next round with input: after how many clock readings, and for how long.
+        self.pause_in_round: tuple[int, int] | None = None
         self._spin = 0
         self._spin_since_us = 0
         self._overdue: str | None = None  # in the last round
@@ -162,10 +169,26 @@ class Host:
 
     def now(self) -> float:
         """Return monotonic time. Fail if a loop waits for it to change."""
+        if not self._is_running:
+            # A check or a test looks at the node, which may be busy until a later time.
+            return self.clock.seconds(max(self.world.now_us, self._clock_us))
         self._clock_reads += 1
         if self._clock_reads > CLOCK_READS_MAX:
             raise Violation("no busy loop", f"{self.name} reads its clock in a busy loop")
-        return self.clock.seconds(self.world.now_us + self._cost_us)
+        time_us = self.world.now_us + self._cost_us
+        assert time_us >= self._clock_us, f"the simulated clock of {self.name} went back"
+        self._clock_us = time_us
+        if self.pause_in_round is not None and self._has_taken_in:
+            self._count_down_to_pause(*self.pause_in_round)
+        return self.clock.seconds(time_us)
+
+    def _count_down_to_pause(self, readings: int, for_us: int) -> None:
+        self.pause_in_round = (readings - 1, for_us) if readings else None
+        if not readings:
+            self._cost_us += for_us
+            self.paused_us = self.world.now_us + self._cost_us
+            self.world.count("pauses inside a round")
+            self.world.log(self.name, f"is paused inside a round for {for_us / 1e6:.3f} s")
 
     def wall_ms(self) -> int:
         """Return the wall clock, which can be wrong."""
@@ -182,7 +205,6 @@ class Host:
         ):
             # If an old copy takes part in Raft, no guarantee holds any more.
             self.world.is_doomed = True
-            self.world.count("copies that no reachable node could detect")
         elif frame[1] in (VOTE_ANSWER_TAG, VOTE_REQUEST_TAG) and not self.is_apart:
             self._note_vote(peer, frame)
         world.network.send(self.name, peer, frame, world.now_us + self._cost_us)
@@ -250,14 +272,13 @@ class Host:
         self.boot += 1
         self._round_us = world.now_us
         self._inbox.clear()
-        self._cost_us = 0
-        self._busy_us = 0
+        self._clock_us = self._stalled_us = 0
+        self._has_taken_in = False
         self.disk.fail_before = 0.0 if world.is_calm else world.plan.stop_share
         cuts_installs = "cut_install" in world.plan.faults and not world.is_calm
         self.disk.cut_installs = CUT_INSTALLS if cuts_installs else 0.0
-        use_clock(self.now)  # The clock of the library is global.
         try:
-            self.subject, self.replica = world.build_node(self)
+            self.subject, self.replica = self._run(world.build_node, self)
         except (Stopped, DiskFailed) as death:
             self._died(f"crashed during startup: {death}")
             return
@@ -289,8 +310,7 @@ class Host:
         world.observe(self)
         world.network.node_up(self.name)
         world.spawn(self._keep_probing(self.admission), lane=self.lane)
-        self.started_us = world.now_us + self._cost_us
-        self.wake(self.started_us)
+        self.wake(self._busy_us)
 
     def end_apart_if_added(self) -> None:
         """Check the node again if the cluster has added it before it could found another one."""
@@ -395,8 +415,8 @@ class Host:
             self.world.log(self.name, "is stopped")
 
     def kill(self, *, power: bool) -> None:
-        """Kill the process between two rounds, but not after the phase with faults."""
-        if self.subject is None or self.world.is_calm:
+        """Kill the process between two rounds."""
+        if self.subject is None:
             return
         self._end(power=power)
         self.world.log(self.name, "loses power" if power else "is killed")
@@ -442,24 +462,21 @@ class Host:
 
     def pause(self, for_us: int) -> None:
         """Pause the process for a while; its clock continues."""
-        if self.world.is_calm:
-            return
         self.paused_us = max(self.paused_us, self.world.now_us + for_us)
         self.world.log(self.name, f"is paused for {for_us / 1e6:.3f} s")
         self.wake(self.paused_us)
 
     def resume(self) -> None:
-        """Resume the process."""
+        """Resume the process. A round or a sync that has begun still takes its time."""
         self.paused_us = min(self.paused_us, self.world.now_us)
-        # A stalled disk ends its syncs now.
-        self._busy_us = min(self._busy_us, self.world.now_us)
+        self.pause_in_round = None
         self.wake(self.world.now_us)
 
     # ---- input ----------------------------------------------------------------------------------
 
     def post(self, kind: str, first: Any, second: Any = None) -> None:
         """Add input for the next round."""
-        if self.subject is None or (kind == "transfer" and self.world.is_calm):
+        if self.subject is None:
             return
         self._inbox.append((kind, first, second))
         self.wake(self.world.now_us + 10 + int(150 * self.rng.random()))
@@ -502,14 +519,24 @@ class Host:
         else:
             self._guarded(self._round)
 
+    def _run(self, work: Callable[[A], R], argument: A) -> R:
+        """Run code of the node. Its syncs and pauses keep the process busy afterwards."""
+        use_clock(self.now)  # The clock of the library is global.
+        self._is_running, self._cost_us, self._clock_reads = True, 0, 0
+        try:
+            return work(argument)
+        finally:
+            self._is_running = False
+            self._busy_us = self.world.now_us + self._cost_us
+            if self._cost_us > SECOND:
+                self._stalled_us = self._busy_us
+
     def _guarded(self, work: Callable[[Node], float | None]) -> None:
         """Call the node, check its state, deliver its replies, and schedule the next round."""
         world, subject = self.world, self.subject
         assert subject is not None
-        self._cost_us = self._clock_reads = 0
-        use_clock(self.now)  # The clock of the library is global.
         try:
-            wait = work(subject)
+            wait = self._run(work, subject)
         except (Stopped, DiskFailed) as death:
             world.observe(self)
             self._died(f"dies: {death}")
@@ -540,14 +567,18 @@ class Host:
         self._replies.clear()
         if wait is not None:
             self._watch_duties(subject)
-            self._busy_us = world.now_us + self._cost_us
             self._watch_spin()
             self.wake(self._busy_us + max(1, int(wait * 1e6 / self.clock.rate) + 1))
         self._cost_us = 0
 
     def _round(self, subject: Node) -> float | None:
-        """Run a round; return None if it continues after disk I/O."""
+        """Run a round; return None if it continues later."""
+        self._has_taken_in = False
         self._take_in(subject)
+        if self._cost_us:
+            # The process was paused while it accepted requests, so the round begins later.
+            self.wake(self.world.now_us + self._cost_us)
+            return None
         self._leave_out_stop()
         is_syncing = subject.begin_round()
         for copy, frame in self._from_copied:
@@ -565,23 +596,29 @@ class Host:
         least_us, most_us = self.sync_us
         delay_us = least_us + int((most_us - least_us) * self.rng.random())
         is_early = self.rng.random() < 0.5
-        if is_early:
-            subject.wait_for_disk()
-            self._cost_us = 0
         self._is_syncing, self._has_taken_in = True, False
+        if is_early:
+            self._sync_in_thread(subject)
+        delay_us += self._cost_us
         self.world.after(delay_us, self._end_sync, is_early, self.boot, lane=self.lane)
+
+    def _sync_in_thread(self, subject: Node) -> None:
+        """Sync. The thread measures the duration, but no time passes for the event loop."""
+        before = self._cost_us, self._clock_us, self.pause_in_round
+        self.pause_in_round = None
+        subject.wait_for_disk()
+        self._cost_us, self._clock_us, self.pause_in_round = before
 
     def _end_sync(self, is_early: bool, boot: int) -> None:
         if self.subject is None or boot != self.boot:
             return
-        if self.is_paused:
-            self.world.at(self.paused_us, self._end_sync, is_early, boot, lane=self.lane)
+        if (free_us := max(self.paused_us, self._busy_us)) > self.world.now_us:
+            self.world.at(free_us, self._end_sync, is_early, boot, lane=self.lane)
             return
 
         def finish(subject: Node) -> float:
             if not is_early:
-                subject.wait_for_disk()
-            self._cost_us = 0
+                self._sync_in_thread(subject)
             self._is_syncing = False
             wait = subject.end_round()
             return 0.0 if self._has_taken_in else wait
@@ -661,10 +698,10 @@ class Host:
             self.world.timeline.given_up(call.request)
 
     def overdue(self) -> Call | None:
-        """Return a request that should have a reply by now, excluding pauses."""
+        """Return a request that should have a reply by now, excluding pauses and stalls."""
         self._calls = [call for call in self._calls if not call.is_over]
         now_us = self.world.now_us
-        if self.subject is None or now_us < self.paused_us + 5 * SECOND:
+        if self.subject is None or now_us < max(self.paused_us, self._stalled_us) + 5 * SECOND:
             return None
         for call in self._calls:
             if not call.is_hung_up and call.due_us < now_us:
@@ -744,6 +781,8 @@ class World:
         self.names = [f"n{number}" for number in range(1, plan.nodes + plan.spares + 1)]
         self._heap: list[tuple[int, int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._pushed = 0
+        self._faults: list[Generator[int, None, None]] = []
+        self.injected: list[Injection] = []
         self._complaint: Violation | None = None
         self._terms = dict.fromkeys(self.names, 0)
         self._roles = dict.fromkeys(self.names, ("down", 0))
@@ -782,11 +821,22 @@ class World:
         """Schedule a call after a delay."""
         self.at(self.now_us + delay_us, callback, *args, lane=lane)
 
-    def spawn(self, trace_text: Generator[int, None, None], lane: int = 99) -> None:
+    def spawn_fault(self, steps: Generator[int, None, None]) -> None:
+        """Like `spawn`, but `end_faults` ends it."""
+        self._faults.append(steps)
+        self.spawn(steps, lane=40)
+
+    def end_faults(self) -> None:
+        """End all faults at their current step, so that none does anything afterwards."""
+        self.is_calm = True
+        while self._faults:
+            self._faults.pop().close()
+
+    def spawn(self, steps: Generator[int, None, None], lane: int = 99) -> None:
         """Run a generator that yields the µs until it continues."""
 
         def resume() -> None:
-            delay_us = next(trace_text, None)
+            delay_us = next(steps, None)
             if delay_us is not None:
                 self.after(delay_us, resume, lane=lane)
 
@@ -906,13 +956,9 @@ class World:
 
     def deliver(self, source: str, target: str, hello: PeerHello | None, frame: bytes) -> None:
         """Deliver a message."""
-        if (
-            hello is not None
-            and hello.cluster_id not in ("", self.cluster_id)
-            and hello.identity not in self.hosts[target].greeted
-        ):
-            # Late datagrams outlive the disk that they were sent to. A real node gets frames only after a
-            # handshake, so one from a second cluster cannot make the next disk join it.
+        if hello is not None and hello.identity not in self.hosts[target].greeted:
+            # Late messages outlive the disk that they were sent to. A real node gets frames only after a
+            # handshake, so they cannot make the next disk join a cluster.
             return
         self.trace.mark(self.now_us, frame)
         self.hosts[target].post("frame", hello or source, frame)
@@ -1056,7 +1102,13 @@ def _overdue(subject: Node) -> str | None:
 
 @dataclass(slots=True)
 class Result:
-    """The result of a seed."""
+    """The result of a seed.
+
+    Attributes:
+        invariant: the violated one, if any.
+        is_void: the run shows nothing, because an old copy took part that no node could detect.
+        injected: the faults that have begun.
+    """
 
     plan: Plan
     hash: int
@@ -1066,3 +1118,5 @@ class Result:
     at_us: int = 0
     virtual_us: int = 0
     trace_text: str = ""
+    is_void: bool = False
+    injected: tuple[Injection, ...] = ()

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import random
 import sys
 from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
@@ -47,6 +48,8 @@ def main() -> int:
                 f"{plant.name:<22} {plant.layer:<10} {plant.what}  [{'; '.join(filter(None, places))}]"
             )
         return 0
+    if options.without_hints is not None:
+        return _measure(plants, options)
     kept = options.out / "results"
     earlier = table.load(kept).values() if options.resume else ()
     passed = {(found.name, found.where) for found in earlier if found.passed}
@@ -96,8 +99,35 @@ def _options() -> argparse.Namespace:
     add("--budget", type=int, help="number of seeds or runs, instead of each bug's own")
     add("--out", type=Path, default=OUT, metavar="FOLDER", help="folder for results and runs")
     add("--write", action="store_true", help="write ZOO.md from all stored results")
+    add(
+        "--without-hints",
+        type=float,
+        metavar="SECONDS",
+        help="measure the default run of the simulator: search for each bug for this CPU time",
+    )
+    add("--sample", type=int, metavar="N", help="with --without-hints: only N random bugs")
+    add("--seed", type=int, default=50, help="of that sample")
     add("--list", action="store_true", help="list the planted bugs")
     return parser.parse_args()
+
+
+def _measure(plants: Sequence[Plant], options: argparse.Namespace) -> int:
+    """Print which of the simulated bugs the default run finds. Only a false alarm is a failure."""
+    names = sorted(plant.name for plant in plants if plant.simulated)
+    if options.sample is not None:
+        names = random.Random(options.seed).sample(names, min(options.sample, len(names)))
+    results = []
+    with ProcessPoolExecutor(options.jobs) as pool:
+        for found in pool.map(hunt.without_hints, names, [options.without_hints] * len(names)):
+            results.append(found)
+            alarm = found.false_alarm and f"; ALSO WITHOUT THE BUG: {found.replay}"
+            effort = f"{found.after} seeds, {found.spent:.1f} s"
+            print(f"{found.name:<24} {effort:<20} {found.by or 'not found'}{alarm}", flush=True)
+    missed = [found.name for found in results if not found.passed]
+    print(
+        f"{len(names) - len(missed)} of {len(names)} found; missed: {', '.join(missed) or 'none'}"
+    )
+    return 1 if any(found.false_alarm for found in results) else 0
 
 
 def _simulate(plants: Sequence[Plant], options: argparse.Namespace, take: hunt.Take) -> None:

@@ -8,10 +8,13 @@ from __future__ import annotations
 
 import contextlib
 import dataclasses
+import itertools
 import logging
 import os
 import subprocess
 import sys
+import time
+import zlib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -22,6 +25,7 @@ from jepsen import runner
 from jepsen.runner import Plan, Tools
 from jepsen.simulation.ablations import change_of
 from jepsen.simulation.plan import make_plan
+from jepsen.simulation.report import Job, run_job
 from jepsen.simulation.run import simulate
 from jepsen.simulation.world import Result
 from jepsen.system import COTERIE, System
@@ -47,7 +51,7 @@ class Found(msgspec.Struct, frozen=True):
         detail: the shortened message of the check, or the reason why a run was not completed.
         replay: the command that repeats it.
         false_alarm: the check that failed without the bug; should be empty.
-        spent: virtual seconds of all seeds, or real seconds under faults.
+        spent: virtual seconds of all seeds, real seconds under faults, or CPU seconds of the default run.
     """
 
     name: str
@@ -126,6 +130,25 @@ def _hunted(name: str, plant: Plant, hunt: Simulated, budget: int) -> Found:
         false_alarm,
         spent,
     )
+
+
+def without_hints(name: str, cpu_s: float) -> Found:
+    """Search for a bug with the seeds of the default run, until any check fails or the CPU time is used.
+
+    Each bug begins at another seed, so that the result does not depend on a few lucky ones.
+    """
+    first, began = zlib.crc32(name.encode()) % 10**6, time.process_time()
+    with _unlogged():
+        for seed in itertools.count(first):
+            clean = Job.in_turn(seed)
+            job = dataclasses.replace(clean, ablation=name, has_hints=False)
+            result, spent = run_job(job), time.process_time() - began
+            if result.invariant is not None or spent >= cpu_s:
+                break
+        by = result.invariant or ""
+        alarm = (by and run_job(clean).invariant) or ""
+    count, detail = seed - first + 1, result.detail[:300]
+    return Found(name, "default run", by, bool(by), count, detail, job.replay(), alarm, spent)
 
 
 def _control(hunt: Simulated, seed: int) -> str:

@@ -162,7 +162,7 @@ PLANTS: Final = (
         "a node responds only to peers that it can dial",
         "G11",
         _own_connections_only,
-        _searched("a majority elects a leader", move=10, edit_peers=10),
+        _searched("works again after healing", move=10, edit_peers=10),
     ),
     Plant(
         "members-early",

@@ -275,7 +275,8 @@ PLANTS: Final = (
         "a backup lacks the latest writes",
         "gateway",
         _backup_at_once,
-        real=Real(frozenset({"K12 backups"}), "fenced", "restore"),
+        Simulated(frozenset({"backups are complete"}), "partitions", "handles"),
+        Real(frozenset({"K12 backups"}), "fenced", "restore"),
     ),
     Plant(
         "restore-position",

@@ -15,9 +15,9 @@ from coterie.cli.admin import status
 from coterie.cli.admin.status import DEGRADED, HEALTHY, UNAVAILABLE, best_of
 from coterie.client.rpc.responses import ClusterView
 from coterie.machine.machine import Machine
-from jepsen.simulation.operators import backup_of
 from tests.cli.running import LONG_TIMEOUT, clean_environ, finish
 from tests.client.proxied_node import ProxiedNode, problem
+from tests.node.backups import backup_of
 
 FULL_DISK = {"disk_bytes": 9, "disk_free_bytes": 0, "log_bytes": 9, "snapshot_error": "no space"}
 

@@ -43,19 +43,15 @@ from __future__ import annotations
 
 import importlib
 import pkgutil
-import random
-from collections.abc import Sequence
 
 from jepsen.simulation.checker import Checker
 from jepsen.simulation.clients import Workload
 from jepsen.simulation.plan import HANDLES
 
-__all__ = ["DEFAULT", "HANDLES", "MIXED", "Checker", "Workload", "draw", "find", "names"]
+__all__ = ["DEFAULT", "HANDLES", "MIXED", "Checker", "Workload", "find", "names"]
 
 DEFAULT = "locks"
 MIXED = "mixed"
-
-_LOCKS_SHARE, _MIXED_SHARE, _HANDLES_SHARE = 0.4, 0.25, 0.2
 
 
 def names() -> list[str]:
@@ -84,15 +80,3 @@ def find(text: str) -> list[Workload]:
             f"{name}.py defines the workload {workload.name}; expected {name}"
         )
     return found
-
-
-def draw(seed: int, among: Sequence[str] | None = None) -> str:
-    """Return the random workload of a seed. Locks are the most frequent one."""
-    others = [name for name in (names() if among is None else among) if name != DEFAULT]
-    if among is None and random.Random(f"{seed}/handles?").random() < _HANDLES_SHARE:
-        return HANDLES
-    rng = random.Random(f"{seed}/workload")
-    draw = rng.random()
-    if not others or draw < _LOCKS_SHARE:
-        return DEFAULT
-    return MIXED if draw < _LOCKS_SHARE + _MIXED_SHARE else rng.choice(others)

@@ -26,8 +26,8 @@ class BatchChecker(Checker):
         self._holder: dict[str, tuple[str, int]] = {}
 
     def applied(self, entry: Entry) -> None:
-        for name, (session, _) in list(self._holder.items()):
-            if session in entry.gone:
+        for name, (session, token) in list(self._holder.items()):
+            if entry.has_lost(session, token):
                 del self._holder[name]
         for f in entry.fresh:
             if isinstance(f.command, Batch):
@@ -59,16 +59,16 @@ class BatchChecker(Checker):
             if held is not None:
                 self.complain("mutual exclusion", f"{where} while {held} holds the lock")
             entry.gave(outcome.token, outcome)
-            if outcome.session not in entry.gone:
+            if not entry.has_lost(outcome.session, outcome.token):
                 self._holder[outcome.name] = (outcome.session, outcome.token)
         elif isinstance(outcome, LockReleased) and isinstance(command, ReleaseLock):
             held = self._holder.pop(outcome.name, None)
-            if held != (command.session, command.token) and command.session not in entry.gone:
+            if held != (command.session, command.token) and command.session not in entry.ending:
                 self.complain("batches", f"{where}, but {held} held the lock")
         elif isinstance(outcome, LockHeld):
             is_free = outcome.name not in self._holder
             # The previous holder may have ended later in this entry.
-            if is_free and not entry.gone:
+            if is_free and not entry.ending:
                 self.complain("batches", f"{where}, but the lock has no holder")
 
     def check(self, machine: Machine) -> None:
@@ -84,7 +84,10 @@ class BatchChecker(Checker):
                 [one.session for one in machine.locks.view(name, machine.now_ms).holders]
                 for name in (left, right)
             ]
-            if holders[0] != holders[1]:
+            if holders[0] != holders[1] and not machine.sessions.ending.keys() >= {
+                *holders[0],
+                *holders[1],
+            }:
                 self.complain("all or none", f"{left} and {right} are held by {holders}")
 
 

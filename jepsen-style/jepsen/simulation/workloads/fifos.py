@@ -149,7 +149,7 @@ class FifoChecker(Checker):
 
     def _check(self, entry: Entry, name: str, line: list[Turn]) -> None:
         """Check that the first ticket has its turn, and that no turn exceeds its timeout."""
-        if line:
+        if line and not entry.is_late:
             first = line[0]
             most_ms = {"notified": ACCEPT_MS, "accepted": DONE_MS}.get(first.state)
             if most_ms is None or entry.now_ms - first.since_ms >= most_ms:

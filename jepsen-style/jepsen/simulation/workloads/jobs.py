@@ -91,7 +91,7 @@ class Live:
     due_ms: int
     date_ms: int | None
     held: Held | None = None
-    lost: Held | None = None  # In this entry, by the end of its session.
+    lost: Held | None = None  # It may end at any step of this entry.
     revived_at: int = 0  # The entry of its last retry, which ends a delay in the dead letter tube.
 
 
@@ -195,8 +195,12 @@ class OrderRules:
         self.checker.count("kept")
 
     def _compare(self, entry: Entry) -> None:
-        self.finished = {id: one for id, one in self.finished.items() if one[2] > entry.now_ms}
         jobs = entry.machine.jobs.store.finished.by_id
+        self.finished = {
+            id: one
+            for id, one in self.finished.items()
+            if one[2] > entry.now_ms or (entry.is_late and id in jobs)
+        }
         found = {
             id: (job.state, job.result.decode() if job.result else None, job.expires_ms)
             for id, job in jobs.items()
@@ -228,10 +232,11 @@ class JobChecker(Checker):
             job.lost = None
             if job.held is None:
                 continue
-            if job.held.until_ms <= entry.now_ms:
+            is_due = job.held.until_ms <= entry.now_ms
+            if is_due and not entry.is_late:
                 job.held = None
                 self.count("timed out")
-            elif job.held.session in entry.gone:
+            elif is_due or job.held.session in entry.ending:
                 job.held, job.lost = None, job.held
         self._rules.applied(entry)
         self._scheduled(entry)
@@ -246,10 +251,14 @@ class JobChecker(Checker):
         for _, command, outcome in entry.fresh:
             self._inspect(entry, command, outcome)
         self._purged(entry)
-        for job in self._live.values():
-            if job.held is not None and job.held.session in entry.gone:
+        for number, job in self._live.items():
+            if job.held is not None and entry.has_lost(job.held.session, job.held.token):
                 job.held = None  # The job was reserved and lost in the same entry.
-        for session in entry.gone:
+            elif job.held is None and job.lost is not None and entry.is_late:
+                found = entry.machine.jobs.views.job(number, entry.now_ms)
+                if found and found.token == job.lost.token and job.lost.session not in entry.gone:
+                    job.held = job.lost  # Its end is left to a later entry.
+        for session in entry.ending:
             self._kept.pop(session, None)
         self._compare(entry.index, entry.machine)
 
@@ -349,7 +358,7 @@ class JobChecker(Checker):
         if job is None:
             self.complain("exactly one end of a job", f"{where}: {self._gone.get(one.job)}")
             return
-        if job.held is not None and job.held.session not in entry.gone:
+        if job.held is not None and job.held.session not in entry.ending:
             self.complain(
                 "one worker at a time", f"{where} while the job is reserved by {job.held}"
             )
@@ -357,7 +366,7 @@ class JobChecker(Checker):
             self.complain(
                 "no job early", f"{where}: due at {job.due_ms}, but the time is {entry.now_ms}"
             )
-        job.due_ms = 0
+        job.due_ms, job.date_ms = 0, None
         # With a session, the response has only the time until it expires, and it may be renewed.
         lasts_ms = one.ttr_ms if session is None else hold_ms or job.ttr_ms
         job.held = Held(one.token, session, entry.now_ms + lasts_ms)
@@ -370,7 +379,7 @@ class JobChecker(Checker):
             assert outcome.job is not None
             if job is None:
                 self.complain("exactly one end of a job", f"{where}: {self._gone.get(outcome.job)}")
-            elif job.held is not None and job.held.session not in entry.gone:
+            elif job.held is not None and job.held.session not in entry.ending:
                 self.complain(
                     "no worker after a cancel", f"{where} while the job is reserved by {job.held}"
                 )
@@ -394,7 +403,7 @@ class JobChecker(Checker):
             return
         tokens = [held.token for held in (job.held, job.lost) if held is not None]
         if command.token is None:
-            if job.held is not None and job.held.session not in entry.gone:
+            if job.held is not None and job.held.session not in entry.ending:
                 self.complain(
                     "one worker at a time", f"{where} while the job is reserved by {job.held}"
                 )
@@ -406,8 +415,8 @@ class JobChecker(Checker):
             held = job.held or job.lost
             if outcome.expires_in_ms < job.ttr_ms and not (held and held.session):
                 self.complain("a touch gives a whole TTR", f"{where}: the TTR is {job.ttr_ms} ms")
-            if job.held is not None:
-                job.held.until_ms = entry.now_ms + max(job.ttr_ms, outcome.expires_in_ms)
+            if held is not None:
+                held.until_ms = entry.now_ms + max(job.ttr_ms, outcome.expires_in_ms)
         else:
             job.held = None
             is_delayed = isinstance(command, ReleaseJob) and command.delay_ms and not command.error
@@ -469,14 +478,18 @@ class JobChecker(Checker):
                 None if job.held is None else job.held.token
             ):
                 self.complain("jobs", f"job {number}: found {found}; expected {job}")
-            elif found.state == "delayed" and (
-                found.time_left_ms <= 0
-                or (job.date_ms is not None and job.date_ms <= machine.core.wall_ms)
+            elif (
+                found.state == "delayed"
+                and not machine.is_behind
+                and (
+                    found.time_left_ms <= 0
+                    or (job.date_ms is not None and job.date_ms <= machine.core.wall_ms)
+                )
             ):
                 self.complain("no job late", f"job {number}: found {found}; expected {job}")
         for tube in views_of(views, machine.now_ms):
             is_limited = tube.throttled_for_ms or (tube.group_limit and tube.groups)
-            is_limited = is_limited or waiters_are_blocked(machine, tube.tube)
+            is_limited = is_limited or machine.is_behind or waiters_are_blocked(machine, tube.tube)
             if tube.waiting and tube.ready and not tube.resumes_in_ms and not is_limited:
                 self.complain("no stuck waiter", f"{tube}")
 

@@ -47,7 +47,7 @@ class LockChecker(Checker):
         }
         before = {name: dict(holders) for name, holders in self._holders.items()}
         for holders in self._holders.values():
-            for token in [t for t, grant in holders.items() if grant.session in entry.gone]:
+            for token in [t for t, grant in holders.items() if entry.has_lost(grant.session, t)]:
                 del holders[token]
         passing = set(released)
         for name, token in released:
@@ -77,7 +77,7 @@ class LockChecker(Checker):
             self.complain("tokens rise", f"{grant} at {entry.index}: the token belonged to {held}")
             return
         entry.gave(grant.token, grant)
-        if (grant.name, grant.token) in passing or grant.session in entry.gone:
+        if (grant.name, grant.token) in passing or entry.has_lost(grant.session, grant.token):
             # Granted and released in the same entry.
             passing.discard((grant.name, grant.token))
             return

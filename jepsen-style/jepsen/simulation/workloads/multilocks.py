@@ -82,7 +82,7 @@ class MultiLockChecker(Checker):
             self.complain("locks", f"{where}, but there was no such grant")
         if event.what == "released" and (name, token) not in released:
             self.complain("locks", f"{where}, without a request")
-        if event.what == "lost" and event.session not in entry.gone:
+        if event.what == "lost" and event.session not in entry.ending:
             self.complain("locks", f"{where}, but the session has not ended")
 
     def _all(

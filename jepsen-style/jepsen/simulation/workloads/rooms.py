@@ -178,7 +178,7 @@ class RoomChecker(Checker):
                 room.wait(entry.now_ms)
                 moves[name] -= 1
         for room in self._rooms.values():
-            if room.due_ms is not None and room.due_ms <= entry.now_ms:
+            if room.due_ms is not None and room.due_ms <= entry.now_ms and not entry.is_late:
                 self.complain("the window moves in time", f"{room} at {entry.index}")
         for request, _, outcome in entry.fresh:
             if getattr(outcome, "room", None) != GATED.room:

@@ -100,7 +100,7 @@ class SemaphoreChecker(Checker):
                 self.complain("semaphores", f"{where}, but there was no such grant")
             if event.what == "released" and released.get(token) != more["units"]:
                 self.complain("semaphores", f"{where}, without a request")
-            if event.what == "lost" and event.session not in entry.gone:
+            if event.what == "lost" and event.session not in entry.ending:
                 self.complain("semaphores", f"{where}, but the session has not ended")
 
     def check(self, machine: Machine) -> None:

@@ -96,17 +96,18 @@ class TaskChecker(Checker):
     def applied(self, entry: Entry) -> None:
         """Process expired sessions, then slots, then the outcomes in order."""
         self._follow_clock(entry.machine.core.wall_ms)
-        for session in entry.expired:
-            self._forget(session)
+        closed = {one.session for _, _, one in entry.fresh if isinstance(one, SessionClosed)}
+        for session in entry.ending - closed:
+            self._forget(entry, session)
         most = {name: len(page.workers) for name, page in self._pools.items()}
         for parked in entry.queued:
             if isinstance(parked.command, Work):
-                self._join(parked.command, entry.gone)
+                self._join(parked.command, entry.ending)
         self._follow_slots(entry)
         for fresh in entry.fresh:
             self._answer(entry, fresh, most)
-        for session in entry.gone:
-            self._forget(session)
+        for session in entry.ending:
+            self._forget(entry, session)
         self._compare(entry.index, entry.machine)
 
     def finish(self, machine: Machine) -> None:
@@ -150,20 +151,23 @@ class TaskChecker(Checker):
                     found = True
         return found
 
-    def _forget(self, session: str) -> None:
-        """Remove an ended session from all pools."""
+    def _forget(self, entry: Entry, session: str) -> None:
+        """Remove what an ending session has lost."""
         for page in self._pools.values():
-            page.workers.pop(session, None)
-            for token in [t for t, (holder, _) in page.held.items() if holder == session]:
-                del page.held[token]
+            if session in entry.gone:
+                page.workers.pop(session, None)
+            for token, (holder, _) in list(page.held.items()):
+                if holder == session and entry.has_lost(session, token):
+                    del page.held[token]
         for holders in self._stopping.values():
-            for token in [token for token, holder in holders.items() if holder == session]:
-                del holders[token]
+            for token, holder in list(holders.items()):
+                if holder == session and entry.has_lost(session, token):
+                    del holders[token]
 
     def _answer(self, entry: Entry, fresh: NewOutcome, most: dict[str, int]) -> None:
         outcome, command = fresh.outcome, fresh.command
         if isinstance(outcome, SessionClosed):
-            self._forget(outcome.session)
+            self._forget(entry, outcome.session)
         elif isinstance(outcome, Worked):
             self._worked(entry, outcome, command, most)
         elif isinstance(outcome, TasksPut) and isinstance(command, PutTasks):
@@ -323,6 +327,9 @@ class TaskChecker(Checker):
     def _compare(self, index: int, machine: Machine) -> None:
         """Compare the state machine with the checker."""
         for name, page in self._pools.items():
+            pool = machine.tasks.pools.get(name)
+            if pool is not None and pool.removal is not None:
+                continue  # It loses its tasks over several entries; no request sees that.
             views = list(machine.tasks.tasks_of(name, machine.now_ms))
             ids = {task.id for task in views}
             page.delayed = sum(run.state == "delayed" for task in views for run in task.runs)
@@ -340,7 +347,7 @@ class TaskChecker(Checker):
                 if task.next_slot_ms is not None and task.schedule is not None:
                     every_ms = task.schedule.every_ms or 0
                     latest_ms = machine.core.wall_ms + 2 * CLOCK_STEP_MS + every_ms
-                    if task.next_slot_ms > latest_ms:
+                    if task.next_slot_ms > latest_ms and not machine.is_behind:
                         self.complain("schedules go on", f"{task} after {index}")
 
     # The time when it is due.
@@ -389,6 +396,8 @@ class TaskChecker(Checker):
         }:
             return
         key = (event.name, id)
+        if entry.is_late and id not in self._pools.get(event.name, PoolPage()).tasks:
+            return  # Its removal is in progress.
         if event.what in {"resumed", "paused"}:
             self._slots.pop(key, None)
             self._passed.pop(key, None)

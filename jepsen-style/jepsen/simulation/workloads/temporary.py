@@ -30,7 +30,7 @@ class TemporaryChecker(Checker):
             elif getattr(command, "ttl_ms", None) and isinstance(outcome, SessionRenewed):
                 self.count("extended")
         for session in entry.machine.sessions:
-            if not session.is_temporary:
+            if not session.is_temporary or entry.is_late:
                 continue
             if not session.size:
                 self.complain("sessions end in time", f"{session.id} is empty at {entry.index}")

@@ -164,7 +164,7 @@ class TicketChecker(Checker):
             info = machine.tickets.view(name, machine.now_ms)
             if info is None:
                 continue
-            if name == LAB and _can_serve_first(info):
+            if name == LAB and not machine.is_behind and _can_serve_first(info):
                 self.complain("no stuck waiter", f"the first claim could be served: {info}")
             for ticket in info.tickets:
                 if ticket.drained:
@@ -173,8 +173,10 @@ class TicketChecker(Checker):
                     issued[name, ticket.ticket] = (ticket.issuer or None, ticket.token)
                 if ticket.claimant is not None:
                     claimed[name, ticket.ticket] = (ticket.claimant, ticket.claim_token)
-                elif name != LAB and any(
-                    waiter.ticket in {None, ticket.ticket} for waiter in info.waiters
+                elif (
+                    name != LAB
+                    and not machine.is_behind
+                    and any(waiter.ticket in {None, ticket.ticket} for waiter in info.waiters)
                 ):
                     self.complain("no stuck waiter", f"{ticket} is free, but a claim waits")
         found, expected = (issued, claimed, drained), (self._issued, self._claimed, self._drained)
