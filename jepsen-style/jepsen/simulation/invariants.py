@@ -249,7 +249,11 @@ class RaftInvariants:
 
     def stopped(self, name: str) -> None:
         """Note that the process of a node has ended. Its durable entries still count."""
-        self._seen[name].forget()
+        seen = self._seen[name]
+        if self._voters == {name} and self.committed[-1].term < seen.term:
+            # The only voter elects itself before it syncs. If it dies in between, that term never existed.
+            self._elected.discard((seen.term, name))
+        seen.forget()
 
     def durable(self, name: str) -> int:
         """Return the highest committed index that is durable on a node."""
@@ -463,9 +467,7 @@ class RaftInvariants:
         other = self._leaders.setdefault(term, name)
         if other != name:
             raise Violation("election safety", f"{other} and {name} both lead term {term}")
-        # The only voter elects itself before it syncs. If it dies in between, that term never existed.
-        is_first = len(voters) == 1 and self.committed[-1].term < term
-        if (term, name) in self._elected and not is_first:
+        if (term, name) in self._elected:
             raise Violation("election safety", f"{name} was elected twice in term {term}")
         self._elected.add((term, name))
         self._check_completeness(name, seen, term)
