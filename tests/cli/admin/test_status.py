@@ -116,6 +116,7 @@ class TestVerdicts:
                 {},
                 "the disk of n2 is full",
             ),
+            ({"nodes": [node("n2", memory=0.85)]}, {}, "n2 uses 85% of its memory_max"),
             ({"nodes": [node("n2", problems=["no key"])]}, {}, "n2: no key"),
             ({}, {"http://a:1": "refused"}, "http://a:1 does not respond: refused"),
             (

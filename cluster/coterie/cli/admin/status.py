@@ -12,6 +12,7 @@ import click
 import msgspec
 from msgspec.structs import replace
 
+from coterie.api.schema.base import DATA_MEMORY_MAX
 from coterie.api.schema.durations import roughly
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
@@ -273,6 +274,11 @@ def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
         )
     elif node.storage and node.storage.disk_free_bytes < DISK_FULL_BYTES:
         yield Problem(f"the disk of {node.id} is full, so it may stop soon", "free some space")
+    if node.member == "voter" and (node.memory or 0) > DATA_MEMORY_MAX:
+        yield Problem(
+            f"{node.id} uses {node.memory:.0%} of its memory_max, so the cluster refuses new data",
+            "delete jobs or other objects, or restart the nodes one by one with more memory",
+        )
     if node.storage and node.storage.missing_file:
         yield Problem(
             f"the file {node.storage.missing_file} of {node.id} was deleted or replaced, so a restart "
