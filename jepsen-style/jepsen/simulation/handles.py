@@ -317,7 +317,7 @@ class Program:
             async with (
                 aiohttp.ClientSession() as http,
                 asyncio.timeout(2),
-                http.get(f"http://{address}:1/v1/backup") as backup,
+                http.get(f"http://{address}:1/v1/cluster/backup") as backup,
             ):
                 if backup.ok:
                     check_backup(world, await backup.read(), floor, f"the backup from {address}")
