@@ -447,7 +447,7 @@ def log_skews(skews_ms: Mapping[str, int], skewed: set[str]) -> None:
     again.
 
     Args:
-        skews_ms: by peer, how far its clock is ahead of this node's.
+        skews_ms: the differences of clocks: by peer, how far its clock is ahead of this node's.
         skewed: peers whose clocks differed at the last call; it is updated.
     """
     for peer, skew_ms in skews_ms.items():

@@ -66,7 +66,7 @@ class FairPool:
 
     Attributes:
         total: the sum of all owners.
-        used: by owner, without those that use nothing.
+        used: the used amounts by owner, without those that use nothing.
         of_strangers: the sum of all clients without a token.
         refused: how often `take` has returned False.
     """

@@ -1,11 +1,11 @@
 """The version of Coterie, and that of its formats."""
 
-__version__ = "0.4.0.dev0"
+__version__ = "0.4.0"
 
 FORMAT = 11
 """The version of data folders, backups and the peer protocol. A node refuses all others.
 
-Raising it is a break without an upgrade. After the first release, changes get a feature level instead
+Raising it would be a break without an upgrade. Since release 0.4.0, changes get a feature level instead
 (`api/schema/levels.py`).
 """
 

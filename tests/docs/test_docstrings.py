@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 from typing import Any, Protocol, get_args, get_type_hints
 from unittest.mock import patch
 
@@ -23,6 +24,15 @@ from coterie import errors, testing, types
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.testing import ProcessCluster, VirtualCluster
 from tests.docs.pages import pages, text_of
+
+
+def test_descriptions_of_fields_begin_with_their_noun() -> None:
+    """Not "token: of the grant", which is unclear in a table of the reference."""
+    without_noun = re.compile(r"(?m)^ +[a-z_, ]+: (?:of|that|those|whose) .*")
+    sources = Path(package.__file__).parent.rglob("*.py")
+    assert [
+        line for path in sources for line in without_noun.findall(path.read_text("utf-8"))
+    ] == []
 
 
 def in_reference() -> Iterator[Any]:

@@ -781,7 +781,7 @@ type DrainTicket struct {
 	Ticket string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// of its issuer, which is stopping: drain it only until it is issued again
+	// the session of its issuer, which is stopping: drain it only until it is issued again
 	Session string `json:"session,omitzero"`
 }
 

@@ -928,7 +928,7 @@ export type TicketReleased = {
 };
 /** Let the holder of a ticket finish, and grant it to no other claim. It stays drained until an administrator resumes or removes it, even if its issuer ends or changes. */
 export type DrainTicket = {
-  /** of its issuer, which is stopping: drain it only until it is issued again */
+  /** the session of its issuer, which is stopping: drain it only until it is issued again */
   session?: string | null;
 };
 /** `drained`: no claim gets the ticket. `claimant` still holds it. */
@@ -2575,7 +2575,7 @@ export type DrainTicketCommand = {
   call: "drainTicket";
   name: string;
   ticket: string;
-  /** of its issuer, which is stopping: drain it only until it is issued again */
+  /** the session of its issuer, which is stopping: drain it only until it is issued again */
   session?: string | null;
 };
 /** Let a drained ticket be claimed again. */

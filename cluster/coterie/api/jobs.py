@@ -226,7 +226,7 @@ class ReserveJobs(Command, frozen=True, tag=81):
     Attributes:
         session: the reservations end with this session at the latest.
         hold_ms: how long the reservations last, instead of the TTR of each job, until touched.
-        is_front: for a client of beanstalkd or goyaad. Tubes do not take turns, and their `retry` does
+        is_front: the request is for a client of beanstalkd or goyaad. Tubes do not take turns, and their `retry` does
             not apply.
     """
 

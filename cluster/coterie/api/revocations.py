@@ -30,7 +30,7 @@ class Revoke(Command, frozen=True):
     """Base of the commands that revoke the grants of an object.
 
     Attributes:
-        kind: of the object.
+        kind: the kind of the object.
     """
 
     verb: ClassVar[Verb] = "admin"

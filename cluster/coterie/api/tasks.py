@@ -92,7 +92,7 @@ class Schedule(NamedTuple):
         every_ms: 0 for cron.
         start_ms: first slot of an interval; 0: multiples of `every_ms` since 1970.
         cron: five fields, or six with seconds first; empty for an interval.
-        timezone: of the cron expression, such as "Europe/Berlin".
+        timezone: the time zone of the cron expression, such as "Europe/Berlin".
         catchup_ms: a slot that is later than this is missed; 0: see `default_window_ms`.
         jitter_ms: a slot is due up to this much later.
     """
@@ -202,7 +202,7 @@ class PutTasks(Command, frozen=True, tag=120):
         replace: remove all other tasks of the pool.
         cap: maximum number of tasks per session; 0: its share; None: as before.
         give_back: take tasks away from sessions that are over their share; None: as before.
-        jobs: by the id of a task with a schedule: each of its runs is such a job.
+        jobs: job templates, by the id of a task with a schedule: each of its runs is such a job.
     """
 
     adds: ClassVar[str] = "tasks"
@@ -343,7 +343,7 @@ class SetSlot(Command, frozen=True, tag=129):
     """Set the next slot of a task, which a leader has computed.
 
     Attributes:
-        revision: of the SlotRequest; only the first answer to the latest request counts.
+        revision: the revision of the SlotRequest; only the first answer to the latest request counts.
         slot_ms: wall time; None: the schedule has ended.
         jitter_ms: how much later than `slot_ms` the task is due.
         missed: number of slots before this one that are too late to run.

@@ -158,7 +158,7 @@ class DrainTicket(Command, frozen=True, tag=48):
         Annotated[
             SessionId,
             Meta(
-                description="of its issuer, which is stopping: drain it only until it is issued again"
+                description="the session of its issuer, which is stopping: drain it only until it is issued again"
             ),
         ]
         | None
@@ -231,7 +231,7 @@ class ReleaseTicket(Command, frozen=True, tag=43):
     """Release tickets: end a `hold` in any state, or the claim of `ticket` with `token`.
 
     Attributes:
-        token: without `hold`, None only from clients of ticketd: whatever the token is.
+        token: the fencing token of the claim; without `hold`, None only from clients of ticketd: whatever the token is.
     """
 
     kind: ClassVar[str] = "ticket"

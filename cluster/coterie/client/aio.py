@@ -71,7 +71,7 @@ class AsyncClient:
         policy: retry policy.
         timeout_ms: default time limit of a call, without the time that it waits in a queue.
         clock: a monotonic clock in ms.
-        tls: for HTTPS: a file with trusted certificate authorities (PEM), or an SSL context, for example
+        tls: the settings for HTTPS: a file with trusted certificate authorities (PEM), or an SSL context, for example
             with a client certificate. `host:port` then means HTTPS, and HTTP is rejected. By default,
             the files in COTERIE_CA, COTERIE_CERT and COTERIE_CERT_KEY, or else the system's authorities.
         token: access token, or a `Path` of a file that contains it; by default, that of the environment

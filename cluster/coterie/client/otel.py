@@ -38,8 +38,8 @@ def instrument(
     """Measure the requests of all clients, and add those inside a span to its trace.
 
     Args:
-        tracer_provider: by default, the global one.
-        meter_provider: by default, the global one.
+        tracer_provider: the provider of OpenTelemetry for spans; by default, the global one.
+        meter_provider: the provider of OpenTelemetry for metrics; by default, the global one.
 
     Examples:
         >>> from coterie import otel

@@ -105,7 +105,7 @@ class Ticket:
     Attributes:
         token: the fencing token of its claim.
         issuer: id of the session that issued it; empty for a permanent ticket.
-        data, labels: from its issuer.
+        data, labels: the data and the labels from its issuer.
 
     Examples:
         >>> offer = await session.issue("printers", "floor-1", "10.0.0.7")

@@ -73,7 +73,7 @@ def load(
     """Load the settings of a node.
 
     Args:
-        flags: by key; None or an empty tuple if a flag was not given.
+        flags: the values of the command line, by key; None or an empty tuple if a flag was not given.
         environ: environment of the process; an empty variable counts as not set.
         file: TOML file from a flag; otherwise `COTERIE_CONFIG` may name one.
 

@@ -38,7 +38,7 @@ class TaskWorker:
     """Runs the tasks of some queues in threads.
 
     Args:
-        sender: of Django's signals.
+        sender: the sender of Django's signals.
 
     Raises:
         ValueError: a queue is not one of QUEUES.

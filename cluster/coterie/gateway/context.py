@@ -47,12 +47,12 @@ class Context:
     Attributes:
         clock: monotonic time in seconds.
         operations: the routes of channels, by operation id.
-        route_metrics: by route.
-        unrouted_metrics: of requests that are refused before they have a route.
+        route_metrics: the metrics of requests, by route.
+        unrouted_metrics: the metrics of requests that are refused before they have a route.
         request_timeout_ms: time limit for a command, in addition to its own wait.
         queue_timeout_s: a request that has waited longer for its turn is refused, unless it is urgent.
         slow_s: requests that take longer are logged, except those that wait.
-        confirmations: of places in waiting rooms, when their status is read.
+        confirmations: the confirmations of places in waiting rooms, when their status is read.
         hub: the streams of events.
         polls: the requests that wait for numbered holds.
         principals: finds out who sends a request.

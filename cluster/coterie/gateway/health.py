@@ -39,10 +39,10 @@ def routes(
     """Return the routes of this module.
 
     Args:
-        metrics: for `/metrics`.
+        metrics: the metrics for `/metrics`.
         clock: monotonic seconds, for the age of cached metrics.
         others: all other routes, for the documentation.
-        version: of the product.
+        version: the version of the product.
     """
 
     async def show_metrics(_node: NodeApi, _request: ParsedRequest) -> Response:

@@ -53,7 +53,7 @@ class RequestLimits:
         bytes_max: size of the large requests of principals.
 
     Attributes:
-        lanes: by the number of a `Lane`; health checks have no limit.
+        lanes: the limits, by the number of a `Lane`; health checks have no limit.
         queued: bytes of the operations that channels have not started yet.
         refused: number of requests that were refused because they had waited too long, or by the limits of a channel.
     """

@@ -58,7 +58,7 @@ class Polls:
         """Reply once with the state of the hold, as soon as it does not wait or the poll is over.
 
         Args:
-            reply: to the acquire that has made the hold wait, or to a read.
+            reply: the node's reply to the acquire that has made the hold wait, or to a read.
         """
         if poll not in self._by_hold.get(poll.hold, ()):
             return

@@ -87,7 +87,7 @@ class GatewaySettings:
         keepalives_max: keepalives and releases in progress, which have their own limit.
         waits_max: requests in progress that may wait, for example for a lock.
         connections_max: open connections; fewer if the process may not open enough files.
-        memory_max: of the process in bytes. With access control, all limits together fit into it.
+        memory_max: the memory limit of the process in bytes. With access control, all limits together fit into it.
         request_timeout_ms: timeout of a command, in addition to its own wait.
         queue_timeout_ms: a request that has waited longer for its turn is refused, unless it is urgent.
         head_timeout_ms: timeout of the first request head of a connection.
@@ -153,7 +153,7 @@ class Gateway:
         Args:
             metrics: counts the requests; new by default.
             clock: returns monotonic seconds.
-            routes: without the health checks, which every server has.
+            routes: the routes to serve, without the health checks, which every server has.
         """
         self._node = node
         self._settings = settings or GatewaySettings()

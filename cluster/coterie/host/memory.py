@@ -14,7 +14,7 @@ def available_bytes(root: Path = Path("/")) -> int:
     """Return the memory limit of the container, or else the memory of the machine.
 
     Args:
-        root: of the file system; only tests change it.
+        root: the root of the file system; only tests change it.
     """
     found = [os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")]
     with contextlib.suppress(OSError):

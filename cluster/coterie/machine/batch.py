@@ -35,8 +35,8 @@ class Batches:
         """Keep references to the tables of the machine.
 
         Args:
-            handlers: of all commands.
-            checks: of those that an atomic batch can contain.
+            handlers: the handlers of all commands.
+            checks: the checks of those that an atomic batch can contain.
         """
         self._core = core
         self._handlers = handlers

@@ -53,7 +53,7 @@ class WantedObject(NamedTuple):
     Attributes:
         waits: the session is in the queue.
         holds: the session already holds the object, or a part of it.
-        position: in the queue, or the one that a request would get, from 1.
+        position: the position in the queue, or the one that a request would get, from 1.
         waited_ms, ends_in_ms: time since the start of the wait, and until it times out.
         refusal: outcome of a request without a wait; None if it would be granted.
         obstacles: holders, then waiters ahead.
@@ -292,7 +292,7 @@ class _Graph:
     """The wait-for graph around one session.
 
     Attributes:
-        waits: by session, for all that were examined. A session without waits can continue.
+        waits: the waits by session, for all that were examined. A session without waits can continue.
         waiting: the wait of the first session if it requested the object now; not part of any cycle.
         is_complete: no limit was reached.
     """

@@ -85,7 +85,7 @@ class Holds(Primitive):
     """Executes the acquires and releases that have a number. The holds are stored in their sessions.
 
     Args:
-        refreshers: of all outcomes that contain grants.
+        refreshers: the refreshers of all outcomes that contain grants.
     """
 
     kind = "hold"

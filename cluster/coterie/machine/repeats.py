@@ -31,8 +31,8 @@ class Repeats:
     """Updates stored outcomes.
 
     Args:
-        handlers: of all commands.
-        refreshers: of all outcomes that contain grants.
+        handlers: the handlers of all commands.
+        refreshers: the refreshers of all outcomes that contain grants.
     """
 
     def __init__(

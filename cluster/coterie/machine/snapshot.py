@@ -184,7 +184,7 @@ def dump(core: Core, level: int, index: int, running_digest: bytes) -> Iterator[
 
     Args:
         level: feature level after the last entry.
-        index: of the last entry.
+        index: the log position of the last entry.
     """
     yield [
         "machine",

@@ -274,8 +274,8 @@ class HttpConnection(web.RequestHandler):
     Attributes:
         peer: address and port of the other end.
         client: the same, or behind a trusted proxy, the address of the client of the latest request.
-        names: those in the certificate of the client, if it has one.
-        owner: whose shares it uses; see `coterie.shares`.
+        names: the names in the certificate of the client, if it has one.
+        owner: the principal or address whose shares it uses; see `coterie.shares`.
         first_owner: its owner before the client has sent a token.
         head_bytes: the size of the last complete head. aiohttp keeps it until the next one.
         on_lost: called at once if the client disconnects; the handler is cancelled later.

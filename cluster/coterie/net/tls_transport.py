@@ -76,7 +76,7 @@ class TlsTransport(asyncio.BufferedProtocol, asyncio.Transport):
     with incomplete handshakes.
 
     Attributes:
-        owner: whose turns it uses: during the handshake, the address of the client; then as for its protocol.
+        owner: the owner whose turns it uses: during the handshake, the address of the client; then as for its protocol.
     """
 
     _tcp: asyncio.Transport

@@ -83,7 +83,7 @@ def accept(fields: Mapping[bytes, bytes], subprotocols: Sequence[str]) -> dict[s
     """Return the header fields of the response to an opening handshake.
 
     Args:
-        fields: of a GET request, by lower-case name.
+        fields: the header fields of a GET request, by lower-case name.
 
     Raises:
         ValueError: the request is not a valid handshake. The message starts with the name of a field.

@@ -88,7 +88,7 @@ class NodeApi(Protocol):
         """Submit an internal command, which is repeated until it is applied.
 
         Args:
-            principal: of the client that has caused it, whose turns it takes.
+            principal: the principal of the client that has caused it, whose turns it takes.
         """
 
     def abandon(self, handle: int, /, *, is_cancelled: bool = False) -> None:

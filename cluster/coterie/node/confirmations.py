@@ -17,7 +17,7 @@ class Confirmations:
     """Confirms places in the background. If that fails, the next request of the visitor repeats it.
 
     Args:
-        principal: whose shares the writes use; by default those of the room's principal.
+        principal: the principal whose shares the writes use; by default that of the room.
     """
 
     def __init__(self, node: NodeApi, principal: str | None = None) -> None:

@@ -96,7 +96,7 @@ class Leadership:
         """Log that this node is no longer the leader, and that there is a new one.
 
         Args:
-            leader, term: before the change.
+            leader, term: the leader and the term before the change.
         """
         engine = self._engine
         if leader == self._settings.node:

@@ -83,7 +83,7 @@ def next_steps(members: Members, identities: Mapping[str, str]) -> Iterator[Memb
     """Yield the members that earlier requests need next, one for each node that is not complete.
 
     Args:
-        identities: of the connected peers.
+        identities: the ids of the data folders of the connected peers.
     """
     for name, member in members.nodes.items():
         identity = identities.get(name)

@@ -27,7 +27,7 @@ class NodeStatus:
     clock_skew_ms: how far its wall clock is ahead of this node's; None if unknown.
     newest_level: the newest feature level that its version reads; None if it has not reported recently.
     diverged: its state differs from that of this node; for this node, from that of most nodes.
-    address: of the node for its peers. member: voter, learner, joining (a learner that becomes a voter when
+    address: the address of the node for its peers. member: voter, learner, joining (a learner that becomes a voter when
     it has the log), lost (a member that came back without its data, or with an old copy) or none.
     why_not_promoted: see `membership.why_not_promoted`.
     memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates,

@@ -289,7 +289,7 @@ class Requests:
         process ends.
 
         Args:
-            principal: of the client that has caused it, whose turns it takes.
+            principal: the principal of the client that has caused it, whose turns it takes.
         """
         seq, now = self.pending.next_seq(), self._clock()
         body = self._replica.codec.encode(command)

@@ -198,7 +198,7 @@ def _plain_term(term: str, position: int) -> str:
     """Return one item of a list without `?` and without a range that wraps.
 
     Args:
-        position: of its field in `_FIELDS`.
+        position: the position of its field in `_FIELDS`.
     """
     field = _FIELDS[position]
 

@@ -19,7 +19,7 @@ class NodeSettings:
 
     Attributes:
         peers: addresses of the other nodes by name, as the settings name them.
-        address: of this node for its peers; may be empty.
+        address: the address of this node for its peers; may be empty.
         listen_first: after its start, an empty node takes part in no foundation for this time, in which
             members of an existing cluster dial it.
         round_trip: the longest round trip to a peer; 0 in one data centre. See `after`.
@@ -27,7 +27,7 @@ class NodeSettings:
         http: address of this node's HTTP API for clients.
         fronts: address of every enabled front, by name.
         access: clients need access tokens, and their principals share the memory.
-        key_min_age_ms: for which Idempotency-Keys are kept while this node is the leader.
+        key_min_age_ms: the time for which Idempotency-Keys are kept while this node is the leader.
         memory_max: the memory limit in bytes; 0 if there is none.
         forward_bytes_max: total size of requests that another leader has received and not answered.
         inbox_bytes_max: total size of frames from peers that may wait for the next round.
@@ -42,7 +42,7 @@ class NodeSettings:
         slow_disk_after: a leader whose disk is much slower than that of a follower hands over after
             this time.
         leader_priority: a leader hands over to a voter with a higher one.
-        priority_after: that voter must have been healthy for this time.
+        priority_after: the time for which a voter with a higher priority must have been healthy.
     """
 
     node: str

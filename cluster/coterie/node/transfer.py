@@ -225,7 +225,7 @@ class SyncTimes:
     """The average duration of syncs of one node.
 
     Attributes:
-        mean_s: of the last interval with syncs; 0 if there was none.
+        mean_s: the average of the last interval with syncs; 0 if there was none.
     """
 
     def __init__(self) -> None:

@@ -30,7 +30,7 @@ class WriteWindow:
     """The node counts the places; the gateway lets requests wait while `is_full`.
 
     Args:
-        round_trip: between the nodes, in seconds.
+        round_trip: the round trip between the nodes, in seconds.
 
     Attributes:
         delay_s: the acceptable delay.

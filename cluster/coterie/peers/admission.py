@@ -71,10 +71,10 @@ class PeerHello(msgspec.Struct, frozen=True, kw_only=True):
         cluster: name of the cluster in the settings.
         cluster_id: random id of the cluster; empty for a node that belongs to none yet.
         identity: random id of the data folder; empty for a `Probe`.
-        start: id of this start. history: those of the latest starts of the data folder.
+        start: id of this start. history: the ids of the latest starts of the data folder.
         least, most: feature levels that the node can read.
         began: see `Identity.began`. acknowledged: the known positions of the other side.
-        committed: see `Admission`. sample: of a committed entry. leads: it is the leader.
+        committed: see `Admission`. sample: the digest of a committed entry. leads: it is the leader.
     """
 
     cluster: _Text
@@ -96,12 +96,12 @@ class Admission:
     """Introduces this node, and decides which others are accepted.
 
     Args:
-        identity: of this node's data folder; it stores the starts of the peers.
-        secrets: of the cluster. The first one is used to connect, and all are accepted. They can
+        identity: the identity of this node's data folder; it stores the starts of the peers.
+        secrets: the secrets of the cluster. The first one is used to connect, and all are accepted. They can
             change.
 
     Attributes:
-        members: those in force; None until this node belongs to a cluster.
+        members: the members in force; None until this node belongs to a cluster.
         removed: identities of nodes whose removal is committed. Before that, such a node may still be
             elected, and then it takes the removal back.
         levels: the least and the greatest feature level that this version can read.
@@ -348,7 +348,7 @@ class Admission:
         an old copy for the right one, and spread this error.
 
         Args:
-            position: of this node.
+            position: the log position of this node.
         """
         identity, name = self.identity, sender.node
         self.refused_by.pop(name, None)

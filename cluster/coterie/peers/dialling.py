@@ -61,7 +61,7 @@ class Senders(Generic[C]):
     work together if only one of them knows the address of the other.
 
     Attributes:
-        chosen: by peer.
+        chosen: the connection to send on, by peer.
     """
 
     def __init__(self, observer: Observer) -> None:

@@ -75,7 +75,7 @@ class Engine(Elections):
 
     Args:
         node: name of this node.
-        identity: of its data folder.
+        identity: the random id of its data folder.
         journal, snapshots: recovered from the same disk. If they are empty, the node waits for a leader,
             or for `found`.
         dumper: writes this node's snapshots in the background.
@@ -83,7 +83,7 @@ class Engine(Elections):
         application: the state machine.
         rng: random numbers for election timeouts and nonces.
     Attributes:
-        source: of new entries; set it before the first tick.
+        source: the source of new entries; set it before the first tick.
     Raises:
         EngineFault: journal and snapshots do not match; the message explains what to do.
     """
@@ -485,7 +485,7 @@ class Engine(Elections):
         """Begin the log of a new cluster, durably. The others get it when they have elected this node.
 
         Args:
-            state: of a restored cluster.
+            state: the first state of a restored cluster.
         Raises:
             SnapshotRefused: the state does not fit on the disk; this node is still empty.
         """

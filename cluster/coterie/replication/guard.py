@@ -317,7 +317,7 @@ class LeaderState:
     has to be reset, and no response of an earlier term can count in a later one.
 
     Attributes:
-        pipelines, snapshots, responded_at: by follower.
+        pipelines, snapshots, responded_at: the appends and the snapshot in transit, and the time of the last response, by follower.
         counts_from: by member that was added in this term, the first heartbeat whose response
             counts. An earlier response may be from a former member with this name.
     """

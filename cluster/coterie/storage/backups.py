@@ -43,7 +43,7 @@ class BackupInfo(msgspec.Struct, frozen=True, kw_only=True):
         last_token: the newest fencing token.
         level: feature level of the cluster.
         wall_ms: time in ms since 1970.
-        version: of the node.
+        version: the version of the node.
     """
 
     cluster: str
@@ -161,7 +161,7 @@ class BackupReader:
     """Verifies a backup that is read in pieces of any size.
 
     Args:
-        name, advice: for error messages.
+        name, advice: the texts for error messages.
 
     Attributes:
         info: None until it is received.

@@ -120,7 +120,7 @@ class Disk(Protocol):
         Args:
             name: an existing file.
             size: number of bytes to keep.
-            reserve: as in `create`.
+            reserve: the bytes to preallocate, as in `create`.
             rewrite_from: write the bytes from here to `size` again. After a failed sync, the page
                 cache may contain data that is marked as clean but is not on disk. It must be
                 written again before a sync can make it durable.

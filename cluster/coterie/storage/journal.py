@@ -77,7 +77,7 @@ class JournalCorrupt(Exception):
 
     Attributes:
         file: the segment.
-        offset: of the first invalid byte, if known.
+        offset: the offset of the first invalid byte, if known.
         reason: description of the damage.
     """
 

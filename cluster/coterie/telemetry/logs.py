@@ -31,7 +31,7 @@ class AuditWriter:
     Attributes:
         stream: gets the lines; None: they go through `logging`. There is one for every write, so JSON
             bypasses `logging`, which takes many times as long.
-        formatter: for lines that are not JSON.
+        formatter: the formatter for lines that are not JSON.
     """
 
     def __init__(self, name: str) -> None:

@@ -61,7 +61,7 @@ class MetricValue(NamedTuple):
         value: the current value. None only declares the metric, which may have no series.
         labels: distinguish values with the same name.
         only_rises: the value is a counter.
-        buckets: of a histogram: counts by upper bound, without lower buckets. `value` is the sum.
+        buckets: the counts of a histogram by upper bound, without lower buckets. `value` is the sum.
     """
 
     name: str

@@ -62,7 +62,7 @@ class LocalNode:
         is_silent: commands and reads are accepted and never answered.
         taken: all commands in order of arrival.
         abandoned: handles passed to `abandon`.
-        members: of the cluster; only n1 exists.
+        members: the members of the cluster; only n1 exists.
         http, fronts: the addresses in its status.
         memory_pool: bytes that principals share.
     """

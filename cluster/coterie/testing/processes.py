@@ -154,7 +154,7 @@ class ProcessCluster(Closing):
         Args:
             endpoints: ignored; the client always connects to these nodes by plain HTTP.
             tls: ignored.
-            token: as for `AsyncClient`; ignored if the cluster has no access control.
+            token: the access token, as for `AsyncClient`; ignored if the cluster has no access control.
 
         Examples:
             >>> async with coterie_cluster.async_client() as client:

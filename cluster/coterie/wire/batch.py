@@ -110,7 +110,7 @@ def decode(data: bytes | memoryview, codec: commands.Codec | None = None) -> Log
     """Decode one entry.
 
     Args:
-        codec: of the feature level before this entry; the newest one by default.
+        codec: the codec of the feature level before this entry; the newest one by default.
 
     Raises:
         WireError: the envelope is malformed or has another version. Invalid requests do not raise.

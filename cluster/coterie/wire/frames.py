@@ -65,7 +65,7 @@ class Append(RaftMessage, frozen=True, tag=1):
 class SnapshotHead(msgspec.Struct, frozen=True, array_like=True):
     """Identifies a snapshot file.
 
-    index, term: of the last entry that the state includes. size, crc: bytes and CRC-32 of the
+    index, term: the position and the term of the last entry that the state includes. size, crc: bytes and CRC-32 of the
     whole file. level: feature level of the cluster at that position. members: the encoded `Members`
     in force at that position; empty if they are not known.
     """
@@ -277,7 +277,7 @@ class FoundingRequest(PeerMessage, frozen=True, tag=30):
 class FoundingResponse(PeerMessage, frozen=True, tag=31):
     """If `error` is None, the sender agrees.
 
-    identity: of its data folder. newest_level, wall_ms: see `Status`.
+    identity: the random id of its data folder. newest_level, wall_ms: see `Status`.
     """
 
     id: Count

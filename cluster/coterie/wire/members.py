@@ -50,7 +50,7 @@ class Members(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes:
         cluster_id: random id, created with the cluster. It tells apart clusters with the same name.
-        nodes: by name.
+        nodes: the members by name.
         removed: identities of the latest nodes that were removed; peers refuse them.
         last_start: the highest `first_start` so far.
         former: the latest addresses that members have left.

@@ -156,7 +156,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, gc=False):
         internal: fields that are not in the response.
         flatten: field that is not a member of the response, but whose members are.
         countdowns: fields with a remaining time, which has decreased when a request is repeated.
-        since, newer: as for commands.
+        since, newer: feature levels, as for commands.
     """
 
     since: ClassVar[int] = 1

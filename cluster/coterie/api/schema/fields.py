@@ -147,7 +147,7 @@ def payload_of(data: bytes | None, is_text: bool | None) -> str | Octets | msgsp
     """Return the payload of a response.
 
     Args:
-        data: as the state machine stores it; None is returned as None.
+        data: the value as the state machine stores it; None is returned as None.
         is_text: the client sent it as text; None: as another JSON value.
     """
     if data is None:

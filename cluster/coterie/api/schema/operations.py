@@ -79,7 +79,7 @@ class Operation:
 
     Attributes:
         method: HTTP method in capitals.
-        path: with names in braces; each stands for one segment.
+        path: the URL path, with names in braces; each stands for one segment.
         summary: one sentence.
         command: None for an operation that changes nothing.
         response: an outcome, or the Struct of the body; None for an empty or non-JSON body.

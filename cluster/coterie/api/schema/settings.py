@@ -25,7 +25,7 @@ class Settings:
     """The settings of one kind of object.
 
     Args:
-        names: as in a command. A body has `x_ms` as `x`; for other differences, write `in_body=in_command`,
+        names: the names of the settings, as in a command. A body has `x_ms` as `x`; for other differences, write `in_body=in_command`,
             with commas between several fields. `a.b` is a part of the setting `a`. The position of a name
             is its bit in `kept`, which is in the log: add new ones at the end.
     """

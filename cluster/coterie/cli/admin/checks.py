@@ -235,7 +235,7 @@ def front_rights(config: Config, rights: Iterable[str] | None) -> list[Finding]:
     """Check that `front_role` allows all requests of the fronts.
 
     Args:
-        rights: of that role; None if it does not exist.
+        rights: the rights of that role; None if it does not exist.
     """
     check, role = "front role", config.front_role
     needed = {name: RIGHTS[name] for name in config.fronts if name in RIGHTS}

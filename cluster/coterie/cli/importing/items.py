@@ -53,7 +53,7 @@ class ImportSource:
     """The content of a file or folder.
 
     Attributes:
-        items: in the order in which they are imported.
+        items: the objects, in the order in which they are imported.
         failed: items that cannot be imported.
         notes: messages for the user.
     """

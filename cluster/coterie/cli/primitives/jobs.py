@@ -117,7 +117,7 @@ def for_all(member: str, client: BlockingClient, request: Request) -> dict[str, 
     """Repeat a request until it has covered all jobs that exist now.
 
     Args:
-        member: of the response, with the number of jobs that one request has changed.
+        member: the field of the response, with the number of jobs that one request has changed.
     """
 
     def some() -> dict[str, Any]:

@@ -67,7 +67,7 @@ class CliParameter:
     """An argument or option of a subcommand.
 
     Attributes:
-        name: of the field in the request.
+        name: the name of the field in the request.
         flag: such as `--session`; empty for an argument.
         location: part of the request; `bearer` is the header Authorization.
         kind: type of the value. A `payload` is text, or bytes as base64; a `time` is in milliseconds.
@@ -92,7 +92,7 @@ class Verb:
     """A subcommand that sends requests to one operation of the API.
 
     Attributes:
-        columns: of the table of items; without columns, all fields of each item are shown.
+        columns: the columns of the table of items; without columns, all fields of each item are shown.
         items: field of the response that contains the items; None: the response is the only item.
         id_field: field of each item that `-o name` prints.
         done_text: output if the response is empty.

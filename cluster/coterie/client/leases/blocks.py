@@ -23,7 +23,7 @@ class _Exit(partial[T]):
     """The exit method of one block.
 
     Attributes:
-        frame: of the code that has looked it up; None once the block has started.
+        frame: the stack frame of the code that has looked it up; None once the block has started.
     """
 
     frame: FrameType | None

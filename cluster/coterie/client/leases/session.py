@@ -80,9 +80,9 @@ class SessionLease:
     The lease is lost when this object is garbage-collected. `AsyncSession` and the held objects refer to it.
 
     Attributes:
-        id, secret, token: of the session; empty and 0 until it is open.
-        numbers: for new holds.
-        holds: by number, even if the program has dropped their objects. Only nested readers have the same number.
+        id, secret, token: the public id, the secret and the token of the session; empty and 0 until it is open.
+        numbers: the source of numbers for new holds.
+        holds: the holds by number, even if the program has dropped their objects. Only nested readers have the same number.
         revoked: the numbers among these that are known to be revoked; each renewal names them.
         releases: limits the releases in progress, if there are many holds.
         waiter_release: held during the release of a waiter, once the session is lost.

@@ -236,7 +236,7 @@ class Operation(Generic[R]):
 
         Args:
             names: the names in the path, in order.
-            fields: of the body, or the query of GET and DELETE. None is left out, and `x_ms` is sent as the
+            fields: the fields of the body, or the query of GET and DELETE. None is left out, and `x_ms` is sent as the
                 duration `x`.
         """
         values: dict[str, Any] = {}

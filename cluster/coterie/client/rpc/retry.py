@@ -112,7 +112,7 @@ class Send(msgspec.Struct, frozen=True):
     """Step: send a request to a node, with a time limit of `timeout_ms`.
 
     Attributes:
-        request: that of the call, perhaps with a shorter wait.
+        request: the request of the call, perhaps with a shorter wait.
         cluster_id: nodes of other clusters must refuse it.
         sent_ms: the current time.
         pause_ms: call `resumed` if no attempt ends within this time; None: wait until one ends.
@@ -320,7 +320,7 @@ class Call(msgspec.Struct, eq=False):
     Most calls have one attempt, so the state for retries begins as shared constants.
 
     Attributes:
-        backoff: by default, created from the policy at the first pause.
+        backoff: the pauses between attempts; by default, created from the policy at the first pause.
         may_overlap: if the request allows it, another node is asked as well when a response is overdue.
     """
 

@@ -69,7 +69,7 @@ class Transport:
 
     Attributes:
         polls: by endpoint, functions that cancel its watches and waiting requests.
-        subscribers: by the id of the session.
+        subscribers: the receivers of pushes, by the id of the session.
     """
 
     def __init__(

@@ -38,7 +38,7 @@ class Place(msgspec.Struct, eq=False):
     Attributes:
         count: number of places.
         tube: for a put, its path.
-        channel: that of a put; None if it is unknown.
+        channel: the channel of a put; None if it is unknown.
         follows: an earlier put of its tube was in progress when it started.
     """
 

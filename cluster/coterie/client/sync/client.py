@@ -410,7 +410,7 @@ class Session(SessionMixin):
             labels: only tickets with all these labels.
             count: number of tickets, up to 16. They are claimed in one step, all or none.
             wait: maximum time to wait.
-            priority: in the queue; smaller numbers are served first.
+            priority: the rank in the queue; smaller numbers are served first.
             note: what it is claimed for; other clients see it.
             on_state: called with "grace", "held" or "lost" when the state changes.
 
@@ -761,7 +761,7 @@ class Client(ClientMixin):
         policy: retry policy.
         timeout_ms: default time limit of a call, without the time that it waits in a queue.
         clock: a monotonic clock in ms.
-        tls: for HTTPS: a file with trusted certificate authorities (PEM), or an SSL context, for example
+        tls: the settings for HTTPS: a file with trusted certificate authorities (PEM), or an SSL context, for example
             with a client certificate. `host:port` then means HTTPS, and HTTP is rejected. By default,
             the files in COTERIE_CA, COTERIE_CERT and COTERIE_CERT_KEY, or else the system's authorities.
         token: access token, or a `Path` of a file that contains it; by default, that of the environment

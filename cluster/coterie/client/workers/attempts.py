@@ -19,7 +19,7 @@ class AttemptService(Service):
     """Calls handlers with jobs or tasks, several at a time.
 
     Args:
-        connection: of the client.
+        connection: the connection of the client.
         name: name in logs.
         concurrency: number of attempts at the same time.
         max_run_time: time limit of an attempt. An attempt that takes longer has failed.

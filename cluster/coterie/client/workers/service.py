@@ -179,7 +179,7 @@ class Service:
     """Calls handlers until it is stopped.
 
     Args:
-        connection: of the client that stops it when it is closed.
+        connection: the connection of the client that stops it when it is closed.
         name: name in logs, and of the threads.
         max_run_time: time limit of a handler.
     """

@@ -50,7 +50,7 @@ class BeanstalkdStats:
     Attributes:
         ops: number of requests by command.
         producers, workers: current connections that have put a job, or reserved one.
-        total_connections: since the start.
+        total_connections: the number of connections since the start.
         is_draining: this node refuses puts.
         name: 16 random hex digits, different after each start.
         started_s: time of a monotonic clock.

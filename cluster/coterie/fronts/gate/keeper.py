@@ -54,7 +54,7 @@ class Visit(NamedTuple):
     Attributes:
         passes, firsts: the values of its cookies for the room.
         is_page: it is the GET of a page. No other request leads to a new place.
-        address: of the visitor, which may take `limit` places in a minute; 0 for no limit.
+        address: the IP address of the visitor, which may take `limit` places in a minute; 0 for no limit.
     """
 
     room: str

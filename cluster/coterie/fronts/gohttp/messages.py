@@ -26,8 +26,8 @@ class GoRequest:
 
     Attributes:
         path: percent-decoded.
-        raw_path: as received.
-        raw_query: as received, without the question mark.
+        raw_path: the path as received.
+        raw_query: the query as received, without the question mark.
         headers: first value of each field; names are case-insensitive.
         peer: the client's address and port, like Go's `RemoteAddr`.
     """

@@ -55,7 +55,7 @@ class ServeMux:
     """net/http's router.
 
     Args:
-        handlers: by pattern; the first pattern that matches is used.
+        handlers: the handlers by pattern; the first pattern that matches is used.
     """
 
     def __init__(self, handlers: Mapping[str, Handler]):
@@ -93,7 +93,7 @@ class HttpRouter:
     It matches the decoded path, so an escaped slash separates segments.
 
     Args:
-        handlers: by pattern; every pattern has a method.
+        handlers: the handlers by pattern; every pattern has a method.
     """
 
     def __init__(self, handlers: Mapping[str, Handler]):

@@ -65,7 +65,7 @@ class GoServer:
     then, while many of them exit after an error status.
 
     Args:
-        name: for log messages.
+        name: the name of the front, for log messages.
         serve: responds to each request; cancelled when its client disconnects.
         connections_max: for a further connection, the longest idle one is closed; if there is none,
             the new one.

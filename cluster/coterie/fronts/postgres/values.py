@@ -65,7 +65,7 @@ def decode(raw: bytes | None, oid: int, *, is_binary: bool) -> Any:
     """Convert a parameter to a Python value.
 
     Args:
-        oid: of its type; an unknown one is treated as text.
+        oid: the object id of its type; an unknown one is treated as text.
 
     Raises:
         SqlError: the value is not valid.

@@ -24,7 +24,7 @@ class FrontContext:
         clock: monotonic time in seconds.
         wall_ms: milliseconds since 1970, for the protocols only, never for leases.
         random_bytes: returns this number of unpredictable bytes.
-        version: of Coterie.
+        version: the version of Coterie.
         hosts: names of this node for browsers, in lower case; see `net.browsers`.
         trusted_proxies: their header fields name the address of a client.
     """

@@ -76,10 +76,10 @@ class NodeClient:
 
     Args:
         guard: None if clients may do everything.
-        kind: of the objects that clients read.
+        kind: the kind of the objects that clients read.
         timeout_s: how long a request may wait for a leader, or for space in a full queue.
         clock: monotonic time in seconds.
-        window: to share with other clients.
+        window: a window of writes to share with other clients.
     """
 
     def __init__(
@@ -165,7 +165,7 @@ class NodeClient:
         """Return the local state when it contains everything acknowledged before this call.
 
         Args:
-            name: of the object to read; by default, the clients need the right to read all of them.
+            name: the name of the object to read; by default, the clients need the right to read all of them.
 
         Raises:
             CoterieError: there was no leader in time, or a right is missing.

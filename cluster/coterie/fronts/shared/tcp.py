@@ -98,7 +98,7 @@ class TcpServer:
     replaces one that has never sent anything.
 
     Args:
-        name: for log messages.
+        name: the name of the front, for log messages.
         connections_max: further connections are closed immediately.
         negotiates_tls: connections are not encrypted until `serve` calls `TlsTransport.start_tls`.
     """

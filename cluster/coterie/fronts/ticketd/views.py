@@ -29,7 +29,7 @@ class ClientData(msgspec.Struct, frozen=True):
 
     Attributes:
         src: the client's address and port.
-        ttl: in ms; may be zero or negative.
+        ttl: the remaining time in ms; may be zero or negative.
     """
 
     src: str

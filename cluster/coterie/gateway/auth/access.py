@@ -54,7 +54,7 @@ def check(
     """Refuse a request that its principal may not send.
 
     Args:
-        command: of a request that changes the state.
+        command: the command of a request that changes the state.
 
     Returns:
         the request, which lists only what the principal may read; and the rights that it needs.

@@ -85,8 +85,8 @@ class Channel:
         authorization: the header field of the handshake, for operations without their own.
 
     Attributes:
-        sessions: those whose pushes it gets.
-        credentials: of the last renewal of each principal.
+        sessions: the sessions whose pushes it gets.
+        credentials: the credentials of the last renewal of each principal.
     """
 
     def __init__(

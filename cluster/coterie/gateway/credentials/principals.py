@@ -53,7 +53,7 @@ class Principal:
     """A client, with its rights.
 
     Attributes:
-        name: as its token says; empty if it is unknown.
+        name: the name, as its token says; empty if it is unknown.
         mark: end of the ids of its sessions.
         expires_ms: wall time at which its token expires.
         rate: requests per second that it may send to each node; None without a limit.
@@ -151,7 +151,7 @@ class Principals:
     """Finds the principals of requests.
 
     Args:
-        secrets: of the cluster; the root token is derived from each of them. They can change.
+        secrets: the secrets of the cluster; the root token is derived from each of them. They can change.
         issuers: their JWTs are accepted as access tokens.
 
     Attributes:
@@ -179,7 +179,7 @@ class Principals:
         """Return the principal of a request.
 
         Args:
-            names: in the certificate of the client. They count if there is no token.
+            names: the names in the certificate of the client. They count if there is no token.
 
         Raises:
             Problem: the client is unknown, but access control is on.

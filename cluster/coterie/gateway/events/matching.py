@@ -34,7 +34,7 @@ class Filter(NamedTuple):
 
     Attributes:
         prefixes: a key of the event starts with one of them; empty: any event.
-        session: of the event; None: any.
+        session: the session of the event; None: any.
         reader: the client that gets the events; it gets only those that it may see. None: all events.
     """
 
@@ -46,7 +46,7 @@ class Filter(NamedTuple):
         """Return whether an event matches.
 
         Args:
-            keys: of the event; the caller has them already.
+            keys: the index keys of the event; the caller has them already.
         """
         if self.session is not None and event.session != self.session:
             return False

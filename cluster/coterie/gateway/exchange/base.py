@@ -63,13 +63,13 @@ class Exchange(msgspec.Struct, eq=False):
     """One request in progress. Its methods are in the order of its steps.
 
     Attributes:
-        owner: whose shares it uses; see `coterie.shares`.
+        owner: the principal or address whose shares it uses; see `coterie.shares`.
         arrived_at: monotonic seconds.
         key: the Idempotency-Key.
         id, size: on a channel, the id of the operation and its length.
-        path: as the client has sent it; empty if it has sent an operation id.
-        names: those of the path, once they are decoded.
-        secrets: of the sessions that it opens.
+        path: the URL path as the client has sent it; empty if it has sent an operation id.
+        names: the names of the path, once they are decoded.
+        secrets: the secrets of the sessions that it opens.
         is_windowed: it has waited for room in the window of the node; see `node.window`.
         waits: the client accepts a delay of the response.
         is_abandoned: the client does not wait for the response any more.
@@ -131,7 +131,7 @@ class Exchange(msgspec.Struct, eq=False):
         """Check the token, decode the request, and begin its work.
 
         Args:
-            message: for `Client.decode`. It is not kept, because a request may wait for an hour.
+            message: the encoded request, for `Client.decode`. It is not kept, because a request may wait for an hour.
             is_current: the local state reflects every write acknowledged before the request.
         """
         try:

@@ -51,7 +51,7 @@ def document(routes: Iterable[Route], version: str) -> bytes:
 
     Args:
         routes: all routes, in the order of the documentation.
-        version: of Coterie.
+        version: the version of Coterie.
     """
     all_routes = tuple(routes)
     structs: list[type[msgspec.Struct]] = [ProblemDocument, *replies.REASONS.values()]

@@ -44,8 +44,8 @@ def routes(
 
     Args:
         tag: heading in the OpenAPI document.
-        views: by method and path, for the operations that read.
-        makers: of commands that cannot be derived from the request.
+        views: the functions that create views, by method and path, for the operations that read.
+        makers: the constructors of commands that cannot be derived from the request.
         more: attributes of a route that its operation does not have, such as `seal`.
     """
     made = {

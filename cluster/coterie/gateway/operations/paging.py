@@ -51,7 +51,7 @@ def scan(
     The page also ends after STEPS_MAX, even if it is empty.
 
     Args:
-        candidates: in order, each with its key, the steps that its check took, and the object if it matches.
+        candidates: the examined objects in order, each with its key, the steps that its check took, and the object if it matches.
         view: returns the row of an object.
         limit: maximum number of rows.
         weight: returns the number of entries in a row.

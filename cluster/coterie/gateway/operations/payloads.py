@@ -49,7 +49,7 @@ def to_bytes(payload: object, field: str, bytes_max: int) -> tuple[bytes, bool |
     """Return the bytes of a payload, and whether it is text; None: it is JSON.
 
     Args:
-        payload: as decoded from the request.
+        payload: the value as decoded from the request.
         field: name in error messages.
         bytes_max: maximum size of the bytes, not of their encoding.
 

@@ -58,12 +58,12 @@ class Route:
 
     Attributes:
         method: HTTP method in capitals.
-        path: with names in braces; each matches one whole segment.
+        path: the URL path, with names in braces; each matches one whole segment.
         summary: one sentence for the documentation.
         tag: group in the documentation.
         body: Struct of the request body.
         answer: Struct of the response body; None if it is empty or not JSON.
-        status: of a successful response.
+        status: the HTTP status of a successful response.
         also: further statuses of successful responses, with the same body.
         codes: problem codes, except for those that all routes have.
         query: query parameters.
@@ -124,7 +124,7 @@ class Route:
 
         Args:
             path, query: still percent-encoded.
-            names: those in the path, if the router has decoded them.
+            names: the names in the path, if the router has decoded them.
 
         Raises:
             Problem: `bad_request`.

@@ -109,7 +109,7 @@ class NewSecrets:
         """Return the command with the nonces of new secrets.
 
         Args:
-            mark: of the principal to which the sessions belong.
+            mark: the mark of the principal to which the sessions belong.
         """
         if type(command) is Batch:
             sealed = (self.seal(one, mark, at) for at, one in enumerate(command.commands))

@@ -77,11 +77,11 @@ class Core:
         arrivals: number of waits that ever began.
         parked: number of current waits.
         decisions: the latest ends of the waits of holds.
-        principal: of the current request. The objects that it creates count for it; see `accounts.py`.
+        principal: the principal of the current request. The objects that it creates count for it; see `accounts.py`.
         limited: the principal whose shares are checked. It is empty while an atomic batch is executed,
             which was checked before.
         answers: outcomes of the current entry so far.
-        events: of the current entry so far.
+        events: the events of the current entry so far.
         headroom: number of objects for which limits must have room; more than 1 only while the
             commands of an atomic batch are checked.
         pending: kind and name of the objects with hand-overs or clean-up for which no steps were left, in the
@@ -164,7 +164,7 @@ class Core:
             limit: number of such objects in the cluster.
             new: names of objects that do not exist.
             principal: their owner, if it is not that of the current request.
-            kind: of grants, if the objects have no owner, and count only as grants of their holders.
+            kind: the kind of grants, if the objects have no owner, and count only as grants of their holders.
         """
         if new:
             if principal is None:
@@ -186,7 +186,7 @@ class Core:
         """Return the refusal if more objects without names exceed a limit, or the principal's share of it.
 
         Args:
-            kind: as in `accounts.OBJECT_BYTES`.
+            kind: the kind as in `accounts.OBJECT_BYTES`.
             what: see `QueueFull`.
             total: number of such objects in the cluster.
         """

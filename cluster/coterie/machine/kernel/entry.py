@@ -51,7 +51,7 @@ class Group(msgspec.Struct, frozen=True):
     Attributes:
         ack: for all requests with smaller numbers, the origin has received the outcome, or knows that
             they wait. Their outcomes can be dropped.
-        requests: in order of their numbers.
+        requests: the requests, in order of their numbers.
         delivered: log position up to which the origin has received the outcomes of waiting requests.
     """
 

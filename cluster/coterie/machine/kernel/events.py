@@ -21,10 +21,10 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
     Attributes:
         what: type of the event: granted, released, lost, expired, issued, revoked, put, reserved, …
-        kind: of the object.
-        name: of the object.
+        kind: the kind of the object.
+        name: the name of the object.
         session: None if the event concerns no session.
-        token: of the grant; 0 if there is none.
+        token: the fencing token of the grant; 0 if there is none.
         more: further members, in order. The one named in `PARTS` identifies a part of the object.
     """
 

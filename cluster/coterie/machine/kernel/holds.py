@@ -25,10 +25,10 @@ class Hold(msgspec.Struct, eq=False):
     """A hold that has not ended. It has either a `wait` or a `grant`.
 
     Attributes:
-        kind, name: of its object. The name is empty for several locks.
+        kind, name: the kind and the name of its object. The name is empty for several locks.
         fingerprint: digest of the modes, counts and other names in its acquire.
         grant: the response to its acquire, without the data of tickets.
-        tokens: those of the grant that the session has not released. They may be revoked.
+        tokens: the fencing tokens of the grant that the session has not released. They may be revoked.
     """
 
     number: int

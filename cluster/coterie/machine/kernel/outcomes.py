@@ -85,9 +85,9 @@ class RequestMemory:
     """Stored outcomes.
 
     Attributes:
-        origins: by node.
+        origins: the stored outcomes, by node.
         keys: the Idempotency-Keys of users.
-        slots: those of client libraries.
+        slots: the slots of client libraries.
         waiting: the waits by request, sorted.
     """
 
@@ -141,7 +141,7 @@ class RequestMemory:
         """Replace the wait of a request by its outcome.
 
         Args:
-            index: of the current entry.
+            index: the log position of the current entry.
         """
         answers = self.origins.get(request.node)
         if answers is not None and answers.boot == request.boot and request.seq in answers.by_seq:

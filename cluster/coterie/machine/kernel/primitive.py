@@ -70,7 +70,7 @@ class Layout(Generic[L]):
         """Return the record of an object.
 
         Args:
-            fields: those that only the record has, or that it has in another form.
+            fields: the fields that only the record has, or that it has in another form.
         """
         row = [*self._values(live)]
         for name, value in fields.items():
@@ -147,9 +147,9 @@ class Blocker(NamedTuple):
 
     Attributes:
         session: None if it has none, such as an anonymous worker.
-        token: of its grant; None for a waiter.
+        token: the fencing token of its grant; None for a waiter.
         since_ms: cluster time since when it holds or waits.
-        position: in the queue, from 1; None for a holder.
+        position: the position in the queue, from 1; None for a holder.
         note: what a holder said it holds the object for.
     """
 
@@ -177,15 +177,15 @@ class Primitive:
 
     Attributes:
         kind: name of the kind, as in ("lock", "orders").
-        names: of its objects, sorted. Whatever creates one calls `Core.full` before, and adds it to
+        names: the names of its objects, sorted. Whatever creates one calls `Core.full` before, and adds it to
             `Core.accounts`.
-        handlers: by type of command.
-        refreshers: by type of outcome, for those that contain grants; see `repeats.py`.
+        handlers: the functions that execute commands, by type of command.
+        refreshers: the functions that make a repeated outcome current, by type of outcome, for those that contain grants; see `repeats.py`.
         timers: functions to call for due deadlines, by their kind (`deadlines.py`).
-        tables: of its snapshot.
-        checks: by type of command, for those that an atomic batch can contain.
-        growths: by type of command, for those that store data.
-        savings: by type of command, for those that remove data to make room for other data.
+        tables: the tables of its snapshot.
+        checks: the functions that return a refusal without any change, by type of command, for those that an atomic batch can contain.
+        growths: the functions that return the memory that a command needs, by type of command, for those that store data.
+        savings: the functions that return the memory that a command frees, by type of command, for those that remove data to make room for other data.
     """
 
     kind: str

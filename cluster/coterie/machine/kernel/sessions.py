@@ -75,9 +75,9 @@ class Session:
             deadline.
         remains_until_ms: for clients of ticketd: when the tickets of the closed session end; 0: they
             ended with it.
-        principal: that has opened it. Its grants count for this principal, too.
+        principal: the principal that has opened it. Its grants count for this principal, too.
         is_temporary: an acquire has opened it, and it is closed when it holds and waits for nothing.
-        is_opening: that acquire still waits, so no client knows the session or its deadline.
+        is_opening: the acquire that has opened it still waits, so no client knows the session or its deadline.
         accounts: None without a principal.
     """
 

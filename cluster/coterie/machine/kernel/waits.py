@@ -22,9 +22,9 @@ class QueueEntry:
     """Base of entries in the queues of all primitives.
 
     Attributes:
-        kind: of the primitive.
+        kind: the kind of the primitive.
         has_payload: its grant contains data of any size.
-        name: of the object.
+        name: the name of the object.
         session: None for waiters without a session.
         arrival: `order` of its first wait, which orders the entries of the whole cluster.
         since_ms: cluster time since when its owner waits.
@@ -87,9 +87,9 @@ class Parked:
     Attributes:
         order: order of arrival, unique among all waits.
         deadline_ms: cluster time at which it times out; DISARMED once it has ended.
-        requests: in order of arrival.
+        requests: the waiting requests, in order of arrival.
         key: Idempotency-Key of the requests.
-        fingerprint: of the first request with the key.
+        fingerprint: the fingerprint of the first request with the key.
         hold: the number of its hold in the session of the entry; 0 if it belongs to requests.
     """
 

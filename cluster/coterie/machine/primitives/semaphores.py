@@ -96,7 +96,7 @@ class Semaphore:
 
     Attributes:
         held: total units of all grants; more than the limit only after it was lowered.
-        holders: by token, in order of grant. In a plain dict, finding the oldest grant becomes slow
+        holders: the holders by token, in order of grant. In a plain dict, finding the oldest grant becomes slow
             after many were removed.
         queue: (priority, arrival, entry), sorted. Invariant: the first one does not fit.
     """

@@ -33,7 +33,7 @@ class FifoTicket:
     Attributes:
         secret: the whole ticket, as its client has it.
         number: order among all tickets; the token at which it was taken.
-        token: of the accepted turn, or of the notification; 0 before.
+        token: the token of the accepted turn, or of the notification; 0 before.
         since_ms: time of the last change of state.
         timer: ends the state; None without a timeout.
         receivers: number of clients that received the turn and may still be connected.
@@ -97,12 +97,12 @@ class Fifo:
 
     Attributes:
         number: order among all queues; the token of its creation.
-        drops_tickets: as in `CreateFifo`.
+        drops_tickets: the setting, as in `CreateFifo`.
         deadline_ms: when it is deleted, unless it is used before; DISARMED if it has no such
             timeout, and possibly while it is in use.
         entries: number of tickets with waiting requests.
         queue: tickets by number; None before the first.
-        holds: from acceptance to end.
+        holds: the durations of turns, from acceptance to end.
         ending: "deleted" or "unused" while its tickets are removed; else empty.
     """
 

@@ -18,7 +18,7 @@ def max_failures(job: Job, *, is_front: bool = False) -> int:
     """Return the number of failures after which a job is given up; 0: no limit.
 
     Args:
-        is_front: for a worker of beanstalkd or goyaad. These have no limit, unless the job has its own.
+        is_front: the attempt is for a worker of beanstalkd or goyaad. These have no limit, unless the job has its own.
     """
     if job.dead_letter is not None and job.dead_letter.after:
         return job.dead_letter.after

@@ -88,7 +88,7 @@ class FinishedJobs:
     """All finished jobs that are kept.
 
     Attributes:
-        by_id: in the order in which they have finished.
+        by_id: the jobs, in the order in which they have finished.
         bytes: their memory.
     """
 

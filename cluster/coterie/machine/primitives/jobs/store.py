@@ -58,9 +58,9 @@ class JobStore:
     """All live jobs and the tubes they are in.
 
     Attributes:
-        jobs: by id, in order of ids.
-        tubes: by name, sorted.
-        kept: those that clients of beanstalkd keep.
+        jobs: the jobs by id, in order of ids.
+        tubes: the tubes by name, sorted.
+        kept: the tubes that clients of beanstalkd keep.
         finished: jobs that are kept after they were done or cancelled.
         scheduled: jobs of schedules that are in progress.
         last_id: id of the newest job.

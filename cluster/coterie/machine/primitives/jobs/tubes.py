@@ -47,8 +47,8 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
 
     Attributes:
         earlier_failures: the part of `failures` before the last kick or move to a dead letter tube.
-        traceback: of the last error.
-        dead_after: of the rule that has moved the job, which applies again after a retry; 0 without one.
+        traceback: the traceback of the last error.
+        dead_after: the limit of the rule that has moved the job, which applies again after a retry; 0 without one.
         ready_ms: cluster time at which the job last became ready; 0 if unknown.
         started_ms: wall time of the last reservation; 0 without one.
         deaths: the last failures in a row that were a timeout or an expired session.
@@ -490,14 +490,14 @@ class Tube:
         number: tubes are numbered in order of creation.
         queues: queues of jobs by state.
         ready, delayed: two of these queues.
-        waiters: in order of arrival.
+        waiters: the waiting workers, in order of arrival.
         keys: ids of jobs by key; None if empty.
         keepers: tokens by session that keeps the tube; None if empty.
         urgent: number of ready jobs with a priority below URGENT_BELOW.
         dead: number of jobs that were moved here as dead letters.
         group_limit, rate, keep_ms, retry: its settings.
         groups: None if no job has a group.
-        turn: that of the jobs without a group, which take turns with the groups; see `Group`.
+        turn: the turn of the jobs without a group, which take turns with the groups; see `Group`.
         served: token of its last reservation, or the last token before its creation. Among the tubes of
             a worker, the one with the smallest is next.
         starts: recent reservations; see `rates.py`.

@@ -41,7 +41,7 @@ class LockQueueEntry(QueueEntry):
     Attributes:
         locks: the lock and whether it is wanted in shared mode, in order of name. `name` is the first one.
         is_several: it is for several locks, even if it names only one, and has their kind of outcome.
-        principal: of its session.
+        principal: the principal of its session.
     """
 
     kind: ClassVar[str] = KIND
@@ -76,7 +76,7 @@ class Lock(msgspec.Struct, eq=False):
     """A lock with holders or waiters.
 
     Attributes:
-        holders: by token, in order of grant; more than one only if all are shared.
+        holders: the holders by token, in order of grant; more than one only if all are shared.
         queue: (priority, arrival, entry), sorted. If the lock is free, the first entry also waits for
             other locks.
     """

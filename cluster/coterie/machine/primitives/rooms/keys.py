@@ -15,7 +15,7 @@ class RoomKeys(NamedTuple):
     """The secret of a room, and the versions of its admission key.
 
     Attributes:
-        number: of the version that signs.
+        number: the number of the version that signs.
         oldest: versions from this one on are accepted until the wall time `oldest_until_ms`.
     """
 

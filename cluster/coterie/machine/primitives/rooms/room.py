@@ -43,17 +43,17 @@ class Room:
     """One waiting room.
 
     Attributes:
-        token: of its creation.
+        token: the token of its creation.
         joined: number of places assigned.
         steps: the steps whose places have not expired, oldest first.
         expired_to: places up to this one have expired.
         since_ms: time of the last step, or of the creation.
-        timer: of the next step, or round of the gate; None while no visitor waits, or the room is closed.
+        timer: the timer of the next step, or round of the gate; None while no visitor waits, or the room is closed.
         opening: None if the room has opened.
-        lottery: of the last opening. Before it, its size is 0.
+        lottery: the lottery of the last opening. Before it, its size is 0.
         is_served: the setting `gate`.
         gate: None until the room is served. It stays afterwards, or all skipped places would be active.
-        rate, stay_ms, stay_max_ms: as they were set; None for the default.
+        rate, stay_ms, stay_max_ms: the settings as they were set; None for the default.
         check_every_ms: see `CheckedRoom`.
     """
 

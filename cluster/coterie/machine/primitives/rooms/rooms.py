@@ -282,7 +282,7 @@ class Rooms(Primitive):
         """Return the status of a place; None if this room did not assign it.
 
         Args:
-            token: of the creation of the room.
+            token: the token of the creation of the room.
             wall_ms: the current wall time; by default that of the last log entry.
         """
         room = self._by_name.get(name)

@@ -161,12 +161,12 @@ class Task:
 
     Attributes:
         is_renewed: the data changed while the task was held, so it must run again.
-        runs: in order of number. Never empty without a schedule.
+        runs: the runs, in order of number. Never empty without a schedule.
         timing: None without a schedule.
         max_failures: failed attempts after which a run is given up; 0: no limit.
         last_error: error of the last failed attempt.
         last_run: the last attempt that ended while it had a schedule.
-        principal: that has put it last.
+        principal: the principal that has put it last.
         job: each of its runs is such a job; see `job_runs.py`.
         active: number of its free and held runs.
     """
@@ -237,12 +237,12 @@ class PoolWorker:
     """A session that works in a pool.
 
     Attributes:
-        token: of its joining.
+        token: the token of its joining.
         held: runs by number, in order of grant.
         limit: maximum number of runs held, from its last request; None: its share.
         only: ids of the tasks that it can do; None: all.
-        principal: of its session.
-        stops_at_once: from its last request; see `Work`.
+        principal: the principal of its session.
+        stops_at_once: the value from its last request; see `Work`.
     """
 
     counts_as: ClassVar[str] = "workers"
@@ -292,11 +292,11 @@ class TaskPool:
         give_back: whether a worker loses runs that are over its share.
         last_number: number of the newest run.
         ids: ids of the tasks, sorted.
-        runs: by number, in order.
+        runs: the runs, by number, in order.
         free: numbers of free runs, sorted. The oldest is assigned first.
         held: held runs by token, in order of grant.
         counts: number of runs by state.
-        workers: by session, in order of joining.
+        workers: the workers by session, in order of joining.
         named: number of workers by task that they name in `only`; `mentions` is the sum.
         named_runs: number of free and held runs, by the number of workers that name their task.
         selective: number of workers with an `only`.

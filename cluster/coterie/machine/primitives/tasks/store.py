@@ -32,7 +32,7 @@ class TaskStore:
     """All pools.
 
     Attributes:
-        pools: by name, sorted.
+        pools: the pools by name, sorted.
         tasks: number of tasks in all pools.
         workers: number of workers in all pools; a session counts once for each pool.
         slots: schedules.

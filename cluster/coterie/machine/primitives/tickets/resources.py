@@ -66,14 +66,14 @@ class Ticket:
     Attributes:
         order: token of the first issue; tickets of a resource are sorted by it.
         issuer: session that issued it, which may have ended if `is_orphan`; PERMANENT without one.
-        token: of the current issue; a new one if another session takes it over.
+        token: the token of the current issue; a new one if another session takes it over.
         since_ms: time of the current issue.
         claim: None while the ticket is free.
         is_orphan: it has no issuer any more, and cannot be claimed. It is deleted by the next sweep, or
             when its revoked claim ends; but not while `is_drained`.
         previous_issues: previous issues by other sessions, the newest last. When its issuer ends, it
             returns to the last one whose session still exists.
-        principal: of its issuer. The previous issues count for it, too.
+        principal: the principal of its issuer. The previous issues count for it, too.
         last_claim: token of its latest claim; 0 without one.
         is_drained, is_leaving: it was drained by an operator, or by its issuer until the next issue.
     """
@@ -111,7 +111,7 @@ class ClaimQueueEntry(QueueEntry):
 
     Attributes:
         ticket: the requested one; None for any.
-        labels, count: as in the command.
+        labels, count: the wanted labels and number of tickets, as in the command.
     """
 
     kind: ClassVar[str] = KIND
@@ -158,7 +158,7 @@ class Group:
 
     Attributes:
         matching: number of tickets in service with these labels.
-        free: those of them without a claim. They are few, unless a hand-over is pending.
+        free: the matching tickets without a claim. They are few, unless a hand-over is pending.
     """
 
     labels: frozenset[tuple[str, str]]
@@ -179,10 +179,10 @@ class Resource:
 
     Attributes:
         is_lock: its only ticket has its name; the issuer of the ticket holds the lock.
-        deadline_ms: of the sweep that deletes orphaned tickets, and the resource if it is empty;
+        deadline_ms: the time of the sweep that deletes orphaned tickets, and the resource if it is empty;
             DISARMED if none is scheduled.
         sweep: unique order of that timer; 0 before the first.
-        tickets: by name, in order of first issue.
+        tickets: the tickets by name, in order of first issue.
         orphans: tickets without an issuer, by name.
         by_label: the tickets in service that have a label. These sets are never iterated in order.
         in_service: number of tickets that can be claimed while they have no claim.
@@ -191,7 +191,7 @@ class Resource:
         by_session: the tickets that each session has claimed, oldest first.
         freed: free tickets that waiting claims may get, in order of their turns. Empty after the hand-over.
         queue: all waiting claims.
-        by_ticket: those for one ticket without labels, by requested ticket.
+        by_ticket: the waiting claims for one ticket without labels, by requested ticket.
         groups: all others.
     """
 
