@@ -222,13 +222,14 @@ format: $(TESTING) ## let ruff format and fix what it can
 	@$(BIN)/ruff format .
 
 .PHONY: generate
-generate: $(TESTING) ## update all generated files after a change of the API, the settings or the commands
+generate: $(TESTING) ## update all generated files after a change of the API, the settings, the commands or an example
 	@$(BIN)/python cluster/generate.py
 	@$(BIN)/python -m tests.gateway.record_answers
 	@$(BIN)/python -m tests.wire.record_levels
 	@$(BIN)/python docs/reference.py
 	@$(BIN)/python clients/go/generate.py
 	@$(BIN)/python clients/typescript/generate_api.py
+	@$(BIN)/python docs/includes.py
 
 .PHONY: dashboard
 dashboard: $(READY) ## format the dashboard, update its libraries and check its types (needs npm)

@@ -1,7 +1,7 @@
 # The documentation site: `make docs` builds it into site/, without network access.
 #
 # Use only features that mkdocs-material and zensical share: no plugins except those below, and no scripts,
-# fonts or images from other hosts.
+# fonts or images from other hosts. The pages must also read well on GitHub: see "Pages" in CONTRIBUTING.md.
 site_name: Coterie
 site_description: Sessions, locks and queues that survive the loss of a node
 docs_dir: pages
@@ -28,7 +28,6 @@ theme:
       toggle: { icon: material/weather-sunny, name: Light colours }
   features:
     - content.code.copy
-    - content.tabs.link
     - navigation.footer
     - navigation.indexes
     - navigation.prune
@@ -62,7 +61,6 @@ plugins:
             line_length: 80
 
 markdown_extensions:
-  - admonition
   - attr_list
   - md_in_html
   - tables
@@ -73,12 +71,7 @@ markdown_extensions:
       # One element for each line, so that the copy button can omit output; see site.css.
       line_spans: __span
   - pymdownx.inlinehilite
-  - pymdownx.snippets:
-      base_path: [docs, .]
-      check_paths: true
   - pymdownx.superfences
-  - pymdownx.tabbed:
-      alternate_style: true
 
 extra_css:
   - assets/site.css
@@ -111,7 +104,9 @@ nav:
       - tutorials/sale.md
       - tutorials/django.md
       - troubleshooting.md
+      - guarantees.md
       - proof.md
+      - glossary.md
   - Concepts:
       - concepts/sessions.md
       - concepts/holds.md
@@ -148,6 +143,7 @@ nav:
           - Arguments and results: reference/python/values.md
           - Exceptions: reference/python/errors.md
           - Fencing: reference/python/fencing.md
+          - OpenTelemetry: reference/python/otel.md
           - Test clusters: reference/python/testing.md
   - Go: go.md
   - TypeScript: typescript.md

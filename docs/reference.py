@@ -186,7 +186,7 @@ def _command(command: click.Command, name: str, parent: click.Context) -> Iterat
                 yield from _command(found, verb, context)
             return
         usage = " ".join(command.collect_usage_pieces(context))
-        yield from ("", "```{.text .no-copy}", f"{context.command_path} {usage}", "```")
+        yield from ("", "```text {.no-copy}", f"{context.command_path} {usage}", "```")
         records = [param.get_help_record(context) for param in command.params]
         own = [
             record
@@ -208,7 +208,7 @@ def _paragraph(text: str) -> list[str]:
     title, _, rest = text.partition("\n")
     if title.startswith("Example"):
         return [title, "", "```sh", textwrap.dedent(rest), "```"]
-    return ["```{.text .no-copy}", text, "```"] if "  " in text else [_prose(text)]
+    return ["```text {.no-copy}", text, "```"] if "  " in text else [_prose(text)]
 
 
 def _prose(text: str) -> str:

@@ -22,7 +22,7 @@ func connect() (context.Context, *coterie.Client) {
 	return context.Background(), client
 }
 
-// --8<-- [start:sessions]
+// [start:sessions]
 
 func ExampleClient_NewSession() {
 	ctx, client := connect()
@@ -40,8 +40,8 @@ func ExampleClient_NewSession() {
 	// coterie: closed
 }
 
-// --8<-- [end:sessions]
-// --8<-- [start:locks]
+// [end:sessions]
+// [start:locks]
 
 func ExampleClient_Lock() {
 	ctx, client := connect()
@@ -62,8 +62,8 @@ func ExampleClient_Lock() {
 	// true
 }
 
-// --8<-- [end:locks]
-// --8<-- [start:semaphores]
+// [end:locks]
+// [start:semaphores]
 
 func ExampleClient_Acquire() {
 	ctx, client := connect()
@@ -86,8 +86,8 @@ func ExampleClient_Acquire() {
 	// Output: 1
 }
 
-// --8<-- [end:semaphores]
-// --8<-- [start:tickets]
+// [end:semaphores]
+// [start:tickets]
 
 func ExampleClient_Claim() {
 	ctx, client := connect()
@@ -117,8 +117,8 @@ func ExampleClient_Claim() {
 	// true
 }
 
-// --8<-- [end:tickets]
-// --8<-- [start:elections]
+// [end:tickets]
+// [start:elections]
 
 func ExampleClient_NewCandidate() {
 	ctx, client := connect()
@@ -142,8 +142,8 @@ func ExampleClient_NewCandidate() {
 	// Output: 10.0.0.7:8080 true
 }
 
-// --8<-- [end:elections]
-// --8<-- [start:jobs]
+// [end:elections]
+// [start:jobs]
 
 func ExampleClient_NewWorker() {
 	ctx, client := connect()
@@ -174,8 +174,8 @@ func ExampleClient_NewWorker() {
 	// Output: ann
 }
 
-// --8<-- [end:jobs]
-// --8<-- [start:tasks]
+// [end:jobs]
+// [start:tasks]
 
 func ExampleClient_NewRunner() {
 	ctx, client := connect()
@@ -206,8 +206,8 @@ func ExampleClient_NewRunner() {
 	// Output: import 7 s3://in/7
 }
 
-// --8<-- [end:tasks]
-// --8<-- [start:watch]
+// [end:tasks]
+// [start:watch]
 
 func ExampleClient_WatchAfter() {
 	ctx, client := connect()
@@ -237,7 +237,7 @@ func ExampleClient_WatchAfter() {
 	// released /locks/watched/go
 }
 
-// --8<-- [end:watch]
+// [end:watch]
 
 func ExampleError() {
 	ctx, client := connect()

@@ -3,8 +3,8 @@
 The language of a block determines how it is tested. In a `console` block, text after `$ ` is a
 command, a line that ends with a backslash continues on the next one, and other lines are output. A
 `python` block is a program; its output is in the next block of class `output`. Other blocks, and
-those of class `no-run`, are not executed. A program with a title is saved under this name, for later
-commands.
+those of class `no-run`, are not executed. A program after a line such as **`shop.py`** is saved under
+this name, for later commands.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ ROOT = Path(__file__).parents[2]
 PAGES = ROOT / "docs" / "pages"
 
 # Pages whose examples are tested elsewhere: in tests/testing (pytest plugin),
-# tests/integration/recipes, tests/deploy, and tests/docs (generated pages).
+# tests/integration/recipes, tests/integration/clients, tests/deploy, and tests/docs (generated pages).
 ELSEWHERE = re.compile(
     r"testing\.md|rehearsal\.md|kubernetes-restore\.md|tutorials/sale\.md|recipes/.*|reference/.*"
+    r"|go\.md|typescript\.md"
 )
 
-_OPENING = re.compile(
-    r"(?P<indent> *)(?P<fence>`{3,})\s*(?:\{(?P<attributes>[^}]*)\}|(?P<language>[\w-]*)(?P<rest>.*))$"
-)
+_OPENING = re.compile(r" *(?P<fence>`{3,})(?P<language>[\w-]*)(?: \{(?P<attributes>[^}]*)\})?$")
+_CAPTION = re.compile(r"\*\*`(\S+)`\*\*$")
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,8 +35,8 @@ class Block:
 
     Attributes:
         line: number of its first line of text, from 1.
-        language: the first class, or the text after the fence; may be empty.
-        classes: the other classes.
+        language: the word after the fence; may be empty.
+        classes: the classes in the braces after that word.
         title: name of the file that it shows; may be empty.
         id: its anchor, by which `make deploy-test` runs it; may be empty.
     """
@@ -83,18 +83,24 @@ def blocks_of(page: str, text: str) -> list[Block]:
     """Return the fenced blocks of a page, in order.
 
     Raises:
-        ValueError: a block has no end.
+        ValueError: a block has no end, or an invalid first line.
     """
     found: list[Block] = []
     lines = iter(enumerate(text.splitlines(), start=1))
-    for _, line in lines:
-        opening = _OPENING.match(line)
-        if opening is not None:
-            found.append(_block(page, opening, lines))
+    title = ""
+    for number, line in lines:
+        if opening := _OPENING.match(line):
+            found.append(_block(page, opening, lines, title))
+        elif line.lstrip().startswith("```"):
+            raise ValueError(f"{page}:{number}: GitHub needs the language first: {line}")
+        if line.strip() and not line.startswith("<!--"):
+            title = caption[1] if (caption := _CAPTION.match(line)) else ""
     return found
 
 
-def _block(page: str, opening: re.Match[str], lines: Iterator[tuple[int, str]]) -> Block:
+def _block(
+    page: str, opening: re.Match[str], lines: Iterator[tuple[int, str]], title: str
+) -> Block:
     inside: list[str] = []
     first = None
     for number, line in lines:
@@ -104,14 +110,11 @@ def _block(page: str, opening: re.Match[str], lines: Iterator[tuple[int, str]]) 
         inside.append(line)
     else:
         raise ValueError(f"{page}: the block before line {first} does not end")
-    classes = [word[1:] for word in (opening["attributes"] or "").split() if word[0] == "."]
-    if opening["language"]:
-        classes.insert(0, opening["language"])
-    language = classes.pop(0) if classes else ""
+    attributes = (opening["attributes"] or "").split()
+    classes = tuple(word[1:] for word in attributes if word[0] == ".")
+    id = "".join(word[1:] for word in attributes if word[0] == "#")
     text = textwrap.dedent("\n".join(inside))
-    title = re.search(r'title="(.*?)"', opening[0])
-    id = "".join(re.findall(r" #([\w-]+)", opening["attributes"] or ""))
-    return Block(page, first or 0, language, tuple(classes), text, title[1] if title else "", id)
+    return Block(page, first or 0, opening["language"], classes, text, title, id)
 
 
 def commands_of(block: Block) -> list[Command]:

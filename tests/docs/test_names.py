@@ -47,7 +47,10 @@ def has(kind: type, attribute: str) -> bool:
 def test_all_names_exist() -> None:
     """In the asyncio or in the blocking client."""
     pages = [ROOT / "README.md", *PAGES.rglob("*.md")]
-    used = {(page.name, *use) for page in pages for use in _USE.findall(page.read_text())}
+    # Included programs have their own tests, and use other libraries.
+    texts = {page: re.sub(r"(?ms)^<!-- include: .*?^```$", "", page.read_text()) for page in pages}
+    del texts[PAGES / "go.md"], texts[PAGES / "typescript.md"]
+    used = {(page.name, *use) for page in texts for use in _USE.findall(texts[page])}
     assert len(used) > 50
     missing = {use for use in used if not any(has(kind, use[2]) for kind in KINDS[use[1]])}
     assert missing == set()

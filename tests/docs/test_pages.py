@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import importlib.util
 import re
+import runpy
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -75,6 +76,20 @@ def test_the_reference_is_current(reference: ModuleType) -> None:
     assert {page: text_of(page) for page in pages() if reference.MADE in text_of(page)} == made
 
 
+def test_included_files_are_current() -> None:
+    """If this fails, run `make generate`."""
+    expected = runpy.run_path(str(DOCS / "includes.py"))["pages"]()
+    assert [page for page in expected if page.read_text(encoding="utf-8") != expected[page]] == []
+
+
+@pytest.mark.parametrize("page", pages())
+def test_pages_are_plain_markdown(page: str) -> None:
+    """They use nothing that only the site can show. Only the Python reference is made from docstrings."""
+    prose = re.sub(r"(?ms)^ *```.*?^ *```$", "", text_of(page))
+    assert re.findall(r"(?m)^ *(?:--8<--|===|!!!|\?\?\?) .*|\)\{.*\}|<svg|<div", prose) == []
+    assert page.startswith("reference/python/") or "\n::: " not in prose
+
+
 def test_all_settings_are_documented() -> None:
     page = text_of("reference/settings.md")
     keys = [field.name for field in dataclasses.fields(Config) if "setting" in field.metadata]
@@ -87,18 +102,18 @@ def test_all_settings_are_documented() -> None:
 def test_pages_of_primitives_are_complete(page: str) -> None:
     """With examples for Python, curl and shell, errors, and limits."""
     text = text_of(page)
-    assert [tab for tab in TABS if f'=== "{tab}"' not in text] == []
+    assert [tab for tab in TABS if f"<summary>{tab}</summary>" not in text] == []
     for heading in ("## Troubleshooting", "## Limits"):
         assert heading in text, heading
     # Each tab has an executable example, or includes one that the tests of its client run.
-    for tab in re.split(r'(?m)^=== "', text)[1:]:
+    for tab in re.findall(r"(?s)<details.*?</details>", text):
         blocks = blocks_of(page, tab)
-        assert any(each.is_run or '--8<-- "clients/' in each.text for each in blocks), tab[:80]
+        assert any(each.is_run for each in blocks) or "<!-- include: clients/" in tab, tab[:80]
 
 
 def test_synchronous_python_comes_first() -> None:
     for page in pages():
-        tabs = re.findall(r'(?m)^=== "(Python.*)"', text_of(page))
+        tabs = re.findall(r"<summary>(Python.*)</summary>", text_of(page))
         assert tuple(tabs) == TABS[:2] * (len(tabs) // 2), page
 
 
@@ -157,7 +172,15 @@ def test_all_pages_are_in_the_navigation() -> None:
     assert sorted(named) == pages()
 
 
-@pytest.mark.parametrize("name", ["README.md", "deploy/README.md"])
+OUTSIDE = [
+    *("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "deploy/README.md"),
+    *("cluster/DESIGN.md", "jepsen-style/README.md"),
+    *(str(path.relative_to(ROOT)) for path in sorted(ROOT.glob("cluster/coterie/*/README.md"))),
+]
+"""The pages that are not part of the site, whose build checks the links of all others."""
+
+
+@pytest.mark.parametrize("name", OUTSIDE)
 def test_links_of_readmes_are_valid(name: str) -> None:
     """They lead to files, folders or headings of the repository."""
     text = (ROOT / name).read_text(encoding="utf-8")
@@ -171,6 +194,16 @@ def test_links_of_readmes_are_valid(name: str) -> None:
             lines = re.findall(r"(?m)^#+ (.*)$", target.read_text(encoding="utf-8"))
             slugs = {re.sub(r"[^\w -]", "", line).lower().replace(" ", "-") for line in lines}
             assert heading in slugs, link
+
+
+@pytest.mark.parametrize("name", [*OUTSIDE, "docs/pages/guarantees.md", "docs/pages/proof.md"])
+def test_named_tests_exist(name: str) -> None:
+    """So each guarantee and each row of the track record keeps its test."""
+    text = (ROOT / name).read_text(encoding="utf-8")
+    for file, function in re.findall(r"\b(tests/[\w/]+\.py)((?:::\w+)*)", text):
+        source = (ROOT / file).read_text(encoding="utf-8")
+        for part in function.split("::")[1:]:
+            assert re.search(rf"(?:def|class) {part}\b", source), f"{file}{function}"
 
 
 def test_the_readme_is_short() -> None:
@@ -211,14 +244,6 @@ def test_pages_load_nothing_from_other_hosts() -> None:
 
 
 def test_images_have_descriptions() -> None:
-    """And they use the colour of the text."""
-    pictures = 0
-    for page in pages():
-        text = text_of(page)
-        for found in re.finditer(r'<div class="picture"(.*)>', text):
-            pictures += 1
-            assert 'role="img"' in found[1], page
-            assert re.search(r'aria-label="[^"]{40,}"', found[1]), page
-        assert text.count("<svg") == text.count('<div class="picture"'), page
-        assert not re.search(r'<svg.*(?:fill|stroke)="(?:black|white|#)', text), page
-    assert pictures >= 3
+    images = [alt for page in pages() for alt in re.findall(r"!\[([^\]]*)\]", text_of(page))]
+    assert len(images) >= 3
+    assert [alt for alt in images if len(alt) < 20] == []

@@ -8,7 +8,7 @@ from tests.docs.comparing import is_shown
 from tests.docs.pages import blocks_of, commands_of
 
 PAGE = """
-=== "CLI"
+1. In a list:
 
     ```console
     $ echo one \\
@@ -19,11 +19,13 @@ PAGE = """
     three
     ```
 
-```{.python .no-run}
+**`one.py`**
+
+```python {.no-run}
 print(1)
 ```
 
-```{.text .output}
+```text {.output}
 1
 ```
 """
@@ -34,6 +36,7 @@ def test_blocks_have_lines_and_classes() -> None:
     console, python, output = blocks_of("page.md", PAGE)
     assert (console.language, console.line, console.is_run) == ("console", 5, True)
     assert (python.language, python.classes, python.is_run) == ("python", ("no-run",), False)
+    assert (python.title, output.title) == ("one.py", "")
     assert (output.text, output.is_output, output.is_run) == ("1", True, False)
 
 

@@ -1,7 +1,7 @@
 """The engine in small groups: a test for each defect of the library that a guard corrects.
 
 Engine, journal and snapshot store are those used in production; clock, network and disk are
-simulated. G1 to G13 are the guards of `cluster/DESIGN.md`.
+simulated. G1 to G13 are the guards of `cluster/coterie/replication/README.md`.
 """
 
 from __future__ import annotations

@@ -14,7 +14,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs" / "pages" / "testing.md"
-BLOCK = re.compile(r'^```python title="([\w.]+)"\n(.*?)^```$', re.MULTILINE | re.DOTALL)
+BLOCK = re.compile(r"^\*\*`([\w.]+)`\*\*\n\n```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 TEST = re.compile(r"^(?:async )?def test_", re.MULTILINE)
 PROCESSES = ("coterie_cluster", "coterie_fresh_cluster", "ProcessCluster")
 

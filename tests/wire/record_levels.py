@@ -33,7 +33,7 @@ from coterie.wire import batch, cbor, commands
 from coterie.wire.frames import ForwardedRequest
 from tests.machine.all_walk import AllWalk
 
-RELEASED = 0
+RELEASED = 1
 """The newest level that a release has. Its files are never written again."""
 
 ENTRIES = 3_000

@@ -1,6 +1,6 @@
 """Planted bugs in the engine, its journal and its snapshots: each disables one safety check.
 
-They are patches of `coterie.replication`, named by the guards in `cluster/DESIGN.md`. They work in
+They are patches of `coterie.replication`, named by the guards in its `README.md`. They work in
 the simulator and in real processes.
 """
 

@@ -140,7 +140,8 @@ async def test_example(package: Path, cluster: Cluster, name: str) -> None:
     """It prints the output that its page shows."""
     page = f"primitives/{name}.md"
     blocks = blocks_of(page, text_of(page))
-    [at] = [at for at, block in enumerate(blocks) if f"examples/{name}.ts" in block.text]
+    source = (CLIENT / "examples" / f"{name}.ts").read_text().strip()
+    [at] = [at for at, block in enumerate(blocks) if block.text == source]
     command = f"node dist/examples/{name}.js"
     printed = await output_of(command, package, COTERIE_ENDPOINTS=endpoints_of(cluster))
     assert printed == blocks[at + 1].text

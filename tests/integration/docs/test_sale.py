@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
 import signal
 from pathlib import Path
 
@@ -12,7 +11,7 @@ import pytest
 from aiohttp.test_utils import unused_port
 
 from jepsen.tools.debian_programs import found
-from tests.docs.pages import ROOT, blocks_of, text_of
+from tests.docs.pages import blocks_of, text_of
 from tests.integration.cluster import started
 from tests.integration.docs.examples import Place, run_console
 from tests.integration.docs.shell import Forker, Shell
@@ -23,12 +22,9 @@ PAGE = "tutorials/sale.md"
 
 async def test_the_tutorial_works(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
     nginx, new_folder = found("nginx"), tmp_path_factory.mktemp
-    text = re.sub(
-        r'--8<-- "(.*)"', lambda name: (ROOT / "docs" / name[1]).read_text(), text_of(PAGE)
-    )
     text = Place(
         {"8000": str(unused_port()), "8080": str(unused_port()), "$ nginx": f"$ {nginx}"}
-    ).here(text)
+    ).here(text_of(PAGE))
     async with (
         started(new_folder("sale"), fronts=["gate"]) as cluster,
         Forker(new_folder("forker")) as forker,
