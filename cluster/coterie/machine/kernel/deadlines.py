@@ -40,7 +40,7 @@ _CORRECTED_MAX = 200
 
 
 class Timed(Protocol):
-    """A target, with its deadline in ms of cluster time, or DISARMED."""
+    """A target, with its deadline in ms of cluster time, or DISARMED. It must be equal only to itself."""
 
     deadline_ms: int
 
@@ -55,9 +55,9 @@ class Deadlines:
 
     def __init__(self) -> None:
         self._heap: list[_Entry] = []
-        # By the `id` of a target that has dead entries: their number, and its valid entry if it is armed.
-        self._dead_of: dict[int, int] = {}
-        self._valid: dict[int, _Entry] = {}
+        # For each target that has dead entries: their number, and its valid entry if it is armed.
+        self._dead_of: dict[Timed, int] = {}
+        self._valid: dict[Timed, _Entry] = {}
         self._dead = 0
 
     def __len__(self) -> int:
@@ -71,14 +71,14 @@ class Deadlines:
         """
         entry = target.deadline_ms, kind, order, target
         heapq.heappush(self._heap, entry)
-        if id(target) in self._dead_of:
-            self._valid[id(target)] = entry
+        if target in self._dead_of:
+            self._valid[target] = entry
 
     def advance(self, kind: int, order: int, target: Timed, deadline_ms: int) -> None:
         """Move the deadline of an armed target to an earlier time; do nothing if it is not earlier."""
         if deadline_ms < target.deadline_ms:
             target.deadline_ms = deadline_ms
-            entry = self._valid[id(target)] = deadline_ms, kind, order, target
+            entry = self._valid[target] = deadline_ms, kind, order, target
             heapq.heappush(self._heap, entry)
             self._count_dead(target)
 
@@ -88,7 +88,7 @@ class Deadlines:
             return
         target.deadline_ms = DISARMED
         if self._valid:
-            self._valid.pop(id(target), None)
+            self._valid.pop(target, None)
         self._count_dead(target)
 
     def next_ms(self) -> int | None:
@@ -117,38 +117,37 @@ class Deadlines:
             return None
         _, kind, _, target = heapq.heappop(self._heap)
         target.deadline_ms = DISARMED
-        self._valid.pop(id(target), None)
+        self._valid.pop(target, None)
         return kind, target
 
     def _correct(self) -> bool:
         """Move or drop the top of the heap if it is outdated. Return False if it is not."""
         heap = self._heap
         deadline_ms, kind, order, target = entry = heap[0]
-        key = id(target)
-        if key in self._dead_of and self._valid.get(key) is not entry:
+        if target in self._dead_of and self._valid.get(target) is not entry:
             heapq.heappop(heap)
             self._dead -= 1
-            if others := self._dead_of.pop(key) - 1:
-                self._dead_of[key] = others
+            if others := self._dead_of.pop(target) - 1:
+                self._dead_of[target] = others
             else:
-                self._valid.pop(key, None)
+                self._valid.pop(target, None)
         elif target.deadline_ms == deadline_ms:
             return False
         else:
             entry = target.deadline_ms, kind, order, target
             heapq.heapreplace(heap, entry)
-            if key in self._valid:
-                self._valid[key] = entry
+            if target in self._valid:
+                self._valid[target] = entry
         return True
 
     def _count_dead(self, target: Timed) -> None:
         heap, dead_of, valid = self._heap, self._dead_of, self._valid
-        dead_of[id(target)] = dead_of.get(id(target), 0) + 1
+        dead_of[target] = dead_of.get(target, 0) + 1
         self._dead += 1
         # Amortised O(1): n entries are compacted after at least n / 2 calls.
         if len(heap) >= _COMPACT_FROM and self._dead * 2 > len(heap):
             # Keep the entries, although some have outdated deadlines: new tuples take four times as long.
-            self._heap = [entry for entry in heap if id(entry[3]) not in dead_of]
+            self._heap = [entry for entry in heap if entry[3] not in dead_of]
             self._heap += valid.values()
             heapq.heapify(self._heap)
             self._dead, self._dead_of, self._valid = 0, {}, {}
