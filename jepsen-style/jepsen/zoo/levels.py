@@ -53,7 +53,12 @@ PLANTS: Final = (
         "an upgrade is finished before all nodes have the new version",
         "node",
         _raised_early,
-        Simulated(frozenset({"an upgrade ends after all nodes have it"}), "upgrades"),
+        # The law applies to a node that has had its version for 8 s.
+        Simulated(
+            frozenset({"an upgrade ends after all nodes have it"}),
+            "upgrades",
+            settings={"faults": {"finish_upgrade": 1}, "gap_us": (9_000_000, 10_000_000)},
+        ),
     ),
     Plant(
         "levels-first",

@@ -39,7 +39,7 @@ from coterie.machine.primitives.tasks.tasks import Tasks
 from coterie.machine.primitives.tickets.resources import ClaimQueueEntry, Resource, Ticket
 from coterie.machine.primitives.tickets.tickets import Tickets
 from coterie.node import schedules
-from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced
+from jepsen.zoo.bug import Plant, Real, Simulated, edited, replaced, together
 
 Off = AbstractContextManager[Any]
 
@@ -623,7 +623,10 @@ PLANTS: Final = (
         "tickets-labels",
         "a claim gets a ticket without its labels",
         "tickets",
-        lambda: replaced(Ticket, has=lambda self, labels: True),
+        lambda: together(
+            replaced(Ticket, has=lambda self, labels: True),
+            replaced(Resource, with_labels=lambda self, labels: set(self.tickets.values())),
+        ),
         Simulated(
             frozenset({"claims get what they ask for"}), "mixed", "tickets", seconds=_SECONDS
         ),
