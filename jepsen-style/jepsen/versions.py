@@ -10,26 +10,27 @@ import shutil
 from pathlib import Path
 
 import coterie
+from coterie.api.schema.levels import LEVEL
 
 Change = tuple[str, str, str]
 """A file, a text in it, and its replacement."""
 
 LATER: tuple[Change, ...] = (
-    ("api/schema/levels.py", "\nLEVEL = 1\n", "\nLEVEL = 2\n"),
+    ("api/schema/levels.py", f"\nLEVEL = {LEVEL}\n", f"\nLEVEL = {LEVEL + 1}\n"),
     # A new field of a command and of an outcome.
     (
         "api/locks.py",
         "    after_ms: AfterMs = 0\n",
-        """    after_ms: AfterMs = 0
+        f"""    after_ms: AfterMs = 0
     reason: Name | None = None
-    newer = {"reason": 2}
+    newer = {{"reason": {LEVEL + 1}}}
 """,
     ),
     (
         "api/locks.py",
         "\n\nclass GrantedLock(",
-        """    reason: str | None = None
-    newer = {"reason": 2}
+        f"""    reason: str | None = None
+    newer = {{"reason": {LEVEL + 1}}}
 
 
 class GrantedLock(""",
@@ -43,7 +44,7 @@ class GrantedLock(""",
     (
         "api/limits.py",
         "WAITERS_PER_SEMAPHORE_MAX = 10_000",
-        "WAITERS_PER_SEMAPHORE_MAX = {1: 10_000, 2: 100}",
+        f"WAITERS_PER_SEMAPHORE_MAX = {{1: 10_000, {LEVEL + 1}: 100}}",
     ),
     (
         "machine/primitives/semaphores.py",
@@ -53,7 +54,7 @@ class GrantedLock(""",
             return QueueFull("waiters of a semaphore", most)""",
     ),
 )
-"""A later version, with feature level 2."""
+"""A later version, with the next feature level."""
 
 DAMAGED: tuple[Change, ...] = (
     (

@@ -41,8 +41,8 @@ def later() -> Iterator[None]:
 
 
 def test_a_level_keeps_its_commands_fields_and_limits() -> None:
-    """If this fails, a change needs a new level: see api/schema/levels.py. Before the first release with
-    the level, record the change: `make generate`.
+    """If this fails, a change needs a new level: see api/schema/levels.py. List a new constant in
+    `record_levels.SINCE`. Before the first release with the level, record the change: `make generate`.
     """
     for level in range(levels.LEAST, levels.LEVEL + 1):
         assert record_levels.content(level) == record_levels.file_of(level).read_text()
@@ -122,7 +122,7 @@ def test_newer_fields_of_records_are_not_in_snapshots(
     def values_in(value: Any) -> int:
         return sum(map(values_in, value)) if isinstance(value, list | tuple) else 1
 
-    drive, put = Drive(), PutJob("t", b"", keep_ms=1_000)
+    drive, put = Drive(Machine(level=1)), PutJob("t", b"", keep_ms=1_000)
     *_, reserved = drive.ask(put, put, ReserveJobs(("t",), limit=2))
     assert isinstance(reserved, Reserved)
     drive.one(DeleteJob(reserved.jobs[0].job, reserved.jobs[0].token))
@@ -201,6 +201,6 @@ def test_an_unknown_command_changes_nothing() -> None:
     """A command in the log that cannot be read has the same outcome everywhere."""
     outcomes: list[Outcome] = Drive().ask(None)
     assert outcomes == [Undecodable()]
-    machine = Machine()
+    machine = Machine(level=1)
     machine.apply(1, LogEntry(5, 5))
     assert machine.level == 1

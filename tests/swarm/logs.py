@@ -22,7 +22,11 @@ class Request(NamedTuple):
 
 
 class RandomLog:
-    """The entries of one seed. Apply each to the machine before asking for the next."""
+    """The entries of one seed. Apply each to the machine before asking for the next.
+
+    Attributes:
+        payloads: the encoded entries so far.
+    """
 
     def __init__(
         self, rng: random.Random, machine: Machine, focus: type[Command] | None = None
@@ -37,6 +41,7 @@ class RandomLog:
         self._clock_is_set = rng.choice([0, 0, 0.02])
         self._now_ms, self._wall_ms, self._boot = 1_000, 1_800_000_000_000, 1
         self._with_keys: list[Request] = []
+        self.payloads: list[bytes] = []
 
     def next(self, outcomes: list[RequestOutcome]) -> LogEntry:
         """Return the next entry as a node decodes it, given the outcomes of the last one."""
@@ -65,9 +70,9 @@ class RandomLog:
         if (core.backlog or core.releases or core.blocked) and rng.random() < 0.9:
             ack = 0  # Otherwise, the node has given these requests up.
         group = batch.EncodedGroup(Origin("n1", self._boot), ack, encoded, index)
-        entry = batch.decode(
-            batch.encode(self._now_ms, self._wall_ms, [group], memory_pool=self._memory_pool)
-        )
+        payload = batch.encode(self._now_ms, self._wall_ms, [group], memory_pool=self._memory_pool)
+        self.payloads.append(payload)
+        entry = batch.decode(payload)
         for sent, read in zip(requests, entry.groups[0].requests, strict=True):
             assert read.command == sent.command, f"the log changes {sent.command}"
         return entry

@@ -1,6 +1,6 @@
 """Record the contents of the newest feature level: `python -m tests.wire.record_levels`.
 
-`level-N.txt` has the fields and limits, and `level-N.log` a random log with the digest of its results.
+`level-N.txt` has the fields and limits, and `level-N.log` random logs with the digests of their results.
 The files of a level are final when a release has this level. Later changes need a new level: see
 `cluster/coterie/api/schema/levels.py`.
 """
@@ -24,19 +24,26 @@ import coterie.api
 import coterie.machine
 from coterie.api.contract import COMMANDS, OUTCOMES
 from coterie.api.schema import levels
+from coterie.api.schema.base import Refusal
 from coterie.api.schema.levels import RaiseLevel
 from coterie.machine import snapshot
-from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
+from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.version import FORMAT
 from coterie.wire import batch, cbor, commands
 from coterie.wire.frames import ForwardedRequest
 from tests.machine.all_walk import AllWalk
+from tests.swarm import laws
+from tests.swarm.logs import RandomLog
 
 RELEASED = 1
 """The newest level that a release has. Its files are never written again."""
 
 ENTRIES = 3_000
+SEEDS_MAX = 1_000
+
+Recorded = tuple[int, str, list[bytes]]
+"""The level at which a log begins, the digest of its results, and its entries."""
 
 DATA = Path(__file__).parents[1] / "data"
 
@@ -77,8 +84,14 @@ def file_of(level: int, kind: str = "txt") -> Path:
     return DATA / f"level-{level}.{kind}"
 
 
-def recorded_log(level: int) -> bytes:
-    """Return a random log of all primitives and its digest, compressed."""
+def recorded_logs() -> bytes:
+    """Return random logs of the newest level, each with its first level and its digest, compressed."""
+    logs = [_long_log(levels.LEVEL), *_logs_with_every_field()]
+    return gzip.compress(cbor.encode(logs), mtime=0)
+
+
+def _long_log(level: int) -> Recorded:
+    """Return a log of all primitives, which begins with an upgrade to the level."""
     machine, walk = Machine(level=levels.LEAST), AllWalk(random.Random(level))
     codec = commands.at(level)
     walk.memory_pool = 200_000
@@ -108,16 +121,45 @@ def recorded_log(level: int) -> bytes:
         walk.read(machine.apply(index, entry))
         walk.pass_time(machine)
         entry = walk.batch(machine)
-    return gzip.compress(cbor.encode([machine.digest, log]), mtime=0)
+    return levels.LEAST, machine.digest, log
 
 
-def replayed(data: bytes) -> tuple[str, str]:
-    """Apply a recorded log; return its recorded digest, and the digest that this version gives."""
-    digest, log = cbor.decode(gzip.decompress(data), max_bytes=2**30)
-    machine = Machine(level=levels.LEAST)
-    for index, payload in enumerate(log, 1):
-        machine.apply(index, batch.decode(payload, commands.at(machine.level)))
-    return digest, machine.digest
+def _logs_with_every_field() -> Iterator[Recorded]:
+    """Yield short logs, until each command has succeeded with each of its fields."""
+    fields = {command: msgspec.structs.fields(command) for command in COMMANDS}
+    unused = {(command, field.name): None for command in COMMANDS for field in fields[command]}
+    for seed in range(SEEDS_MAX):
+        machine, before = Machine(), len(unused)
+        log = RandomLog(random.Random(seed), machine, focus=next(iter(unused))[0])
+        outcomes: list[RequestOutcome] = []
+        for index in range(1, laws.ENTRIES + 1):
+            entry = log.next(outcomes)
+            outcomes = machine.apply(index, entry)
+            succeeded = {
+                one.request.seq for one in outcomes if not isinstance(one.outcome, Refusal)
+            }
+            for request in entry.groups[0].requests:
+                if request.command is not None and request.seq in succeeded:
+                    for field in fields[type(request.command)]:
+                        if getattr(request.command, field.name) != field.default:
+                            unused.pop((type(request.command), field.name), None)
+        if len(unused) < before:
+            yield levels.LEVEL, machine.digest, log.payloads
+        if not unused:
+            return
+    raise AssertionError(f"tests/swarm/commands.py finds no valid value for {[*unused]}")
+
+
+def replayed(data: bytes) -> tuple[list[str], list[str]]:
+    """Apply recorded logs; return their recorded digests, and the digests that this version gives."""
+    recorded, now = [], []
+    for level, digest, log in cbor.decode(gzip.decompress(data), max_bytes=2**30):
+        machine = Machine(level=level)
+        for index, payload in enumerate(log, 1):
+            machine.apply(index, batch.decode(payload, commands.at(machine.level)))
+        recorded.append(digest)
+        now.append(machine.digest)
+    return recorded, now
 
 
 def content(level: int) -> str:
@@ -199,4 +241,4 @@ if __name__ == "__main__" and levels.LEVEL > RELEASED:
             "raised it since your last push, run: make generate SAME_FORMAT=1"
         )
     file_of(levels.LEVEL).write_text(content(levels.LEVEL))
-    file_of(levels.LEVEL, "log").write_bytes(recorded_log(levels.LEVEL))
+    file_of(levels.LEVEL, "log").write_bytes(recorded_logs())
