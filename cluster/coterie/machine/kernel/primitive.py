@@ -43,7 +43,7 @@ class Record(msgspec.Struct, array_like=True, forbid_unknown_fields=True):
 class Layout(Generic[L]):
     """Converts between live objects and their records, by copying the fields of the same name.
 
-    To store a new field of a live class, add it to the record. Nothing else has to change.
+    To store a new field of a live class, add it to the record.
 
     Args:
         derived: the fields of the live class that are not in the record, because the loader sets them
