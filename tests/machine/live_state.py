@@ -31,7 +31,7 @@ NORMALIZED: dict[str, Callable[[Any], object]] = {
     "Deadlines": lambda timers: sorted(
         (entry[3].deadline_ms, *entry[1:])
         for entry in timers._heap
-        if id(entry[3]) not in timers._dead_of or timers._valid.get(id(entry[3])) is entry
+        if entry[3] not in timers._dead_of or timers._valid.get(entry[3]) is entry
     ),
     "Names": lambda names: (len(names), [*names]),
     "Lock.entries": lambda lock: lock.entries or None,

@@ -39,7 +39,8 @@ def reloaded(machine: Machine) -> Machine:
     before = encoded_state(machine)
     loaded = load_checked(snapshot.decode(snapshot.save(machine)))
     assert encoded_state(loaded) == before
-    assert [*differences(machine, loaded)] == []
+    found = [*differences(machine, loaded)]
+    assert not found, found
     return loaded
 
 
