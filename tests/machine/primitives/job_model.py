@@ -212,7 +212,7 @@ class JobTables(PrimitiveModel):
     def is_blocked(self, session: str) -> bool:
         """Return whether a worker runs a suspect, or has to become idle for one."""
         is_awaited = any(job.deferred_for == session for job in self.jobs)
-        return is_awaited or any(job.is_suspect for job in self.jobs_of(session))
+        return any(is_awaited or job.is_suspect for job in self.jobs_of(session))
 
     def deferred_in(self, name: str) -> ModelJob | None:
         """Return the oldest deferred suspect of a tube, if it may run now."""
@@ -645,7 +645,11 @@ class JobModel(JobTables):
                 freed = self.unblocked(suspect)
                 self.unblocked_workers += freed
                 return (self.reserve(suspect, session, hold_ms, is_front),)
-        while len(taken) < limit and not (is_known and self.is_blocked(session)):
+        if is_known and self.is_blocked(session):
+            return ()
+        while len(taken) < limit:
+            if is_known and any(job.is_suspect for job in self.jobs_of(session)):
+                break
             ready = [job for name in tubes if (job := self.next_job(name))]
             if not ready:
                 break

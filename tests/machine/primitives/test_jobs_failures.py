@@ -17,6 +17,7 @@ from coterie.api.jobs import (
     JobMoved,
     JobPut,
     KickJob,
+    PauseTube,
     PurgeTube,
     ReleaseJob,
     Reservation,
@@ -180,6 +181,12 @@ class TestSuspects:
         drive.one(put("other"))
         after(drive, 30_000)
         assert [seen(drive, id).worker for id in (1, 2, 3)] == ["busy"] * 3
+
+    def test_an_idle_worker_continues_while_its_suspect_cannot_run(self, drive: Drive) -> None:
+        own = self.suspect(drive)
+        after(drive, 1_000)
+        drive.ask(PauseTube("mail", 20_000), put("other"), put("other"))
+        assert ids(list(reserved(drive.ask(DeleteJob(1, own.token))[-1]))) == [3, 4]
 
     def test_a_clean_attempt_ends_the_suspicion(self, drive: Drive) -> None:
         self.suspect(drive)

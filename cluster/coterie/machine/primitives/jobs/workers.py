@@ -2,7 +2,8 @@
 
 An idle worker gets a suspect at once. If it is offered to a busy one, the suspect is *deferred*: it is delayed,
 and that worker is *blocked*, so that it gets no job and becomes idle. The first idle worker gets the suspect before
-any other job, and is blocked during the attempt. Other workers continue.
+any other job, and is blocked during the attempt. Other workers continue. So does this one whenever it is idle and
+cannot have the suspect, for example because its tube is paused.
 
 A worker may never become idle, for example if its job waits for another one. So a deferral ends after a time, and the
 suspect then runs beside other jobs. That time doubles with each death, until it is longer than those jobs.
@@ -63,7 +64,7 @@ class Workers:
     def is_blocked(self, key: str | None) -> bool:
         """Return whether a worker runs a suspect, or has to become idle for one."""
         load = self._loads.get(key or "")
-        return key in self._draining or (load is not None and load.suspects > 0)
+        return load is not None and (load.suspects > 0 or key in self._draining)
 
     def deferred_in(self, tube: Tube) -> Job | None:
         """Return the oldest deferred suspect of a tube, if the tube allows its reservation now."""
