@@ -91,6 +91,8 @@ class TaskChecker(Checker):
         self._buffered: dict[tuple[str, str], int] = {}
         # Sessions that may still run a removed task: pool and id → token → session.
         self._stopping: dict[tuple[str, str], dict[int, str]] = {}
+        # Pools that remove tasks in steps, before or after the current entry.
+        self._removing: set[str] = set()
         self._wall_ms = self._wall_before_ms = 0
 
     def applied(self, entry: Entry) -> None:
@@ -104,10 +106,13 @@ class TaskChecker(Checker):
             if isinstance(parked.command, Work):
                 self._join(parked.command, entry.ending)
         self._follow_slots(entry)
+        removing = {name for name, pool in entry.machine.tasks.pools.items() if pool.removal}
+        self._removing |= removing
         for fresh in entry.fresh:
             self._answer(entry, fresh, most)
         for session in entry.ending:
             self._forget(entry, session)
+        self._removing = removing
         self._compare(entry.index, entry.machine)
 
     def finish(self, machine: Machine) -> None:
@@ -184,11 +189,17 @@ class TaskChecker(Checker):
             if isinstance(command, LeavePool) or command.stops_at_once:
                 self._stopped(outcome.pool, command.session)
         elif isinstance(outcome, PoolLeft) and isinstance(command, LeavePool):
-            page = self._pools[outcome.pool]
+            page = self._pools.get(outcome.pool, PoolPage())
             page.workers.pop(command.session, None)
+            # A release does not wait for a removal in steps, whose response is still held back.
+            removed = sum(
+                [*holders.values()].count(command.session)
+                for (pool, _), holders in self._stopping.items()
+                if pool == outcome.pool and pool in self._removing
+            )
             self._stopped(outcome.pool, command.session)
             mine = [t for t, (holder, _) in page.held.items() if holder == command.session]
-            if outcome.freed != len(mine):
+            if not len(mine) <= outcome.freed <= len(mine) + removed:
                 self.complain("tasks", f"{outcome} at {entry.index}; expected {mine}")
             for token in mine:
                 del page.held[token]
