@@ -49,11 +49,13 @@ def test_a_full_voter_stops_growth_on_all_nodes(
     for name, command in (("b", PUT), ("c", Batch((KeepAlive(session), PUT)))):
         with pytest.raises(error, match="node b "):
             nodes.submit(name, command)
+    assert "node b " in (nodes.nodes["c"].status().why_full or "")
     with contextlib.nullcontext() if is_open else pytest.raises(error):
         nodes.acquire("c", session, "x")
     nodes.answer(nodes.submit("c", Batch((KeepAlive(session), DeleteJob(1)))))
     fill(nodes, "b", error, 0.5)
     nodes.answer(nodes.submit("c", PUT))
+    assert nodes.nodes["c"].status().why_full is None
 
 
 def test_a_full_cluster_can_pause_a_room_but_not_add_one(make: Make) -> None:

@@ -2576,6 +2576,8 @@ type ClaimedTicket struct {
 // unreachable, not ready, diverged or without their data have failed already. `missing_connections`
 // has the pairs of members that reach this node, but not each other; one of each pair also counts as
 // failed. `refusals` says why the last connection with an unreachable member was refused, if it was.
+// `why_full` names the voter whose memory or disk is so full that new data is refused; it is null
+// otherwise.
 //
 // `uncommitted_voters` is empty unless this node has a change of the members that it does not know to
 // be committed. It then has the voters after that change; this node already needs a majority of them.
@@ -2591,6 +2593,7 @@ type ClusterView struct {
 	Digest             string            `json:"digest"`
 	Ready              bool              `json:"ready"`
 	WhyNotReady        string            `json:"why_not_ready"`
+	WhyFull            string            `json:"why_full"`
 	Level              int64             `json:"level"`
 	Voters             []string          `json:"voters"`
 	UncommittedVoters  []string          `json:"uncommitted_voters"`

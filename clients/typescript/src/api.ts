@@ -2233,7 +2233,7 @@ export type Trends = {
   objects: number;
   complete: boolean;
 };
-/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, not ready, diverged or without their data have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be committed. It then has the voters after that change; this node already needs a majority of them. */
+/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, not ready, diverged or without their data have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. `why_full` names the voter whose memory or disk is so full that new data is refused; it is null otherwise. `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be committed. It then has the voters after that change; this node already needs a majority of them. */
 export type ClusterView = {
   cluster: string;
   cluster_id: string | null;
@@ -2246,6 +2246,7 @@ export type ClusterView = {
   digest: string;
   ready: boolean;
   why_not_ready: string | null;
+  why_full: string | null;
   level: number;
   voters: Array<string>;
   uncommitted_voters: Array<string>;

@@ -138,7 +138,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are
     unreachable, not ready, diverged or without their data have failed already. `missing_connections` has the pairs of members that
     reach this node, but not each other; one of each pair also counts as failed. `refusals` says why
-    the last connection with an unreachable member was refused, if it was.
+    the last connection with an unreachable member was refused, if it was. `why_full` names the voter whose memory or disk is so
+    full that new data is refused; it is null otherwise.
 
     `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be
     committed. It then has the voters after that change; this node already needs a majority of them.
@@ -155,6 +156,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     digest: str
     ready: bool
     why_not_ready: str | None
+    why_full: str | None
     level: int
     voters: list[str]
     uncommitted_voters: list[str]

@@ -53,6 +53,16 @@ class _Use(NamedTuple):
     node: str
     resource: str
 
+    @property
+    def advice(self) -> str:
+        hint = "delete jobs or other objects, or give it"
+        if self.resource == "memory":
+            return f"node {self.node} uses {self.share:.0%} of its memory_max; {hint} more memory"
+        return (
+            f"node {self.node} needs its free disk space for the log and the next snapshot; {hint} a "
+            "larger disk"
+        )
+
 
 _NO_USE = _Use(0.0, "", "memory")
 
@@ -79,7 +89,7 @@ class Capacity:
 
     def check(self, command: Command, principal: str, machine: Machine) -> None:
         """Raise MemoryFull or DiskFull if there is not enough space for a command of a principal."""
-        share, node, resource = self._fullest
+        share, _, resource = self._fullest
         accounts = machine.core.accounts
         if share <= command.memory_max or (
             share <= _LITTLE_MEMORY_MAX
@@ -97,13 +107,12 @@ class Capacity:
         # An operator must still be able to pause a room, or to lower its rate.
         if type(command) is SetRoom and not accounts.grows(command, principal):
             return
-        hint = "delete jobs or other objects, or give it"
-        if resource == "memory":
-            raise MemoryFull(f"node {node} uses {share:.0%} of its memory_max; {hint} more memory")
-        raise DiskFull(
-            f"node {node} needs its free disk space for the log and the next snapshot; {hint} a "
-            "larger disk"
-        )
+        raise (MemoryFull if resource == "memory" else DiskFull)(self._fullest.advice)
+
+    @property
+    def why_full(self) -> str | None:
+        """Why new data is refused, and what to do; None if it is accepted."""
+        return self._fullest.advice if self._fullest.share > DATA_MEMORY_MAX else None
 
     def update(
         self,

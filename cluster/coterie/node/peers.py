@@ -106,6 +106,7 @@ class ClusterStatus:
     """The state of the cluster as known to this node.
 
     memory: used share of the memory limit of this node.
+    why_full: why this node refuses new data.
     voters: the members that count in majorities, also if they are lost.
     uncommitted_voters: the voters after a change of the members that is not committed; else empty.
     refusals: why a handshake was refused, for members that are not connected.
@@ -126,6 +127,7 @@ class ClusterStatus:
     level: int = 1
     cluster_id: str | None = None
     memory: float = 0.0
+    why_full: str | None = None
     voters: tuple[str, ...] = ()
     uncommitted_voters: tuple[str, ...] = ()
     refusals: Mapping[str, str] = field(default_factory=dict)

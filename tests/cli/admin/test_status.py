@@ -116,7 +116,6 @@ class TestVerdicts:
                 {},
                 "the disk of n2 is full",
             ),
-            ({"nodes": [node("n2", memory=0.85)]}, {}, "n2 uses 85% of its memory_max"),
             ({"nodes": [node("n2", problems=["no key"])]}, {}, "n2: no key"),
             ({}, {"http://a:1": "refused"}, "http://a:1 does not respond: refused"),
             (
@@ -187,6 +186,13 @@ class TestCommand:
             "1 voter, tolerates no failure; cluster id c1",
             "last backup: none",
         ]
+
+    async def test_a_full_cluster_is_reported_and_can_be_restarted(self) -> None:
+        async with ProxiedNode() as server:
+            server.cluster = view(why_full="node n2 uses 85%")
+            code, out, _ = await finish("status", *LONG_TIMEOUT, "--endpoints", server.endpoint)
+        assert (code, out.splitlines()[-1]) == (0, "! new data is refused: node n2 uses 85%")
+        assert out.startswith("cluster c: healthy, but FULL, ")
 
     async def test_priorities_are_shown(self) -> None:
         async with ProxiedNode() as server:

@@ -207,6 +207,8 @@ def cluster_health(
         return [Finding("cluster", "wrong", conflict, KEEP_ONE_CLUSTER)]
     best = best_of(list(states.values()))
     findings = [Finding("cluster", "wrong", *problem) for problem in judge(best, failures)[1]]
+    if best is not None and best.why_full:
+        findings.append(Finding("cluster", "wrong", "new data is refused", best.why_full))
     if best is None:
         return findings
     if config is not None and best.cluster != config.cluster:

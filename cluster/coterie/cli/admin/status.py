@@ -12,7 +12,6 @@ import click
 import msgspec
 from msgspec.structs import replace
 
-from coterie.api.schema.base import DATA_MEMORY_MAX
 from coterie.api.schema.durations import roughly
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
@@ -60,7 +59,8 @@ Examples:
   coterie status --endpoints 10.0.0.1:7101 -o json | jq -r .leader
 
 Exit codes: 0 healthy, 1 degraded (it serves requests, but has a problem), 2 unknown (access is denied),
-4 unavailable (no leader, no node responds, or the endpoints belong to different clusters).
+4 unavailable (no leader, no node responds, or the endpoints belong to different clusters). A full cluster is
+reported, but can be healthy, so that its nodes can be restarted one by one with more memory or disk.
 """
 
 
@@ -274,11 +274,6 @@ def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
         )
     elif node.storage and node.storage.disk_free_bytes < DISK_FULL_BYTES:
         yield Problem(f"the disk of {node.id} is full, so it may stop soon", "free some space")
-    if node.member == "voter" and (node.memory or 0) > DATA_MEMORY_MAX:
-        yield Problem(
-            f"{node.id} uses {node.memory:.0%} of its memory_max, so the cluster refuses new data",
-            "delete jobs or other objects, or restart the nodes one by one with more memory",
-        )
     if node.storage and node.storage.missing_file:
         yield Problem(
             f"the file {node.storage.missing_file} of {node.id} was deleted or replaced, so a restart "
@@ -384,8 +379,9 @@ def check_one_cluster(endpoints: Sequence[str]) -> None:
 def _as_table(best: ClusterView | None, verdict: int, reasons: list[str]) -> str:
     lines = []
     if best is not None:
+        full = ", but FULL" if best.why_full else ""
         lines.append(
-            f"cluster {best.cluster}: {VERDICTS[verdict]}, leader {best.leader or '-'}, "
+            f"cluster {best.cluster}: {VERDICTS[verdict]}{full}, leader {best.leader or '-'}, "
             f"term {best.term}, commit {best.commit} (source: {best.node})"
         )
         rows = [
@@ -404,6 +400,8 @@ def _as_table(best: ClusterView | None, verdict: int, reasons: list[str]) -> str
         lines += [table(head, rows), *_summary(best)]
         if can_finish_upgrade(best):
             lines.append(f"the upgrade is not finished; {FINISH_UPGRADE}")
+        if best.why_full:
+            lines.append(f"! new data is refused: {best.why_full}")
     else:
         lines.append(VERDICTS[verdict])
     lines.extend(f"! {reason}" for reason in reasons)
