@@ -262,7 +262,7 @@ class TokenStale(Definite):
 
 
 class ClientClosed(RuntimeError):
-    """The client was closed."""
+    """The client was closed, before or during the call. A request that was already sent may have taken effect."""
 
     def __init__(self) -> None:
         super().__init__("the client is closed")

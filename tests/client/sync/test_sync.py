@@ -316,10 +316,7 @@ async def test_calls_end_when_the_client_is_closed(served: ServedNode) -> None:
         asking = [asyncio.create_task(in_thread(ask, client)) for _ in range(3)]
         await in_thread(client.cluster)
         await in_thread(client.close)
-        assert {await asked for asked in asking} <= {
-            "the client is closed",
-            "the client was closed during the call",
-        }
+        assert {await asked for asked in asking} == {"the client is closed"}
 
 
 async def test_a_stop_before_the_start_takes_effect(served: ServedNode) -> None:

@@ -7,10 +7,10 @@ however it ends: a release also cancels a wait, and an acquire that is still on 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from http import HTTPStatus
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from coterie.api.schema.durations import Length
 from coterie.client.leases.held import Acquirable, hold_of
@@ -32,6 +32,8 @@ from coterie.errors import (
     Timeout,
 )
 from coterie.errors.refusals import NODE_CODES
+
+T = TypeVar("T")
 
 # Time for the replacement of a lost session, even after a pause of the process beyond its deadline.
 REOPEN_MS_MIN = 1_000
@@ -109,7 +111,13 @@ class NumberedHold(Hold):
             session.forget(self.number, self)
             return None
         send = self._send_release if len(session.holds) <= RELEASES_MAX else self._queue_release
-        return session.until_closed(send({"after_ms": after_ms} if after_ms else {}))
+        return self._forget_after(send({"after_ms": after_ms} if after_ms else {}))
+
+    def _forget_after(self, release: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+        """Run a release, and then remove the hold; also if the session is closed before it starts."""
+        task = self.session.until_closed(release)
+        task.add_done_callback(lambda _: self.session.forget(self.number, self))
+        return task
 
     def mark_unsent(self) -> None:
         """Note that the cluster certainly does not have it, so it needs no release."""
@@ -121,7 +129,7 @@ class NumberedHold(Hold):
         if not self._may_exist:
             session.forget(self.number, self)
         elif session.state == "lost" and session.may_release:
-            session.until_closed(self._release_in_turn())
+            self._forget_after(self._release_in_turn())
         elif (release := self.start_release()) is not None:
             session.connection.until_closed(session.connection.count_abandoned(release))
 
@@ -140,28 +148,25 @@ class NumberedHold(Hold):
         """Repeat the release, also after an outage: the cluster may still have a session that is lost."""
         session, refusal = self.session, None
         pause_ms = RETRY_PAUSE_MS
-        try:
-            while session.may_release:
-                request = self.release_request(**fields)
-                try:
-                    response = await session.connection.call(request)
-                except ClientClosed:
-                    break
-                except CoterieError as error:
-                    if isinstance(error, Refused) and error.status != HTTPStatus.UNAUTHORIZED:
-                        if fields:
-                            # Report that `after` was refused, but do not keep the lock forever.
-                            refusal, fields = error, {}
-                            continue
-                        if error.code in SESSION_ENDED or error.status in _INVALID:
-                            return error
-                    await asyncio.sleep(pause_ms / 1_000)
-                    pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
-                else:
-                    return refusal or response
-            return refusal
-        finally:
-            session.forget(self.number, self)
+        while session.may_release:
+            request = self.release_request(**fields)
+            try:
+                response = await session.connection.call(request)
+            except ClientClosed:
+                break
+            except CoterieError as error:
+                if isinstance(error, Refused) and error.status != HTTPStatus.UNAUTHORIZED:
+                    if fields:
+                        # Report that `after` was refused, but do not keep the lock forever.
+                        refusal, fields = error, {}
+                        continue
+                    if error.code in SESSION_ENDED or error.status in _INVALID:
+                        return error
+                await asyncio.sleep(pause_ms / 1_000)
+                pause_ms = min(2 * pause_ms, RETRY_PAUSE_MS_MAX)
+            else:
+                return refusal or response
+        return refusal
 
     def _clean_up(self) -> None:
         self.start_release()

@@ -433,6 +433,10 @@ class Connection:
             except (aiohttp.ClientError, OSError):
                 # The next node continues after the last event.
                 pass
+            except RuntimeError:
+                # aiohttp raises this if `close` has closed the response.
+                self.ensure_open()
+                raise
             finally:
                 polls.pop(watch, None)
             self._endpoints.failed(endpoint)

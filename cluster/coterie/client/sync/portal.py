@@ -30,6 +30,7 @@ from typing import Any, Generic, Self, TypeAlias, TypeVar
 from coterie.client.leases.blocks import Block
 from coterie.client.leases.renewer import CALLER, caller
 from coterie.client.rpc.clock import now_ms
+from coterie.errors import ClientClosed
 
 T = TypeVar("T")
 
@@ -126,7 +127,7 @@ class _Call(Generic[T]):
 
     def _end(self, task: asyncio.Task[T]) -> None:
         if task.cancelled():
-            self._end_with(RuntimeError("the client was closed during the call"))
+            self._end_with(ClientClosed())
         elif (error := task.exception()) is not None:
             self._end_with(error)
         else:
@@ -183,7 +184,7 @@ class _Background:
                 # No more threads can be started.
                 self._refuse_new(error)
         if self.is_over:
-            self._refuse_new(RuntimeError("the client is closed"))
+            self._refuse_new(ClientClosed())
 
     def abandon(self, call: _Call[Any]) -> None:
         """Cancel a call or release its result, and wait for that."""
@@ -232,7 +233,7 @@ class _Background:
                 return
             try:
                 if self._is_stopping:
-                    raise RuntimeError("the client is closed")
+                    raise ClientClosed
                 if _thread.get_native_id() == starter:
                     raise RuntimeError(
                         "a library has replaced threads by coroutines, which cannot run the client's "
@@ -268,7 +269,7 @@ class _Background:
             if self._thread is None:
                 sys.modules["gevent"].get_hub().destroy(destroy_loop=True)
             self.is_over = True
-            self._refuse_new(RuntimeError("the client was closed during the call"))
+            self._refuse_new(ClientClosed())
 
     def _run(self, loop: asyncio.AbstractEventLoop) -> None:
         asyncio.set_event_loop(loop)
@@ -472,7 +473,7 @@ class Portal:
             background = self._backgrounds.setdefault(pid, _Background(self._at_end))
         # Checked last, so that `close` cannot miss this background.
         if self._is_closed:
-            raise RuntimeError("the client is closed")
+            raise ClientClosed
         if background.is_inside():
             raise RuntimeError(
                 "called from a callback of the client, which would wait for itself; use another thread"
