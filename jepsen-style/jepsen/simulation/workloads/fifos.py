@@ -149,6 +149,8 @@ class FifoChecker(Checker):
 
     def _check(self, entry: Entry, name: str, line: list[Turn]) -> None:
         """Check that the first ticket has its turn, and that no turn exceeds its timeout."""
+        if entry.machine.fifos.is_ending(name):
+            return  # It loses its tickets in steps, and has one event at the end.
         if line and not entry.is_late:
             first = line[0]
             most_ms = {"notified": ACCEPT_MS, "accepted": DONE_MS}.get(first.state)
