@@ -299,7 +299,8 @@ class Engine(Elections):
 
     def notify_soon(self, peer: str) -> None:
         """Send the commit index to `peer` without delay, because one of its clients waits."""
-        self._leading.notices.hurry(peer)
+        if self.is_leader:
+            self._leading.notices.hurry(peer)
 
     # ---- messages from the library: G2 and G11
 
