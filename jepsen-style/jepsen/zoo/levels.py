@@ -57,7 +57,7 @@ PLANTS: Final = (
         Simulated(
             frozenset({"an upgrade ends after all nodes have it"}),
             "upgrades",
-            settings={"faults": {"finish_upgrade": 1}, "gap_us": (9_000_000, 10_000_000)},
+            settings={"faults": {"finish_upgrade": 1}, "gap_us": (4_000_000, 10_000_000)},
         ),
     ),
     Plant(
