@@ -374,7 +374,7 @@ class Client:
             attempts += 1
             reply = await self.links.send(self.slot, self.node, ask, timeout_s)
             if not is_unsettled(reply):
-                if is_open and not _is_from_machine(reply):
+                if is_open and (not _is_from_machine(reply) or _hold_is_over(ask, reply)):
                     reply = replace(reply, outcome=Type.INFO)
                 return reply, attempts
             self._avoided[self.node] = time.monotonic() + AVOID_S
@@ -405,6 +405,15 @@ def _is_from_machine(reply: Reply) -> bool:
     Source: rule C4 in `docs/pages/reference/clients.md`.
     """
     return reply.is_ok or (reply.status in {404, 409, 410} and reply.error != "wrong_cluster")
+
+
+def _hold_is_over(ask: Ask, reply: Reply) -> bool:
+    """Return whether a hold has ended. The response does not say whether it was granted before."""
+    return "hold" in (ask.body or ()) and reply.error in {
+        "session_expired",
+        "hold_ended",
+        "revoked",
+    }
 
 
 def _headers(ask: Ask) -> dict[str, str]:

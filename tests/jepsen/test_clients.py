@@ -220,6 +220,14 @@ async def test_a_refusal_settles_an_open_attempt() -> None:
     assert (reply.outcome, reply.error) == (Type.FAIL, "duplicate_key")
 
 
+async def test_a_hold_that_has_ended_may_have_been_granted_to_an_open_attempt() -> None:
+    ended = (410, problem("session_expired", definite=True))
+    async with asking(n1=Scripted(DROP, ended)) as client:
+        repeated = await call(client, "lock.acquire", "a", retry_s=5.0, session="1-s", hold=1)
+        single = await call(client, "lock.acquire", "a", session="1-s", hold=2)
+    assert (repeated.outcome, single.outcome) == (Type.INFO, Type.FAIL)
+
+
 async def test_pages_are_read_as_one_operation() -> None:
     """All pages of all lists; `next` is sent as `after`."""
     node = Scripted((200, {"jobs": [1], "next": "x"}), (200, {"jobs": [2]}), (200, {"jobs": [3]}))
