@@ -32,6 +32,7 @@ async def test_show_the_cluster(api: Api) -> None:
         "digest": digest,
         "ready": True,
         "why_not_ready": None,
+        "why_full": None,
         "level": LEVEL,
         "voters": ["n1"],
         "uncommitted_voters": [],
