@@ -9,7 +9,7 @@ import random
 from collections import defaultdict
 from typing import Any
 
-from msgspec import inspect
+from msgspec import inspect, structs
 
 from coterie.api.batch import SINGLE_COMMANDS, Batch
 from coterie.api.contract import COMMANDS
@@ -40,6 +40,24 @@ PAIRS = {"locks": ("name", "token"), "tasks": ("task", "token")}
 
 def _can_wait(command: type[Command]) -> bool:
     return "wait_ms" in command.__struct_fields__ and command.verb == "use"
+
+
+class UnusedFields:
+    """The fields with which no command has succeeded yet, as (command, field) in `left`."""
+
+    def __init__(self) -> None:
+        self._fields = {command: structs.fields(command) for command in COMMANDS}
+        self.left = {(kind, one.name): None for kind, some in self._fields.items() for one in some}
+
+    def first_command(self) -> type[Command]:
+        """Return the first command that has an unused field."""
+        return next(command for command, _ in self.left)
+
+    def note_success(self, command: Command) -> None:
+        """Remove the fields of a command that differ from their defaults."""
+        for field in self._fields[type(command)]:
+            if getattr(command, field.name) != field.default:
+                self.left.pop((type(command), field.name), None)
 
 
 class RandomCommands:

@@ -6,15 +6,14 @@ import random
 from collections.abc import Iterator
 from typing import Any
 
-import msgspec
 import pytest
 
-from coterie.api.contract import COMMANDS
 from coterie.api.schema.base import Refusal
 from coterie.machine.kernel.entry import RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import snapshot
 from tests.machine.live_state import parts_of
+from tests.swarm.commands import UnusedFields
 from tests.swarm.laws import run
 from tests.swarm.logs import RandomLog
 from tests.walks import scaled
@@ -25,18 +24,16 @@ def test_the_laws_hold_for_every_command_and_field() -> None:
     """Each command succeeds at least once with each of its fields. If a new one does not, `commands.py`
     needs to know how to choose its values.
     """
-    fields = {command: msgspec.structs.fields(command) for command in COMMANDS}
-    unused = {(command, field.name): None for command in COMMANDS for field in fields[command]}
+    unused = UnusedFields()
     plain_seeds = scaled(120)
     for seed in range(plain_seeds + 300):
-        if seed >= plain_seeds and not unused:
+        if seed >= plain_seeds and not unused.left:
             break
-        focus = None if seed < plain_seeds else next(command for command, _ in unused)
+        focus = None if seed < plain_seeds else unused.first_command()
         for command, outcome in run(seed, focus):
-            for field in () if isinstance(outcome, Refusal) else fields[type(command)]:
-                if getattr(command, field.name) != field.default:
-                    unused.pop((type(command), field.name), None)
-    assert [*unused] == []
+            if not isinstance(outcome, Refusal):
+                unused.note_success(command)
+    assert [*unused.left] == []
 
 
 def tables_in(machine: Machine) -> Iterator[dict[Any, Any] | list[Any]]:

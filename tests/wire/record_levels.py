@@ -34,6 +34,7 @@ from coterie.wire import batch, cbor, commands
 from coterie.wire.frames import ForwardedRequest
 from tests.machine.all_walk import AllWalk
 from tests.swarm import laws
+from tests.swarm.commands import UnusedFields
 from tests.swarm.logs import RandomLog
 
 RELEASED = 1
@@ -126,11 +127,10 @@ def _long_log(level: int) -> Recorded:
 
 def _logs_with_every_field() -> Iterator[Recorded]:
     """Yield short logs, until each command has succeeded with each of its fields."""
-    fields = {command: msgspec.structs.fields(command) for command in COMMANDS}
-    unused = {(command, field.name): None for command in COMMANDS for field in fields[command]}
+    unused = UnusedFields()
     for seed in range(SEEDS_MAX):
-        machine, before = Machine(), len(unused)
-        log = RandomLog(random.Random(seed), machine, focus=next(iter(unused))[0])
+        machine, before = Machine(), len(unused.left)
+        log = RandomLog(random.Random(seed), machine, focus=unused.first_command())
         outcomes: list[RequestOutcome] = []
         for index in range(1, laws.ENTRIES + 1):
             entry = log.next(outcomes)
@@ -140,14 +140,12 @@ def _logs_with_every_field() -> Iterator[Recorded]:
             }
             for request in entry.groups[0].requests:
                 if request.command is not None and request.seq in succeeded:
-                    for field in fields[type(request.command)]:
-                        if getattr(request.command, field.name) != field.default:
-                            unused.pop((type(request.command), field.name), None)
-        if len(unused) < before:
+                    unused.note_success(request.command)
+        if len(unused.left) < before:
             yield levels.LEVEL, machine.digest, log.payloads
-        if not unused:
+        if not unused.left:
             return
-    raise AssertionError(f"tests/swarm/commands.py finds no valid value for {[*unused]}")
+    raise AssertionError(f"tests/swarm/commands.py finds no valid value for {[*unused.left]}")
 
 
 def replayed(data: bytes) -> tuple[list[str], list[str]]:
