@@ -62,6 +62,7 @@ def deterministic(world: World) -> Iterator[None]:
             "socket.gethostname": lambda: "host",
             "sys.argv": ["program"],
             "coterie.client.rpc.process_name.os": SimpleNamespace(getpid=lambda: 1),
+            "coterie.client.rpc.process_name._START": "#000000",
             "coterie.client.rpc.payloads.os": SimpleNamespace(getpid=lambda: 1),
             "coterie.client.jobs.traceback_of": lambda error: error and "Traceback",
             "aiohttp.connector.monotonic": lambda: world.now_us / SECOND,
