@@ -82,8 +82,9 @@ func (h *handlers) free(running int) int {
 	return max(h.concurrency-running-len(h.abandoned), 0)
 }
 
-// call runs an attempt, and returns its outcome: nil, a [PostponeError], or a failure.
-func (h *handlers) call(ctx context.Context, name string, work *held, handle func(context.Context) error) error {
+// call runs an attempt, and returns its outcome: nil, a [PostponeError], or a failure. If the work
+// may be endless, a handler that returns nil after it was told to stop has not succeeded.
+func (h *handlers) call(ctx context.Context, name string, work *held, mayBeEndless bool, handle func(context.Context) error) error {
 	defer work.cancelWith(ctx)()
 	if work.Err() != nil {
 		return errInterrupted
@@ -115,7 +116,7 @@ func (h *handlers) call(ctx context.Context, name string, work *held, handle fun
 		}()
 		err = handle(work.ctx)
 		switch stop := work.Err(); {
-		case err == nil, errors.As(err, new(PostponeError)):
+		case err == nil && !mayBeEndless, errors.As(err, new(PostponeError)):
 		case stop != nil && stop == late:
 			err = fmt.Errorf("%w; the handler returned: %v", late, err)
 		case stop != nil, ctx.Err() != nil:

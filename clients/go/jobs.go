@@ -147,7 +147,7 @@ func (w *worker) process(ctx context.Context, r api.Reservation, sent time.Time)
 		l := c.startLease(context.Background(), name, first, touch)
 		job := &Job{held: l.hold(ctx), ID: r.Job, Tube: r.Tube, Name: r.Name, Body: r.Body, Token: r.Token,
 			Attempt: r.Attempt, Failures: r.Failures, MaxFailures: r.MaxFailures, Group: r.Group}
-		outcome = w.call(ctx, name, &job.held, func(ctx context.Context) error { return w.handle(ctx, job) })
+		outcome = w.call(ctx, name, &job.held, false, func(ctx context.Context) error { return w.handle(ctx, job) })
 		l.cancel(ErrReleased)
 		if outcome == nil {
 			result = job.Result // an abandoned handler could still write it

@@ -38,7 +38,8 @@ type RunnerConfig struct {
 	Concurrency int
 	// TTL is that of the runner's session. The default is [Config.TTL].
 	TTL time.Duration
-	// MaxRunTime limits each attempt; see [WorkerConfig.MaxRunTime].
+	// MaxRunTime limits each attempt; see [WorkerConfig.MaxRunTime]. A task without a schedule has
+	// failed at the limit, even if its handler returns nil.
 	MaxRunTime time.Duration
 	Retries    Retries
 }
@@ -65,9 +66,12 @@ var errExhausted = Permanent(errors.New("too many attempts have failed"))
 // in a goroutine. If a task is removed, revoked or moved to another runner, the context is
 // cancelled; the other runner gets the task when handle has returned.
 //
-// If handle returns nil, the run is finished, even if the context was cancelled. After an error or a
-// panic, the task is attempted again after a pause. It is given up after a [Permanent] error or too
-// many failures. [Postpone], and an error after the task was told to stop, do not count as failures.
+// If handle returns nil, the run is finished. But a task without a schedule may run until it is
+// stopped: if its context was cancelled, it stays, and runs again.
+//
+// After an error or a panic, the task is attempted again after a pause. It is given up after a
+// [Permanent] error or too many failures. [Postpone], and an error after the task was told to stop, do
+// not count as failures.
 func (c *Client) NewRunner(config RunnerConfig, handle func(context.Context, *Task) error) *Service {
 	return c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
 		return c.inSessions(accepting, config.TTL, func(s *Session) (bool, error) {
@@ -228,7 +232,7 @@ func (r *runner) start(ctx context.Context, a api.AssignedTask) {
 		defer close(done)
 		outcome := errExhausted
 		if !r.config.Retries.isExhausted(a.Failures) {
-			outcome = r.call(ctx, grant.name, &task.held, func(ctx context.Context) error { return r.handle(ctx, task) })
+			outcome = r.call(ctx, grant.name, &task.held, a.SlotMs == nil, func(ctx context.Context) error { return r.handle(ctx, task) })
 		}
 		s.endUse(grant)
 		defer s.forget(grant)

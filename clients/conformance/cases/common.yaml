@@ -127,6 +127,13 @@ sequences:
     - {event: started, expect: {task: first, data: x}, as: task}
   task-is-finished:
     - {poll: GET /v1/pools/$name/tasks/first, expect: task_not_found}
+  client-has-scheduled-run:
+    - {cluster: PUT /v1/pools/$name/tasks, body: {tasks: [{id: first, schedule: {every: 24h, start: '2100-01-01T00:00:00Z'}}]}}
+    - {cluster: POST /v1/pools/$name/tasks/first/run}
+    - {do: run, pool: $name, concurrency: 1, ttl_ms: 300000, as: runner}
+    - {event: started, as: task}
+  scheduled-run-is-finished:
+    - {poll: GET /v1/pools/$name/tasks/first, expect: {last_run: {result: finished}}}
   rival-gets-task:
     - {use: new-rival}
     - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: 30s}, expect: {tasks: [{id: first}]}}

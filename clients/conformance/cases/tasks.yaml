@@ -121,24 +121,76 @@
     - {do: finish, token: $task.token, delay_ms: 3600000}
     - {poll: GET /v1/pools/$name/tasks/first, expect: {state: delayed, failures: 0}}
 
-- name: task-succeeds-after-it-was-told-to-stop
+- name: task-succeeds-in-the-grace-time
   rule: T5
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {do: stop, of: $runner.id, grace_ms: 300000, as: stop, background: true}
+    - {use: commands-have-begun}
+    - {do: finish, token: $task.token}
+    - {reply: stop}
+    - {use: task-is-finished}
+
+- name: scheduled-run-succeeds-after-it-was-told-to-stop
+  rule: T8
+  steps:
+    - {use: client-has-scheduled-run}
+    - {do: stop, of: $runner.id, as: stop, background: true}
+    - {event: lost, token: $task.token}
+    - {do: finish, token: $task.token}
+    - {reply: stop}
+    - {use: scheduled-run-is-finished}
+
+- name: revoked-scheduled-run-succeeds
+  rule: T8
+  steps:
+    - {use: client-has-scheduled-run}
+    - {cluster: POST /v1/pools/$name/revoke}
+    - {event: lost, token: $task.token}
+    - {do: finish, token: $task.token}
+    - {use: scheduled-run-is-finished}
+
+- name: endless-task-outlasts-a-stop
+  rule: T8
   steps:
     - {use: client-has-task, ttl_ms: 300000}
     - {do: stop, of: $runner.id, as: stop, background: true}
     - {event: lost, token: $task.token}
     - {do: finish, token: $task.token}
     - {reply: stop}
-    - {use: task-is-finished}
+    - {cluster: GET /v1/pools/$name/tasks/first, expect: {state: free, failures: 0}}
 
-- name: revoked-task-succeeds
-  rule: T5
+- name: endless-task-outlasts-a-revocation
+  rule: T8
   steps:
     - {use: client-has-task, ttl_ms: 300000}
     - {cluster: POST /v1/pools/$name/revoke}
     - {event: lost, token: $task.token}
     - {do: finish, token: $task.token}
-    - {use: task-is-finished}
+    - {event: started, expect: {task: first, token: {above: $task.token}}}
+
+- name: endless-task-moves-to-a-new-worker
+  rule: T8
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {cluster: PUT /v1/pools/$name/tasks, body: {tasks: [], give_back: true}}
+    - {do: schedule, pool: $name, task: second}
+    - {event: started, expect: {task: second}, as: second}
+    - {use: new-rival}
+    - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session}, expect: {tasks: []}}
+    - {event: lost, token: $second.token}
+    - {do: finish, token: $second.token}
+    - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: 30s}, expect: {tasks: [{id: second, failures: 0}]}}
+
+- name: endless-task-outlasts-its-time-limit
+  rule: T8
+  steps:
+    - {do: schedule, pool: $name, task: first}
+    - {do: run, pool: $name, concurrency: 1, ttl_ms: 300000, max_run_ms: 500}
+    - {event: started, as: task}
+    - {event: lost, token: $task.token}
+    - {do: finish, token: $task.token}
+    - {poll: GET /v1/pools/$name/tasks/first, expect: {failures: {above: 0}}}
 
 - name: time-limit-of-a-task
   rule: T7

@@ -225,7 +225,8 @@ export class Client implements AsyncDisposable {
 
   /**
    * Start a runner, which gets a share of the tasks of a pool. If the handler returns, the run is finished. If it
-   * throws, the task is retried later, or given up after `maxFailures`. The rest is as for {@link worker}.
+   * throws, the task is retried later, or given up after `maxFailures`. A task without a schedule may run until it is
+   * stopped: if its signal was aborted, it stays, and runs again. The rest is as for {@link worker}.
    */
   runner<Data = unknown>(pool: string, handler: Handler<Task<Data>>, options: RunnerOptions = {}): Service {
     checkOptions("runner", options);

@@ -322,3 +322,51 @@ async def test_sigterm_ends_the_children_of_a_handler(served: ServedNode) -> Non
     """Also directly after the fork."""
     async with running(FORKING, served.endpoint) as process:
         assert await process.communicate() == (b"-15\n" * 10, b"")
+
+
+@pytest.mark.parametrize("cancelled", ["by stop", "with run", "before run"])
+async def test_a_task_outlasts_a_function_that_returns_when_it_is_cancelled(
+    served: ServedNode, cancelled: str
+) -> None:
+    """A program that cancels all its asyncio tasks may reach the function before `run`."""
+    begun: asyncio.Queue[asyncio.Task[object] | None] = asyncio.Queue()
+
+    async def consume(task: object) -> None:
+        begun.put_nowait(asyncio.current_task())
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+
+    async with AsyncClient(served.endpoint) as client:
+        runner = client.runner("p", ttl="1h")
+        runner.task(consume)
+        run = asyncio.create_task(runner.run())
+        call = await begun.get()
+        assert call is not None
+        if cancelled == "before run":
+            call.cancel()
+        if cancelled == "by stop":
+            runner.stop(grace=0)
+        else:
+            run.cancel()
+        await asyncio.wait({run})
+    assert await is_interrupted(served, "runner")
+    assert not await is_held(served, "runner")
+
+
+async def test_a_failed_task_group_is_not_taken_for_a_stop(served: ServedNode) -> None:
+    """Before Python 3.13, the group leaves its parent marked as cancelling."""
+
+    async def fail() -> None:
+        raise OSError("expected")
+
+    async def work(task: object) -> None:
+        runner.stop()
+        with contextlib.suppress(ExceptionGroup):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail())
+
+    async with AsyncClient(served.endpoint) as client:
+        runner = client.runner("p", ttl="1h")
+        runner.task(work)
+        await runner.run()
+    assert not await is_interrupted(served, "runner")

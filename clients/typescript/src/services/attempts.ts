@@ -12,8 +12,9 @@ export interface AttemptOptions extends ServiceOptions {
   /** The number of handlers at the same time. Default: 1. */
   concurrency?: number;
   /**
-   * The time limit of an attempt. Its signal is then aborted, and it has failed unless the handler returns within 5 s.
-   * A handler that hangs keeps its slot. If all slots hang, `done` is rejected. Default: none.
+   * The time limit of an attempt. Its signal is then aborted, and it has failed, unless the handler of a job or of a
+   * scheduled run returns within 5 s. A handler that hangs keeps its slot. If all slots hang, `done` is rejected.
+   * Default: none.
    */
   maxRunMs?: number;
 }
@@ -57,8 +58,14 @@ export class Attempts {
     return Math.max(0, this.#concurrency - running - this.#abandoned.size);
   }
 
-  /** Run an attempt. If the handler returns, it is done, even after its signal was aborted. */
-  async run<T>(loop: ServiceLoop, hold: Hold, handler: Handler<T>, held: T): Promise<Outcome> {
+  /** Run an attempt. If the handler returns after its signal was aborted, it is done unless it `mayBeEndless`. */
+  async run<T>(
+    loop: ServiceLoop,
+    hold: Hold,
+    handler: Handler<T>,
+    held: T,
+    { mayBeEndless = false } = {},
+  ): Promise<Outcome> {
     // It would block one slot after the other.
     if ([...this.#abandoned].some(({ subject }) => subject === hold.subject))
       return { is: "failed", error: new Error("an earlier attempt has not returned") };
@@ -83,8 +90,8 @@ export class Attempts {
       return { is: "failed", error: new Error(why) };
     }
     if (!ending) return { is: "postponed" };
-    if ("result" in ending) return { is: "done", result: ending.result };
-    const { error } = ending;
+    if ("result" in ending && (ending.isHeld || !mayBeEndless)) return { is: "done", result: ending.result };
+    const error = "error" in ending ? ending.error : undefined;
     if (error instanceof PostponeError) return { is: "postponed", delay: toDuration(error.delayMs) };
     if (isLate) return { is: "failed", error: new Error(why, { cause: error }) };
     return ending.isHeld ? { is: "failed", error } : { is: "postponed" };

@@ -115,7 +115,7 @@ export async function runInSession<Data>(
     const task = hold.expose({ id, pool, data: fromPayload(data) as Data, slot, attempt, failures });
     const outcome: Outcome =
       failures < maxFailures
-        ? await attempts.run(loop, hold, handler, task)
+        ? await attempts.run(loop, hold, handler, task, { mayBeEndless: slot === null })
         : { is: "failed", error: new Error(`${failures} attempts have failed`) };
     if (outcome.is === "failed") connection.report(`${hold.subject} has failed`, outcome.error);
     session.drop(hold);

@@ -249,6 +249,9 @@ class AsyncRunner(AttemptService):
     def task(self, do: F | str, /) -> F | Callable[[F], F]:
         """Register a function: `@runner.task` for all tasks, `@runner.task("weekly")` for one.
 
+        If the function returns, the task is finished. But a task without a schedule may run until it is
+        stopped: if its function returns after it was cancelled, the task stays, and runs again.
+
         Examples:
             >>> runner = client.runner("reports")
             >>> @runner.task("weekly")
@@ -465,8 +468,11 @@ class AsyncRunner(AttemptService):
                 failure = {"type": last.type, "message": last.message, "worker": last.worker}
         await held._end(operations.release_tasks, error=failure, final=True)
 
+    def _may_be_endless(self, held: AsyncTask) -> bool:
+        return held.slot_ms is None and held.state != "free"
+
     async def _succeeded(self, held: AsyncTask, result: Any) -> None:
-        if held.state == "lost":
+        if held.state == "lost" and not self._may_be_endless(held):
             # The work is done, and the token decides whether that counts.
             finish = operations.finish_tasks(self._pool, **held._fields)
             with suppress(CoterieError):

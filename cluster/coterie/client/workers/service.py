@@ -201,8 +201,11 @@ class Service:
         self._abandoned: dict[asyncio.Future[Any], str] = {}
         # Set when one of them has ended.
         self._slots_changed = asyncio.Event()
+        # How often the service has cancelled its handlers.
+        self._own_cancellations = 0
         # Of the current run.
         self._loop: asyncio.AbstractEventLoop | None = None
+        self._run_task: asyncio.Task[Any] | None = None
         self._threads: Threads
         self._grace_ms = 0
         # Cancelled when `run` does not wait for handlers in threads any more.
@@ -231,6 +234,14 @@ class Service:
         """Everything that counts towards the concurrency."""
         return {*self._calls, *self._abandoned}
 
+    @property
+    def _cancellations(self) -> int:
+        """A number that grows when all handlers, or `run` itself, are cancelled.
+
+        The task of a handler cannot show this: before Python 3.13, a failed `TaskGroup` leaves it `cancelling`.
+        """
+        return self._own_cancellations + (self._run_task.cancelling() if self._run_task else 0)
+
     @asynccontextmanager
     async def _running(self, signals: bool | None, grace: Length) -> AsyncIterator[None]:
         """Prepare for calls of handlers, and end those in progress at the end of the block."""
@@ -242,6 +253,7 @@ class Service:
             # It would return at once, so a loop around it would spin.
             if self._has_stopped:
                 raise RuntimeError(f"the {self._name} was stopped; create a new one")
+            self._run_task = asyncio.current_task()
             self._threads = Threads(f"coterie {self._name}")
             self._thread_deadline = loop.create_future()
             self._ended.clear()
@@ -289,6 +301,7 @@ class Service:
         await asyncio.gather(*self._calls, return_exceptions=True)
 
     def _cancel_calls(self) -> None:
+        self._own_cancellations += 1
         for task in self._calls:
             # A task that was cancelled before may be releasing its work.
             if not task.cancelling():
@@ -327,6 +340,10 @@ class Service:
             LOG.warning("%s: the cluster accepts requests again", self._name)
         self._outage = ""
 
+    def _may_be_endless(self, held: Any) -> bool:
+        """Return whether a handler may be meant to run until it is cancelled. It has not succeeded if it returns then."""
+        return False
+
     async def _call(self, handler: Handler[Any], held: Held) -> Any:
         """Call a handler, and return its result.
 
@@ -334,6 +351,7 @@ class Service:
             TimeoutError: it took longer than `max_run_time`.
         """
         max_ms = self._max_run_ms
+        cancellations = self._cancellations
         timeout = asyncio.timeout(None if max_ms is None else max_ms / 1_000)
         try:
             async with timeout:
@@ -345,6 +363,9 @@ class Service:
                         # Such as the result of a lambda that calls a coroutine function.
                         result = await await_safely(result)
                 check_result(handler, result)
+                was_cancelled = timeout.expired() or self._cancellations > cancellations
+                if was_cancelled and self._may_be_endless(held):
+                    raise asyncio.CancelledError
                 return result
         except TimeoutError as error:
             if timeout.expired():
