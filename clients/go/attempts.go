@@ -115,6 +115,9 @@ func (h *handlers) call(ctx context.Context, name string, work *held, mayBeEndle
 			outcome <- err
 		}()
 		err = handle(work.ctx)
+		if deadline, _ := work.ctx.Deadline(); late != nil && time.Until(deadline) <= 0 {
+			<-work.ctx.Done() // the handler may have noticed the deadline first
+		}
 		switch stop := work.Err(); {
 		case err == nil && !mayBeEndless, errors.As(err, new(PostponeError)):
 		case stop != nil && stop == late:
