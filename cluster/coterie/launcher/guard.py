@@ -16,6 +16,7 @@ and the guard responds
 
     {"started": 4711}                           process id, before the program is loaded
     {"failed": 2}                               errno: the command could not be started
+    {"interrupted": true}                       before "ended": the guard itself has got SIGTERM
     {"ended": 0, "processes": ["gunicorn"]}     return code, and processes that are still running
     {"sent": 15, "processes": ["make", "cc"]}   a deadline passed: signal and receivers
     {"denied": ["sudo"]}                        no permission to signal these processes
@@ -67,10 +68,11 @@ class CommandGuard:
         # Stop all processes, even daemons.
         self._is_ending = False
         self._is_finished = False
+        self._received_signals: set[int] = set()
 
     def run(self) -> None:
         """Return when the command and its processes have ended."""
-        signals = _handle_signals()
+        signals = _handle_signals(self._received_signals.add)
         while not self._is_finished:
             sources = [signals] if self._is_parent_gone else [signals, self._parent.fileno()]
             ready, _, _ = select.select(sources, [], [], self._pause_s(_now_ms()))
@@ -123,6 +125,7 @@ class CommandGuard:
 
     def _start(self, words: list[str], environ: dict[str, str], group: int) -> None:
         self._is_group_leader = group == 0
+        self._received_signals.clear()
         die_with_guard = dies_with_parent()
 
         def prepare() -> None:
@@ -155,6 +158,8 @@ class CommandGuard:
             self._is_ending |= command.returncode < 0
             left = self._members() if has_children else []
             if not had_ended:
+                if signal.SIGTERM in self._received_signals:
+                    self._send(interrupted=True)
                 self._send(ended=command.returncode, processes=_names(left))
             if not left:
                 self._is_finished = True
@@ -305,7 +310,7 @@ def _names(processes: list[Process]) -> list[str]:
     return [each.name for each in processes]
 
 
-def _handle_signals() -> int:
+def _handle_signals(on_signal: Callable[[int], None]) -> int:
     """Survive signals for the command; return a descriptor that is readable after each signal."""
     reading, writing = os.pipe()
     os.set_blocking(writing, False)
@@ -313,7 +318,7 @@ def _handle_signals() -> int:
     for number in (signal.SIGCHLD, *TERMINATING_SIGNALS):
         # exec resets handled signals to the default, but keeps ignored ones, as `nohup` expects.
         if signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, lambda *_: None)
+            signal.signal(number, lambda received, _: on_signal(received))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, TERMINATING_SIGNALS)
     return reading
 

@@ -39,9 +39,14 @@ class Guarded:
     Args:
         stdin: standard input of a background command. None: the command inherits ours, and in a
             terminal it belongs to our process group.
+
+    Attributes:
+        was_interrupted: the guard got SIGTERM while the command ran. Then the command has probably got
+            it too, because systemd sends it to all processes of a service.
     """
 
     def __init__(self, stdin: IO[bytes] | None = None) -> None:
+        self.was_interrupted = False
         self._socket, theirs = socket.socketpair()
         with theirs:
             theirs.set_inheritable(True)
@@ -104,6 +109,8 @@ class Guarded:
                         raise OSError(number, os.strerror(number))
                     case {"started": pid}:
                         pass
+                    case {"interrupted": _}:
+                        self.was_interrupted = True
                     case {"ended": returncode, "processes": names}:
                         text = f"{words[0]} has ended; waiting for {_listed(names)}, started by it"
                         if names:

@@ -154,6 +154,31 @@ def test_after_the_first_signal_the_command_continues(shell: Shell) -> None:
     assert counts(shell) == ["1", "0", "0", "0"]
 
 
+@pytest.mark.parametrize("kind", ["jobs", "tasks"])
+@pytest.mark.parametrize("code", [0, 143])
+def test_work_is_released_if_all_processes_get_sigterm(shell: Shell, kind: str, code: int) -> None:
+    """By default, systemd stops a service in this way."""
+    shell.run(kind, "put", "mail", "one")
+
+    async def interrupted() -> int:
+        script = f"trap 'exit {code}' TERM; echo $PPID $$; while sleep 0.05; do :; done"
+        words = (kind, "work", "mail", "--endpoints", shell.endpoint, "--count", "1")
+        async with coterie(*words, "--", "sh", "-c", script) as process:
+            assert process.stdout is not None
+            guard, command = map(int, (await process.stdout.readline()).split())
+            for pid in (process.pid, guard, command):
+                os.kill(pid, signal.SIGTERM)
+            return await process.wait()
+
+    assert asyncio.run(interrupted()) == 0
+    if kind == "jobs":
+        assert counts(shell) == ["1", "0", "0", "0"]
+    else:
+        with Client(shell.endpoint) as client:
+            task = client.pool("mail").task("one")
+        assert (task.state, task.failures) == ("free", 0)
+
+
 def test_a_second_signal_kills_the_command(shell: Shell) -> None:
     """Its job is ready again."""
     shell.run("jobs", "put", "mail", "one")

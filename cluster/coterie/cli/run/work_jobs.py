@@ -37,7 +37,7 @@ from coterie.errors import CoterieError
 if TYPE_CHECKING:
     from coterie.client.aio import AsyncClient
     from coterie.client.jobs import AsyncJob
-    from coterie.client.leases.held import Held
+    from coterie.client.leases.held import Attempt
     from coterie.client.workers.runner import AsyncRunner
     from coterie.client.workers.worker import AsyncWorker
 
@@ -48,7 +48,8 @@ REPORT_AFTER_MS = 2_000
 STOPPING_HELP = """
 On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue for --grace. Then, or
 on a second signal, they are stopped, and other workers get their work. A command that has to stop gets
-SIGTERM, and SIGKILL after --kill-after, or earlier if another worker could get its work.
+SIGTERM, and SIGKILL after --kill-after, or earlier if another worker could get its work. Under systemd,
+set KillMode=mixed; otherwise, commands get SIGTERM at once, and their work runs again.
 """
 
 EPILOG = f"""
@@ -226,7 +227,7 @@ class CommandRunner:
         self._left = count
         self.on_last: Callable[[], object] = lambda: None
 
-    async def run(self, held: Held, environ: Mapping[str, str], data: object) -> None:
+    async def run(self, held: Attempt, environ: Mapping[str, str], data: object) -> None:
         """Run the command, and return when it and all processes it started have ended.
 
         Args:
@@ -280,7 +281,10 @@ class CommandRunner:
                         with contextlib.suppress(asyncio.CancelledError, processes.Stopped):
                             await asyncio.shield(running)
                     raise
-        if returncode != 0:
+        if guarded.was_interrupted:
+            # Many programs exit with 0 after SIGTERM, although their work is not complete.
+            await held.release()
+        elif returncode != 0:
             raise CommandFailed(f"the command {processes.ending_of(returncode)}")
 
 
