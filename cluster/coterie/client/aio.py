@@ -394,8 +394,8 @@ class AsyncClient:
             name: name of its session.
             retry: longest pause before the first retry. It doubles with every failure, up to 5 minutes.
             tick: how often the runner asks for more tasks while it is working.
-            max_failures: give a task up after this many failures, unless the task has its own limit;
-                None: never.
+            max_failures: give a task up after this many failures, or at its own limit if that is lower;
+                None: only at its own limit.
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_error: called with a task and the exception it raised, or with None and an error of the
                 cluster.

@@ -15,6 +15,7 @@ from coterie.api.tasks import ReleaseTasks
 from coterie.client.aio import AsyncClient
 from coterie.client.rpc import operations
 from coterie.client.workers import attempts, retries, service
+from coterie.errors import JobNotFound
 from coterie.testing.served_node import ServedNode
 from tests.polling import until
 
@@ -319,3 +320,47 @@ async def test_close_releases_work_after_the_grace_time(
     assert await client.election("x").leader() is None
     with pytest.raises(RuntimeError, match="was stopped"):
         await worker.run()
+
+
+async def test_a_task_outlasts_a_function_that_returns_because_renewals_fail(
+    served: ServedNode,
+) -> None:
+    now_ms = 0
+
+    async def consume(task: Any) -> None:
+        nonlocal now_ms
+        runner.stop()
+        while task.state == "held":
+            now_ms += 1_000
+
+    async with AsyncClient(served.endpoint, clock=lambda: now_ms) as client:
+        await put(client, "runner", "a")
+        runner = service_of(client, "runner", consume, ttl="1h")
+        await runner.run()
+        task = await client.pool("x").task("a")
+    assert (task.state, task.failures) == ("free", 0)
+
+
+async def test_a_thread_that_was_told_to_stop_may_end_shortly_after_its_time_limit(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "INTERRUPT_S", 3_600)
+    loop, may_end = asyncio.get_running_loop(), threading.Event()
+
+    def stop() -> None:
+        worker.stop(grace=0)
+        # Timers fire in their order, so the time limit is first.
+        loop.call_later(0.4, may_end.set)
+
+    def work(job: object) -> None:
+        loop.call_soon_threadsafe(stop)
+        may_end.wait()
+
+    await put(client, "worker", "a")
+    worker = service_of(client, "worker", work, max_run_time="300ms")
+    try:
+        await worker.run()
+    finally:
+        may_end.set()
+    with pytest.raises(JobNotFound):
+        await client.call(operations.get_job(1))

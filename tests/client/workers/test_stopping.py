@@ -353,20 +353,42 @@ async def test_a_task_outlasts_a_function_that_returns_when_it_is_cancelled(
     assert not await is_held(served, "runner")
 
 
-async def test_a_failed_task_group_is_not_taken_for_a_stop(served: ServedNode) -> None:
-    """Before Python 3.13, the group leaves its parent marked as cancelling."""
+async def survive_a_failed_task_group() -> None:
+    """Before Python 3.13, this leaves the current task marked as cancelling."""
 
     async def fail() -> None:
         raise OSError("expected")
 
+    with contextlib.suppress(ExceptionGroup):
+        async with asyncio.TaskGroup() as group:
+            group.create_task(fail())
+
+
+async def test_a_failed_task_group_is_not_taken_for_a_stop(served: ServedNode) -> None:
     async def work(task: object) -> None:
         runner.stop()
-        with contextlib.suppress(ExceptionGroup):
-            async with asyncio.TaskGroup() as group:
-                group.create_task(fail())
+        await survive_a_failed_task_group()
 
     async with AsyncClient(served.endpoint) as client:
         runner = client.runner("p", ttl="1h")
         runner.task(work)
         await runner.run()
     assert not await is_interrupted(served, "runner")
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_function_is_cancelled_after_a_failed_task_group(
+    served: ServedNode, kind: str
+) -> None:
+    async def work(held: object) -> None:
+        await survive_a_failed_task_group()
+        asyncio.get_running_loop().call_soon(lambda: service.stop(grace=0))
+        await asyncio.Event().wait()
+
+    async with AsyncClient(served.endpoint) as client:
+        runner, election = client.runner("p", ttl="1h"), client.election("g", ttl="1h")
+        runner.task(work)
+        worker = client.worker("t", handle=work)
+        service = {"worker": worker, "runner": runner, "election": election}[kind]
+        await (service.run(work) if service is election else service.run())
+    assert not await is_held(served, kind)

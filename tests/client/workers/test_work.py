@@ -22,7 +22,7 @@ from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request, Response
 from coterie.client.workers import service
 from coterie.client.workers.runner import AsyncTask
-from coterie.errors import BadRequest, LockLost, Timeout
+from coterie.errors import BadRequest, ClientClosed, LockLost, Timeout
 from coterie.testing.served_node import ServedNode
 from tests.client.network import InterceptedClient
 from tests.polling import until
@@ -1011,3 +1011,19 @@ async def test_closing_the_client_does_not_cancel_a_task_that_ends_its_turn(
         await client.close()
         await releasing
         assert not releasing.cancelled()
+
+
+@pytest.mark.parametrize("kind", ["session", "lock"])
+async def test_closing_the_client_does_not_cancel_a_task_that_opens_a_session(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr(connection, "CLOSE_TIMEOUT_MS", 1)
+    async with Delayed(served.endpoint, "/sessions") as client:
+        opening = asyncio.create_task(
+            client.session().open() if kind == "session" else client.lock("a").acquire()
+        )
+        await client.reached.wait()
+        await client.close()
+        await asyncio.wait({opening})
+        assert not opening.cancelled()
+        assert isinstance(opening.exception(), ClientClosed)

@@ -136,12 +136,16 @@ class SessionLease:
             open_session(self.connection, self.ttl_ms, self._name, self._meta)
         )
         try:
-            opened = await asyncio.shield(opening)
+            # Unlike `shield`, `wait` does not cancel the caller if the client cancels the task.
+            await asyncio.wait({opening})
         except asyncio.CancelledError:
             self.connection.in_background(self._close_unused(opening))
             raise
         finally:
             self._is_opening = False
+        if opening.cancelled():
+            raise ClientClosed
+        opened = opening.result()
         self.id, self.token, self.ttl_ms = opened.id, opened.token, opened.ttl_ms
         self.secret = opened.session
         if self._owner == "process":

@@ -182,6 +182,7 @@ class AcquirableMixin(Handle):
             if not self._portal.is_closed:
                 raise
             # Another thread has closed the client, and with it the session.
+            hold.why_interrupted = "the client was closed"
             _raise_loss(hold.loss(), error)
 
     @overload

@@ -201,8 +201,9 @@ class Service:
         self._abandoned: dict[asyncio.Future[Any], str] = {}
         # Set when one of them has ended.
         self._slots_changed = asyncio.Event()
-        # How often the service has cancelled its handlers.
-        self._own_cancellations = 0
+        # The arguments of the running handlers that were not told to stop. `Task.cancelling` cannot
+        # show this: before Python 3.13, a failed `TaskGroup` in a handler leaves it set.
+        self._uncancelled: dict[asyncio.Task[Any] | None, Held] = {}
         # Of the current run.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._run_task: asyncio.Task[Any] | None = None
@@ -235,12 +236,9 @@ class Service:
         return {*self._calls, *self._abandoned}
 
     @property
-    def _cancellations(self) -> int:
-        """A number that grows when all handlers, or `run` itself, are cancelled.
-
-        The task of a handler cannot show this: before Python 3.13, a failed `TaskGroup` leaves it `cancelling`.
-        """
-        return self._own_cancellations + (self._run_task.cancelling() if self._run_task else 0)
+    def _run_cancellations(self) -> int:
+        """How often `run` was cancelled. If a program cancels all its tasks, a handler may notice that first."""
+        return self._run_task.cancelling() if self._run_task else 0
 
     @asynccontextmanager
     async def _running(self, signals: bool | None, grace: Length) -> AsyncIterator[None]:
@@ -301,11 +299,14 @@ class Service:
         await asyncio.gather(*self._calls, return_exceptions=True)
 
     def _cancel_calls(self) -> None:
-        self._own_cancellations += 1
         for task in self._calls:
+            held = self._uncancelled.pop(task, None)
             # A task that was cancelled before may be releasing its work.
             if not task.cancelling():
                 task.cancel()
+            elif held is not None and held.state != "lost":
+                # It only looks cancelled, or other code has cancelled it; leave time for a clean-up.
+                task.get_loop().call_later(INTERRUPT_S, task.cancel)
 
     def _end_grace(self) -> None:
         assert self._loop is not None
@@ -341,7 +342,7 @@ class Service:
         self._outage = ""
 
     def _may_be_endless(self, held: Any) -> bool:
-        """Return whether a handler may be meant to run until it is cancelled. It has not succeeded if it returns then."""
+        """Return whether a handler may be meant to run until it is told to stop. It has not succeeded if it returns then."""
         return False
 
     async def _call(self, handler: Handler[Any], held: Held) -> Any:
@@ -351,7 +352,8 @@ class Service:
             TimeoutError: it took longer than `max_run_time`.
         """
         max_ms = self._max_run_ms
-        cancellations = self._cancellations
+        task, run_cancellations = asyncio.current_task(), self._run_cancellations
+        self._uncancelled[task] = held
         timeout = asyncio.timeout(None if max_ms is None else max_ms / 1_000)
         try:
             async with timeout:
@@ -363,14 +365,20 @@ class Service:
                         # Such as the result of a lambda that calls a coroutine function.
                         result = await await_safely(result)
                 check_result(handler, result)
-                was_cancelled = timeout.expired() or self._cancellations > cancellations
-                if was_cancelled and self._may_be_endless(held):
+                if self._may_be_endless(held) and (
+                    timeout.expired()
+                    or held.state == "grace"
+                    or task not in self._uncancelled
+                    or self._run_cancellations > run_cancellations
+                ):
                     raise asyncio.CancelledError
                 return result
         except TimeoutError as error:
             if timeout.expired():
                 raise TimeoutError(f"not finished after {spell(max_ms or 0)}") from error
             raise
+        finally:
+            self._uncancelled.pop(task, None)
 
     async def _call_in_thread(
         self, handler: Handler[Any], held: Held, limit: asyncio.Timeout
@@ -385,10 +393,14 @@ class Service:
             hold_of(held).why_interrupted = (
                 "it ran for too long" if is_late else f"the {self._name} was stopped"
             )
-            # If no other client can get it in the meantime, wait until the function ends.
-            may_wait = held.is_exclusive and not is_late
+            wait_s: float | None = INTERRUPT_S
+            if held.is_exclusive and not is_late:
+                # No other client can get it in the meantime, so the function keeps all its time.
+                limit_at, now = limit.when(), thread.get_loop().time()
+                wait_s = None if limit_at is None else limit_at - now + INTERRUPT_S
+                limit.reschedule(None)
             try:
-                await first_of({thread, self._thread_deadline}, None if may_wait else INTERRUPT_S)
+                await first_of({thread, self._thread_deadline}, wait_s)
             finally:
                 if not thread.done():
                     LOG.warning(
