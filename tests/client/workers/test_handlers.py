@@ -322,8 +322,9 @@ async def test_close_releases_work_after_the_grace_time(
         await worker.run()
 
 
+@pytest.mark.parametrize("is_renewed_meanwhile", [False, True])
 async def test_a_task_outlasts_a_function_that_returns_because_renewals_fail(
-    served: ServedNode,
+    served: ServedNode, is_renewed_meanwhile: bool
 ) -> None:
     now_ms = 0
 
@@ -332,6 +333,8 @@ async def test_a_task_outlasts_a_function_that_returns_because_renewals_fail(
         runner.stop()
         while task.state == "held":
             now_ms += 1_000
+        if is_renewed_meanwhile:
+            await until(lambda: task.state == "held")
 
     async with AsyncClient(served.endpoint, clock=lambda: now_ms) as client:
         await put(client, "runner", "a")

@@ -190,6 +190,11 @@ class Task(SyncAttempt):
         """Scheduled time in ms since 1970, or None if the task has no schedule."""
         return self._inner.slot_ms
 
+    @property
+    def state(self) -> State:
+        """`held`, `grace`, `lost` or `free`, by the local clock."""
+        return self._inner.state
+
     def done(self) -> None:
         """Finish the task.
 

@@ -24,7 +24,7 @@ from coterie.api.failures import SESSION_EXPIRED, TIME_TO_RUN_EXCEEDED
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, roughly
 from coterie.client.leases.grants import NumberedHold
 from coterie.client.leases.held import Attempt
-from coterie.client.leases.holds import Grant
+from coterie.client.leases.holds import Grant, State
 from coterie.client.leases.renewer import call_safely, check_callbacks
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.rpc import operations
@@ -108,9 +108,18 @@ class AsyncTask(Attempt):
         release = partial(operations.release_tasks, pool, **self._fields)
         self._hold = _TaskHold(self.kind, self.name, lease, -assignment.token, release)
         self._hold.begin(Grant(assignment.token))
+        self._has_shown_grace = False
 
     def __str__(self) -> str:
         return f"task {self.id} of {self.pool}"
+
+    @property
+    def state(self) -> State:
+        """`held`, `grace`, `lost` or `free`, by the local clock."""
+        state = super().state
+        # A function may stop because of this, and return only after a renewal has succeeded again.
+        self._has_shown_grace |= state == "grace"
+        return state
 
     async def done(self) -> None:
         """Finish the task.
@@ -472,7 +481,10 @@ class AsyncRunner(AttemptService):
         return held.slot_ms is None and held.state != "free"
 
     async def _succeeded(self, held: AsyncTask, result: Any) -> None:
-        if held.state == "lost" and not self._may_be_endless(held):
+        if self._may_be_endless(held):
+            if held._has_shown_grace:
+                await held.release()
+        elif held.state == "lost":
             # The work is done, and the token decides whether that counts.
             finish = operations.finish_tasks(self._pool, **held._fields)
             with suppress(CoterieError):

@@ -367,7 +367,6 @@ class Service:
                 check_result(handler, result)
                 if self._may_be_endless(held) and (
                     timeout.expired()
-                    or held.state == "grace"
                     or task not in self._uncancelled
                     or self._run_cancellations > run_cancellations
                 ):
