@@ -367,3 +367,24 @@ async def test_a_thread_that_was_told_to_stop_may_end_shortly_after_its_time_lim
         may_end.set()
     with pytest.raises(JobNotFound):
         await client.call(operations.get_job(1))
+
+
+async def test_a_thread_keeps_its_job_if_the_program_cancels_all_tasks(
+    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(service, "INTERRUPT_S", 0)
+    begun, may_end = threading.Event(), threading.Event()
+    await put(client, "worker", "a")
+    worker = service_of(client, "worker", lambda _: (begun.set(), may_end.wait()))
+    run = asyncio.create_task(worker.run())
+    try:
+        await until(begun.is_set)
+        for task in (*worker._calls, run):
+            task.cancel()
+        await until(lambda: not worker._uncancelled)
+        assert (await client.tube("x").show()).reserved == 1
+    finally:
+        may_end.set()
+        await asyncio.wait({run})
+    with pytest.raises(JobNotFound):
+        await client.call(operations.get_job(1))

@@ -116,9 +116,9 @@ class AsyncTask(Attempt):
     @property
     def state(self) -> State:
         """`held`, `grace`, `lost` or `free`, by the local clock."""
-        state = super().state
-        # A function may stop because of this, and return only after a renewal has succeeded again.
-        self._has_shown_grace |= state == "grace"
+        if (state := super().state) == "grace":
+            # A function may stop because of this, and return only after a renewal has succeeded again.
+            self._has_shown_grace = True
         return state
 
     async def done(self) -> None:

@@ -175,6 +175,12 @@ async def first_of(futures: Iterable[asyncio.Future[Any]], timeout_s: float | No
     await asyncio.wait(futures, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 
 
+def _cancel_unless_stopping(task: asyncio.Task[Any], held: Held) -> None:
+    """Cancel the task of a handler, unless its hold is lost or ended, or it already waits for its thread to stop."""
+    if held.state in {"held", "grace"} and hold_of(held).why_interrupted is None:
+        task.cancel()
+
+
 class Service:
     """Calls handlers until it is stopped.
 
@@ -304,9 +310,9 @@ class Service:
             # A task that was cancelled before may be releasing its work.
             if not task.cancelling():
                 task.cancel()
-            elif held is not None and held.state != "lost":
+            elif held is not None:
                 # It only looks cancelled, or other code has cancelled it; leave time for a clean-up.
-                task.get_loop().call_later(INTERRUPT_S, task.cancel)
+                task.get_loop().call_later(INTERRUPT_S, _cancel_unless_stopping, task, held)
 
     def _end_grace(self) -> None:
         assert self._loop is not None
