@@ -394,16 +394,20 @@ func TestShutdownAndRunReturnAlthoughHandlersHang(t *testing.T) {
 	if _, err := client.Lock(t.Context(), "election/"+name, coterie.MaxWait(0)); !errors.Is(err, api.ErrLockHeld) {
 		t.Errorf("the leader has resigned: %v", err)
 	}
+	getTask := api.GetTask{Pool: name, Task: "a"}
+	if task := must(coterie.Call(t.Context(), client, getTask)); task.State != "held" {
+		t.Errorf("the task is %s", task.State)
+	}
 
-	// They have kept their work, so it is done now.
+	// They have kept their work. The job is done now; the task has no schedule, so it runs again.
 	close(resume)
 	for _, service := range all {
 		service.Shutdown(t.Context())
 	}
 	_, jobErr := coterie.Call(t.Context(), client, api.GetJob{Job: job})
-	_, taskErr := coterie.Call(t.Context(), client, api.GetTask{Pool: name, Task: "a"})
-	if !errors.Is(jobErr, api.ErrJobNotFound) || !errors.Is(taskErr, api.ErrTaskNotFound) {
-		t.Errorf("job: %v, task: %v", jobErr, taskErr)
+	task := must(coterie.Call(t.Context(), client, getTask))
+	if !errors.Is(jobErr, api.ErrJobNotFound) || task.State != "free" || task.Failures != 0 {
+		t.Errorf("job: %v, task: %+v", jobErr, task)
 	}
 }
 
