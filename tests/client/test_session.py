@@ -306,7 +306,7 @@ async def test_an_unreferenced_session_is_not_renewed(
     del session, lock
     gc.collect()
     assert renewer.state == "lost"
-    while not client._connection._sessions and renewer.lease.lost_reason is None:
+    while not client._connection._closeables and renewer.lease.lost_reason is None:
         await asyncio.sleep(0.01)
     assert server.count("POST", "/close") == 0
 

@@ -73,6 +73,18 @@
     - {cluster: DELETE /v1/pools/$name/tasks/first}
     - {event: lost, token: $task.token}
 
+- name: task-is-removed-in-the-grace-time
+  rule: T3
+  pushes: false
+  steps:
+    - {use: client-has-task, ttl_ms: 300000}
+    - {do: stop, of: $runner.id, grace_ms: 300000, as: stop, background: true}
+    - {use: commands-have-begun}
+    - {cluster: DELETE /v1/pools/$name/tasks/first}
+    - {event: lost, token: $task.token}
+    - {do: finish, token: $task.token}
+    - {reply: stop}
+
 - name: task-is-given-back-after-its-function
   rule: T4
   steps:

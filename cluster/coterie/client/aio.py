@@ -28,7 +28,7 @@ from coterie.client.fifos import AsyncFifo
 from coterie.client.jobs import AsyncJob, AsyncTube
 from coterie.client.leases.keepalives import KeepaliveBatcher, RenewedSession, renew_session
 from coterie.client.leases.managed import ManagedSession
-from coterie.client.leases.renewer import OnState
+from coterie.client.leases.renewer import CALLER, OnState, caller
 from coterie.client.leases.session import OpenedSession, SessionLease, open_session
 from coterie.client.locks import AsyncLock, AsyncLocks
 from coterie.client.rooms import AsyncRoom
@@ -150,7 +150,12 @@ class AsyncClient:
         try:
             await stop_services(self._connection)
         finally:
-            await self._connection.close()
+            # Other tasks do the closing, and must not wait for the blocks of this one.
+            previous = CALLER.set(caller())
+            try:
+                await self._connection.close()
+            finally:
+                CALLER.reset(previous)
 
     @property
     def clock(self) -> Callable[[], int]:

@@ -15,21 +15,31 @@ from typing import ClassVar
 
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.held import Acquirable
-from coterie.client.leases.holds import RELEASE_TIMEOUT_MS, Grant, Hold, lock_lost
+from coterie.client.leases.holds import RELEASE_TIMEOUT_MS, Grant, Hold, lock_lost, others_stop
 from coterie.client.leases.lease import Lease, Renewal
-from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner
+from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, caller
 from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
-from coterie.client.rpc.connection import Connection
+from coterie.client.rpc.connection import CLOSE_TIMEOUT_MS, Connection
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import FifoCreated, FifoJoined, FifoTicketView, FifoView
-from coterie.errors import AccessTokenInvalid, AccessTokenMissing, CoterieError, Refused
+from coterie.errors import (
+    AccessTokenInvalid,
+    AccessTokenMissing,
+    ClientClosed,
+    CoterieError,
+    Refused,
+)
 
 # Timeouts of turns are long, and a tenth of them would be more than clocks differ.
 MARGIN_MS_MAX = 5_000
 # For turns without a timeout.
 YEAR_MS = 366 * 86_400_000
 TOKEN_PAUSE_S = 0.5
+# How long to try to remove an unused ticket in an outage. It would block the queue until its timeout.
+LEAVE_TIMEOUT_MS = 600_000
+# The same for a ticket that may not exist. It is shorter, because a program can make many attempts to join.
+FIND_TIMEOUT_MS = 60_000
 # Refusals that mean that the turn has ended.
 TURN_ENDED = frozenset({"ticket_not_found", "fifo_not_found", "not_accepted", "stale_token"})
 
@@ -187,7 +197,9 @@ class AsyncTurn(Acquirable):
             await self._connection.call_or_undo(request, self._leave_unknown)
         ).ticket
         self._first_ticket = self._first_ticket or ticket
+        waiter = _Waiter(self._connection, self.name, ticket)
         try:
+            self._connection.ensure_open()
             # Repeating the request returns the same turn.
             accept = operations.await_turn(self.name, ticket, wait_ms=wait_ms).without_key()
             token = (await self._connection.send(accept)).token
@@ -196,9 +208,14 @@ class AsyncTurn(Acquirable):
             lease = Lease(
                 renewal.expires_in_ms, sent_ms=renewal.sent_ms, margin_ms_max=MARGIN_MS_MAX
             )
-        except BaseException:
-            self._connection.in_background(self._leave_queue(ticket))
+            self._connection.ensure_open()
+        except BaseException as error:
+            await waiter.close()
+            if isinstance(error, CoterieError):
+                # The close of the client may have removed the ticket.
+                self._connection.ensure_open()
             raise
+        waiter.is_waiting = False
         hold = _TurnHold(self._connection, self.name, ticket, token, lease)
         hold.begin(Grant(token), self._on_state)
         hold.renewer.start()
@@ -208,17 +225,26 @@ class AsyncTurn(Acquirable):
     async def _leave_unknown(self, request: ApiRequest[FifoJoined]) -> None:
         """Delete the ticket of a request whose outcome is unknown."""
         try:
-            joined = await self._connection.send(request, timeout_ms=RELEASE_TIMEOUT_MS)
-        except CoterieError:
-            # It ends after `wait_timeout`.
+            joined = await self._connection.send(request, timeout_ms=FIND_TIMEOUT_MS)
+        except (CoterieError, ClientClosed):
+            # Its turn ends after `accept_timeout`.
             return
-        await self._leave_queue(joined.ticket)
+        await _leave(self._connection, self.name, joined.ticket)
 
-    async def _leave_queue(self, ticket: str) -> None:
-        with contextlib.suppress(CoterieError):
-            await _give_back(
-                self._connection, operations.leave_fifo(self.name, ticket), RELEASE_TIMEOUT_MS
-            )
+
+class _Waiter:
+    """A ticket before its turn. It has no session, so the client itself removes it when it is closed."""
+
+    def __init__(self, connection: Connection, name: str, ticket: str):
+        self._connection, self._name, self._ticket = connection, name, ticket
+        self.is_waiting = True
+        connection.close_at_end(self)
+
+    async def close(self) -> None:
+        """Leave the queue in the background, unless the turn has begun."""
+        if self.is_waiting:
+            self.is_waiting = False
+            self._connection.in_background(_leave(self._connection, self._name, self._ticket))
 
 
 class _TurnHold(Hold):
@@ -240,6 +266,21 @@ class _TurnHold(Hold):
         connection.lose_with_cluster(renewer)
         self._connection = connection
         self.ticket = ticket
+        connection.close_at_end(self)
+
+    async def close(self) -> None:
+        """Stop its user, and then end the turn. If the user does not stop, the turn ends with its timeout."""
+        self.renewer.stop()
+        if await others_stop(
+            lambda: [self] if self.is_in_block and self.grant else [], caller(), CLOSE_TIMEOUT_MS
+        ):
+            self.abandon()
+
+    def _clean_up(self) -> None:
+        super()._clean_up()
+        # In a fork, the turn still belongs to the parent process.
+        if not self.renewer.was_refused and self.renewer.owner.why_gone() is None:
+            self._connection.in_background(_leave(self._connection, self.name, self.ticket))
 
     async def release(self) -> None:
         """Finish the turn."""
@@ -261,6 +302,11 @@ class _TurnHold(Hold):
             # Without a response, the turn ends after `done_timeout`.
             return error if isinstance(error, Refused) else None
         return None
+
+
+async def _leave(connection: Connection, name: str, ticket: str) -> None:
+    with contextlib.suppress(CoterieError, ClientClosed):
+        await _give_back(connection, operations.leave_fifo(name, ticket), LEAVE_TIMEOUT_MS)
 
 
 async def _give_back(connection: Connection, request: Request, limit_ms: int) -> None:

@@ -603,7 +603,7 @@ class AsyncJob(Attempt):
 
     async def _end(self, send: Callable[[int, int], Awaitable[object]]) -> Any:
         """End the reservation with a function that gets the token and a time limit in ms."""
-        if self.state == "free":
+        if self._hold.grant is None:
             raise RuntimeError(f"job {self.id} is not reserved any more")
         grant = self._hold.grant_or_abandon()
         # As long as the reservation may last; the response says whether it did.

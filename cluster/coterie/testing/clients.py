@@ -131,11 +131,11 @@ class _VirtualConnection(Connection):
         )
         self._link = link
 
-    def close_at_end(self, session: Closeable) -> None:
-        """Close this session when the client is closed."""
-        super().close_at_end(session)
-        assert isinstance(session, SessionLease)
-        self._link.add(session)
+    def close_at_end(self, closeable: Closeable) -> None:
+        """Close this session or FIFO ticket when the client is closed."""
+        super().close_at_end(closeable)
+        if isinstance(closeable, SessionLease):
+            self._link.add(closeable)
 
     def subscribe(self, id: str, session: Subscriber) -> None:
         """Ignore pushes: the test decides when a client notices a change."""

@@ -7,13 +7,19 @@ import contextlib
 import os
 import signal
 import sys
-from collections.abc import AsyncIterator
+import threading
+import time
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from coterie.client.aio import AsyncClient
+from coterie.client.leases.held import hold_of
+from coterie.client.rpc.requests import Request
 from coterie.testing.served_node import ServedNode, running_node
+from tests.polling import until
 
 REPOSITORY = Path(__file__).parents[3]
 KINDS = ("worker", "runner", "election")
@@ -353,6 +359,21 @@ async def test_a_task_outlasts_a_function_that_returns_when_it_is_cancelled(
     assert not await is_held(served, "runner")
 
 
+def start(
+    client: AsyncClient, kind: str, work: Callable[[Any], object], **options: Any
+) -> tuple[Any, asyncio.Task[None]]:
+    """Return a service of this kind, and the task that runs it."""
+    if kind == "election":
+        election = client.election("g", ttl="1h")
+        return election, asyncio.create_task(election.run(work))
+    if kind == "worker":
+        worker = client.worker("t", handle=work, **options)
+        return worker, asyncio.create_task(worker.run())
+    runner = client.runner("p", ttl="1h", **options)
+    runner.task(work)
+    return runner, asyncio.create_task(runner.run())
+
+
 async def survive_a_failed_task_group() -> None:
     """Before Python 3.13, this leaves the current task marked as cancelling."""
 
@@ -386,9 +407,121 @@ async def test_a_function_is_cancelled_after_a_failed_task_group(
         await asyncio.Event().wait()
 
     async with AsyncClient(served.endpoint) as client:
-        runner, election = client.runner("p", ttl="1h"), client.election("g", ttl="1h")
-        runner.task(work)
-        worker = client.worker("t", handle=work)
-        service = {"worker": worker, "runner": runner, "election": election}[kind]
-        await (service.run(work) if service is election else service.run())
+        service, run = start(client, kind, work)
+        await run
     assert not await is_held(served, kind)
+
+
+async def failures(client: AsyncClient, held: Any) -> int:
+    """Return how many attempts at a job or a task have failed."""
+    path = f"/v1/jobs/{held.id}" if held.kind == "job" else "/v1/pools/p/tasks/x"
+    return (await client.call(Request("GET", path))).body["failures"]
+
+
+@pytest.mark.parametrize("kind", ["worker", "runner"])
+async def test_the_time_limit_counts_after_a_failed_task_group(
+    served: ServedNode, kind: str
+) -> None:
+    calls = []
+
+    async def work(held: object) -> None:
+        calls.append(held)
+        service.stop()
+        await survive_a_failed_task_group()
+        await asyncio.Event().wait()
+
+    async with AsyncClient(served.endpoint) as client:
+        service, run = start(client, kind, work, max_run_time="100ms")
+        await run
+        assert await failures(client, *calls) == 1
+
+
+async def test_a_deposed_leader_is_a_candidate_after_a_failed_task_group(
+    served: ServedNode,
+) -> None:
+    tokens = []
+
+    async def lead(leadership: Any) -> None:
+        tokens.append(leadership.token)
+        await survive_a_failed_task_group()
+        if len(tokens) == 1:
+            await client.revoke("election/g")
+            await asyncio.Event().wait()
+
+    async with AsyncClient(served.endpoint) as client:
+        await client.election("g").run(lead)
+    assert len(tokens) == 2
+
+
+@pytest.mark.parametrize("kind", ["runner", "election"])
+@pytest.mark.parametrize(
+    "steps", ["cancel grant", "cancel session", "grant session", "grant cancel", "session cancel"]
+)
+async def test_a_revocation_does_not_end_the_wait_for_a_stopping_thread(
+    served: ServedNode, kind: str, steps: str
+) -> None:
+    calls, may_end = [], threading.Event()
+
+    def work(held: Any) -> None:
+        calls.append(hold_of(held))
+        may_end.wait()
+
+    async with AsyncClient(served.endpoint) as client:
+        _, run = start(client, kind, work)
+        try:
+            await until(lambda: calls)
+            [hold] = calls
+            for step in steps.split():
+                if step == "cancel":
+                    run.cancel()
+                elif step == "grant":
+                    path = "pools/p" if kind == "runner" else "locks/election%2Fg"
+                    await client.call(Request("POST", f"/v1/{path}/revoke", {}))
+                    await until(lambda: hold.why_lost)
+                else:
+                    await client.revoke_session(hold.session.id)
+                    await until(lambda: hold.renewer.is_revoked)
+                await until(lambda: hold.why_interrupted)
+            assert await is_held(served, kind)
+            assert hold.grant is not None
+        finally:
+            may_end.set()
+            run.cancel()
+        await asyncio.wait({run})
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_thread_sees_a_stop_in_the_state(served: ServedNode, kind: str) -> None:
+    """If it returns because of that, its work is not done."""
+    states = []
+
+    def work(held: Any) -> None:
+        while not states or states[-1] == "held":
+            time.sleep(0.01)
+            states.append(held.state)
+
+    async with AsyncClient(served.endpoint) as client:
+        service, run = start(client, kind, work)
+        await until(lambda: states)
+        service.stop(grace=0)
+        await run
+    assert states[-1] == "lost"
+    assert await is_interrupted(served, kind)
+
+
+@pytest.mark.parametrize("kind", ["worker", "runner"])
+async def test_an_error_after_a_stop_is_not_a_failure(served: ServedNode, kind: str) -> None:
+    calls = []
+
+    async def work(held: object) -> None:
+        calls.append(held)
+        service.stop(grace=0)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            raise OSError("the upload was aborted")
+
+    async with AsyncClient(served.endpoint) as client:
+        service, run = start(client, kind, work)
+        await run
+        assert await failures(client, *calls) == 0

@@ -4,7 +4,7 @@ import type { Held, Hold } from "../lease.js";
 import { fromPayload, type Operation, operation } from "../operations.js";
 import { CLEAN_UP_MS } from "../rpc/connection.js";
 import { type SessionOptions, SessionState } from "../session-state.js";
-import { settled } from "../signals.js";
+import { Scope, settled, sleep } from "../signals.js";
 import { backoffMs, toDuration } from "../time.js";
 import {
   attemptError,
@@ -59,7 +59,7 @@ export async function runInSession<Data>(
   async function update(signal: AbortSignal): Promise<void> {
     // Handlers that were told to stop still take their slots.
     const stopping = [...started.values()].filter(({ hold, isRunning }) => isRunning && !hold.isHeld());
-    const limit = attempts.free(stopping.length);
+    const limit = loop.stopping.aborted ? 0 : attempts.free(stopping.length);
     const wait = started.size > 0 ? undefined : "10s";
     try {
       const take = operation("takeTasks", { ...target, limit, only, wait, revoked: session.revoked });
@@ -135,9 +135,18 @@ export async function runInSession<Data>(
     });
   }
 
+  /** Until all handlers have returned, stop those whose tasks are taken away. */
+  async function noticeRemovals(): Promise<void> {
+    using scope = new Scope(session.lease.signal);
+    void Promise.allSettled([...started.values()].map(({ ended }) => ended)).then(() => scope.abort());
+    await sleep(TICK_MS, scope.signal);
+    while (!scope.signal.aborted) await update(scope.signal).catch(() => sleep(TICK_MS, scope.signal));
+  }
+
   try {
     await loop.repeat(update, session.lease.signal);
     session.lease.signal.throwIfAborted();
+    await noticeRemovals();
   } finally {
     await Promise.all([...started.values()].map(({ ended }) => ended));
     await settled(session.close(), CLEAN_UP_MS);

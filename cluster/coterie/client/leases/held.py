@@ -56,8 +56,12 @@ class Held:
     @property
     def state(self) -> State:
         """`held`, `grace`, `lost` or `free`, by the local clock."""
-        hold = self._meant()
-        return "free" if hold is None else hold.state
+        if (hold := self._meant()) is None:
+            return "free"
+        if (state := hold.state) in {"held", "grace"} and hold.why_interrupted:
+            hold.has_shown_interruption = True
+            return "lost"
+        return state
 
     @property
     def lease(self) -> Lease:

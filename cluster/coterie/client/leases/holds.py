@@ -7,14 +7,22 @@ a `Held` object (`held.py`).
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import copy
 import threading
+from collections.abc import Callable, Iterable
 from typing import Any, Literal, TypeAlias
 
 import msgspec
 
 from coterie.client.leases.lease import Lease, LeaseState
-from coterie.client.leases.renewer import CancelScope, LeaseRenewer, OnState, call_safely
+from coterie.client.leases.renewer import (
+    CancelScope,
+    LeaseRenewer,
+    OnState,
+    Owner,
+    call_safely,
+)
 from coterie.client.rpc.connection import LOG
 from coterie.errors import LockLost
 
@@ -23,6 +31,8 @@ State: TypeAlias = Literal["free"] | LeaseState
 
 # How long a release may delay the caller; it continues in the background.
 RELEASE_TIMEOUT_MS = 3_000
+# How often to check whether the users of holds have stopped.
+STOP_CHECK_S = 0.02
 
 
 class Grant(msgspec.Struct, frozen=True):
@@ -53,6 +63,7 @@ class Hold:
         grant: None before `begin`, and after `end`.
         why_lost: why it is lost although its lease is not.
         why_interrupted: why its user should stop although it is not lost.
+        has_shown_interruption: the program has read the state `lost` for that reason.
         user: the task or thread that has asked for it.
         is_in_block: a `with` block will end it.
         scope: cancels the task in its `async with` block.
@@ -61,6 +72,7 @@ class Hold:
     grant: Grant | None = None
     why_lost: str | None = None
     why_interrupted: str | None = None
+    has_shown_interruption = False
     user: asyncio.Task[Any] | threading.Thread | None = None
     is_in_block = False
     scope: CancelScope | None = None
@@ -226,6 +238,25 @@ class Hold:
         except LockLost:
             if reports_loss:
                 raise
+
+
+async def others_stop(holds: Callable[[], Iterable[Hold]], closer: object, within_ms: int) -> bool:
+    """Return whether all tasks and threads except `closer` stop using their holds in time.
+
+    Args:
+        holds: returns the holds that are still in use.
+    """
+
+    def may_work(hold: Hold) -> bool:
+        return hold.user is not closer and Owner(hold.user).why_gone() is None
+
+    # By the time of the event loop: in tests, the client's clock may stand still.
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(within_ms / 1_000):
+            while any(map(may_work, holds())):  # noqa: ASYNC110 - also threads
+                await asyncio.sleep(STOP_CHECK_S)
+            return True
+    return False
 
 
 def lock_lost(kind: str, name: str, token: int | None, why: str) -> LockLost:

@@ -55,7 +55,7 @@ def call_safely(
         loop.call_exception_handler({"message": description, "exception": error})
 
 
-# The thread for which the loop of a sync client is working.
+# The thread or task for which the current task works, as in the loop of a sync client.
 CALLER: ContextVar[asyncio.Task[Any] | threading.Thread | None] = ContextVar("CALLER", default=None)
 
 
@@ -376,6 +376,11 @@ def renewers_of(clock: Callable[[], int]) -> list[LeaseRenewer]:
 _ENTERED: weakref.WeakKeyDictionary[asyncio.Task[Any], list[CancelScope]] = (
     weakref.WeakKeyDictionary()
 )
+
+
+def other_cancellations(task: asyncio.Task[Any]) -> int:
+    """Return how many of a task's pending cancellations were not caused by the loss of a grant."""
+    return task.cancelling() - sum(scope._has_cancelled for scope in _ENTERED.get(task, ()))
 
 
 class CancelScope:

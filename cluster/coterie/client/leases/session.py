@@ -17,7 +17,7 @@ from coterie.api.limits import REVOKED_PER_KEEPALIVE_MAX
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, ms_of
 from coterie.api.sessions import id_of
-from coterie.client.leases.holds import Hold, State, why_revoked
+from coterie.client.leases.holds import STOP_CHECK_S, Hold, State, others_stop, why_revoked
 from coterie.client.leases.keepalives import KeepaliveBatcher, renew_session, renewal_policy
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.reentry import OwnLocks
@@ -42,8 +42,6 @@ CLOSE_TIMEOUT_MS = 3_000
 CLOSE_TIMEOUT_MS_IN_OUTAGE = 300
 # Pause between attempts to close a session that was lost in an outage.
 CLOSE_PAUSE_S = 1.0
-# How often the close after a revocation checks whether the other users have stopped.
-STOP_CHECK_S = 0.02
 
 T = TypeVar("T")
 
@@ -209,7 +207,7 @@ class SessionLease:
         await asyncio.gather(*self._background, return_exceptions=True)
         if limit_ms is None:
             return
-        if self._closes_last and not await self._others_stop(closer, limit_ms):
+        if not await others_stop(self._in_use, closer, limit_ms):
             # The session ends with its TTL.
             return
         try:
@@ -242,15 +240,9 @@ class SessionLease:
             operations.close_session(id_of(session), session=session), timeout_ms=timeout_ms
         )
 
-    async def _others_stop(self, closer: object, within_ms: int) -> bool:
-        """Return whether all other tasks and threads stop using the session's grants in time."""
-        # By the time of the event loop: in tests, the client's clock may stand still.
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(within_ms / 1_000):
-                while any(_may_work(each.user, closer) for each in self._granted()):  # noqa: ASYNC110 - also threads
-                    await asyncio.sleep(STOP_CHECK_S)
-                return True
-        return False
+    def _in_use(self) -> list[Hold]:
+        """Return the holds that a close waits for. Those without a block count only after a revocation."""
+        return [each for each in self._granted() if each.is_in_block or self._closes_last]
 
     @property
     def state(self) -> State:
@@ -398,11 +390,6 @@ class SessionLease:
             self._holds_revision = renewed.holds_revision
             self.until_closed(self.check_offers(timeout_ms))
         return Renewal(renewed.expires_in_ms, renewed.sent_ms)
-
-
-def _may_work(user: asyncio.Task[Any] | threading.Thread | None, closer: object) -> bool:
-    """Return whether the user of a hold may still work under it."""
-    return user is not closer and Owner(user).why_gone() is None
 
 
 def _renewing(session: SessionLease) -> Callable[[int], Awaitable[Renewal]]:

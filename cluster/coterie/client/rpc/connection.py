@@ -97,7 +97,7 @@ class Connection:
         self.clock = clock
         self._pid = os.getpid()
         self._slots = Slots()
-        self._sessions: weakref.WeakSet[Closeable] = weakref.WeakSet()
+        self._closeables: weakref.WeakSet[Closeable] = weakref.WeakSet()
         self._leases: weakref.WeakSet[ClusterLease] = weakref.WeakSet()
         self._comparison: asyncio.Task[None] | None = None
         self._background: set[asyncio.Task[Any]] = set()
@@ -120,7 +120,7 @@ class Connection:
             self._own_transport.window.fail_queued()
             self._own_transport.acquire_window.fail_queued()
         try:
-            closing = [session.close() for session in list(self._sessions)]
+            closing = [each.close() for each in list(self._closeables)]
             await asyncio.gather(*closing, return_exceptions=True)
             while self._background and (left_ms := until_ms - self.clock()) > 0:
                 await asyncio.wait(self._background, timeout=left_ms / 1_000)
@@ -515,9 +515,9 @@ class Connection:
         if self._closing is not None:
             raise ClientClosed
 
-    def close_at_end(self, session: Closeable) -> None:
-        """Close this session when the client is closed."""
-        self._sessions.add(session)
+    def close_at_end(self, closeable: Closeable) -> None:
+        """Close this session or FIFO ticket when the client is closed."""
+        self._closeables.add(closeable)
 
     def _forget_parent(self) -> None:
         """In a forked process, replace connections and tasks: they belong to the parent process."""
@@ -528,6 +528,7 @@ class Connection:
             self._own_transport, self._background, self._closing = None, set(), None
             self._leases, self._comparison = weakref.WeakSet(), None
             self._until_closed, self._slots = set(), Slots()
+            self._closeables = weakref.WeakSet()
             # Otherwise, all children would use the same node.
             self._endpoints.reorder(shuffled(self._endpoints))
             self._pid = os.getpid()

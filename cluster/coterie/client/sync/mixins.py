@@ -138,7 +138,10 @@ class SessionMixin(Handle):
         return self
 
     def close(self) -> None:
-        """Close the session. The cluster releases everything it holds immediately.
+        """Close the session. The cluster releases everything it holds.
+
+        It first waits up to 3 s for the `with` blocks of other threads. If they do not end, the session
+        ends with its TTL.
 
         Examples:
             >>> session.close()
@@ -181,8 +184,9 @@ class AcquirableMixin(Handle):
         except RuntimeError:
             if not self._portal.is_closed:
                 raise
-            # Another thread has closed the client, and with it the session.
-            hold.why_interrupted = "the client was closed"
+            # The client is closed, or another thread is closing it and waits for this block.
+            hold.why_lost = hold.why_lost or "the client was closed"
+            hold.is_in_block = False
             _raise_loss(hold.loss(), error)
 
     @overload

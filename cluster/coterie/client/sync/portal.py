@@ -166,6 +166,7 @@ class _Background:
         self._greenlet: object = None
         self._sweeping: asyncio.TimerHandle | None = None
         self._is_stopping = False
+        self._stopper: asyncio.Task[Any] | threading.Thread | None = None
         self._stopped: asyncio.Future[None] | None = None
         self.loop: asyncio.AbstractEventLoop | None = None
         self.is_over = False
@@ -204,7 +205,7 @@ class _Background:
         if self._pid != os.getpid():
             _PARENTS.append(self)
             return
-        self._is_stopping = True
+        self._stopper, self._is_stopping = caller(), True
         self.soon(self._stop)
 
     def join(self, timeout_s: float = 86_400.0) -> None:
@@ -281,6 +282,7 @@ class _Background:
                 with contextlib.suppress(SystemExit):
                     loop.run_until_complete(self._stopped)
             if self._at_end is not None:
+                CALLER.set(self._stopper)
                 with contextlib.suppress(Exception, SystemExit):
                     loop.run_until_complete(self._at_end())
         finally:

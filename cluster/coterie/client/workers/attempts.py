@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from coterie.api.schema.durations import Length
-from coterie.client.leases.held import Attempt
+from coterie.client.leases.held import Attempt, hold_of
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.workers.service import Handler, Service, first_of
 from coterie.errors import CoterieError, LockLost
@@ -41,9 +42,15 @@ class AttemptService(Service):
                 try:
                     results.append(await call())
                 except Exception as error:
+                    task, is_lost = asyncio.current_task(), hold_of(held).state == "lost"
                     # The handler may have lost something else.
-                    if isinstance(error, LockLost) and held.state == "lost":
+                    if isinstance(error, LockLost) and is_lost:
                         raise
+                    if task is not None and task.cancelling() and not is_lost:
+                        LOG.warning(
+                            "%s was stopped, so its error is not counted", held, exc_info=error
+                        )
+                        raise asyncio.CancelledError from error
                     await self._failed(held, error)
                 else:
                     await self._succeeded(held, *results)

@@ -21,6 +21,7 @@ import msgspec
 
 from coterie.api.locks import ELECTION
 from coterie.api.schema.durations import Length, ms_of
+from coterie.client.leases.held import hold_of
 from coterie.client.leases.renewer import check_callbacks
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.locks import AsyncCandidacy
@@ -215,7 +216,10 @@ class AsyncElection(Service):
                                 await self._lead(candidacy, lead)
                             except Exception as error:
                                 # The function may have lost something else.
-                                if isinstance(error, LockLost) and candidacy.state == "lost":
+                                if (
+                                    isinstance(error, LockLost)
+                                    and hold_of(candidacy).state == "lost"
+                                ):
                                     raise
                                 raised = error
         except LockLost as loss:

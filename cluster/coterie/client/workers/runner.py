@@ -35,7 +35,7 @@ from coterie.client.rpc.responses import AssignedTask, TaskToken
 from coterie.client.session import AsyncSession
 from coterie.client.workers.attempts import AttemptService
 from coterie.client.workers.retries import Retries, Suspects
-from coterie.client.workers.service import GRACE, Handler, checked, first_of
+from coterie.client.workers.service import GRACE, Handler, checked, first_of, run_until
 from coterie.errors import (
     CoterieError,
     LockLost,
@@ -173,7 +173,7 @@ class AsyncTask(Attempt):
         self._hold.lose("it was taken away", is_taken=False)
 
     async def _end(self, operation: Operation[Any], **fields: object) -> None:
-        if self.state == "free":
+        if self._hold.grant is None:
             raise RuntimeError(f"{self} has ended already")
         grant = self._hold.grant_or_abandon()
         # From now on, it is not a loss if the session does not hold the task any more.
@@ -331,7 +331,7 @@ class AsyncRunner(AttemptService):
                     await self._unless_stopping(self._update(session, lease))
                     session.ensure_held()
                 # The session is renewed until the functions in progress have ended.
-                await self._finish_calls()
+                await run_until(self._finish_calls(), self._notice_removals(session, lease))
             finally:
                 await self._end_calls()
                 await self._leave(lease)
@@ -344,7 +344,10 @@ class AsyncRunner(AttemptService):
             return
         if len(self._abandoned) < self._concurrency:
             try:
-                tasks, given_back = await self._work(lease)
+                free = self._concurrency - len(self._abandoned)
+                tasks, given_back = await self._work(
+                    lease, 1 if self._suspects.suspicions else free
+                )
                 await self._release_stopped(lease, given_back)
             except PoolNotFound as error:
                 # The pool is created when the first tasks are put.
@@ -367,13 +370,25 @@ class AsyncRunner(AttemptService):
         else:
             await asyncio.sleep(self._tick_ms / 1_000)
 
-    async def _work(self, session: SessionLease) -> tuple[list[AssignedTask], list[TaskToken]]:
+    async def _notice_removals(self, session: AsyncSession, lease: SessionLease) -> None:
+        """Stop the tasks that are taken away, and start no new ones."""
+        while True:
+            await asyncio.sleep(self._tick_ms / 1_000)
+            with suppress(CoterieError):
+                tasks, _ = await self._work(lease, 0)
+                self._assign(
+                    session, lease, [each for each in tasks if each.token in self._assigned]
+                )
+
+    async def _work(
+        self, session: SessionLease, limit: int
+    ) -> tuple[list[AssignedTask], list[TaskToken]]:
         """Return the tasks of the session, and those that it has to give back."""
         # Repeating the request returns the same tasks.
         request = operations.take_tasks(
             self._pool,
             session=session.secret,
-            limit=1 if self._suspects.suspicions else self._concurrency - len(self._abandoned),
+            limit=limit,
             # Do not wait while tasks are in progress.
             wait_ms=0 if self._calls else WAIT_MS,
             revoked=sorted(session.revoked) or None,
@@ -385,7 +400,7 @@ class AsyncRunner(AttemptService):
             session.on_refusal(error)
             session.renewer.ensure_held()
             # The other tasks continue.
-            held = [task._assignment for task, _ in self._assigned.values() if task.state != "free"]
+            held = [task._assignment for task, _ in self._assigned.values() if task._hold.grant]
             return held, [TaskToken(id=each["part"], token=each["token"]) for each in error.grants]
         return work.tasks, work.given_back
 
@@ -484,7 +499,7 @@ class AsyncRunner(AttemptService):
         if self._may_be_endless(held):
             if held._has_shown_grace:
                 await held.release()
-        elif held.state == "lost":
+        elif held._hold.state == "lost":
             # The work is done, and the token decides whether that counts.
             finish = operations.finish_tasks(self._pool, **held._fields)
             with suppress(CoterieError):

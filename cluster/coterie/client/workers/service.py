@@ -19,6 +19,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from coterie.api.schema.durations import Length, ms_of, spell
 from coterie.client.leases.held import Held, hold_of
+from coterie.client.leases.renewer import other_cancellations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.retry import is_refusal
 from coterie.client.rpc.running_attempt import wake
@@ -175,9 +176,25 @@ async def first_of(futures: Iterable[asyncio.Future[Any]], timeout_s: float | No
     await asyncio.wait(futures, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)
 
 
+async def run_until(end: Awaitable[object], coroutine: Coroutine[Any, Any, None]) -> None:
+    """Await a coroutine, or cancel it when `end` completes."""
+    ending = asyncio.ensure_future(end)
+    task = asyncio.ensure_future(coroutine)
+    try:
+        await first_of({ending, task})
+    finally:
+        ending.cancel()
+        if not task.done():
+            task.cancel()
+            await asyncio.wait({task})
+    if not task.cancelled():
+        task.result()
+
+
 def _cancel_unless_stopping(task: asyncio.Task[Any], held: Held) -> None:
     """Cancel the task of a handler, unless its hold is lost or ended, or it already waits for its thread to stop."""
-    if held.state in {"held", "grace"} and hold_of(held).why_interrupted is None:
+    hold = hold_of(held)
+    if hold.state in {"held", "grace"} and hold.why_interrupted is None:
         task.cancel()
 
 
@@ -209,7 +226,7 @@ class Service:
         self._slots_changed = asyncio.Event()
         # The arguments of the running handlers that were not told to stop. `Task.cancelling` cannot
         # show this: before Python 3.13, a failed `TaskGroup` in a handler leaves it set.
-        self._uncancelled: dict[asyncio.Task[Any] | None, Held] = {}
+        self._uncancelled: dict[asyncio.Task[Any], Held] = {}
         # Of the current run.
         self._loop: asyncio.AbstractEventLoop | None = None
         self._run_task: asyncio.Task[Any] | None = None
@@ -300,9 +317,26 @@ class Service:
             await asyncio.wait(self._calls)
 
     async def _end_calls(self) -> None:
-        """Cancel the handlers in progress, and wait until they have ended."""
+        """Cancel the handlers in progress, and wait until they have ended.
+
+        Only a second cancellation of `run` interrupts them again; the revocation of its session does not.
+        """
+        task = asyncio.current_task()
+        assert task is not None
+        cancellations = max(1, other_cancellations(task))
         self._cancel_calls()
-        await asyncio.gather(*self._calls, return_exceptions=True)
+        ended = asyncio.gather(*self._calls, return_exceptions=True)
+        cancelled = None
+        while not ended.done():
+            try:
+                await first_of({ended})
+            except asyncio.CancelledError as error:
+                cancelled = error
+                if other_cancellations(task) > cancellations:
+                    for call in self._calls:
+                        call.cancel()
+        if cancelled is not None:
+            raise cancelled
 
     def _cancel_calls(self) -> None:
         for task in self._calls:
@@ -321,17 +355,7 @@ class Service:
 
     async def _unless_stopping(self, coroutine: Coroutine[Any, Any, None]) -> None:
         """Await a coroutine, or cancel it on `stop`."""
-        stopping = asyncio.ensure_future(self._stopping.wait())
-        task = asyncio.ensure_future(coroutine)
-        try:
-            await first_of({stopping, task})
-        finally:
-            stopping.cancel()
-            if not task.done():
-                task.cancel()
-                await asyncio.wait({task})
-        if not task.cancelled():
-            task.result()
+        await run_until(self._stopping.wait(), coroutine)
 
     def _log_outage(self, error: CoterieError) -> None:
         """Log that the cluster cannot be reached or refuses requests, once per outage."""
@@ -359,23 +383,30 @@ class Service:
         """
         max_ms = self._max_run_ms
         task, run_cancellations = asyncio.current_task(), self._run_cancellations
+        assert task is not None
         self._uncancelled[task] = held
+
+        def is_stopped() -> bool:
+            return task not in self._uncancelled or self._run_cancellations > run_cancellations
+
         timeout = asyncio.timeout(None if max_ms is None else max_ms / 1_000)
         try:
             async with timeout:
-                if inspect.iscoroutinefunction(handler):
-                    result = await await_safely(handler(held))
-                else:
-                    result = await self._call_in_thread(handler, held, timeout)
-                    if inspect.isawaitable(result):
-                        # Such as the result of a lambda that calls a coroutine function.
-                        result = await await_safely(result)
+                try:
+                    if inspect.iscoroutinefunction(handler):
+                        result = await await_safely(handler(held))
+                    else:
+                        result = await self._call_in_thread(handler, held, timeout)
+                        if inspect.isawaitable(result):
+                            # Such as the result of a lambda that calls a coroutine function.
+                            result = await await_safely(result)
+                finally:
+                    # The count that a failed `TaskGroup` leaves would make a loss or a timeout look like a stop.
+                    if task.cancelling() and not is_stopped():
+                        for _ in range(other_cancellations(task) - timeout.expired()):
+                            task.uncancel()
                 check_result(handler, result)
-                if self._may_be_endless(held) and (
-                    timeout.expired()
-                    or task not in self._uncancelled
-                    or self._run_cancellations > run_cancellations
-                ):
+                if self._may_be_endless(held) and (timeout.expired() or is_stopped()):
                     raise asyncio.CancelledError
                 return result
         except TimeoutError as error:
@@ -394,8 +425,8 @@ class Service:
             await call.ended
             return thread.result()
         except asyncio.CancelledError:
-            is_late = limit.expired()
-            hold_of(held).why_interrupted = (
+            hold, is_late = hold_of(held), limit.expired()
+            hold.why_interrupted = (
                 "it ran for too long" if is_late else f"the {self._name} was stopped"
             )
             wait_s: float | None = INTERRUPT_S
@@ -405,7 +436,7 @@ class Service:
                 wait_s = None if limit_at is None else limit_at - now + INTERRUPT_S
                 limit.reschedule(None)
             try:
-                await first_of({thread, self._thread_deadline}, wait_s)
+                await self._wait_for_thread(thread, held, wait_s)
             finally:
                 if not thread.done():
                     LOG.warning(
@@ -413,10 +444,28 @@ class Service:
                     )
                     self._abandoned[thread] = str(held)
                     thread.add_done_callback(self._on_done)
-            if thread.done() and not isinstance(thread.exception(), LockLost):
-                # It has finished nevertheless.
-                return thread.result()
-            raise
+            if not thread.done() or isinstance(error := thread.exception(), LockLost):
+                raise
+            if error is None and hold.has_shown_interruption:
+                raise
+            # It has finished nevertheless.
+            return thread.result()
+
+    async def _wait_for_thread(
+        self, thread: asyncio.Future[Any], held: Held, wait_s: float | None
+    ) -> None:
+        """Wait for a handler that was told to stop. Its grant is released next, so a revocation does not end the wait."""
+        task, loop = asyncio.current_task(), thread.get_loop()
+        assert task is not None
+        cancellations = other_cancellations(task)
+        until = None if wait_s is None else loop.time() + wait_s
+        while True:
+            try:
+                await first_of({thread, self._thread_deadline}, until and until - loop.time())
+                return
+            except asyncio.CancelledError:
+                if not held.is_exclusive or other_cancellations(task) > cancellations:
+                    raise
 
 
 def services_of(connection: Connection) -> list[Service]:

@@ -22,6 +22,7 @@ from typing import Any, Literal, TypeAlias
 from coterie.api.limits import JOBS_PER_RESERVE_MAX
 from coterie.api.schema.durations import Length, roughly
 from coterie.client.jobs import AsyncJob, delete_after_loss, release_all, reserve
+from coterie.client.leases.held import hold_of
 from coterie.client.leases.renewer import call_safely, check_callbacks
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.deletes import DeleteBatcher
@@ -159,7 +160,7 @@ class AsyncWorker(AttemptService):
         assert task is not None
         self._deleting.add(task)
         self._slots_changed.set()
-        if result is not None and held.is_kept and held.state in {"held", "grace"}:
+        if result is not None and held.is_kept and hold_of(held).state in {"held", "grace"}:
             try:
                 await held.done(result)
             except (TypeError, ValueError, RecursionError, BadRequest, TooLarge) as error:
@@ -169,7 +170,7 @@ class AsyncWorker(AttemptService):
     def _ended_attempt(self, job: AsyncJob, task: asyncio.Task[None]) -> None:
         """Forget a task, and release its job if it was cancelled before it started."""
         self._deleting.discard(task)
-        if task.cancelled() and job.state in {"held", "grace"}:
+        if task.cancelled() and hold_of(job).state in {"held", "grace"}:
             releasing = release_all(self._connection, [(job.id, job.token)])
             self._connection.in_background(releasing)
 
