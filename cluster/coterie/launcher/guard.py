@@ -16,12 +16,12 @@ and the guard responds
 
     {"started": 4711}                           process id, before the program is loaded
     {"failed": 2}                               errno: the command could not be started
-    {"interrupted": true}                       before "ended": the guard itself has got SIGTERM
     {"ended": 0, "processes": ["gunicorn"]}     return code, and processes that are still running
     {"sent": 15, "processes": ["make", "cc"]}   a deadline passed: signal and receivers
     {"denied": ["sudo"]}                        no permission to signal these processes
 
-and closes the socket when all processes have ended.
+and closes its side of the socket when all processes have ended. It exits when the parent has closed
+the other side: with 1 if it has received a terminating signal since the command started, otherwise with 0.
 """
 
 from __future__ import annotations
@@ -70,8 +70,8 @@ class CommandGuard:
         self._is_finished = False
         self._received_signals: set[int] = set()
 
-    def run(self) -> None:
-        """Return when the command and its processes have ended."""
+    def run(self) -> int:
+        """Return the exit code of the guard when the command and its processes have ended."""
         signals = _handle_signals(self._received_signals.add)
         while not self._is_finished:
             sources = [signals] if self._is_parent_gone else [signals, self._parent.fileno()]
@@ -87,6 +87,7 @@ class CommandGuard:
             self._parent.shutdown(socket.SHUT_WR)
             while self._parent.recv(65_536):
                 pass
+        return 0 if self._received_signals.isdisjoint(TERMINATING_SIGNALS) else 1
 
     def _pause_s(self, now_ms: int) -> float:
         """Return the time until the next check. A deadline must not wait for a regular one."""
@@ -158,8 +159,6 @@ class CommandGuard:
             self._is_ending |= command.returncode < 0
             left = self._members() if has_children else []
             if not had_ended:
-                if signal.SIGTERM in self._received_signals:
-                    self._send(interrupted=True)
                 self._send(ended=command.returncode, processes=_names(left))
             if not left:
                 self._is_finished = True
@@ -329,7 +328,7 @@ def main() -> None:
         ctypes.CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1)
     with socket.socket(fileno=int(sys.argv[1])) as parent:
         parent.set_inheritable(False)
-        CommandGuard(parent).run()
+        sys.exit(CommandGuard(parent).run())
 
 
 if __name__ == "__main__":

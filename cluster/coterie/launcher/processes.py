@@ -41,12 +41,16 @@ class Guarded:
             terminal it belongs to our process group.
 
     Attributes:
-        was_interrupted: the guard got SIGTERM while the command ran. Then the command has probably got
-            it too, because systemd sends it to all processes of a service.
+        was_interrupted: the guard got a terminating signal; set at the end of the `with` block. Then the
+            command has probably got it too, because systemd sends it to all processes of a service.
+        stopped_processes: the names of the processes that were stopped at a deadline, for messages.
     """
 
     def __init__(self, stdin: IO[bytes] | None = None) -> None:
         self.was_interrupted = False
+        self.stopped_processes = ""
+        self._is_background = stdin is not None
+        self._pid: int | None = None
         self._socket, theirs = socket.socketpair()
         with theirs:
             theirs.set_inheritable(True)
@@ -72,7 +76,11 @@ class Guarded:
         if self._writer is None:
             self._guard.kill()
         self._socket.close()
-        self._guard.wait()
+        returncode = self._guard.wait()
+        self.was_interrupted = returncode != 0
+        if returncode == -signal.SIGKILL and self._is_background and self._pid is not None:
+            # Processes that have outlived the command must not continue without a guard.
+            signal_group(self._pid, signal.SIGKILL)
 
     async def run(
         self,
@@ -81,6 +89,7 @@ class Guarded:
         *,
         deadlines: Callable[[], Deadlines],
         log: Callable[[str], None],
+        linger_s: Callable[[], float] = lambda: 0,
     ) -> int:
         """Run the command, and return its return code when all processes it started have ended.
 
@@ -90,6 +99,7 @@ class Guarded:
         Args:
             deadlines: returns the current deadlines; called repeatedly.
             log: prints a message.
+            linger_s: returns how long the guard waits for a signal after all processes have ended.
 
         Raises:
             OSError: the command could not be started.
@@ -108,9 +118,7 @@ class Guarded:
                     case {"failed": number}:
                         raise OSError(number, os.strerror(number))
                     case {"started": pid}:
-                        pass
-                    case {"interrupted": _}:
-                        self.was_interrupted = True
+                        self._pid = pid
                     case {"ended": returncode, "processes": names}:
                         text = f"{words[0]} has ended; waiting for {_listed(names)}, started by it"
                         if names:
@@ -118,9 +126,12 @@ class Guarded:
                             report = loop.call_later(REPORT_AFTER_S, log, text)
                     case {"sent": number, "processes": names}:
                         is_stopped |= returncode is None
+                        self.stopped_processes = self.stopped_processes or _listed(names)
                         log(f"sent {signal.Signals(number).name} to {_listed(names)}")
                     case {"denied": names}:
                         log(f"no permission to stop {_listed(names)}; waiting until it ends")
+            if not is_stopped:
+                await asyncio.sleep(linger_s())
         except asyncio.CancelledError:
             self._send(until=(0, 0))
             raise

@@ -12,8 +12,9 @@ from pathlib import Path
 import pytest
 
 from coterie import Client
+from coterie.launcher.guard import TERMINATING_SIGNALS
 from tests.cli.machine import Shell, serving
-from tests.cli.running import coterie, finish, line_of
+from tests.cli.running import coterie, finish, line_of, rest_of
 
 
 def work(shell: Shell, *words: str) -> list[str]:
@@ -154,29 +155,131 @@ def test_after_the_first_signal_the_command_continues(shell: Shell) -> None:
     assert counts(shell) == ["1", "0", "0", "0"]
 
 
-@pytest.mark.parametrize("kind", ["jobs", "tasks"])
-@pytest.mark.parametrize("code", [0, 143])
-def test_work_is_released_if_all_processes_get_sigterm(shell: Shell, kind: str, code: int) -> None:
-    """By default, systemd stops a service in this way."""
+def work_once(shell: Shell, kind: str, script: str) -> tuple[str, ...]:
+    """Put a job or a task, and return the arguments that run a script for it."""
     shell.run(kind, "put", "mail", "one")
+    options = ("--endpoints", shell.endpoint, "--count", "1")
+    return (kind, "work", "mail", *options, "--", "sh", "-c", script)
 
-    async def interrupted() -> int:
-        script = f"trap 'exit {code}' TERM; echo $PPID $$; while sleep 0.05; do :; done"
-        words = (kind, "work", "mail", "--endpoints", shell.endpoint, "--count", "1")
-        async with coterie(*words, "--", "sh", "-c", script) as process:
-            assert process.stdout is not None
-            guard, command = map(int, (await process.stdout.readline()).split())
-            for pid in (process.pid, guard, command):
-                os.kill(pid, signal.SIGTERM)
-            return await process.wait()
 
-    assert asyncio.run(interrupted()) == 0
+def assert_released(shell: Shell, kind: str) -> None:
+    """Check that the work of `work_once` is available again."""
     if kind == "jobs":
         assert counts(shell) == ["1", "0", "0", "0"]
     else:
         with Client(shell.endpoint) as client:
             task = client.pool("mail").task("one")
         assert (task.state, task.failures) == ("free", 0)
+
+
+def default_signals() -> None:
+    """Stop ignoring signals, as tests do under `nohup` or in the background of a script."""
+    for number in TERMINATING_SIGNALS:
+        signal.signal(number, signal.SIG_DFL)
+
+
+@pytest.mark.parametrize("kind", ["jobs", "tasks"])
+@pytest.mark.parametrize(
+    ("name", "code"), [("TERM", 0), ("TERM", 143), ("INT", 0), ("HUP", 0), ("QUIT", 0)]
+)
+def test_work_is_released_if_all_processes_get_a_signal(
+    shell: Shell, kind: str, name: str, code: int
+) -> None:
+    """By default, systemd stops a service in this way."""
+    script = f"trap 'exit {code}' {name}; echo $PPID $$; while sleep 0.05; do :; done"
+    words = work_once(shell, kind, script)
+
+    async def interrupted() -> int:
+        async with coterie(*words, preexec_fn=default_signals) as process:
+            guard, command = map(int, (await line_of(process)).split())
+            for pid in (process.pid, guard, command):
+                os.kill(pid, signal.Signals[f"SIG{name}"])
+            return await process.wait()
+
+    assert asyncio.run(interrupted()) == 0
+    assert_released(shell, kind)
+
+
+@pytest.mark.parametrize("is_guard_killed", [False, True])
+def test_work_is_released_if_background_processes_are_interrupted(
+    shell: Shell, is_guard_killed: bool
+) -> None:
+    """The command itself has already ended with exit code 0."""
+    words = work_once(shell, "jobs", "sleep 600 & echo $PPID $!")
+
+    async def interrupted() -> None:
+        async with coterie(*words) as process:
+            guard, background = map(int, (await line_of(process)).split())
+            assert process.stderr is not None
+            assert b"sh has ended" in await process.stderr.readline()
+            if is_guard_killed:
+                os.kill(guard, signal.SIGKILL)
+            else:
+                for pid in (process.pid, guard, background):
+                    os.kill(pid, signal.SIGTERM)
+            assert (await rest_of(process))[0] == 0
+
+    asyncio.run(interrupted())
+    assert_released(shell, "jobs")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["jobs", "tasks"])
+def test_work_is_released_if_the_guard_gets_its_signal_last(shell: Shell, kind: str) -> None:
+    """The command has already ended with exit code 0."""
+    words = work_once(
+        shell, kind, "trap 'exit 0' TERM; echo $PPID $$; while sleep 0.05; do :; done"
+    )
+
+    async def interrupted() -> int:
+        async with coterie(*words) as process:
+            guard, command = map(int, (await line_of(process)).split())
+            process.send_signal(signal.SIGTERM)
+            os.kill(command, signal.SIGTERM)
+            await ended(command)
+            # The slow sender of the signals.
+            await asyncio.sleep(0.2)
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(guard, signal.SIGTERM)
+            return await process.wait()
+
+    assert asyncio.run(interrupted()) == 0
+    assert_released(shell, kind)
+
+
+def test_a_command_that_completes_after_ctrl_c_is_done(shell: Shell) -> None:
+    """A terminal sends SIGINT to the process group of the worker."""
+    os.mkfifo(shell.folder / "go")
+    words = work_once(shell, "jobs", f"echo $PPID; read -r line < {shell.folder}/go")
+
+    async def interrupted() -> int:
+        async with coterie(*words, process_group=0, preexec_fn=default_signals) as process:
+            guard = int(await line_of(process))
+            while os.getpgid(guard) == process.pid:
+                await asyncio.sleep(0.01)
+            os.killpg(process.pid, signal.SIGINT)
+            await asyncio.to_thread((shell.folder / "go").write_text, "on\n")
+            return await process.wait()
+
+    assert asyncio.run(interrupted()) == 0
+    assert "there is no job 1" in shell.run("jobs", "show", "1").err
+
+
+@pytest.mark.long
+def test_an_attempt_fails_if_its_background_processes_are_stopped(shell: Shell) -> None:
+    """Although the exit code of the command is 0."""
+    shell.run("jobs", "put", "mail", "one", "--ttr", "3s")
+    words = ("--count", "1", "--on-error", "bury", "--", "sh", "-c", "sleep 600 &")
+    _, _, err = run(*work(shell, *words))
+    assert counts(shell) == ["0", "0", "0", "1"]
+    assert 'end the script with "wait"' in err
+
+
+def test_background_processes_may_end_after_the_command(shell: Shell) -> None:
+    """The job is done if they end by themselves."""
+    script = "(while kill -0 $$; do sleep 0.02; done; echo complete) &"
+    assert run(*work_once(shell, "jobs", script))[:2] == (0, "complete\n")
+    assert "there is no job 1" in shell.run("jobs", "show", "1").err
 
 
 def test_a_second_signal_kills_the_command(shell: Shell) -> None:

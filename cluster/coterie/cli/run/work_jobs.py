@@ -10,6 +10,7 @@ import json
 import logging
 import os
 import shutil
+import signal
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
@@ -44,12 +45,18 @@ if TYPE_CHECKING:
 
 # When to report that the cluster cannot be reached at the start.
 REPORT_AFTER_MS = 2_000
+# A signal for all processes reaches them one after the other, within this time.
+SIGNAL_SPREAD_MS = 1_000
 
 STOPPING_HELP = """
 On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue for --grace. Then, or
 on a second signal, they are stopped, and other workers get their work. A command that has to stop gets
 SIGTERM, and SIGKILL after --kill-after, or earlier if another worker could get its work. Under systemd,
-set KillMode=mixed; otherwise, commands get SIGTERM at once, and their work runs again.
+set KillMode=mixed; otherwise, commands get SIGTERM at once, and their work runs again. SIGHUP and SIGQUIT
+have the same effect as SIGTERM.
+
+End a script with "wait" if it starts background processes. Otherwise, they are stopped within one TTR of
+the job or TTL of the worker, and the attempt has then failed.
 """
 
 EPILOG = f"""
@@ -70,7 +77,7 @@ Exit codes: see coterie --help
 
 
 class CommandFailed(Exception):
-    """The exit code of a command was not 0."""
+    """The exit code of a command was not 0, or its processes had to be stopped."""
 
 
 # The options that `jobs work` and `tasks work` share.
@@ -158,6 +165,7 @@ def work(
     """
     import asyncio
 
+    from coterie.client.rpc.clock import now_ms
     from coterie.client.workers.signals import on_signals
 
     if shutil.which(command[0]) is None:
@@ -185,7 +193,16 @@ def work(
                 max_run_time=None if run_ms is None else run_ms / 1_000,
             )
             commands.on_last = worker.stop
-            with on_signals(lambda: signals.append(None)):
+
+            def on_signal() -> None:
+                signals.append(None)
+                # Completed work has to be reported within the grace time.
+                commands.linger_until_ms = now_ms() + min(SIGNAL_SPREAD_MS, grace_ms // 2)
+
+            for number in (signal.SIGHUP, signal.SIGQUIT):
+                if signal.getsignal(number) is signal.SIG_DFL:
+                    signal.signal(number, lambda *_: signal.raise_signal(signal.SIGTERM))
+            with on_signals(on_signal):
                 await worker.run(grace=grace_ms / 1_000)
 
     with exits.on_error(name):
@@ -216,6 +233,7 @@ class CommandRunner:
 
     Attributes:
         on_last: called when the last of these runs starts.
+        linger_until_ms: until this time, the guard of a command that has ended waits for a signal.
     """
 
     def __init__(
@@ -226,6 +244,7 @@ class CommandRunner:
         self._environ = environ
         self._left = count
         self.on_last: Callable[[], object] = lambda: None
+        self.linger_until_ms = 0
 
     async def run(self, held: Attempt, environ: Mapping[str, str], data: object) -> None:
         """Run the command, and return when it and all processes it started have ended.
@@ -236,7 +255,7 @@ class CommandRunner:
             data: standard input of the command.
 
         Raises:
-            CommandFailed: the exit code was not 0, or it was stopped because renewals have failed.
+            CommandFailed: the exit code was not 0, or the command or its background processes were stopped.
         """
         import asyncio
 
@@ -265,6 +284,7 @@ class CommandRunner:
                         self._environ | dict(environ),
                         deadlines=deadlines,
                         log=logging.getLogger("coterie").warning,
+                        linger_s=lambda: max(0, self.linger_until_ms - now_ms()) / 1_000,
                     )
                 )
                 try:
@@ -282,10 +302,15 @@ class CommandRunner:
                             await asyncio.shield(running)
                     raise
         if guarded.was_interrupted:
-            # Many programs exit with 0 after SIGTERM, although their work is not complete.
+            # Many programs exit with 0 after a signal, although their work is not complete.
             await held.release()
         elif returncode != 0:
             raise CommandFailed(f"the command {processes.ending_of(returncode)}")
+        elif guarded.stopped_processes:
+            raise CommandFailed(
+                "the command left background processes, which were stopped: "
+                f'{guarded.stopped_processes}; end the script with "wait"'
+            )
 
 
 def _input_of(data: object) -> bytes:
