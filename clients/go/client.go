@@ -65,7 +65,7 @@ func New(config Config) (*Client, error) {
 // clients can then acquire its grants at once, so stop the work under them first.
 //
 // It waits a few seconds for handlers and for the cluster. After that, sessions end with their TTL,
-// and Close returns an error.
+// and Close returns an error. If a handler has not returned, all sessions with grants end in this way.
 func (c *Client) Close() error {
 	c.beginClose(ErrClosed)
 	err := c.services.stop(closeTimeout)
@@ -74,8 +74,8 @@ func (c *Client) Close() error {
 	var closes sync.WaitGroup
 	for i, s := range sessions {
 		s.lease.cancel(ErrClosed)
-		// A handler that has not returned may still use the session of its service.
-		if !s.isOfService {
+		// A handler that has not returned may still use the session of its service, or any grant.
+		if !s.isOfService && (err == nil || !s.isInUse()) {
 			spawn(&closes, func() { errs[i] = s.close() })
 		}
 	}

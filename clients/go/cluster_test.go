@@ -460,3 +460,25 @@ func TestRawBodiesArriveUnchanged(t *testing.T) {
 		}
 	}
 }
+
+func TestCloseKeepsTheLockOfAHandlerThatHangs(t *testing.T) {
+	t.Parallel()
+	other, name := setUp(t)
+	client := must(coterie.New(coterie.Config{TTL: 10 * time.Minute}))
+	locked := make(chan *coterie.Grant)
+	putWork(t, other, name, "a")
+	go client.NewWorker(coterie.WorkerConfig{Tubes: []string{name}}, func(ctx context.Context, _ *coterie.Job) error {
+		grant := must(client.Lock(ctx, name))
+		defer grant.Release()
+		locked <- grant
+		<-t.Context().Done()
+		return nil
+	}).Run(t.Context())
+	grant := <-locked
+	if err := client.Close(); err == nil || !errors.Is(grant.Err(), coterie.ErrClosed) {
+		t.Errorf("Close: %v, grant: %v", err, grant.Err())
+	}
+	if _, err := other.Lock(t.Context(), name, coterie.MaxWait(0)); !errors.Is(err, api.ErrLockHeld) {
+		t.Errorf("the lock was released: %v", err)
+	}
+}
