@@ -97,6 +97,9 @@ export class Client implements AsyncDisposable {
   readonly #services = new Set<Service>();
   /** Ends calls of the application, while releases can still be sent. */
   readonly #closed = new AbortController();
+  /** Aborted when the client is closed, and no handler runs that could use a grant. */
+  readonly #idle = new AbortController();
+  #runningHandlers = 0;
   #closing?: Promise<void>;
   #session?: Promise<Session>;
   #isOutageReported = false;
@@ -141,7 +144,11 @@ export class Client implements AsyncDisposable {
     // The sessions of runners and elections are not closed this way: their handlers must return first.
     onAbort(
       state.closed,
-      onAbort(this.#closed.signal, () => void state.close()),
+      onAbort(this.#idle.signal, () => void state.close()),
+    );
+    onAbort(
+      state.closed,
+      onAbort(this.#closed.signal, () => state.lease.end(this.#closed.signal.reason)),
     );
     return new Session(state);
   }
@@ -206,7 +213,7 @@ export class Client implements AsyncDisposable {
     checkType("handler", handler, "function");
     const [names, attempts] = [[tubes].flat(), new Attempts(options)];
     return this.#start(`the worker of "${names.join('", "')}"`, options, (loop) =>
-      work(loop, names, handler, attempts),
+      work(loop, names, this.#counted(handler), attempts),
     );
   }
 
@@ -236,7 +243,7 @@ export class Client implements AsyncDisposable {
     toDuration(retryMs);
     const attempts = new Attempts(options);
     return this.#start(`the runner of "${pool}"`, options, (loop) =>
-      loop.repeat(() => runInSession(loop, pool, handler, attempts, options)),
+      loop.repeat(() => runInSession(loop, pool, this.#counted(handler), attempts, options)),
     );
   }
 
@@ -249,7 +256,7 @@ export class Client implements AsyncDisposable {
     checkType("lead", lead, "function");
     const { signal, graceMs = 0 } = options;
     return this.#start(`the election of "${group}"`, { signal, graceMs }, (loop) =>
-      elect(loop, group, lead, options),
+      elect(loop, group, this.#counted(lead), options),
     );
   }
 
@@ -268,6 +275,7 @@ export class Client implements AsyncDisposable {
   /**
    * Stop all workers, runners and elections without a grace time, close all sessions, and disconnect.
    * It waits at most 3 s for handlers, and 3 s for the cluster. Whatever is left then expires.
+   * The signals of all grants are aborted at once, but it releases none while a handler runs.
    */
   close(): Promise<void> {
     return (this.#closing ??= this.#close());
@@ -280,8 +288,25 @@ export class Client implements AsyncDisposable {
   async #close(): Promise<void> {
     const stopped = [...this.#services].map((service) => service.stop({ graceMs: 0 }));
     this.#closed.abort(new ClosedError("the client is closed"));
+    this.#closeSessionsIfIdle();
     await Promise.all(stopped);
     await this.#connection.close();
+  }
+
+  #closeSessionsIfIdle(): void {
+    if (this.#closed.signal.aborted && this.#runningHandlers === 0) this.#idle.abort();
+  }
+
+  #counted<T>(handler: Handler<T>): Handler<T> {
+    return async (held) => {
+      this.#runningHandlers++;
+      try {
+        return await handler(held);
+      } finally {
+        this.#runningHandlers--;
+        this.#closeSessionsIfIdle();
+      }
+    };
   }
 
   async #send<Body>(encoded: Operation<Body>, options: CallOptions): Promise<Body> {

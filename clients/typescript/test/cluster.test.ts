@@ -304,3 +304,22 @@ test("a handler that ignores its time limit blocks one slot", { timeout: 60_000 
   await put("b");
   await Promise.all(services.map(({ done }) => assert.rejects(done, /all handlers hang/)));
 });
+
+for (const hangs of [true, false]) {
+  test(`close ${hangs ? "keeps" : "releases"} the lock of a handler that ${hangs ? "hangs" : "returns"}`, async () => {
+    await using client = new Client({ ...patient, onError: () => {} });
+    await using other = new Client(patient);
+    const name = `closing-${hangs}`;
+    await client.put(name, "a");
+    const held = await new Promise<Held>((onLocked) =>
+      client.worker(name, async () => {
+        const lock = await client.lock(name);
+        onLocked(lock);
+        await (hangs ? new Promise(() => {}) : lost(lock));
+      }),
+    );
+    await client.close();
+    assert.ok(held.signal.aborted);
+    assert.equal((await other.call("getLock", { name })).holders.length, hangs ? 1 : 0);
+  });
+}
