@@ -64,6 +64,7 @@
     - {use: client-holds, ttl_ms: 300000}
     - {fault: hold_response, match: /close, times: all}
     - {do: release, of: $session.id, as: close, background: true}
+    - {triggered: hold_response}
     - {use: rival-acquires}
     - {do: check, of: $grant.id, expect: [lost, closed]}
 
