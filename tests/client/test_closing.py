@@ -143,3 +143,93 @@ async def test_tickets_that_end_in_an_outage_are_removed_after_it(
         server.gate = None
         async with asyncio.timeout(20), fifo.turn():
             pass
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_close_ends_the_call_in_which_a_block_waits(
+    served: ServedNode, rival: AsyncClient, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    limit_close(monkeypatch, 20_000)
+    client = Client(served.endpoint)
+
+    def work() -> None:
+        with pytest.raises(LockLost), handle(client, kind):
+            client.tube("empty").reserve(wait="1h")
+
+    user = asyncio.create_task(asyncio.to_thread(work))
+    await until(lambda: served.node.machine.core.parked)
+    await asyncio.to_thread(client.close)
+    await user
+    assert await handle(rival, kind).acquire(blocking=False)
+
+
+@pytest.mark.parametrize("is_handed_over", [False, True])
+async def test_a_session_is_closed_when_a_slow_block_has_ended(
+    rival: AsyncClient, monkeypatch: pytest.MonkeyPatch, *, is_handed_over: bool
+) -> None:
+    """Also if the task that closes it has acquired the lock for the block."""
+    limit_close(monkeypatch, 50)
+    entered, may_end = asyncio.Event(), asyncio.Event()
+
+    async def work(lock: Any) -> None:
+        with pytest.raises(LockLost):  # noqa: PT012 - the end of the block raises it
+            async with lock:
+                entered.set()
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    await may_end.wait()
+
+    async with rival.session(ttl="1h") as own:
+        lock = own.lock("x")
+        user = asyncio.create_task(work(await lock.acquire() if is_handed_over else lock))
+        await entered.wait()
+    assert not await rival.lock("x").acquire(blocking=False)
+    may_end.set()
+    await user
+    await rival.lock("x").acquire(wait="20s")
+
+
+async def test_a_waiter_keeps_a_turn_that_begins_just_before_an_outage() -> None:
+    """The outage is longer than the timeout of a call, but not than the wait."""
+    now_ms = 0
+
+    async def outage(path: str) -> web.Response | None:
+        nonlocal now_ms
+        if not path.endswith("/extend") or now_ms:
+            return None
+        now_ms += 60_000
+        return problem("no_leader")
+
+    async with (
+        ProxiedNode() as server,
+        AsyncClient(server.endpoint, clock=lambda: now_ms) as client,
+    ):
+        await client.fifo("x").create()
+        server.gate = outage
+        async with client.fifo("x").turn(wait="1h"):
+            assert now_ms
+
+
+async def test_a_task_inside_a_handler_is_not_taken_for_the_thread_that_closes(
+    served: ServedNode, rival: AsyncClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A handler gets the context variables of the thread that has called `run`."""
+    limit_close(monkeypatch, 50)
+    client, may_end = Client(served.endpoint), threading.Event()
+    election = client.election("g")
+
+    async def hang() -> None:
+        with contextlib.suppress(LockLost), handle(client, "lock"):
+            election.stop(grace=0)
+            await until(may_end.is_set)
+
+    def main() -> None:
+        with client:
+            election.run(lambda _: asyncio.run(hang()))
+
+    try:
+        await asyncio.to_thread(main)
+        assert not await handle(rival, "lock").acquire(blocking=False)
+    finally:
+        may_end.set()

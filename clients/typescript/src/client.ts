@@ -298,13 +298,18 @@ export class Client implements AsyncDisposable {
   }
 
   #counted<T>(handler: Handler<T>): Handler<T> {
-    return async (held) => {
+    const onEnd = () => {
+      this.#runningHandlers--;
+      this.#closeSessionsIfIdle();
+    };
+    // Not async: a delayed outcome could look as if it had come after a stop.
+    return (held) => {
+      let outcome: Promise<unknown> = Promise.resolve();
       this.#runningHandlers++;
       try {
-        return await handler(held);
+        return (outcome = Promise.resolve(handler(held)));
       } finally {
-        this.#runningHandlers--;
-        this.#closeSessionsIfIdle();
+        outcome.then(onEnd, onEnd);
       }
     };
   }

@@ -191,6 +191,7 @@ class AsyncTurn(Acquirable):
 
     async def _acquire(self, wait_ms: int) -> Hold:
         """Join the queue and wait for the turn. If it does not come in time, leave the queue."""
+        until_ms = self._connection.clock() + wait_ms
         request = operations.join_fifo(self.name, note=self._note)
         # An unknown ticket would block the queue when its turn came.
         ticket = request.decode(
@@ -204,7 +205,8 @@ class AsyncTurn(Acquirable):
             accept = operations.await_turn(self.name, ticket, wait_ms=wait_ms).without_key()
             token = (await self._connection.send(accept)).token
             # The turn has started at an unknown time while the client waited.
-            renewal = await _extend(self._connection, self.name, ticket, token, None)
+            timeout_ms = self._connection.timeout_until(until_ms)
+            renewal = await _extend(self._connection, self.name, ticket, token, timeout_ms)
             lease = Lease(
                 renewal.expires_in_ms, sent_ms=renewal.sent_ms, margin_ms_max=MARGIN_MS_MAX
             )
@@ -320,7 +322,7 @@ async def _give_back(connection: Connection, request: Request, limit_ms: int) ->
 
 
 async def _extend(
-    connection: Connection, name: str, ticket: str, token: int, timeout_ms: int | None
+    connection: Connection, name: str, ticket: str, token: int, timeout_ms: int
 ) -> Renewal:
     request = operations.extend_turn(name, ticket, token=token)
     response = await connection.call(request, timeout_ms=timeout_ms)

@@ -525,3 +525,22 @@ async def test_an_error_after_a_stop_is_not_a_failure(served: ServedNode, kind: 
         service, run = start(client, kind, work)
         await run
         assert await failures(client, *calls) == 0
+
+
+@pytest.mark.parametrize("how", [str, repr])
+async def test_a_thread_that_logs_its_job_after_a_stop_can_finish_it(
+    served: ServedNode, monkeypatch: pytest.MonkeyPatch, how: Callable[[object], str]
+) -> None:
+    monkeypatch.setattr("coterie.client.workers.service.INTERRUPT_S", 3_600)
+    loop = asyncio.get_running_loop()
+
+    def work(job: Any) -> None:
+        loop.call_soon_threadsafe(lambda: worker.stop(grace=0))
+        while not hold_of(job).why_interrupted:
+            time.sleep(0.01)
+        how(job)
+
+    async with AsyncClient(served.endpoint) as client:
+        worker, run = start(client, "worker", work)
+        await run
+    assert not await is_interrupted(served, "worker")

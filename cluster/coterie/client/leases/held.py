@@ -42,7 +42,9 @@ class Held:
         self._hold: Hold | None = None
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} {self.name!r}: {self.state}>"
+        # Not `self.state`: a function that only logs this object has not been told to stop.
+        state = "free" if self._hold is None else self._hold.state
+        return f"<{type(self).__name__} {self.name!r}: {state}>"
 
     @property
     def token(self) -> int:
@@ -319,7 +321,7 @@ async def enter_block(entered: A, block: Block | None, *, cancels: bool) -> A:
         hold.grant_or_abandon()
     if cancels:
         hold.enter_scope()
-    hold.is_in_block = True
+    hold.is_in_block, hold.block_user = True, caller()
     if block is None:
         entered._entered = (*(each for each in entered._entered if each.is_in_block), hold)
     set_exit_arguments(block, hold=hold)

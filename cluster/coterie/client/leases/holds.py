@@ -66,6 +66,7 @@ class Hold:
         has_shown_interruption: the program has read the state `lost` for that reason.
         user: the task or thread that has asked for it.
         is_in_block: a `with` block will end it.
+        block_user: the task or thread of that block.
         scope: cancels the task in its `async with` block.
     """
 
@@ -75,6 +76,7 @@ class Hold:
     has_shown_interruption = False
     user: asyncio.Task[Any] | threading.Thread | None = None
     is_in_block = False
+    block_user: asyncio.Task[Any] | threading.Thread | None = None
     scope: CancelScope | None = None
     _on_state: OnState | None = None
     _is_taken = False
@@ -248,7 +250,8 @@ async def others_stop(holds: Callable[[], Iterable[Hold]], closer: object, withi
     """
 
     def may_work(hold: Hold) -> bool:
-        return hold.user is not closer and Owner(hold.user).why_gone() is None
+        user = hold.block_user or hold.user
+        return user is not closer and Owner(user).why_gone() is None
 
     # By the time of the event loop: in tests, the client's clock may stand still.
     with contextlib.suppress(TimeoutError):

@@ -207,25 +207,27 @@ class SessionLease:
         await asyncio.gather(*self._background, return_exceptions=True)
         if limit_ms is None:
             return
-        if not await others_stop(self._in_use, closer, limit_ms):
-            # The session ends with its TTL.
+        if not await others_stop(self._in_use, closer, CLOSE_TIMEOUT_MS):
+            self.connection.until_closed(self._close_late(self.connection.replacements, closer))
             return
         try:
             await self._send_close(self.secret, limit_ms)
         except Refused:
             return
         except CoterieError:
-            self.connection.until_closed(self._close_late(self.connection.replacements))
+            self.connection.until_closed(self._close_late(self.connection.replacements, closer))
         except RuntimeError:
             # The client is closed, or the program is ending and cannot start a thread to resolve a name.
             # The session ends with its TTL.
             return
 
-    async def _close_late(self, replacements: int) -> None:
-        """Close the session as soon as a node responds, unless the cluster is replaced.
+    async def _close_late(self, replacements: int, closer: object) -> None:
+        """Close the session as soon as its users have stopped and a node responds, unless the cluster is replaced.
 
         After an outage, other clients then do not have to wait for the end of its TTL.
         """
+        if not await others_stop(self._in_use, closer, self.ttl_ms):
+            return
         while self.connection.replacements == replacements:
             try:
                 await self._send_close(self.secret)

@@ -140,8 +140,8 @@ class SessionMixin(Handle):
     def close(self) -> None:
         """Close the session. The cluster releases everything it holds.
 
-        It first waits up to 3 s for the `with` blocks of other threads. If they do not end, the session
-        ends with its TTL.
+        It first waits up to 3 s for the `with` blocks of other threads. If they need longer, the session
+        ends when they have stopped, at the latest with its TTL.
 
         Examples:
             >>> session.close()

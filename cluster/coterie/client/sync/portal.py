@@ -39,6 +39,8 @@ Undo: TypeAlias = Callable[[T], Coroutine[Any, Any, object]]
 
 # How long the program waits at its end for portals that were not closed.
 EXIT_S = 1.0
+# How long calls in progress can continue while a portal is being closed.
+LAST_CALLS_S = 0.25
 # A signal that arrives just before a thread blocks does not wake it, so the thread checks this often.
 WAKE_EVERY_S = 0.5
 # How often the loop checks for callers that were interrupted and could not report it.
@@ -98,6 +100,11 @@ class _Call(Generic[T]):
         """End it without running the coroutine."""
         self._coroutine.close()
         self._end_with(error)
+
+    def cancel(self) -> None:
+        """Cancel the coroutine if it still runs; the caller gets `ClientClosed`."""
+        if self._task is not None:
+            self._task.cancel()
 
     def check(self) -> None:
         """Cancel the coroutine, or release its result, if the caller was interrupted."""
@@ -283,6 +290,9 @@ class _Background:
                     loop.run_until_complete(self._stopped)
             if self._at_end is not None:
                 CALLER.set(self._stopper)
+                # It may wait for threads to end their blocks, which they cannot do during a call.
+                for call in self._calls:
+                    loop.call_later(LAST_CALLS_S, call.cancel)
                 with contextlib.suppress(Exception, SystemExit):
                     loop.run_until_complete(self._at_end())
         finally:

@@ -19,7 +19,7 @@ from typing import Any, TypeAlias, TypeVar
 
 from coterie.api.schema.durations import Length, ms_of, spell
 from coterie.client.leases.held import Held, hold_of
-from coterie.client.leases.renewer import other_cancellations
+from coterie.client.leases.renewer import CALLER, other_cancellations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.retry import is_refusal
 from coterie.client.rpc.running_attempt import wake
@@ -98,6 +98,8 @@ class ThreadCall:
 
     def run(self) -> None:
         """Call the handler, in the thread."""
+        # Tasks that the handler starts do not work for the thread that has called `run`.
+        self._context.run(CALLER.set, None)
         try:
             self._result = self._context.run(self._handler, self._argument)
         except Exception as error:  # noqa: BLE001 - raised where it is awaited
