@@ -55,7 +55,7 @@ async def test_close_ends_turns_and_leaves_queues(
         await until(lambda: served.node.machine.core.parked == 2)
     errors = await asyncio.gather(*waiters, return_exceptions=True)
     assert [type(error) for error in errors] == [ClientClosed] * 2
-    assert (turn.state, (await rival.fifo("x").show()).tickets) == ("free", [])
+    assert (turn.state, (await rival.fifo("x").show()).tickets) == ("lost", [])
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -273,10 +273,11 @@ class _TurnHold(Hold):
     async def close(self) -> None:
         """Stop its user, and then end the turn. If the user does not stop, the turn ends with its timeout."""
         self.renewer.stop()
-        if await others_stop(
+        is_unused = await others_stop(
             lambda: [self] if self.is_in_block and self.grant else [], caller(), CLOSE_TIMEOUT_MS
-        ):
-            self.abandon()
+        )
+        if is_unused and self.grant is not None:
+            self._clean_up()
 
     def _clean_up(self) -> None:
         super()._clean_up()
