@@ -24,7 +24,7 @@ from jepsen.simulation.plan import (
     make_plan,
 )
 from jepsen.simulation.report import SHORT_S, Job, Summary, reduce, report, run_job
-from jepsen.simulation.run import FAULTS
+from jepsen.simulation.run import FAULTS, simulate
 from jepsen.simulation.trace import Trace
 from jepsen.simulation.world import Result
 from tests.walks import scaled
@@ -227,3 +227,14 @@ def test_a_void_seed_does_not_count_as_passed() -> None:
     summary.add(Job(1), Result(make_plan(1), 0, {"acknowledged": 5}, is_void=True))
     assert "0 passed, 0 with a violation, 1 void" in summary.text()
     assert not summary.counts
+
+
+def test_init_must_succeed_once_no_messages_are_lost(monkeypatch: pytest.MonkeyPatch) -> None:
+    plan = replace(
+        make_plan(1, nodes=5, seconds=0.1),
+        link_quality=replace(HARSH, lost=0.9),
+        faults_while_founding=False,
+    )
+    assert simulate(plan).invariant is None
+    monkeypatch.setattr("coterie.node.founding.Founding.on_response", lambda *_: None)
+    assert simulate(plan).invariant == "init founds a cluster"

@@ -7,6 +7,7 @@ import gc
 import random
 from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
+from dataclasses import replace
 from functools import partial
 from unittest.mock import patch
 
@@ -263,8 +264,12 @@ def _run(world: World, found: Sequence[Workload], gateways: Callable[[], list[st
     # Otherwise, the faults could prevent it for the whole run, and test nothing else.
     while not (world.committed or plan.faults_while_founding):
         if world.now_us > HEAL_US:
+            # `init` needs a response from every peer in one round, which losses can prevent for any time.
+            world.network.link_quality = replace(plan.link_quality, lost=0.0)
+        if world.now_us > 2 * HEAL_US:
             raise Violation("init founds a cluster", "no members are committed")
         world.run_until(world.now_us + 10 * POLL_US)
+    world.network.link_quality = plan.link_quality
     if plan.has_learner:
         world.spawn_fault(operators.add_learner(world))
     clients = [Client(world, number, found) for number in range(plan.clients) if found]
