@@ -110,7 +110,7 @@ class Guarded:
         group = os.getpgrp() if self._is_in_our_group else 0
         self._deadlines, self._sent_deadlines = deadlines, deadlines()
         self._send(run=words, environ=dict(environ), group=group, until=self._sent_deadlines)
-        pid = returncode = report = None
+        returncode = report = None
         is_stopped = False
         try:
             while line := await self._next_line(reader):
@@ -143,8 +143,8 @@ class Guarded:
                 await self._writer.wait_closed()
         if returncode is None:
             log("the command's guard process was killed; killing the command")
-            if pid is not None:
-                signal_group(pid, signal.SIGKILL)
+            if self._pid is not None:
+                signal_group(self._pid, signal.SIGKILL)
         if is_stopped or returncode is None:
             raise Stopped
         return int(returncode)

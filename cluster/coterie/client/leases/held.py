@@ -42,7 +42,7 @@ class Held:
         self._hold: Hold | None = None
 
     def __repr__(self) -> str:
-        # Not `self.state`: a function that only logs this object has not been told to stop.
+        # Reading `self.state` after an interruption makes the work run again; logging must not do that.
         state = "free" if self._hold is None else self._hold.state
         return f"<{type(self).__name__} {self.name!r}: {state}>"
 

@@ -342,9 +342,8 @@ class AsyncRunner(AttemptService):
         if self._suspects.suspicions and len(self._calls) > 1:
             await first_of({*self._suspects.suspicions, *self._calls})
             return
-        if len(self._abandoned) < self._concurrency:
+        if (free := self._concurrency - len(self._abandoned)) > 0:
             try:
-                free = self._concurrency - len(self._abandoned)
                 tasks, given_back = await self._work(
                     lease, 1 if self._suspects.suspicions else free
                 )

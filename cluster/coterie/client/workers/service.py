@@ -226,7 +226,7 @@ class Service:
         self._abandoned: dict[asyncio.Future[Any], str] = {}
         # Set when one of them has ended.
         self._slots_changed = asyncio.Event()
-        # The arguments of the running handlers that were not told to stop. `Task.cancelling` cannot
+        # The arguments of the running handlers, until the service cancels them. `Task.cancelling` cannot
         # show this: before Python 3.13, a failed `TaskGroup` in a handler leaves it set.
         self._uncancelled: dict[asyncio.Task[Any], Held] = {}
         # Of the current run.
@@ -374,7 +374,7 @@ class Service:
         self._outage = ""
 
     def _may_be_endless(self, held: Any) -> bool:
-        """Return whether a handler may be meant to run until it is told to stop. It has not succeeded if it returns then."""
+        """Return whether a handler may have no end of its own. A return after a cancellation is then not a success."""
         return False
 
     async def _call(self, handler: Handler[Any], held: Held) -> Any:
@@ -431,14 +431,13 @@ class Service:
             hold.why_interrupted = (
                 "it ran for too long" if is_late else f"the {self._name} was stopped"
             )
-            wait_s: float | None = INTERRUPT_S
+            stop_at: float | None = thread.get_loop().time()
             if held.is_exclusive and not is_late:
                 # No other client can get it in the meantime, so the function keeps all its time.
-                limit_at, now = limit.when(), thread.get_loop().time()
-                wait_s = None if limit_at is None else limit_at - now + INTERRUPT_S
+                stop_at = limit.when()
                 limit.reschedule(None)
             try:
-                await self._wait_for_thread(thread, held, wait_s)
+                await self._wait_for_thread(thread, held, stop_at)
             finally:
                 if not thread.done():
                     LOG.warning(
@@ -454,16 +453,20 @@ class Service:
             return thread.result()
 
     async def _wait_for_thread(
-        self, thread: asyncio.Future[Any], held: Held, wait_s: float | None
+        self, thread: asyncio.Future[Any], held: Held, stop_at: float | None
     ) -> None:
-        """Wait for a handler that was told to stop. Its grant is released next, so a revocation does not end the wait."""
+        """Wait for an interrupted handler. Its grant is released next, so a revocation does not end the wait.
+
+        Args:
+            stop_at: a time of the event loop; the wait ends `INTERRUPT_S` after it. None: no limit.
+        """
         task, loop = asyncio.current_task(), thread.get_loop()
         assert task is not None
         cancellations = other_cancellations(task)
-        until = None if wait_s is None else loop.time() + wait_s
         while True:
+            wait_s = None if stop_at is None else stop_at + INTERRUPT_S - loop.time()
             try:
-                await first_of({thread, self._thread_deadline}, until and until - loop.time())
+                await first_of({thread, self._thread_deadline}, wait_s)
                 return
             except asyncio.CancelledError:
                 if not held.is_exclusive or other_cancellations(task) > cancellations:
