@@ -15,6 +15,8 @@ from itertools import count, islice, repeat
 from typing import Any, TypeAlias
 from unittest import mock
 
+from msgspec.structs import replace
+
 from coterie.api import (
     access,
     fifos,
@@ -560,7 +562,7 @@ def a_full_pool(s: State) -> None:
     s.send(tasks.LeavePool(id, "p") for id in busy[2:-1])
     s.send([tasks.RemovePool("p")])
     for number in most, most // 2:
-        s.send([_put(names[:number], "q", data=b"new", kept=2)], "with new data")
+        s.send([_put(names[:number], "q", data=b"new", named=0b101)], "with new data")
     s.send([tasks.PutTasks("q", _put(names[: most // 2]).tasks, replace=True)], "with replace")
     s.batches(_put(names[: most // 10], f"r{at}") for at in count())
 
@@ -584,7 +586,7 @@ def workers_that_name_their_tasks(s: State) -> None:
 def many_schedules(s: State) -> None:
     names, requested = s.names(limits.TASKS_PER_POOL_MAX), s.machine.tasks.slot_requests
     some = names[: limits.TASKS_PER_COMMAND_MAX]
-    s.send([_put(some[:600], schedule=HOURLY, kept=1)], "new")
+    s.send([_put(some[:600], schedule=HOURLY, named=2**20 - 2)], "new")
     s.build([_put(names, schedule=HOURLY)])
     s.send(schedules.answer(one, s.wall_ms) for one in requested(0, 1_000))
     s.build(schedules.answer(one, s.wall_ms) for one in requested(0, len(names)))
@@ -613,7 +615,7 @@ def many_schedules(s: State) -> None:
 
 @case()
 def schedules_that_put_jobs(s: State) -> None:
-    names, schedule = s.names(limits.TASKS_PER_POOL_MAX), HOURLY._replace(overlap=tasks.BUFFER)
+    names, schedule = s.names(limits.TASKS_PER_POOL_MAX), replace(HOURLY, overlap=tasks.BUFFER)
     template = tasks.JobTemplate("t", group="g" * 200, keep_ms=HOUR, retry=jobs.Retry(1))
     put = _put(names, schedule=schedule)
     s.build([tasks.PutTasks("p", put.tasks, jobs=tuple((name, template) for name in names))])

@@ -86,7 +86,8 @@ groups:
           summary: "{{ $labels.instance }} has another state than other nodes."
           description: >-
             `coterie status` names the node. If its state differs from that of most nodes, it does not
-            serve requests: restart it, and replace it if it differs again.
+            serve requests. If you have just upgraded it, go back to the earlier version. Otherwise restart it, and
+            replace it if it differs again.
 
       - alert: CoterieDataFilesMissing
         expr: coterie_data_files_missing == 1

@@ -39,6 +39,7 @@ from coterie.node.capacity import measure_storage
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
 from coterie.node.peers import NodeStatus, round_trip_problems
+from coterie.node.replay import ReplayDiffers
 from coterie.node.settings import NodeSettings
 from coterie.replication.engine import EngineSettings, check_library, use_clock
 from coterie.replication.guard import EngineFault, LogsDiverged
@@ -478,16 +479,18 @@ def log_round_trips(nodes: Sequence[NodeStatus], logged: set[str]) -> None:
 
 def _die(error: BaseException) -> None:
     """End the process immediately: its memory may contain data that is not on disk."""
-    is_old = isinstance(error, LevelNotSupported)
-    is_unusable = isinstance(error, IdentityMismatch | LogsDiverged)
-    if is_old:
+    code = EXIT_DATA
+    if isinstance(error, LevelNotSupported):
         log.critical("this node stops until it is upgraded", reason=str(error))
-    elif is_unusable:
+    elif isinstance(error, ReplayDiffers):
+        log.critical("this node stops, because it would change past results", reason=str(error))
+    elif isinstance(error, IdentityMismatch | LogsDiverged):
         log.critical(
             "this node stops, and will not start with this data folder again", reason=str(error)
         )
     else:
         log.critical("fatal error: this node stops", exc_info=error)
+        code = EXIT_FATAL
     if isinstance(sys.stderr, LogQueue):
         sys.stderr.finish(logs.DRAIN_S)
-    os._exit(EXIT_DATA if is_old or is_unusable else EXIT_FATAL)
+    os._exit(code)

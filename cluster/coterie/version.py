@@ -1,13 +1,16 @@
 """The version of Coterie, and that of its formats."""
 
-__version__ = "0.4.0"
+__version__ = "0.5.0.dev0"
 
-FORMAT = 11
+FORMAT = 12
 """The version of data folders, backups and the peer protocol. A node refuses all others.
 
-Raising it would be a break without an upgrade. Since release 0.4.0, changes get a feature level instead
-(`api/schema/levels.py`).
+Raising it is a break without a rolling upgrade. From the first published release on, changes get a feature level
+instead (`api/schema/levels.py`).
 """
+
+FORMAT_OF_0_4 = 11
+"""The one earlier format whose backups can be restored; see `node/old_backups.py`."""
 
 LAST_COMMITS = {
     2: "5bbcfcf8",
@@ -19,6 +22,7 @@ LAST_COMMITS = {
     8: "fc320c80",
     9: "46c8d907",
     10: "a105fb6b",
+    11: "37dc3b9e",
 }
 """For earlier formats, the last commit that reads them."""
 

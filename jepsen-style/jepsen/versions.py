@@ -15,7 +15,90 @@ from coterie.api.schema.levels import LEVEL
 Change = tuple[str, str, str]
 """A file, a text in it, and its replacement."""
 
+
+def _after(file: str, text: str, *lines: str) -> Change:
+    """Return the change that adds lines after the line that ends with a text."""
+    return file, f"{text}\n", "\n".join([text, *lines, ""])
+
+
+def _newer(*fields: str) -> str:
+    return f"    newer = {dict.fromkeys(fields, LEVEL + 1)}"
+
+
+_NEW_SETTING: tuple[Change, ...] = (
+    _after(
+        "api/semaphores.py",
+        'keep its limit")] = False',
+        "    link: Name | None = None",
+        "    named: Named = 0",
+        '    settings = Settings("link")',
+        _newer("link", "named"),
+        "class SetSemaphoreBody(Body, frozen=True):",
+        '    "Create a semaphore, or change it."',
+        "    limit: Limit",
+        "    only_new: bool = False",
+        "    link: Name | None = KEEP",
+    ),
+    _after(
+        "api/semaphores.py",
+        "import msgspec",
+        "from coterie.api.schema.operations import Body",
+        "from coterie.api.schema.settings import KEEP, Named, Settings",
+    ),
+    _after("api/semaphores.py", "    more_holders: int = 0", "    link: str | None = None"),
+    (
+        "api/semaphores.py",
+        "SemaphoreSet, QueueFull)",
+        "SemaphoreSet, QueueFull, body=SetSemaphoreBody)",
+    ),
+    _after(
+        "gateway/routes/semaphores.py",
+        "for each in view.waiters]",
+        "from coterie.api.semaphores import SetSemaphore",
+        "def set_semaphore(request) -> SetSemaphore:",
+        "    body, named = SetSemaphore.settings.split(request.body)",
+        '    return SetSemaphore(request.path["name"], body.limit, body.only_new, body.link, named)',
+    ),
+    _after(
+        "gateway/routes/semaphores.py",
+        "    },",
+        '    makers={"PUT /v1/semaphores/{name}": set_semaphore},',
+    ),
+    _after("machine/primitives/semaphores.py", "    held: int = 0", "    link: str | None = None"),
+    _after(
+        "machine/primitives/semaphores.py",
+        '    principal: str = ""\n',
+        "    link: str | None = None",
+        _newer("link"),
+    ),
+    _after(
+        "machine/primitives/semaphores.py", "- len(holders),", "            link=semaphore.link,"
+    ),
+    _after(
+        "machine/primitives/semaphores.py",
+        "= semaphore.limit, command.limit",
+        "            semaphore.link = command.settings.merge(command, command.named, semaphore).link",
+    ),
+)
+"""An existing semaphore can get a `link`. It is the first setting of its command."""
+
+_NEW_FIELD_OF_A_VALUE: tuple[Change, ...] = (
+    _after(
+        "api/jobs.py",
+        "    delay_max_ms: JobLengthMs | None = None",
+        "    jitter: bool | None = None",
+        _newer("jitter"),
+    ),
+    _after("api/jobs.py", '"retry.delay_max_ms",', '        "retry.jitter",'),
+    _after("api/jobs.py", "RetryDelayMax | None = None", "    jitter: bool | None = None"),
+    _after("api/jobs.py", "RetryDelayMax | None = KEEP", "    jitter: bool | None = KEEP"),
+    ("gateway/routes/jobs.py", '"delay_max")', '"delay_max"), rule.jitter'),
+)
+"""`Retry` has a field `jitter`. It is inside commands, outcomes and records, and is a further setting of tubes."""
+
 LATER: tuple[Change, ...] = (
+    *_NEW_SETTING,
+    *_NEW_FIELD_OF_A_VALUE,
     ("api/schema/levels.py", f"\nLEVEL = {LEVEL}\n", f"\nLEVEL = {LEVEL + 1}\n"),
     # A new field of a command and of an outcome.
     (
@@ -64,6 +147,16 @@ DAMAGED: tuple[Change, ...] = (
     ),
 )
 """A version that computes some fencing tokens wrongly, as after a flipped bit in memory."""
+
+OTHER_STEPS: tuple[Change, ...] = (
+    (
+        "machine/primitives/jobs/store.py",
+        "spend(4 + len(tube.starts)",
+        "spend(5 + len(tube.starts)",
+    ),
+    ("version.py", '__version__ = "', '__version__ = "1'),
+)
+"""A version that has changed a rule without a level: a reservation costs one more step."""
 
 
 def copy_with(folder: Path, changes: tuple[Change, ...]) -> Path:

@@ -346,6 +346,9 @@ _JOBS: Final = (
         "PUT /v1/tubes/mail",
         {"group_limit": 1, "rate": {"limit": 100, "per": "1m"}, "keep": "1h"},
     ),
+    ExampleRequest(
+        "give a job up after five failures", "PUT /v1/tubes/mail", {"retry": {"max_failures": 5}}
+    ),
     ExampleRequest("show a tube", "GET /v1/tubes/mail"),
     ExampleRequest("list tubes", "GET /v1/tubes?limit=10"),
 )

@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
+import asyncio
+import signal
 import subprocess
 import sys
+from itertools import product
 from pathlib import Path
-from typing import get_args, get_type_hints
+from typing import Any
 
 import aiohttp
+import pytest
 
-from coterie.api.batch import Batch
-from coterie.api.contract import COMMANDS
 from coterie.api.indirect import Undo
 from coterie.api.locks import ReleaseLock
-from coterie.api.schema.base import Command
 from coterie.api.schema.levels import LEVEL
-from coterie.version import FORMAT, LAST_COMMITS
+from coterie.version import FORMAT, FORMAT_OF_0_4, LAST_COMMITS, __version__
 from coterie.wire import commands
 from jepsen.progress import until
-from jepsen.versions import DAMAGED, LATER, copy_with
+from jepsen.versions import DAMAGED, LATER, OTHER_STEPS, copy_with
 from tests.cli.running import finish
 from tests.integration.cluster import NAMES, started
 from tests.integration.load import Load
@@ -65,9 +66,101 @@ async def test_upgrade_under_load_and_go_back(tmp_path: Path) -> None:
         await cluster.agree()
 
 
+async def test_a_new_setting_and_a_new_field_of_a_value_in_an_upgrade_and_back(
+    tmp_path: Path,
+) -> None:
+    """Old requests work at each node all the time, and each version reads what the other has stored."""
+    later, retry = copy_with(tmp_path / "later", LATER), {"max_failures": 3}
+    task = {"id": "a", "schedule": {"every": "1h"}, "job": {"tube": "mail", "retry": retry}}
+    old = [
+        ("PUT", "/v1/semaphores/gpus", {"limit": 4}),
+        ("PUT", "/v1/tubes/mail", {"retry": retry}),
+        ("POST", "/v1/tubes/mail/jobs", {"body": "hello", "retry": retry}),
+        ("PUT", "/v1/pools/cron/tasks", {"tasks": [task]}),
+    ]
+    new = [
+        ("PUT", "/v1/semaphores/gpus", {"limit": 4, "link": "runbook"}),
+        ("PUT", "/v1/tubes/mail", {"retry": {"jitter": True}}),
+    ]
+    async with started(tmp_path / "cluster", snapshot_entries=100) as cluster:
+
+        async def send_old_requests() -> None:
+            for name, (number, request) in product(NAMES, enumerate(old)):
+                # The key is repeated across versions, so both must give the request one fingerprint.
+                for key in None, f"key-{number}":
+                    reply = await cluster.ask(name, *request, key=key)
+                    assert reply.status < 300, reply
+
+        async def install(source: Path | None) -> None:
+            for name in NAMES:
+                await cluster.swap(name, source)
+                await send_old_requests()
+            index = (await cluster.agree()).applied
+
+            async def all_have_a_snapshot() -> bool:
+                await send_old_requests()
+                return min(map(cluster.snapshot_index, NAMES)) > index
+
+            await until(all_have_a_snapshot, "snapshots of this version")
+
+        for source in later, None, later:
+            await install(source)
+        for request in new:
+            assert (await cluster.ask("n1", *request)).code == "upgrade_not_finished"
+        await cluster.succeeds("upgrade", "finish")
+        await cluster.agree()
+        for request in new:
+            assert (await cluster.ask("n1", *request)).status == 200
+        await install(later)
+        await cluster.swap("n2", later)
+        assert (await cluster.get("n2", "/v1/semaphores/gpus")).body["link"] == "runbook"
+        assert (await cluster.get("n2", "/v1/tubes/mail")).body["retry"]["jitter"] is True
+
+
+@pytest.mark.parametrize("end", [signal.SIGTERM, signal.SIGKILL], ids=["stop", "kill"])
+async def test_a_version_with_another_rule_does_not_start(tmp_path: Path, end: int) -> None:
+    """Finished jobs would be back, and the lock would be free. All nodes would agree on that."""
+    changed = copy_with(tmp_path / "changed", OTHER_STEPS)
+    async with started(tmp_path / "cluster") as cluster:
+
+        async def post(path: str, body: object) -> Any:
+            reply = await cluster.ask("n1", "POST", path, body)
+            assert reply.status < 300, reply
+            return reply.body
+
+        for _ in range(20):
+            await asyncio.gather(*(post("/v1/tubes/t/jobs", {"body": ""}) for _ in range(50)))
+        while (await post("/v1/reserve", {"tubes": ["t"], "limit": 1_000}))["jobs"]:
+            pass
+        session = await cluster.open_session("n1")
+        token = await cluster.granted("n1", "orders", session)
+        await cluster.agree()
+        for name in NAMES:
+            cluster.signal(name, end)
+        await asyncio.gather(*map(cluster.ended, NAMES))
+
+        cluster.sources |= dict.fromkeys(NAMES, changed)
+        await cluster.start()
+
+        async def most_have_stopped() -> bool:
+            return len(cluster.running) < 2
+
+        # The last one may have no leader, without which it does not replay.
+        await until(most_have_stopped, "the end of the nodes")
+        for name in {*NAMES} - {*cluster.running}:
+            assert await cluster.ended(name) == 65
+            assert f"than in version {__version__}, which wrote it" in cluster.lines[name][-1]
+        await cluster.kill()
+        cluster.sources.clear()
+        await cluster.start()
+        await cluster.until_ready(*NAMES)
+        assert await cluster.holders("n2", "orders") == [(session, token)]
+
+
 async def test_an_earlier_format_is_refused_and_left_untouched(tmp_path: Path) -> None:
     """Each command that reads a folder or a backup names the last commit that can read it."""
-    change = ("version.py", f"FORMAT = {FORMAT}", f"FORMAT = {FORMAT - 1}")
+    earlier = FORMAT_OF_0_4 - 1
+    change = ("version.py", f"FORMAT = {FORMAT}", f"FORMAT = {earlier}")
     folder, backup = tmp_path / "cluster", str(tmp_path / "old.backup")
 
     def files() -> dict[Path, bytes]:
@@ -93,7 +186,7 @@ async def test_an_earlier_format_is_refused_and_left_untouched(tmp_path: Path) -
             ("dev", "--data", str(folder)),
         ):
             code, out, err = await finish(*command)
-            assert (code != 0, LAST_COMMITS[FORMAT - 1] in out + err) == (True, True), err
+            assert (code != 0, LAST_COMMITS[earlier] in out + err) == (True, True), err
         assert f"rm -r {folder}/n1 " in err
         assert files() == before
 
@@ -128,12 +221,6 @@ async def test_a_node_with_a_wrong_state_stops_serving(tmp_path: Path) -> None:
         await cluster.agree()
 
 
-def test_the_later_version_of_the_fault_tests_can_be_built(tmp_path: Path) -> None:
-    """Its changes name lines of the source, and only long runs use it."""
-    program = f"from coterie.machine.machine import Machine; Machine({LEVEL + 1})"
-    subprocess.run([sys.executable, "-c", program], cwd=copy_with(tmp_path, LATER), check=True)
-
-
 def test_a_later_version_writes_and_reads_nested_commands_as_this_one(tmp_path: Path) -> None:
     """Otherwise only some nodes apply an entry, and their states differ."""
     program = f"""if True:
@@ -150,16 +237,3 @@ def test_a_later_version_writes_and_reads_nested_commands_as_this_one(tmp_path: 
     )
     assert commands.decode(bytes.fromhex(ended.stdout)) == Undo(1, ReleaseLock("1-a", "l", 1))
     assert ended.returncode == 0, ended.stderr
-
-
-def test_the_codec_knows_all_commands_that_contain_others() -> None:
-    def contains(kind: object) -> bool:
-        return kind in COMMANDS or kind is Command or any(map(contains, get_args(kind)))
-
-    fields = {kind: get_type_hints(kind) for kind in COMMANDS}
-    nesting = {
-        kind
-        for kind in COMMANDS
-        if any(contains(fields[kind][one]) for one in kind.__struct_fields__)
-    }
-    assert nesting == {Batch, Undo}

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 import msgspec
+from msgspec.structs import astuple
 
 from coterie.api.batch import Batch, Batched
 from coterie.api.jobs import ReserveJobs
@@ -191,7 +192,9 @@ class AllWalk:
             else [one for one in session.owned.items() if one[0][0] in REVOKES]
         )
         if session is not None and session.revoked and rng.random() < 0.8:
-            kind, name, token, _, part, _, hold = rng.choice(session.revoked_grants(10))
+            kind, name, token, _, part, _, hold, *_ = astuple(
+                rng.choice(session.revoked_grants(10))
+            )
             if rng.random() < 0.3:
                 return KeepAlive(session.id, revoked=(hold,))
             releases: dict[str, Command] = {

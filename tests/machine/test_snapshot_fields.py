@@ -68,7 +68,7 @@ class Run:
                 return self.value(kind.type, name)
             case inspect.UnionType():
                 return self.value(rng.choice(kind.types), name)
-            case inspect.StructType() | inspect.NamedTupleType():
+            case inspect.StructType():
                 return kind.cls(
                     *(
                         self.value(one.type, one.name)
@@ -161,7 +161,7 @@ class Run:
 
 def fields_in(value: Any) -> Iterator[tuple[Field, Any]]:
     """Yield all fields with their values, also nested ones."""
-    names = getattr(value, "__struct_fields__", None) or getattr(value, "_fields", ())
+    names = getattr(value, "__struct_fields__", ())
     for name in names:
         yield (type(value), name), getattr(value, name)
     if names or isinstance(value, tuple):

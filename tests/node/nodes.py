@@ -83,6 +83,7 @@ class Nodes(Network):
 
     Attributes:
         newest: the newest feature level that each node reads after its next start.
+        engine_settings: those of the next starts.
     """
 
     def __init__(
@@ -109,7 +110,7 @@ class Nodes(Network):
         self.memory = dict.fromkeys(self.names, 0.0)
         self.storage: dict[str, Storage] = {}
         self._seed = seed
-        self._engine = engine or EngineSettings()
+        self.engine_settings = engine or EngineSettings()
         self._settings = {name: dict(settings) for name in self.names}
 
     @property
@@ -159,7 +160,7 @@ class Nodes(Network):
                 node=name,
                 peers=dict.fromkeys((other for other in self.names if other != name), ""),
                 http=f"http://{name}",
-                engine=self._engine,
+                engine=self.engine_settings,
                 segment_bytes=1 << 16,
                 newest_level=self.newest[name],
                 **self._settings[name],

@@ -1399,9 +1399,7 @@ def test_an_election_without_a_restart_does_not_make_followers_wait(make: Make) 
 
 
 def test_the_age_of_the_state_after_a_restart(make: Make) -> None:
-    """It is that of the last entry, also if it comes from a snapshot. Without entries, it is
-    unknown.
-    """
+    """It is unknown without entries, and until the entries after the snapshot are checked."""
     nodes = make(engine=SMALL)
     assert nodes["a"].status().stale_ms is None
     nodes.elect("a")
@@ -1412,7 +1410,7 @@ def test_the_age_of_the_state_after_a_restart(make: Make) -> None:
     alone = nodes.start("b")
     nodes.run(1.0)
     assert alone.status().leader is None and alone.applied_index > 20
-    assert 60_000 <= (alone.status().stale_ms or 0) < 65_000
+    assert alone.status().stale_ms is None
     nodes.start("c")
     nodes.until(nodes.is_level)
     nodes.run(0.6)

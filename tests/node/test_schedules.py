@@ -8,6 +8,7 @@ from itertools import pairwise
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from coterie.api.limits import WALL_MS_MAX
 from coterie.api.tasks import SKIP, Schedule, SetSlot, SlotRequest
@@ -112,7 +113,7 @@ class TestCatchup:
         self, schedule: Schedule, window_ms: int
     ) -> None:
         """At least for a minute, and at most for a day."""
-        schedule = schedule._replace(catchup_ms=0)
+        schedule = replace(schedule, catchup_ms=0)
         first_ms = following(schedule, 0, 0).slot_ms
         assert first_ms is not None
         assert (schedule.window_ms or _own_window_ms(schedule, first_ms)) == window_ms
@@ -225,7 +226,7 @@ class TestAnswer:
 
     def test_jitter_is_the_same_for_the_same_slot(self) -> None:
         """It is derived from the names: two leaders agree, and two tasks or slots usually differ."""
-        schedule = every(HOUR)._replace(jitter_ms=600_000)
+        schedule = replace(every(HOUR), jitter_ms=600_000)
         wanted = SlotRequest("p", "t", 7, schedule, 0)
         drawn = [jitter(wanted, slot * HOUR) for slot in range(50)]
         again = wanted._replace(revision=9, after_ms=5)
@@ -237,5 +238,5 @@ class TestAnswer:
 
     def test_a_slot_within_its_jitter_is_not_too_late(self) -> None:
         """It may still become due."""
-        schedule = every(1_000, catchup_ms=500)._replace(jitter_ms=5_000)
+        schedule = replace(every(1_000, catchup_ms=500), jitter_ms=5_000)
         assert following(schedule, 10_000, 16_000) == NextSlot(11_000, 0)

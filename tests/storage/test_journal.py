@@ -601,7 +601,10 @@ def number_record(kind: int, number: int) -> bytes:
         (entry_record(4, 3), "the log ends in term 3, but the stored term is 2"),
         (entry_record(4, 2)[:-1], "a record of kind 3 has the wrong length"),
         (number_record(records._KIND_HARD_STATE, 1), "term 1 after term 2"),
-        (number_record(records._KIND_HARD_STATE, 2) + b"\x01\xff", "a vote is not UTF-8"),
+        (
+            number_record(records._KIND_HARD_STATE, 2) + b"\x01\xff",
+            "a version or a vote is not UTF-8",
+        ),
         (number_record(records._KIND_FLOOR, 4), "floor 4 is after the last entry, 3"),
         (number_record(records._KIND_CUT_FROM, 1), "cut from entry 1, floor 0, last 3"),
         (number_record(records._KIND_CUT_FROM, 4), "cut from entry 4, floor 0, last 3"),

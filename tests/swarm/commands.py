@@ -189,7 +189,7 @@ class RandomCommands:
                 return None if rng.random() < 0.1 else self._value(info.types[0], name, ids)
             case inspect.UnionType():
                 return self._one_of([one.cls for one in info.types])
-            case inspect.StructType() | inspect.NamedTupleType():
+            case inspect.StructType():
                 return self._struct(info, {})
             case inspect.VarTupleType():
                 size = max(info.min_length or 0, rng.choice([0, 1, 1, 1, 2, 2, 3]))
@@ -217,7 +217,7 @@ class RandomCommands:
             usual = [info.ge, info.le]
         elif isinstance(existing, int) and rng.random() < 0.9:
             usual = [existing]
-        elif name == "kept":
+        elif name == "named":
             usual = [rng.getrandbits(32)]
         elif name in DATES:
             usual = [self._machine.core.wall_ms + ms for ms in (-1_000, 0, 500, 3_000)]

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from typing import Any
+from contextlib import AbstractContextManager
 from unittest import mock
 
 from coterie.api import limits
@@ -51,18 +51,23 @@ SMALL_LIMITS = {
 """Values that a short log can reach. Every second seed uses some of them."""
 
 
+def other_limits(values: dict[str, int]) -> AbstractContextManager[object]:
+    """Change limits in a block, at all feature levels."""
+    changed = {
+        name: dict.fromkeys(real, value) if isinstance(real := vars(limits)[name], dict) else value
+        for name, value in values.items()
+    }
+    return mock.patch.dict(vars(limits), changed)
+
+
 def run(seed: int, focus: type[Command] | None = None) -> list[tuple[Command, Outcome]]:
     """Check one seed (`focus`: see `RandomCommands`). Return its commands with their first outcomes."""
     rng = random.Random(seed)
-    small: dict[str, Any] = {
-        name: dict.fromkeys(real, value) if isinstance(real := vars(limits)[name], dict) else value
-        for name, value in SMALL_LIMITS.items()
-        if seed % 2 and rng.random() < 0.4
-    }
+    small = {name: value for name, value in SMALL_LIMITS.items() if seed % 2 and rng.random() < 0.4}
     if seed % 3 == 2:
         small["STEPS_PER_ENTRY"] = rng.choice([3, 40, 100, 200])
     try:
-        with mock.patch.dict(vars(limits), small):
+        with other_limits(small):
             return list(_play(rng, focus))
     except Exception as error:
         replay = "pytest tests/swarm" if focus else f"make swarm SEEDS={seed}:{seed + 1}"

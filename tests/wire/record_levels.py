@@ -1,22 +1,22 @@
 """Record the contents of the newest feature level: `python -m tests.wire.record_levels`.
 
-`level-N.txt` has the fields and limits, and `level-N.log` random logs with the digests of their results.
-The files of a level are final when a release has this level. Later changes need a new level: see
+`level-N.txt` has the fields and limits, `level-N.requests` the example requests, and `level-N.log` logs with their
+results (`level_logs.py`). The logs take a minute, so they are recorded only if they are missing or have other results.
+
+The files of a level are final when a published release has this level. Later changes need a new level: see
 `cluster/coterie/api/schema/levels.py`.
 """
 
 from __future__ import annotations
 
-import gzip
 import importlib
 import os
 import pkgutil
-import random
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 
@@ -24,27 +24,14 @@ import coterie.api
 import coterie.machine
 from coterie.api.contract import COMMANDS, OUTCOMES
 from coterie.api.schema import levels
-from coterie.api.schema.base import Refusal
-from coterie.api.schema.levels import RaiseLevel
 from coterie.machine import snapshot
-from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.version import FORMAT
-from coterie.wire import batch, cbor, commands
-from coterie.wire.frames import ForwardedRequest
-from tests.machine.all_walk import AllWalk
-from tests.swarm import laws
-from tests.swarm.commands import UnusedFields
-from tests.swarm.logs import RandomLog
+from tests.gateway.example_requests import EXAMPLES
+from tests.wire import level_logs
 
-RELEASED = 1
-"""The newest level that a release has. Its files are never written again."""
-
-ENTRIES = 3_000
-SEEDS_MAX = 1_000
-
-Recorded = tuple[int, str, list[bytes]]
-"""The level at which a log begins, the digest of its results, and its entries."""
+RELEASED = 0
+"""The newest level that a published release has; 0 before the first. Its files are never written again."""
 
 DATA = Path(__file__).parents[1] / "data"
 
@@ -85,97 +72,35 @@ def file_of(level: int, kind: str = "txt") -> Path:
     return DATA / f"level-{level}.{kind}"
 
 
-def recorded_logs() -> bytes:
-    """Return random logs of the newest level, each with its first level and its digest, compressed."""
-    logs = [_long_log(levels.LEVEL), *_logs_with_every_field()]
-    return gzip.compress(cbor.encode(logs), mtime=0)
+def stored_types(level: int) -> list[Any]:
+    """Return the classes of all commands, outcomes and records at a level, and of the values in them."""
+    found: dict[Any, None] = {}
 
+    def visit(kind: Any) -> None:
+        if not isinstance(kind, type) or kind.__module__ == "builtins":
+            for inner in get_args(kind):
+                visit(inner)
+        elif kind not in found and getattr(kind, "since", 1) <= level:
+            found[kind] = None
+            if issubclass(kind, msgspec.Struct):
+                for field in msgspec.structs.fields(kind)[: levels.size_at(kind, level)]:
+                    visit(field.type)
 
-def _long_log(level: int) -> Recorded:
-    """Return a log of all primitives, which begins with an upgrade to the level."""
-    machine, walk = Machine(level=levels.LEAST), AllWalk(random.Random(level))
-    codec = commands.at(level)
-    walk.memory_pool = 200_000
-    log = []
-    entry = LogEntry(0, 0, (Group(Origin("n1", 0), 1, (LogRequest(1, RaiseLevel(level, "")),)),))
-    for index in range(1, ENTRIES + 1):
-        groups = [
-            batch.EncodedGroup(
-                group.origin,
-                group.ack,
-                [
-                    ForwardedRequest(
-                        one.seq,
-                        codec.encode(one.command),
-                        one.key,
-                        one.fingerprint,
-                        one.applied,
-                        principal=one.principal,
-                    )
-                    for one in group.requests
-                    if one.command is not None
-                ],
-            )
-            for group in entry.groups
-        ]
-        log.append(batch.encode(entry.now_ms, entry.wall_ms, groups, memory_pool=entry.memory_pool))
-        walk.read(machine.apply(index, entry))
-        walk.pass_time(machine)
-        entry = walk.batch(machine)
-    return levels.LEAST, machine.digest, log
-
-
-def _logs_with_every_field() -> Iterator[Recorded]:
-    """Yield short logs, until each command has succeeded with each of its fields."""
-    unused = UnusedFields()
-    for seed in range(SEEDS_MAX):
-        machine, before = Machine(), len(unused.left)
-        log = RandomLog(random.Random(seed), machine, focus=unused.first_command())
-        outcomes: list[RequestOutcome] = []
-        for index in range(1, laws.ENTRIES + 1):
-            entry = log.next(outcomes)
-            outcomes = machine.apply(index, entry)
-            succeeded = {
-                one.request.seq for one in outcomes if not isinstance(one.outcome, Refusal)
-            }
-            for request in entry.groups[0].requests:
-                if request.command is not None and request.seq in succeeded:
-                    unused.note_success(request.command)
-        if len(unused.left) < before:
-            yield levels.LEVEL, machine.digest, log.payloads
-        if not unused.left:
-            return
-    raise AssertionError(f"tests/swarm/commands.py finds no valid value for {[*unused.left]}")
-
-
-def replayed(data: bytes) -> tuple[list[str], list[str]]:
-    """Apply recorded logs; return their recorded digests, and the digests that this version gives."""
-    recorded, now = [], []
-    for level, digest, log in cbor.decode(gzip.decompress(data), max_bytes=2**30):
-        machine = Machine(level=level)
-        for index, payload in enumerate(log, 1):
-            machine.apply(index, batch.decode(payload, commands.at(machine.level)))
-        recorded.append(digest)
-        now.append(machine.digest)
-    return recorded, now
+    records = (record for _, record, _ in snapshot._tables(Machine().core, level))
+    for kind in (*COMMANDS, *OUTCOMES, snapshot.Head, *records):
+        visit(kind)
+    return [*found]
 
 
 def content(level: int) -> str:
-    """Return the fields of all commands, outcomes and records at a level, and its limits."""
-    kinds = (
-        *COMMANDS,
-        *OUTCOMES,
-        snapshot.Head,
-        *(record for _, record, _ in snapshot._tables(Machine().core, 1)),
-    )
+    """Return the fields of all stored types at a level, and its limits."""
     lines = [f"format {FORMAT}"]
-    for kind in kinds:
-        if getattr(kind, "since", 1) <= level:
-            fields = msgspec.structs.fields(kind)[: levels.size_at(kind, level)]
-            lines += (
-                f"{kind.__name__} {kind.__struct_config__.tag}",
-                *(_field(field, level) for field in fields),
-            )
+    for kind in stored_types(level):
+        fields = msgspec.structs.fields(kind)[: levels.size_at(kind, level)]
+        lines += (
+            f"{kind.__name__} {kind.__struct_config__.tag}",
+            *(_field(field, level) for field in fields),
+        )
     return "\n".join([*lines, *sorted(set(_limits(level)))]) + "\n"
 
 
@@ -220,23 +145,36 @@ def _modules(package: ModuleType) -> Iterator[ModuleType]:
             yield importlib.import_module(found.name)
 
 
+def is_unchanged(level: int) -> bool:
+    """Return whether this version has the fields, limits and results in the files of a level."""
+    return file_of(level).read_text() == content(level) and not any(
+        level_logs.differences(level_logs.read(file_of(level, "log")))
+    )
+
+
 def would_be_misread() -> bool:
     """Return whether this version accepts data of the recorded one, although they differ."""
-    recorded = file_of(levels.LEAST).read_text()
-    if not recorded.startswith(f"format {FORMAT}\n"):
-        return False
-    if recorded != content(levels.LEAST):
-        return True
-    before, now = replayed(file_of(levels.LEAST, "log").read_bytes())
-    return before != now
+    is_accepted = file_of(levels.LEAST).read_text().startswith(f"format {FORMAT}\n")
+    return is_accepted and not is_unchanged(levels.LEAST)
 
 
-if __name__ == "__main__" and levels.LEVEL > RELEASED:
-    if not RELEASED and not os.environ.get("SAME_FORMAT") and would_be_misread():
-        sys.exit(
-            "the log, the snapshots or a rule has changed, so a node would misread earlier data; raise "
-            "FORMAT in cluster/coterie/version.py, and add the last commit to LAST_COMMITS. If you have "
-            "raised it since your last push, run: make generate SAME_FORMAT=1"
-        )
-    file_of(levels.LEVEL).write_text(content(levels.LEVEL))
-    file_of(levels.LEVEL, "log").write_bytes(recorded_logs())
+def main() -> None:
+    level = levels.LEVEL
+    if level <= RELEASED:
+        return
+    file_of(level, "requests").write_bytes(msgspec.json.Encoder().encode_lines(EXAMPLES))
+    if file_of(level, "log").exists():
+        if is_unchanged(level):
+            return
+        if not RELEASED and not os.environ.get("SAME_FORMAT") and would_be_misread():
+            sys.exit(
+                "the log, the snapshots or a rule has changed, so a node would misread earlier data; raise "
+                "FORMAT in cluster/coterie/version.py, and add the last commit to LAST_COMMITS. If you have "
+                "raised it since your last push, run: make generate SAME_FORMAT=1"
+            )
+    level_logs.record(file_of(level, "log"))
+    file_of(level).write_text(content(level))
+
+
+if __name__ == "__main__":
+    main()

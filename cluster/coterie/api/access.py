@@ -25,7 +25,7 @@ from coterie.api.schema.base import (
     QueueFull,
     Verb,
 )
-from coterie.api.schema.fields import Count, Name, WallMs
+from coterie.api.schema.fields import Name, WallMs
 from coterie.api.schema.operations import (
     AFTER,
     LIMIT,
@@ -37,7 +37,7 @@ from coterie.api.schema.operations import (
     read,
     write,
 )
-from coterie.api.schema.settings import KEEP, Settings
+from coterie.api.schema.settings import ALL, KEEP, Named, Settings
 
 ROLES_MAX = 10_000
 ROLES_PER_PRINCIPAL_MAX = 100
@@ -109,7 +109,7 @@ class SetRole(Command, frozen=True, tag=170):
     rights: Rights | None
     rate: RoleRate | None = None
     memory_limit: MemoryLimit | None = None
-    kept: Count = 0
+    named: Named = ALL
 
     def texts_inside(self) -> Iterable[str]:
         return self.rights or ()

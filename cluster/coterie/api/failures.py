@@ -2,19 +2,35 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Final, NamedTuple
+from collections.abc import Mapping
+from typing import Annotated, Final
 
 from msgspec import Meta
+from msgspec.structs import replace
 
 from coterie.api import limits
+from coterie.api.schema.base import Value
 from coterie.api.schema.fields import Ms
 from coterie.api.schema.operations import Body
 
 TIME_TO_RUN_EXCEEDED: Final = "time_to_run_exceeded"
 SESSION_EXPIRED: Final = "session_expired"
 
+MESSAGES: Final = {
+    TIME_TO_RUN_EXCEEDED: "not finished within its time-to-run",
+    SESSION_EXPIRED: "the session of its worker expired",
+}
+"""The texts of the errors that the cluster records itself. It stores only their types, so a text can change in any version."""
 
-class Failure(NamedTuple):
+TASK_MESSAGES: Final = MESSAGES | {
+    "duplicate_key": "cannot put its job: a buried job of the tube has the same key; retry or delete that job",
+    "queue_full": "cannot put its job: the limit of jobs, of their bytes, or of tubes is reached; delete some",
+    "memory_share_exceeded": "cannot put its job: its principal has used up its memory; see coterie usage",
+}
+"""The same for tasks, with the codes of the refusals that the job of a schedule can get."""
+
+
+class Failure(Value, frozen=True):
     """The error of a failed attempt.
 
     Attributes:
@@ -43,7 +59,7 @@ class AttemptError(Body, frozen=True):
         )
 
 
-class LastError(NamedTuple):
+class LastError(Value, frozen=True):
     """The last failed attempt.
 
     `type`: class of the error, or `time_to_run_exceeded` or `session_expired`; `released` or `buried`
@@ -55,3 +71,10 @@ class LastError(NamedTuple):
     message: str
     worker: str | None
     at_ms: Ms
+
+
+def with_message(error: LastError | None, messages: Mapping[str, str]) -> LastError | None:
+    """Return an error as clients see it: if it has no message, with that of its type."""
+    if error is None or error.message:
+        return error
+    return replace(error, message=messages.get(error.type, ""))

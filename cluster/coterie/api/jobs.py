@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple, TypeAlias, get_args
+from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias, get_args
 
 import msgspec
 from msgspec import Meta
@@ -25,6 +25,7 @@ from coterie.api.schema.base import (
     QueueFull,
     Refusal,
     StaleToken,
+    Value,
     Verb,
 )
 from coterie.api.schema.durations import roughly
@@ -56,7 +57,7 @@ from coterie.api.schema.operations import (
     read,
     write,
 )
-from coterie.api.schema.settings import KEEP, Settings
+from coterie.api.schema.settings import ALL, KEEP, Named, Settings
 
 HTTP_BODY_BYTES_MAX: Final = 64 * 1024
 """Size of a job's body in the HTTP API."""
@@ -143,14 +144,14 @@ ReadyAt = Annotated[
 ]
 
 
-class DeadLetter(NamedTuple):
+class DeadLetter(Value, frozen=True):
     """The tube that the job is moved to when it is given up; with `after`, after this many failed attempts."""
 
     tube: Name
     after: Annotated[int, Meta(ge=1, le=2**32)] | None = None
 
 
-class Retry(NamedTuple):
+class Retry(Value, frozen=True):
     """The limit of failed attempts, and the backoff between them. Null: as the tube, or the default."""
 
     max_failures: MaxFailures | None = None
@@ -161,7 +162,7 @@ class Retry(NamedTuple):
 DEFAULT_RETRY: Final = Retry(25, 1_000, 3_600_000)
 
 
-class ScheduledBy(NamedTuple):
+class ScheduledBy(Value, frozen=True):
     """The task whose schedule has put the job, for the time `slot_ms`, in milliseconds since 1970."""
 
     pool: str
@@ -169,7 +170,7 @@ class ScheduledBy(NamedTuple):
     slot_ms: int
 
 
-class Rate(NamedTuple):
+class Rate(Value, frozen=True):
     """At most `limit` jobs are reserved in any period of `per_ms`."""
 
     limit: RateLimit
@@ -413,14 +414,16 @@ class SetTube(Command, frozen=True, tag=95):
         "keep_ms",
         "rate.limit",
         "retry",
-        *(f"retry.{name}" for name in Retry._fields),
+        "retry.max_failures",
+        "retry.delay_ms",
+        "retry.delay_max_ms",
     )
 
     tube: Name
     group_limit: GroupLimit | None = None
     rate: Rate | None = None
     keep_ms: JobLengthMs = 0
-    kept: Count = 0
+    named: Named = ALL
     retry: Retry | None = None
 
 
@@ -635,7 +638,7 @@ class JobPut(Outcome, frozen=True, tag=80):
         return f"/v1/jobs/{self.job}"
 
 
-class Reservation(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class Reservation(Value, frozen=True):
     """A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched.
 
     `attempt` counts the reservations of the job, including this one. `failures` counts its failed

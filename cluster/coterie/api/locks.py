@@ -24,6 +24,7 @@ from coterie.api.schema.base import (
     Outcome,
     QueueFull,
     StaleToken,
+    Value,
     Withdrawn,
 )
 from coterie.api.schema.durations import roughly
@@ -289,7 +290,7 @@ class LockReleased(Outcome, frozen=True, tag=10):
     revoked: WasRevoked = False
 
 
-class GrantedLock(msgspec.Struct, frozen=True, array_like=True):
+class GrantedLock(Value, frozen=True):
     """One of several locks."""
 
     internal: ClassVar[tuple[str, ...]] = ("shared",)

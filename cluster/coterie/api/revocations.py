@@ -8,11 +8,12 @@ Each primitive declares its own command. Commands have the numbers 180 to 189, o
 
 from __future__ import annotations
 
-from typing import Annotated, ClassVar, NamedTuple
+from typing import Annotated, ClassVar
 
 from msgspec import Meta
+from msgspec.structs import asdict
 
-from coterie.api.schema.base import Command, Outcome, Refusal, Verb
+from coterie.api.schema.base import Command, Outcome, Refusal, Value, Verb
 from coterie.api.schema.fields import Ms, Name, Token, WaitMs
 
 Reason = Annotated[Name, Meta(description='why, such as "deploy 812"; the holder sees it')]
@@ -48,7 +49,7 @@ class Revoke(Command, frozen=True):
         return None
 
 
-class RevokedGrant(NamedTuple):
+class RevokedGrant(Value, frozen=True):
     """A grant that its holder must release. `part` is its ticket or task; else it is empty.
 
     `force`: it was taken already, so another session may hold it. If `kind` is `session`, the whole
@@ -64,7 +65,7 @@ class RevokedGrant(NamedTuple):
     hold: int
 
 
-class Holder(NamedTuple):
+class Holder(Value, frozen=True):
     """A session, and the token of its grant."""
 
     session: str
@@ -102,16 +103,17 @@ class Revoked(Refusal, frozen=True, tag=182):
         )  # Only renewals get more, and are executed again.
 
     def reason(self) -> dict[str, object]:
-        return {"session": self.session, "grants": [grant._asdict() for grant in self.grants]}
+        return {"session": self.session, "grants": [asdict(grant) for grant in self.grants]}
 
     def detail(self) -> str:
-        kind, name, token, reason, part, *_ = self.grants[0]
-        why = "" if reason is None else f" ({reason})"
+        grant = self.grants[0]
+        kind, name, part = grant.kind, grant.name, grant.part
+        why = "" if grant.reason is None else f" ({grant.reason})"
         if kind == "session":
             return f'session "{name}" was revoked{why}; stop its work, and close it'
         what = f'{kind} "{part}" of "{name}"' if part else f'{kind} "{name}"'
         return (
-            f"{what} with token {token} was revoked{why}; stop its work and release it, then "
+            f"{what} with token {grant.token} was revoked{why}; stop its work and release it, then "
             f"session {self.session} can be renewed again"
         )
 

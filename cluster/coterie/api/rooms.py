@@ -5,7 +5,7 @@ Commands and outcomes have the numbers 70 to 79.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, ClassVar, Final, Literal, NamedTuple
+from typing import Annotated, Any, ClassVar, Final, Literal
 from urllib.parse import quote
 
 import msgspec
@@ -19,6 +19,7 @@ from coterie.api.schema.base import (
     Outcome,
     QueueFull,
     Refusal,
+    Value,
     Verb,
 )
 from coterie.api.schema.fields import (
@@ -33,7 +34,7 @@ from coterie.api.schema.fields import (
     length_of,
 )
 from coterie.api.schema.operations import AFTER, LIMIT, PREFIX, Body, read, write
-from coterie.api.schema.settings import KEEP, Settings
+from coterie.api.schema.settings import ALL, KEEP, Named, Settings
 
 WindowSize = Annotated[
     int,
@@ -56,7 +57,7 @@ ACTIVE: Final = "active"
 EXPIRED: Final = "expired"
 
 
-class AdmissionRate(NamedTuple):
+class AdmissionRate(Value, frozen=True):
     """`limit` visitors are admitted in `per_ms`."""
 
     limit: WindowSize
@@ -146,7 +147,7 @@ class SetRoom(Command, frozen=True, tag=70):
     opens_at_ms: WallMs | None = None
     paused: bool | None = None
     seed: Count | None = None
-    kept: Count = 0
+    named: Named = ALL
     is_served: bool = False
     rate: AdmissionRate | None = None
     stay_ms: StayMs | None = None

@@ -30,11 +30,13 @@ from coterie.api.schema.base import (
     DATA_MEMORY_MAX,
     Command,
     GrantId,
+    InvalidSetting,
     NotFound,
     Outcome,
     QueueFull,
     Refusal,
     TooMuchWork,
+    Value,
     Verb,
 )
 from coterie.api.schema.fields import (
@@ -64,7 +66,7 @@ from coterie.api.schema.operations import (
     revoke,
     write,
 )
-from coterie.api.schema.settings import KEEP, Settings
+from coterie.api.schema.settings import ALL, KEEP, Named, Settings
 from coterie.api.sessions import RevokedHolds
 
 TaskData = Annotated[bytes, Meta(max_length=limits.TASK_DATA_BYTES_MAX)]
@@ -85,7 +87,7 @@ CATCHUP_MS_MOST: Final = 24 * 3_600_000
 Overlap = Annotated[int, Meta(ge=SKIP, le=ALLOW)]
 
 
-class Schedule(NamedTuple):
+class Schedule(Value, frozen=True):
     """When a task runs. Only nodes interpret the texts, not the state machine.
 
     Attributes:
@@ -132,7 +134,7 @@ TASK_SETTINGS: Final = Settings(
 )
 
 
-class NewTask(NamedTuple):
+class NewTask(Value, frozen=True):
     """A task to add or update.
 
     Attributes:
@@ -147,13 +149,13 @@ class NewTask(NamedTuple):
     schedule: Schedule | None = None
     paused: bool | None = None
     max_failures: Count = 0
-    kept: Count = 0
+    named: Named = ALL
 
 
 NewTasks = Annotated[tuple[NewTask, ...], Meta(max_length=limits.TASKS_PER_COMMAND_MAX)]
 
 
-class JobTemplate(NamedTuple):
+class JobTemplate(Value, frozen=True):
     """The job that each slot of a schedule puts. Its body is the data of the task, or else its id."""
 
     # Empty only in a command that keeps the tube.
@@ -173,20 +175,20 @@ def tubes_of(job: JobTemplate) -> tuple[str, ...]:
     return (job.tube,) if job.dead_letter is None else (job.tube, job.dead_letter.tube)
 
 
-def conflict_in(schedule: Schedule | None, job: JobTemplate | None) -> tuple[str, str] | None:
-    """Return a field of a task that does not fit the others, and the reason."""
+def conflict_in(schedule: Schedule | None, job: JobTemplate | None) -> InvalidSetting | None:
+    """Return the refusal of a field of a task that does not fit the others."""
     if schedule is None:
-        return job and ("job", "requires a schedule; put a single job into its tube")
+        return None if job is None else InvalidSetting("job", "needs_schedule")
     if bool(schedule.every_ms) == bool(schedule.cron):
-        return "schedule", "must have either every or cron"
+        return InvalidSetting("schedule", "every_or_cron")
     if schedule.every_ms and schedule.timezone:
-        return "schedule.timezone", "requires cron; an interval has no time zone"
+        return InvalidSetting("schedule.timezone", "needs_cron")
     if schedule.cron and schedule.start_ms:
-        return "schedule.start", "requires every; a cron expression has no start"
+        return InvalidSetting("schedule.start", "needs_every")
     if job and not job.tube:
-        return "job.tube", "is missing; a task that has no job yet requires it"
+        return InvalidSetting("job.tube", "new_job")
     if job and job.dead_letter and job.dead_letter.tube == job.tube:
-        return "job.dead_letter.tube", "is the tube of the job; use another one"
+        return InvalidSetting("job.dead_letter.tube", "same_tube")
     return None
 
 
@@ -551,7 +553,7 @@ class PoolRemoved(Outcome, frozen=True, tag=122):
     tasks: int
 
 
-class AssignedTask(NamedTuple):
+class AssignedTask(Value, frozen=True):
     """A task that the session holds.
 
     `slot_ms`: time for which the run was scheduled, in milliseconds since 1970. `attempt` counts from
@@ -567,7 +569,7 @@ class AssignedTask(NamedTuple):
     failures: int = 0
 
 
-class TaskToken(NamedTuple):
+class TaskToken(Value, frozen=True):
     """A task and the token under which it was held."""
 
     id: str
@@ -594,7 +596,7 @@ class Worked(Outcome, frozen=True, tag=123):
         return tuple(GrantId("task", self.pool, task.token) for task in self.tasks)
 
 
-class RefusedTask(NamedTuple):
+class RefusedTask(Value, frozen=True):
     """A task that was refused. `current_token` is that of its newest grant, or null."""
 
     id: str
@@ -756,7 +758,7 @@ class ScheduleView(msgspec.Struct, frozen=True):
     paused: bool
 
 
-class LastRun(NamedTuple):
+class LastRun(Value, frozen=True):
     """An attempt of a scheduled task that has ended, at `ended_at_ms` since 1970.
 
     `result`: `finished`, `failed`, or the event by which the worker lost it, such as `released`.

@@ -28,6 +28,7 @@ from coterie.api.schema.base import (
     QueueFull,
     Refusal,
     StaleToken,
+    Value,
     Verb,
 )
 from coterie.api.schema.durations import roughly
@@ -61,7 +62,7 @@ from coterie.api.schema.operations import (
     revoke,
     write,
 )
-from coterie.api.schema.settings import KEEP, Settings
+from coterie.api.schema.settings import ALL, KEEP, Named, Settings
 
 TicketData = Annotated[bytes, Meta(max_length=limits.TICKET_DATA_BYTES_MAX)]
 OneTicket = Annotated[Name, Meta(description="only this ticket")]
@@ -107,7 +108,7 @@ class IssueTicket(Command, frozen=True, tag=40):
     # For clients of ticketd: also renew the session.
     refresh: bool = False
     labels: Labels | None = None
-    kept: Count = 0
+    named: Named = ALL
 
 
 class IssuePermanentTicket(Command, frozen=True, tag=46):
@@ -122,7 +123,7 @@ class IssuePermanentTicket(Command, frozen=True, tag=46):
     data: TicketData | None = None
     is_text: bool | None = False
     labels: Labels | None = None
-    kept: Count = 0
+    named: Named = ALL
 
 
 class RemoveTicket(Command, frozen=True, tag=41):
@@ -330,7 +331,7 @@ class TicketDrained(Outcome, frozen=True, tag=49):
     claimant: str | None
 
 
-class ClaimedTicket(msgspec.Struct, frozen=True, array_like=True):
+class ClaimedTicket(Value, frozen=True):
     """One of several tickets. Each has its own token."""
 
     internal: ClassVar[tuple[str, ...]] = ("pairs",)

@@ -13,8 +13,8 @@ from collections.abc import Collection
 logger = logging.getLogger(__name__)
 
 DIVERGED = (
-    "the state of this node differs from that of most nodes: restart it; if it differs again, replace "
-    "the node"
+    "the state of this node differs from that of most nodes: if you have just upgraded it, go back to the "
+    "earlier version; otherwise restart it, and replace it if it differs again"
 )
 
 EVERY = 256
@@ -47,15 +47,17 @@ class Digests:
         if len(self._own) > _KEPT:
             del self._own[next(iter(self._own))]
         for peer, reports in self._reports.items():
-            for report in reports:
-                self._compare(peer, *report)
+            for reported_index, reported in reports:
+                if reported_index == index:
+                    self.compare(peer, index, digest, reported)
 
     def receive(self, peer: str, index: int, digest: str) -> None:
         """Compare the digest that a peer reports; if this node is behind, compare it later."""
         reports = self._reports.setdefault(peer, deque(maxlen=_REPORTS_KEPT))
         if (index, digest) not in reports:
             reports.append((index, digest))
-            self._compare(peer, index, digest)
+            if index in self._own:
+                self.compare(peer, index, self._own[index], digest)
 
     def judge(self, peers: Collection[str]) -> bool:
         """Update `is_diverged`, given all other members; return whether it has changed."""
@@ -71,11 +73,11 @@ class Digests:
             logger.warning("the state of this node is equal to that of the other nodes again")
         return True
 
-    def _compare(self, peer: str, index: int, digest: str) -> None:
-        own = self._own.get(index)
+    def compare(self, peer: str, index: int, own: str, digest: str) -> None:
+        """Compare the digest of this node at a position with that of a peer."""
         if own == digest:
             self.differing.discard(peer)
-        elif own is not None and peer not in self.differing:
+        elif peer not in self.differing:
             self.differing.add(peer)
             logger.warning(
                 "at entry %d, the digest is %s here, but %s on %s", index, own, digest, peer

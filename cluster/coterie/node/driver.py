@@ -24,7 +24,7 @@ from coterie.peers.transport import PeerTransport
 from coterie.replication.engine import Engine
 from coterie.storage.background import in_thread
 from coterie.storage.backups import BackupInfo
-from coterie.storage.disk import Disk
+from coterie.storage.disk import Disk, DiskFailed
 from coterie.storage.identity import Identity
 from coterie.storage.snapshots import Dumper, SnapshotStore
 from coterie.wire.frames import Storage
@@ -164,12 +164,18 @@ class Driver:
         if self._is_closed:
             return
         # This is also called after a fatal error, which has only stopped the rounds.
+        was_running = not self._is_stopped
         self._is_closed = self._is_stopped = True
         if self._timer is not None:
             self._timer.cancel()
         if self._syncing is not None:
             await asyncio.wait([self._syncing])
         self._thread.shutdown()
+        if was_running:
+            try:
+                self.node.engine.store_progress()
+            except DiskFailed as error:
+                self._fail(error)
         self.node.close()
         await self.transport.close()
 

@@ -200,12 +200,12 @@ class Health:
         )
 
     def stale_ms(self) -> int | None:
-        """Return the maximum age of the local state; None if it is unknown.
+        """Return the maximum age of the local state; None if it is unknown, or the state may be wrong.
 
         After a restart, until the node has caught up, this is the age of the last applied entry.
         """
         now = self._clock()
-        if self._replica.digests.is_diverged:
+        if self._replica.digests.is_diverged or self._replica.replay.is_pending:
             return None
         if self._engine.is_settled_leader:
             return int((now - self.round_at) * 1000) if self._is_stalled(now) else 0
@@ -293,6 +293,10 @@ class Health:
         index, digest = status.digest_at
         if index:
             self._replica.digests.receive(peer, index, digest)
+        if status.applied_index == self._engine.applied_index:
+            # A quiet cluster needs minutes to reach the next position at which all nodes note their digest.
+            own = self._replica.machine.digest
+            self._replica.digests.compare(peer, status.applied_index, own, status.digest)
         self._wall_clock.note(peer, status.wall_ms)
         if status.backup_at_ms and self._replica.is_member:
             backup = status.backup_index, status.backup_at_ms
@@ -332,6 +336,8 @@ class Health:
             return f"catching up with the leader: {max(lag, 0)} entries behind"
         if not engine.is_leader and not self._peers.is_connected(engine.leader):
             return "the leader is not reachable"
+        if self._replica.replay.is_pending:
+            return "replaying its log"
         return _STARTING if self._replica.level < self._replica.first_level else None
 
     def _why_not_a_member(self, now: float) -> str:

@@ -28,6 +28,7 @@ from coterie.node.pending import OnReply, ignore_reply, no_leader
 from coterie.node.proposer import Proposer, SlotProposer
 from coterie.node.reads import Reads
 from coterie.node.recovery import RestoreOptions
+from coterie.node.replay import ReplayCheck
 from coterie.node.replica import Replica
 from coterie.node.requests import Requests
 from coterie.node.settings import Counters, NodeSettings
@@ -118,14 +119,18 @@ class Node:
         def send_message(peer: str, message: PeerMessage) -> None:
             send(peer, frames.encode(message))
 
-        self.replica = replica = Replica(
-            settings, admission=admission, counters=counters, clock=clock
-        )
         journal = Journal.open(
             disk,
             segment_bytes=settings.segment_bytes,
             newest=identity.segment,
             on_used=identity.learn_segment,
+        )
+        self.replica = replica = Replica(
+            settings,
+            admission=admission,
+            replay=ReplayCheck(journal, settings.version),
+            counters=counters,
+            clock=clock,
         )
         snapshots = SnapshotStore(disk)
         self.engine = engine = Engine(
@@ -542,7 +547,8 @@ class Node:
         position = positions.position_at(engine, engine.commit_index)
         admission.note(self.identity.unique, self.identity.start, position)
         # In a deleted folder, these writes would fail and end the process, which has the last copy of the data.
-        engine.may_compact = is_whole = self.health.missing_file is None
+        is_whole = self.health.missing_file is None
+        engine.may_compact = is_whole and not self.replica.replay.is_pending
         if is_whole:
             if self.health.has_disk_space:
                 self.identity.store_backup(self.replica.last_backup)
@@ -612,10 +618,13 @@ class Node:
 
     def _follow_digests(self) -> None:
         """Stop serving and leading if the state of this node differs from that of most nodes."""
-        digests = self.replica.digests
+        digests, replay = self.replica.digests, self.replica.replay
+        if replay.is_pending:
+            return  # The recorded digest is that of an earlier start, and decides first.
         if digests.judge(self._peers.names):
             self.engine.may_lead = not digests.is_diverged
             if digests.is_diverged:
+                replay.forget()
                 detail = "the state of this node is wrong; repeat at another node"
                 self.requests.fail_clients(errors.Timeout(detail))
         if digests.is_diverged and self.engine.is_leader:

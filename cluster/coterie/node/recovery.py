@@ -11,8 +11,9 @@ import contextlib
 import fcntl
 import logging
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import chain, islice
 from pathlib import Path
 from typing import Final
 
@@ -25,6 +26,7 @@ from coterie.host.memory import release_freed
 from coterie.machine import invariants
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
+from coterie.node import old_backups
 from coterie.node.garbage import dismantle
 from coterie.replication.base import MEMBERS, REGULAR
 from coterie.replication.engine import FirstState
@@ -112,7 +114,7 @@ class Upload:
         """
         self._check(name)
         try:
-            return self._reader.finish(), Machine.load(snapshot.decode(self._chunks), level)
+            return self._reader.finish(), _load(self._reader, self._chunks, level)
         except (BackupInvalid, LevelNotSupported, ValueError) as error:
             raise _invalid(str(error)) from None
 
@@ -127,6 +129,14 @@ class Upload:
                 f'backup: this node has no upload "{name}", because it was restarted, or has begun another '
                 "upload or restore; send the backup again"
             )
+
+
+def _load(reader: BackupReader, chunks: Iterable[bytes], newest: int | None = None) -> Machine:
+    """Return the state in the chunks of a backup, also of an earlier version."""
+    rest = snapshot.decode(chunks)
+    # Read the first row now, so that the reader knows the format.
+    rows = chain([*islice(rest, 1)], rest)
+    return Machine.load(old_backups.converted(rows) if reader.is_old else rows, newest)
 
 
 def _invalid(detail: str) -> Refused:
@@ -266,7 +276,7 @@ def read_backup(file: Path) -> tuple[BackupInfo, Machine]:
         OSError, ValueError: it cannot be read.
     """
     reader = BackupReader(str(file))
-    machine = Machine.load(snapshot.decode(read_state(file, reader)))
+    machine = _load(reader, read_state(file, reader))
     return reader.finish(), machine
 
 
@@ -274,7 +284,7 @@ def back_up_newest(folders: Sequence[Path], descriptor: int) -> list[str]:
     """Write a backup of the data folder with the newest log, including its last entries.
 
     Returns:
-        The rules that its state breaks; see `invariants.summary`.
+        Warnings: the rules that its state breaks, and whether its results differ from those of its node.
     Raises:
         FolderUnusable: a folder is in use, is damaged, has no data, or belongs to another cluster than the
             others.
@@ -291,9 +301,9 @@ def back_up_newest(folders: Sequence[Path], descriptor: int) -> list[str]:
     # The log that wins an election has all acknowledged entries (thesis, section 3.6.1).
     newest = max(ends, key=ends.__getitem__)
     with _reading(newest):
-        info, machine = SavedFolder(newest).replay()
+        info, machine, warnings = SavedFolder(newest).replay()
         write_backup(descriptor, info, lambda: snapshot.save(machine))
-    return invariants.summary(machine)
+    return warnings + [f"the state breaks a rule: {rule}" for rule in invariants.summary(machine)]
 
 
 @contextlib.contextmanager
@@ -341,8 +351,10 @@ class SavedFolder:
         members = next(logged, b"" if latest is None else latest.members)
         return decode_members(members).cluster_id if members else None
 
-    def replay(self) -> tuple[BackupInfo, Machine]:
-        """Load the snapshot, and apply all entries after it."""
+    def replay(self) -> tuple[BackupInfo, Machine, list[str]]:
+        """Load the snapshot, and apply all entries after it. Return a warning if the results have changed."""
+        applied_index, digest, version = self._journal.applied
+        warnings = []
         latest, machine = self._snapshots.latest, Machine(level=LEAST)
         if latest is not None:
             machine = Machine.load(snapshot.decode(self._snapshots.chunks(latest)))
@@ -353,6 +365,11 @@ class SavedFolder:
                 machine.apply(index, batch.decode(command[1:], commands.at(machine.level)))
             else:
                 machine.skip(index)
+            if index == applied_index and machine.running_digest != digest:
+                warnings.append(
+                    f"the log has other results than in version {version}, which wrote it, so finished "
+                    "jobs may return, and others may be missing; if you can, recover with exactly that version"
+                )
         info = BackupInfo(
             cluster=self._identity.cluster,
             node=self._identity.node,
@@ -363,7 +380,7 @@ class SavedFolder:
             wall_ms=machine.core.wall_ms,
             version=__version__,
         )
-        return info, machine
+        return info, machine, warnings
 
 
 class _UnchangedDisk:

@@ -14,6 +14,7 @@ from coterie.node import digests
 from coterie.node.clock import FollowerClock
 from coterie.node.digests import DIVERGED, Digests
 from coterie.node.garbage import dismantle
+from coterie.node.replay import ReplayCheck
 from coterie.node.settings import Counters, NodeSettings
 from coterie.peers.admission import Admission
 from coterie.storage.backups import BackupInfo, BackupStream
@@ -46,6 +47,7 @@ class Replica:
         settings: NodeSettings,
         *,
         admission: Admission,
+        replay: ReplayCheck,
         counters: Counters,
         clock: Callable[[], float],
     ) -> None:
@@ -56,6 +58,7 @@ class Replica:
         self.first_level = levels.LEAST
         self.follower_clock = FollowerClock()
         self.digests = Digests()
+        self.replay = replay
         self.replays_to = 0
         self.last_backup = admission.identity.backup
         self.on_entry: Callable[[int, Sequence[RequestOutcome]], None] = lambda index, outcomes: (
@@ -126,6 +129,8 @@ class Replica:
     def apply(self, index: int, payload: bytes) -> None:
         now = self._clock()
         outcomes = self.machine.apply(index, batch.decode(payload, self.codec))
+        if not self.digests.is_diverged:
+            self.replay.on_entry(index, self.machine.running_digest)
         if index <= self.replays_to:
             # The previous process has counted this entry; in the metrics, it would look like new work.
             self.machine.core.tallies = Tallies()
@@ -180,6 +185,7 @@ class Replica:
                 f"the snapshot of entry {index} contains the state of entry {machine.index}"
             )
         self.digests.forget_own()
+        self.replay.on_snapshot(index)
         self.follower_clock.see(self._clock(), machine.now_ms)
         self.on_snapshot(index)
 

@@ -282,6 +282,12 @@ class Engine(Elections):
         for peer, _, frame in out:
             send(peer, frame)
 
+    def store_progress(self) -> None:
+        """Sync the progress of the journal after the last round, which may have ended at `wait_for_disk`."""
+        self.end_flush(lambda peer, frame: None)
+        self.journal.record_progress()
+        self.journal.sync()
+
     def close(self) -> None:
         """Close the journal without a sync; all data that matters is already durable."""
         self.journal.close()

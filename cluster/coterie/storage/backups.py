@@ -27,6 +27,7 @@ from coterie.storage.snapshots import (
     reap,
     write_snapshot,
 )
+from coterie.version import FORMAT, FORMAT_OF_0_4
 from coterie.wire.frames import SnapshotHead
 
 PIECE_BYTES: Final = 1 << 20
@@ -169,13 +170,18 @@ class BackupReader:
 
     def __init__(self, name: str, advice: str = "; use another backup") -> None:
         self._name, self._advice = name, advice
-        self._reader = SnapshotReader(name)
+        self._reader = SnapshotReader(name, FORMAT_OF_0_4)
         self.info: BackupInfo | None = None
 
     @property
     def size(self) -> int:
         """Number of bytes so far."""
         return self._reader.size
+
+    @property
+    def is_old(self) -> bool:
+        """Whether its state must be converted; known from the first chunk on."""
+        return self._reader.format != FORMAT
 
     def feed(self, piece: bytes) -> list[bytes]:
         """Return the parts of the state that are now complete.

@@ -20,7 +20,7 @@ import msgspec
 from coterie.storage import copies
 from coterie.storage.disk import Disk
 from coterie.storage.snapshots import remove_unfinished
-from coterie.version import FORMAT, describe_format
+from coterie.version import FORMAT, FORMAT_OF_0_4, describe_format
 from coterie.wire.frames import Acknowledged, Position
 
 _STARTS_MAX = 100
@@ -38,11 +38,16 @@ class OtherFormat(IdentityMismatch):
     """A version with another `FORMAT` wrote the data folder."""
 
     def __init__(self, found: int) -> None:
-        super().__init__(
-            f"the data folder {describe_format(found)}; nothing was changed: run that version, or "
-            "found a new cluster with empty folders"
-        )
         self.found = found
+        self.advice = "run that version, or found a new cluster with empty folders"
+        if found == FORMAT_OF_0_4:
+            self.advice = (
+                "to keep the data, start version 0.4.0 and run coterie backup FILE; then start this "
+                "version with empty folders, and run coterie init --from-backup FILE"
+            )
+        super().__init__(
+            f"the data folder {describe_format(found)}; nothing was changed: {self.advice}"
+        )
 
 
 class _Format(msgspec.Struct):

@@ -20,6 +20,7 @@ kind; little-endian integers):
     hard_state  term, vote
     clear       all entries are gone
     floor       index: everything up to here was committed
+    applied     index, digest, version: see `Applied`
 
 Truncation and compaction are records; nothing is rewritten. A batch is written only after the
 previous one was synced. A batch record *after* unreadable bytes therefore proves that those bytes
@@ -41,6 +42,11 @@ from coterie.version import FORMAT, describe_format
 Entry: TypeAlias = tuple[bytes, int, int]
 """Command, index and term, in the format that pysyncobj expects."""
 
+Applied: TypeAlias = tuple[int, bytes, str]
+"""The last applied entry, the digest of all results up to it (8 bytes), and the version that computed them."""
+
+NOTHING_APPLIED: Final[Applied] = (0, bytes(8), "")
+
 SEGMENT_BYTES: Final = 64 << 20
 COMMAND_BYTES_MAX: Final = 1 << 30
 ENTRY_OVERHEAD_BYTES: Final = 25
@@ -59,6 +65,7 @@ _KIND_FIRST_KEPT: Final = 5
 _KIND_HARD_STATE: Final = 6
 _KIND_CLEAR: Final = 7
 _KIND_FLOOR: Final = 8
+_KIND_APPLIED: Final = 9
 
 _PREFIX: Final = struct.Struct("<II")  # length, CRC
 _START: Final = struct.Struct("<B8sIIIQQQQ")  # then the vote
@@ -67,6 +74,7 @@ _BATCH_OWN: Final = struct.Struct("<8sIQ")  # covered by the CRC inside a batch 
 _ENTRY: Final = struct.Struct("<BQQ")  # then the command
 _INDEX: Final = struct.Struct("<BQ")
 _TERM: Final = struct.Struct("<BQ")  # then the vote
+_APPLIED: Final = struct.Struct("<BQ8s")  # then the version
 _CLEAR: Final = bytes([_KIND_CLEAR])
 
 _BATCH_MAGIC_AT: Final = _PREFIX.size + 1
@@ -107,6 +115,10 @@ class Journal(list["Entry"]):
 
     It implements the journal interface of pysyncobj, which counts positions from the first kept
     entry: `deleteEntriesFrom(3)` keeps three entries.
+
+    Attributes:
+        applied: set by the node. Each write records it, so it needs no sync of its own. Its segment is
+            removed only when a snapshot contains its entry.
     """
 
     def __init__(
@@ -122,6 +134,7 @@ class Journal(list["Entry"]):
         self._vote: str | None = None
         self._floor = 0
         self._commit = 0
+        self.applied = self._recorded_applied = NOTHING_APPLIED
         self._first_kept = 0  # index of the first entry; 0 if there is none
         # Buffered records, the CRC after them, and the state that they change.
         self._buffer: list[bytes] = []
@@ -195,7 +208,7 @@ class Journal(list["Entry"]):
             return False
         if self._file is None:
             raise DiskFailed("journal: closed")
-        self._record_floor()
+        self.record_progress()
         # Set first and reset last, so that any interruption leaves the journal unusable.
         self._failed = True
         self._file.append(b"".join(self._buffer))
@@ -236,6 +249,19 @@ class Journal(list["Entry"]):
             self._start_segment(self._segments[-1][0] + 1)
         self._remove_old_segments()
         self._failed = False
+
+    def record_progress(self) -> None:
+        """Buffer the commit index and `applied` if they have changed.
+
+        The commit index is the floor: a log that ends before it has lost entries.
+        """
+        floor = min(self._commit, self[-1][1]) if self else 0
+        if floor > self._floor:
+            self._floor = floor
+            self._emit(_INDEX.pack(_KIND_FLOOR, floor))
+        if self.applied != self._recorded_applied:
+            index, digest, version = self._recorded_applied = self.applied
+            self._emit(_APPLIED.pack(_KIND_APPLIED, index, digest) + version.encode())
 
     @property
     def dirty(self) -> bool:
@@ -322,6 +348,7 @@ class Journal(list["Entry"]):
         self._first_kept = 0
         # The snapshot contains all committed entries, but may end before this log did.
         self._floor = 0
+        self.applied = self._recorded_applied = NOTHING_APPLIED
         for segment in self._segments:
             segment[1] = 0
         self._emit(_CLEAR)
@@ -401,8 +428,8 @@ class Journal(list["Entry"]):
         return self._vote
 
     def onOneSecondTimer(self) -> None:
-        """Record the floor, because no other write may follow."""
-        self._record_floor()
+        """Record the progress, because no other write may follow."""
+        self.record_progress()
 
     def close(self) -> None:
         """Close without a sync: all data that matters is already durable."""
@@ -411,13 +438,6 @@ class Journal(list["Entry"]):
             self._file = None
 
     # ---- writing ----------------------------------------------------------------------------
-
-    def _record_floor(self) -> None:
-        """Record the commit index if it has increased. A log that ends before its floor has lost entries."""
-        floor = min(self._commit, self[-1][1]) if self else 0
-        if floor > self._floor:
-            self._floor = floor
-            self._emit(_INDEX.pack(_KIND_FLOOR, floor))
 
     def _emit(self, payload: bytes) -> None:
         """Buffer a record."""
@@ -507,6 +527,7 @@ class Journal(list["Entry"]):
         self._term = replay.term
         self._vote = replay.vote
         self._floor = replay.floor
+        self.applied = self._recorded_applied = replay.applied
         self._first_kept = replay.first_kept
         self._crc = replay.crc
         self._segments = replay.segments
@@ -552,6 +573,7 @@ class _Replay:
         self.term = 0
         self.vote: str | None = None
         self.floor = 0
+        self.applied = NOTHING_APPLIED
         self.first_kept = 0
         self.end_index = 0  # last index of the log, even if its segment is already removed
         self.crc = 0
@@ -608,7 +630,7 @@ class _Replay:
             except struct.error:
                 self._refuse(f"a record of kind {kind} has the wrong length")
             except UnicodeDecodeError:
-                self._refuse("a vote is not UTF-8")
+                self._refuse("a version or a vote is not UTF-8")
             offset = start + length
         self.crc = crc
         if not offset:
@@ -706,12 +728,16 @@ class _Replay:
         elif kind == _KIND_CLEAR:
             self.entries.clear()
             self.first_kept = self.floor = self.end_index = 0
+            self.applied = NOTHING_APPLIED
             for segment in self.segments:
                 segment[1] = 0
         elif kind == _KIND_FLOOR:
             self.floor = _INDEX.unpack(payload)[1]
             if self.floor > self.end_index:
                 self._refuse(f"floor {self.floor} is after the last entry, {self.end_index}")
+        elif kind == _KIND_APPLIED:
+            _, index, digest = _APPLIED.unpack_from(payload)
+            self.applied = index, digest, str(payload[_APPLIED.size :], "utf-8")
         else:
             self._refuse(f"unknown kind of record: {kind}")
 

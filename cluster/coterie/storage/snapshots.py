@@ -643,10 +643,19 @@ def write_snapshot(file: File, head: SnapshotHead, chunks: Iterable[bytes]) -> S
 
 
 class SnapshotReader:
-    """Verifies a file that is read in pieces of any size, and returns its chunks."""
+    """Verifies a file that is read in pieces of any size, and returns its chunks.
 
-    def __init__(self, name: str) -> None:
+    Args:
+        earlier_format: a format that is accepted beside the current one.
+
+    Attributes:
+        format: that of the file, when its head is read.
+    """
+
+    def __init__(self, name: str, earlier_format: int | None = None) -> None:
         self.size = 0
+        self.format = FORMAT
+        self._earlier_format = earlier_format
         self._name = name
         self._crc = 0
         self._sha = _SHA256.copy()
@@ -726,8 +735,9 @@ class SnapshotReader:
         magic, version, index, term, level, members_bytes = _HEAD.unpack_from(data)
         if magic != _MAGIC:
             raise SnapshotCorrupt(self._name, "not a snapshot")
-        if version != FORMAT:
+        if version not in {FORMAT, self._earlier_format}:
             raise SnapshotCorrupt(self._name, f"it {describe_format(version)}")
+        self.format = version
         end: int = _HEAD.size + members_bytes
         if members_bytes > _MEMBERS_BYTES_MAX:
             raise SnapshotCorrupt(self._name, f"the head has {end} bytes")

@@ -85,7 +85,6 @@ class LocalNode:
         self._wall_ahead_ms = None if wall_ms is None else wall_ms - self._time_ms
         self._slots_asked = 0
         self._index = 0
-        self._codec = commands.at(levels.LEVEL)
         self._next_seq = 1
         self._waiting: dict[int, _PendingRequest] = {}
         self._fresh: list[LogRequest] = []
@@ -136,7 +135,8 @@ class LocalNode:
     ) -> int:
         seq = self._number()
         self.taken.append(command)
-        copy = self._codec.decode(self._codec.encode(command))
+        codec = commands.at(self.machine.level)
+        copy = codec.decode(codec.encode(command))
         self._waiting[seq] = _PendingRequest(on_reply, key is not None)
         self._fresh.append(LogRequest(seq, copy, key, fingerprint, self.machine.index, principal))
         if len(self._fresh) == 1:

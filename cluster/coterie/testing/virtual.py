@@ -25,6 +25,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
 
+from msgspec.structs import asdict
+
 from coterie.api.fifos import ExtendTurn, TurnExtended
 from coterie.api.jobs import Touched, TouchJob
 from coterie.api.schema.base import Command
@@ -464,7 +466,7 @@ class VirtualCluster(Closing):
     def _revocations(self, renewer: LeaseRenewer) -> list[RevokedGrant]:
         session = self._node.machine.sessions.get(renewer.name)
         revoked = () if session is None or not session.revoked else session.revoked.values()
-        return [RevokedGrant(**each.grant._asdict()) for each in revoked]
+        return [RevokedGrant(**asdict(each.grant)) for each in revoked]
 
     def _newly_revoked(self) -> list[LeaseRenewer]:
         """Return the renewers of the sessions that must be notified of a revocation."""

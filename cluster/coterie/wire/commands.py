@@ -11,14 +11,12 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import cache, reduce
 from itertools import chain
 from operator import attrgetter, or_
-from typing import Any, cast
+from typing import Any
 
 import msgspec
 
 from coterie.api import limits
-from coterie.api.batch import Batch
 from coterie.api.contract import COMMANDS
-from coterie.api.indirect import Undo
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command
 from coterie.wire import cbor
@@ -60,20 +58,13 @@ class Codec:
 
     def __init__(self, level: int) -> None:
         self._level = level
-        # Newer commands, and those with newer fields. They are missing in `_least`, so that the others
-        # need no test.
-        changed = {
-            kind
+        self._is_earlier = level < levels.LEVEL
+        # Commands that can contain something newer are missing here, so that the others need no test.
+        self._least = {
+            kind: _least_size(kind)
             for kind in COMMANDS
-            if kind.since > level or levels.size_at(kind, level) < len(kind.__struct_fields__)
+            if not (self._is_earlier and levels.is_changed(kind))
         }
-        self._sizes: dict[int, int] = {
-            _number(kind): 0 if kind.since > level else 1 + levels.size_at(kind, level)
-            for kind in changed
-        }
-        if changed:
-            changed |= {Batch, Undo}  # They contain other commands.
-        self._least = {kind: _least_size(kind) for kind in COMMANDS if kind not in changed}
 
     def encode(self, command: Command) -> bytes:
         """Encode one command.
@@ -125,9 +116,9 @@ class Codec:
                 return [None]
         values = cbor.decode_each(bodies, max_bytes=COMMAND_BYTES_MAX, max_depth=_DEPTH_MAX)
         try:
-            if self._sizes:
-                self._refuse_newer(values)
             row = cbor.convert((values,), _Row)
+            if self._is_earlier:
+                self._refuse_newer(values, row.commands)
             _check_texts(row.commands)
             return list(row.commands)
         except WireError:
@@ -146,22 +137,15 @@ class Codec:
         kind = _KINDS.get(value[0])
         if kind is None:
             raise WireError(f"unknown command number {value[0]}")
-        if self._sizes:
-            self._refuse_newer([value])
         command = cbor.convert(value, kind)
+        if self._is_earlier:
+            self._refuse_newer(value, command)
         _check_texts((command,))
         return command
 
-    def _refuse_newer(self, values: Iterable[object]) -> None:
-        """Raise an error for the first newer command, or one with newer fields, even inside another."""
-        for value in values:
-            if type(value) is list and value and type(value[0]) is int:
-                if len(value) > self._sizes.get(value[0], len(value)):
-                    raise WireError(f"command number {value[0]} is newer than the cluster's level")
-                if value[0] == _BATCH and len(value) > 1 and type(value[1]) is list:
-                    self._refuse_newer(value[1])
-                elif value[0] == _number(Undo):
-                    self._refuse_newer(value[2:])
+    def _refuse_newer(self, encoded: object, decoded: object) -> None:
+        if not levels.fits(encoded, decoded, self._level):
+            raise WireError("a command or one of its fields is newer than the cluster's level")
 
 
 at = cache(Codec)
@@ -214,15 +198,10 @@ def _check_text(name: str) -> None:
         raise WireError("a name contains control characters")
 
 
-def _number(kind: type[Command]) -> int:
-    return cast(int, kind.__struct_config__.tag)
-
-
 def _least_size(kind: type[Command]) -> int:
     """Return the length of a command's array without the last fields whose default is None."""
     fields = enumerate(msgspec.structs.fields(kind), 2)
     return max((size for size, field in fields if field.default is not None), default=2)
 
 
-_BATCH = _number(Batch)
 _BYTES = (bytes, bytearray)

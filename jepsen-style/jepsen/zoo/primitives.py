@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from coterie.api.batch import Batch
 from coterie.api.fifos import WAITING
-from coterie.api.jobs import Cancelled
+from coterie.api.jobs import Cancelled, Rate
 from coterie.api.rooms import JoinRoom
 from coterie.machine import batch
 from coterie.machine.kernel.core import Core
@@ -365,7 +365,7 @@ def _rate_exceeded() -> Off:
     configure = JobStore.configure
 
     def generous(self: JobStore, tube: Tube, settings: Any) -> None:
-        rate = settings.rate and settings.rate._replace(limit=settings.rate.limit + 1)
+        rate = settings.rate and Rate(settings.rate.limit + 1, settings.rate.per_ms)
         configure(self, tube, replace(settings, rate=rate))
 
     return replaced(JobStore, configure=generous)

@@ -62,6 +62,12 @@ class TestVerdicts:
         verdict, (reason,) = judge(state(nodes=nodes), {})
         assert (verdict, reason.startswith("n2 has no access control")) == (DEGRADED, True)
 
+    def test_a_wrong_state_during_an_upgrade(self) -> None:
+        """A replacement with the new version would differ again."""
+        nodes = [node("n1"), node("n2"), node("n3", diverged=True, version="2")]
+        [reason] = judge(state(nodes=nodes), {})[1]
+        assert reason.endswith("go back to one version by installing 1 on n3")
+
     def test_the_view_of_the_newest_leader_is_used(self) -> None:
         """A disconnected node has an old term."""
         old = state(asked="n2", term=2, leader="n2")

@@ -27,7 +27,7 @@ _SCHEDULE = "every_ms start_ms cron timezone overlap catchup_ms jitter_ms"
 
 FIELDS = {
     "admin access": {
-        "SetRole": "role rights rate memory_limit kept",
+        "SetRole": "role rights rate memory_limit named",
         "DeleteRole": "role",
         "SetToken": "id digest principal roles ttl_ms",
         "DeleteToken": "id revoke_sessions pause_schedules",
@@ -57,7 +57,7 @@ FIELDS = {
         "RevokeUnits": _REVOKE,
     },
     "use tickets": {
-        "IssueTicket": "$session @name ticket data is_text refresh labels kept",
+        "IssueTicket": "$session @name ticket data is_text refresh labels named",
         # `anybody` equals issuing the ticket again, and then revoking it.
         "RemoveTicket": "$session @name ticket anybody",
         "ClaimTicket": "$session @name wait_ms ticket ttl_ms labels count priority note hold",
@@ -68,7 +68,7 @@ FIELDS = {
     },
     "admin tickets": {
         "RevokeClaim": f"{_REVOKE} ticket",
-        "IssuePermanentTicket": "@name ticket data is_text labels kept",
+        "IssuePermanentTicket": "@name ticket data is_text labels named",
         "DeleteTicket": "@name ticket",
         "ResumeTicket": "@name ticket",
     },
@@ -89,7 +89,7 @@ FIELDS = {
     "use rooms": {"JoinRoom": "@room", "ConfirmPlace": "@room room_token position"},
     "admin rooms": {
         "SetRoom": "@room window_size window_interval_ms active_windows check_every_ms only_new "
-        "opens_at_ms paused seed kept is_served rate.limit rate.per_ms stay_ms stay_max_ms secret",
+        "opens_at_ms paused seed named is_served rate.limit rate.per_ms stay_ms stay_max_ms secret",
         "RotateRoomKey": "@room revoke",
         "DeleteRoom": "@room",
     },
@@ -114,14 +114,14 @@ FIELDS = {
     "admin jobs": {
         "PauseTube": "@tube for_ms",
         "PurgeTube": "@tube state",
-        "SetTube": "@tube group_limit rate.limit rate.per_ms keep_ms kept "
+        "SetTube": "@tube group_limit rate.limit rate.per_ms keep_ms named "
         "retry.max_failures retry.delay_ms retry.delay_max_ms",
     },
     "use tasks": {
         "PutTasks": "@pool tasks.id tasks.data tasks.is_text !tasks.paused tasks.max_failures !replace "
         "!cap !give_back @jobs.tube jobs.priority jobs.ttr_ms jobs.key jobs.group jobs.keep_ms "
         "jobs.name jobs.retry.max_failures jobs.retry.delay_ms jobs.retry.delay_max_ms "
-        "@jobs.dead_letter.tube jobs.dead_letter.after tasks.kept "
+        "@jobs.dead_letter.tube jobs.dead_letter.after tasks.named "
         + re.sub(r"(\w+)", r"tasks.schedule.\1", _SCHEDULE),
         "Work": "$session @pool limit wait_ms only revoked stops_at_once",
         "FinishTasks": "$session @pool tasks",
@@ -149,7 +149,7 @@ OWN_JOB, OTHER_JOB = 1, 2
 
 def paths_of(kind: Any, path: str = "") -> Iterator[str]:
     """Return the fields of a command, with those of its nested values."""
-    fields = getattr(kind, "__struct_fields__", None) or getattr(kind, "_fields", None)
+    fields = getattr(kind, "__struct_fields__", None)
     if fields and kind.__name__ != "Failure":
         for field in fields:
             yield from paths_of(get_type_hints(kind)[field], f"{path}.{field}".lstrip("."))
@@ -164,7 +164,7 @@ def sample(kind: Any, values: Mapping[str, Any], path: str = "") -> Any:
         return values[path]
     if get_origin(kind) in {Union, UnionType}:
         kind = next(one for one in get_args(kind) if one is not NoneType)
-    if fields := getattr(kind, "__struct_fields__", None) or getattr(kind, "_fields", None):
+    if fields := getattr(kind, "__struct_fields__", None):
         hints = get_type_hints(kind)
         if kind is ClaimTicket:
             values = {**values, "ticket": None}  # It cannot have labels too.

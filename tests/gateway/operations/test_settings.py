@@ -271,7 +271,7 @@ async def test_the_job_of_another_principal_is_not_kept(principal: str, outcome:
     node.submit(
         PutTasks("x", (first,), jobs=(("t", JobTemplate("a")),)), replies.append, principal="ann"
     )
-    change = NewTask("t", b"new", kept=TASK_SETTINGS.split(TaskToPut("t", "new"))[1])
+    change = NewTask("t", b"new", named=TASK_SETTINGS.split(TaskToPut("t", "new"))[1])
     node.submit(PutTasks("x", (change,)), replies.append, principal=principal)
     await until(lambda: len(replies) == 2)
     assert type(replies[1].outcome) is outcome

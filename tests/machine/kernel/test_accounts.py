@@ -9,12 +9,13 @@ from collections.abc import Callable
 from itertools import count
 
 import pytest
+from msgspec.structs import replace
 
 from coterie.api import limits
 from coterie.api.access import DeleteToken, SetRole, SetToken
 from coterie.api.batch import Batch, BatchRefused
 from coterie.api.contract import COMMANDS
-from coterie.api.failures import Failure
+from coterie.api.failures import Failure, LastError
 from coterie.api.fifos import CreateFifo, DeleteFifo, JoinFifo
 from coterie.api.jobs import (
     CancelJob,
@@ -470,7 +471,9 @@ def test_a_principal_that_is_full_of_jobs_can_work_on_them(drive: Drive) -> None
     first = ann.send(ReserveJobs(("ann",), session=session))
     assert isinstance(first, Reserved)
     ann.send(ReleaseJob(first.jobs[0].job, first.jobs[0].token, error=Failure("Error", "why")))
-    assert drive.machine.jobs.store.jobs[1].counters.last_error == ("Error", "", session, 0)
+    assert drive.machine.jobs.store.jobs[1].counters.last_error == LastError(
+        "Error", "", session, 0
+    )
     while (
         isinstance(taken := ann.send(ReserveJobs(("ann",), session=session)), Reserved)
         and taken.jobs
@@ -508,9 +511,9 @@ def test_a_schedule_counts_for_the_principal_that_adds_it(drive: Drive) -> None:
     ann, bob = Client(drive, "ann"), Client(drive, "bob")
     ann.send(PutTasks("p", (NewTask("t", b"x"),)))
     before = ann.used, bob.used
-    kept = TASK_SETTINGS.split(TaskToPut("t", schedule=TaskSchedule(every="1h")))[1]
-    hourly = EVERY_HOUR._replace(timezone="")
-    bob.send(PutTasks("p", (NewTask("t", schedule=hourly, kept=kept),)))
+    named = TASK_SETTINGS.split(TaskToPut("t", schedule=TaskSchedule(every="1h")))[1]
+    hourly = replace(EVERY_HOUR, timezone="")
+    bob.send(PutTasks("p", (NewTask("t", schedule=hourly, named=named),)))
     assert drive.machine.tasks.pools["p"].tasks["t"].data == b"x"
     assert ann.used < before[0] and bob.used > before[1]
 

@@ -7,7 +7,7 @@ from itertools import groupby
 from zlib import crc32
 
 from coterie.api import limits
-from coterie.api.failures import Failure, LastError
+from coterie.api.failures import MESSAGES, Failure, LastError, with_message
 from coterie.api.jobs import (
     BuryJob,
     CancelJob,
@@ -344,7 +344,7 @@ class JobTables(PrimitiveModel):
             time_left_ms=max(0, left_ms - self.time_ms),
             attempts=job.attempts,
             failures=job.failures,
-            last_error=job.error,
+            last_error=with_message(job.error, MESSAGES),
             timeouts=job.timeouts,
             releases=job.releases,
             buries=job.buries,
@@ -450,10 +450,9 @@ class JobModel(JobTables):
             (job,) = (j for j in self.jobs if j.state == "reserved" and j.token == number)
             job.timeouts += 1
             self.timeouts += 1
-            lasted_ms = self.time_ms - job.since_ms
             self.fail(
                 job,
-                Failure("time_to_run_exceeded", f"not finished after {lasted_ms} ms"),
+                Failure("time_to_run_exceeded"),
                 is_death=True,
             )
             freed = self.unblocked(job)
@@ -681,7 +680,7 @@ class JobModel(JobTables):
             if self.is_expiring:
                 self.fail(
                     job,
-                    Failure("session_expired", f"session {session} expired", session),
+                    Failure("session_expired", "", session),
                     is_death=True,
                 )
             self.back(job, has_failed=self.is_expiring)

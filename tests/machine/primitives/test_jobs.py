@@ -6,6 +6,7 @@ import copy
 from typing import Any
 
 import pytest
+from msgspec.structs import astuple, replace
 
 from coterie.api import limits
 from coterie.api.batch import Batch, Batched, BatchRefused
@@ -487,13 +488,13 @@ class TestFailures:
             (None, FAILURE),
             (named.session, FAILURE),
             (unnamed.session, FAILURE),
-            (named.session, FAILURE._replace(worker="pod 7")),
+            (named.session, replace(FAILURE, worker="pod 7")),
         ):
             (job,) = taken(drive, session=session)
             drive.one(ReleaseJob(job.job, job.token, delay_ms=0, error=error))
             last = seen(drive, 1).last_error
             assert last is not None
-            assert last[:2] == FAILURE[:2]
+            assert (last.type, last.message) == (FAILURE.type, FAILURE.message)
             workers.append(last.worker)
         assert workers == [None, "ann", unnamed.session, "pod 7"]
         (job,) = taken(drive)
@@ -508,9 +509,11 @@ class TestFailures:
         (session,) = drive.open(500)
         taken(drive, session=session)
         drive.at(2_500)
-        assert late == LastError("time_to_run_exceeded", "not finished after 2000 ms", None, 0)
+        assert late == LastError(
+            "time_to_run_exceeded", "not finished within its time-to-run", None, 0
+        )
         assert seen(drive, 1).last_error == LastError(
-            "session_expired", f"session {session} expired", session, 0
+            "session_expired", "the session of its worker expired", session, 0
         )
         assert seen(drive, 1).failures == 2
 
@@ -528,7 +531,7 @@ class TestFailures:
         assert isinstance(dead, OneReserved)
         assert (dead.reservation.tube, dead.reservation.failures) == ("dead", 0)
         info = seen(drive, job)
-        assert (info.failures, info.last_error) == (3, LastError(*FAILURE, 0))
+        assert (info.failures, info.last_error) == (3, LastError(*astuple(FAILURE), 0))
 
     def test_a_buried_job_keeps_its_error(self) -> None:
         drive = Drive()
@@ -536,7 +539,7 @@ class TestFailures:
         drive.one(BuryJob(job, token, error=FAILURE))
         info = seen(drive, job)
         assert (info.tube, info.state, info.failures) == ("mail", "buried", 1)
-        assert info.last_error == LastError(*FAILURE, 0)
+        assert info.last_error == LastError(*astuple(FAILURE), 0)
 
     def test_an_error_counts_for_the_size_of_its_job(self) -> None:
         drive = Drive()

@@ -282,7 +282,7 @@ class TestSchedules:
         self, drive: WallDrive
     ) -> None:
         command = replace(every(), jobs=(("a", JobTemplate("mail")),))
-        drive.one(replace(command, tasks=(command.tasks[0]._replace(max_failures=2),)))
+        drive.one(replace(command, tasks=(replace(command.tasks[0], max_failures=2),)))
         (job,) = self.slots(drive)
         drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
         assert (self.slots(drive), drive.task().state) == ([], "delayed")
@@ -331,7 +331,9 @@ class TestSchedules:
         assert (self.slots(drive), drive.task().state) == ([], "scheduled")
         drive.one(BuryJob(job, token))
         assert (self.slots(drive, 2), drive.task().state) == ([], "failed")
-        assert "duplicate_key" in (drive.task().last_error or ())
+        error = drive.task().last_error
+        assert (error.type, "has the same key" in error.message) == ("duplicate_key", True)
+        assert "same key" not in str([*drive.machine.dump()]), "a stored text could never change"
         drive.one(CancelJob(job))
         assert (ids(self.slots(drive)), drive.machine.tasks.runs.failed) == ([2], 0)
 

@@ -32,6 +32,7 @@ from coterie.api.tasks import (
     PoolNotFound,
     PoolRemoved,
     PutTasks,
+    RefusedTask,
     ReleaseTasks,
     RemovePool,
     RemoveTask,
@@ -54,6 +55,11 @@ from coterie.api.tasks import (
 from coterie.wire import cbor, snapshot
 from tests.machine.drive import Drive, set_steps
 from tests.machine.snapshots import load_checked, load_exactly
+
+
+def given_back(worked: Worked) -> tuple[tuple[str, int], ...]:
+    """Return the tasks that a worker must give back, as commands name them."""
+    return tuple((task.id, task.token) for task in worked.given_back)
 
 
 class WallDrive(Drive):
@@ -182,7 +188,7 @@ class TestPut:
         drive.ask(put("b", replace=True))
         assert ("revoked", session, "a") in drive.events()
         assert drive.one(FinishTasks(session, "p", held)) == TasksFinished(
-            "p", ("b",), (("a", "task_not_found", None),)
+            "p", ("b",), (RefusedTask("a", "task_not_found", None),)
         )
 
     def test_limits(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -265,11 +271,11 @@ class TestShares:
         drive.work(two)
         worked = drive.work(one, stops_at_once=True)
         assert [task.id for task in worked.tasks] == ["a", "b", "c"]
-        assert worked.given_back == (held[4], held[3])
+        assert given_back(worked) == (held[4], held[3])
         assert drive.events() == [("given back", one, "e"), ("given back", one, "d")]
         assert drive.ids(two) == ["d", "e"]
         assert drive.ids(three) == []
-        assert drive.work(one, stops_at_once=True).given_back == (held[2],)
+        assert given_back(drive.work(one, stops_at_once=True)) == (held[2],)
         assert drive.ids(three) == ["c"]
 
     def test_a_smaller_cap_reclaims_tasks(self) -> None:
@@ -393,7 +399,7 @@ class TestWaiting:
         drive.work(one)
         drive.ask(Work(two, "p", None, 500))
         first = drive.work(one)
-        _, second = drive.ask(ReleaseTasks(one, "p", first.given_back))
+        _, second = drive.ask(ReleaseTasks(one, "p", given_back(first)))
         assert isinstance(second, Worked)
         assert [task.id for task in first.tasks] == ["a"]
         assert [task.id for task in second.tasks] == ["b"]
@@ -440,11 +446,11 @@ class TestFinish:
         drive.at(100)
         assert drive.one(FinishTasks(one, "p", held)) == SessionExpired(one)
         assert drive.one(FinishTasks(two, "p", held)) == TasksFinished(
-            "p", (), (("a", "not_holder", None),)
+            "p", (), (RefusedTask("a", "not_holder", None),)
         )
         ((_, token),) = drive.held(two)
         assert drive.one(FinishTasks(two, "p", held)) == TasksFinished(
-            "p", (), (("a", "stale_token", token),)
+            "p", (), (RefusedTask("a", "stale_token", token),)
         )
 
     def test_the_token_of_another_session_is_refused(self) -> None:
@@ -453,7 +459,7 @@ class TestFinish:
         drive.ask(put("a"))
         held = drive.held(one)
         assert drive.one(FinishTasks(two, "p", held)) == TasksFinished(
-            "p", (), (("a", "not_holder", held[0][1]),)
+            "p", (), (RefusedTask("a", "not_holder", held[0][1]),)
         )
 
     def test_finish_without_session_and_token(self) -> None:
@@ -464,7 +470,9 @@ class TestFinish:
         drive.work(session, limit=1)
         ids = (("a", None), ("b", None), ("x", None), ("a", None))
         assert drive.one(FinishTasks(None, "p", ids)) == TasksFinished(
-            "p", ("a", "b"), (("x", "task_not_found", None), ("a", "task_not_found", None))
+            "p",
+            ("a", "b"),
+            (RefusedTask("x", "task_not_found", None), RefusedTask("a", "task_not_found", None)),
         )
         owner = drive.machine.sessions.view(session, 0)
         assert owner is not None
@@ -479,7 +487,7 @@ class TestFinish:
         assert drive.one(ReleaseTasks(one, "p", held)) == TasksReleased("p", ("a",), ())
         assert drive.ids(two) == ["b"]
         assert drive.one(ReleaseTasks(one, "p", held)) == TasksReleased(
-            "p", (), (("a", "not_holder", None),)
+            "p", (), (RefusedTask("a", "not_holder", None),)
         )
 
     def test_leave_a_pool(self) -> None:
@@ -495,7 +503,7 @@ class TestFinish:
         assert len(second.tasks) == 2
         assert drive.one(LeavePool(one, "p")) == PoolLeft("p", 0)
         drive.ask(put(replace=True))
-        drive.ask(ReleaseTasks(two, "p", drive.work(two).given_back))
+        drive.ask(ReleaseTasks(two, "p", given_back(drive.work(two))))
         drive.ask(Work(two, "p", None, 500))
         responses, left = drive.ask(LeavePool(two, "p"))
         assert (responses, left) == (Worked("p", two, 0, (), ()), PoolLeft("p", 0))
@@ -513,7 +521,7 @@ class TestRemove:
         counts = drive.machine.counts()
         assert (counts.pools, counts.tasks, counts.pool_workers, counts.parked) == (0, 0, 0, 0)
         assert drive.machine.next_wall_ms() is None
-        drive.ask(ReleaseTasks(one, "p", drive.work(one).given_back))
+        drive.ask(ReleaseTasks(one, "p", given_back(drive.work(one))))
         assert drive.one(Work(one, "p")) == PoolNotFound("p")
         for session in (one, two):
             owner = drive.machine.sessions.view(session, 0)
@@ -629,7 +637,7 @@ class TestSlots:
         held = drive.held(session)
         assert drive.one(FinishTasks(session, "p", held)) == TasksFinished("p", ("a",), ())
         assert drive.one(FinishTasks(session, "p", held)) == TasksFinished(
-            "p", (), (("a", "not_holder", None),)
+            "p", (), (RefusedTask("a", "not_holder", None),)
         )
         assert drive.task().runs == []
 

@@ -12,6 +12,7 @@ from coterie.api.tasks import (
     NewTask,
     PoolNotFound,
     PutTasks,
+    RefusedTask,
     ReleaseTasks,
     RemovePool,
     RemoveTask,
@@ -21,7 +22,7 @@ from coterie.api.tasks import (
     Worked,
 )
 from coterie.machine.primitives.tasks.pools import TaskPool
-from tests.machine.primitives.test_tasks import WallDrive, put
+from tests.machine.primitives.test_tasks import WallDrive, given_back, put
 from tests.machine.snapshots import load_checked
 
 TAKE_AWAY = {
@@ -47,7 +48,7 @@ class TestTakenAway:
         assert after is not None
         assert after.holds_revision != revision
         assert held[0][1] not in after.owned.values()
-        assert drive.work(session, limit=0).given_back == held
+        assert given_back(drive.work(session, limit=0)) == held
 
     @pytest.mark.parametrize("stop", ["release", "finish", "leave", "close", "die", "work"])
     def test_put_again_it_is_not_assigned_until_its_holder_has_stopped(
@@ -86,7 +87,7 @@ class TestStopping:
         (a, b) = drive.held(session)
         drive.ask(RemovePool("p"))
         assert drive.one(ReleaseTasks(session, "p", (a,))) == TasksReleased("p", ("a",), ())
-        late = TasksFinished("p", (), (("b", "task_not_found", None),))
+        late = TasksFinished("p", (), (RefusedTask("b", "task_not_found", None),))
         assert drive.one(FinishTasks(session, "p", (b,))) == late
         assert drive.one(FinishTasks(session, "p", (b,))) == PoolNotFound("p")
 
@@ -117,7 +118,7 @@ class TestStopping:
         drive.ask(put("a"))
         held = drive.held(one)
         drive.ask(FinishTasks(None, "p", (("a", None),)), put("a"))
-        assert drive.work(one).given_back == held
+        assert given_back(drive.work(one)) == held
         assert drive.ids(two) == []
         drive.ask(ReleaseTasks(one, "p", held))
         assert drive.ids(two) == ["a"]
@@ -196,7 +197,7 @@ class TestGiveBack:
         held = drive.held(one)
         assert drive.ids(two) == []
         worked = drive.work(one)
-        assert worked.given_back == (held[3], held[2])
+        assert given_back(worked) == (held[3], held[2])
         assert [task.id for task in worked.tasks] == ["a", "b"]
         assert drive.ids(two) == []
         drive.ask(FinishTasks(one, "p", held[2:3]), ReleaseTasks(one, "p", held[3:]))

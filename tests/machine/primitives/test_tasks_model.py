@@ -14,7 +14,7 @@ from fractions import Fraction
 from math import ceil
 
 import pytest
-from msgspec.structs import replace
+from msgspec.structs import astuple, replace
 
 from coterie.api import limits
 from coterie.api.failures import Failure, LastError
@@ -52,6 +52,7 @@ from coterie.api.tasks import (
     PoolNotFound,
     PoolRemoved,
     PutTasks,
+    RefusedTask,
     ReleaseTasks,
     RemovePool,
     RemoveTask,
@@ -68,6 +69,7 @@ from coterie.api.tasks import (
     TasksFinished,
     TasksPut,
     TasksReleased,
+    TaskToken,
     TaskView,
     Work,
     Worked,
@@ -526,7 +528,7 @@ class Model:
         for run in held:
             self.runs.release(run)
             if expired:
-                why = Failure("session_expired", f"session {session.id} expired")
+                why = Failure("session_expired", "the session of its worker expired")
                 self.runs.fail(run, why, session.id, False)
         mine_to_stop = [stop for stop in self.runs.stops if stop[2] == session.id]
         self.tasks.stopped(mine_to_stop)
@@ -606,7 +608,7 @@ class Model:
             for r in self.runs.held(name, session)
             if r.token not in {token for _, token in given_back}
         )
-        return Worked(name, session, share, tasks, tuple(given_back))
+        return Worked(name, session, share, tasks, tuple(TaskToken(*one) for one in given_back))
 
     # Commands.
 
@@ -905,8 +907,10 @@ class Model:
                 else:
                     self.tasks.drop(task)
         if isinstance(command, ReleaseTasks):
-            return TasksReleased(command.pool, tuple(done), tuple(refused))
-        return TasksFinished(command.pool, tuple(done), tuple(refused))
+            return TasksReleased(
+                command.pool, tuple(done), tuple(RefusedTask(*one) for one in refused)
+            )
+        return TasksFinished(command.pool, tuple(done), tuple(RefusedTask(*one) for one in refused))
 
     def meant(
         self, command: FinishTasks | ReleaseTasks, id: str, token: int | None
@@ -976,7 +980,7 @@ class Walk:
             elif isinstance(outcome, Worked):
                 for task in outcome.tasks:
                     self.held.append((outcome.pool, outcome.session, task.id, task.token))
-                for id, token in outcome.given_back:
+                for id, token in map(astuple, outcome.given_back):
                     self.held.append((outcome.pool, outcome.session, id, token))
         self.held = self.held[-16:]
 

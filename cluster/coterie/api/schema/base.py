@@ -34,6 +34,18 @@ Verb: TypeAlias = Literal["read", "use", "admin"]
 """What a client may do with objects; each verb includes those before it. See `api/access.py`."""
 
 
+class Value(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
+    """Base of the values inside commands, outcomes and records, such as a schedule.
+
+    It is stored as an array. Unlike a named tuple, it can get further fields in a later version.
+
+    Attributes:
+        newer: the feature levels that added fields later; see `api/schema/levels.py`.
+    """
+
+    newer: ClassVar[Mapping[str, int]] = {}
+
+
 class _Texts:
     """Computes `Command.texts` from the types of the fields, when it is first used."""
 
@@ -273,23 +285,42 @@ class Occupied(Refusal, frozen=True):
         )
 
 
+_SETTING_PROBLEMS = {
+    "new_role": 'is missing; there is no role "{}", and a new one requires it',
+    "new_room": 'is missing; there is no waiting room "{}", and a new one requires it',
+    "new_rate": 'is missing; there is no rate of {} "{}", and a new one requires it',
+    "shorter_than_stay": "{} is shorter than stay ({}); change one of them",
+    "room_of_front": "is not possible in the room of session-queue; use another room",
+    "needs_schedule": "requires a schedule; put a single job into its tube",
+    "every_or_cron": "must have either every or cron",
+    "needs_cron": "requires cron; an interval has no time zone",
+    "needs_every": "requires every; a cron expression has no start",
+    "new_job": "is missing; a task that has no job yet requires it",
+    "same_tube": "is the tube of the job; use another one",
+    "job_of_other_principal": "was set by another principal; name its tube, and its dead_letter if it has one",
+}
+"""The texts of `InvalidSetting.problem`. Outcomes are replicated, so they contain only the code."""
+
+
 class InvalidSetting(Refusal, frozen=True, tag=28):
     """A setting is missing, or does not fit those that the object keeps."""
 
     code: ClassVar[str] = "bad_request"
     http_statuses: ClassVar[tuple[int, ...]] = (400,)
-    internal: ClassVar[tuple[str, ...]] = ("problem",)
+    internal: ClassVar[tuple[str, ...]] = ("problem", "names", "lengths_ms")
 
     field: str
     problem: str
+    # The values in the text of the problem.
+    names: tuple[str, ...] = ()
+    lengths_ms: tuple[int, ...] = ()
 
-    @classmethod
-    def missing(cls, field: str, kind: str, name: str) -> InvalidSetting:
-        """Return the refusal to create an object without a required setting."""
-        return cls(field, f'is missing; there is no {kind} "{name}", and a new one requires it')
+    def explanation(self) -> str:
+        """Return what is wrong with the field, and what to do."""
+        return _SETTING_PROBLEMS[self.problem].format(*self.names, *map(roughly, self.lengths_ms))
 
     def detail(self) -> str:
-        return f"{self.field}: {self.problem}"
+        return f"{self.field}: {self.explanation()}"
 
 
 class SessionNotFound(NotFound, frozen=True, tag=5):

@@ -4,11 +4,11 @@ The level of a cluster is a number in its replicated state. It rises by the comm
 all nodes have a version that reads the new level. Until then, nothing that an earlier version cannot
 read is written, so every node can go back to the earlier version.
 
-A release that changes the log, the state or a rule of the state machine raises `LEVEL`, and declares
+After the first published release, a version that changes the log, the state or a rule of the state machine raises `LEVEL`, and declares
 what is new:
 
 - a command or an outcome: `since = 2` in its class
-- a field of a command, an outcome or a record, at the end, with a default: `newer = {"field": 2}`
+- a field of a command, an outcome, a record or a `Value`, at the end, with a default: `newer = {"field": 2}`
 - a limit: a table of its values, such as `{1: 1_000, 2: 5_000}`, read with `Core.at_level`
 - any other rule: `if core.level >= 2`
 """
@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import cache
+from itertools import repeat
 from typing import Annotated, Any, ClassVar, TypeVar, get_args, get_type_hints
 
 import msgspec
@@ -129,7 +130,8 @@ def plain(value: Any, level: int) -> Any:
         return value
     fields = [*msgspec.structs.astuple(value)[: size_at(value.__class__, level)]]
     for at in changes.nested:
-        fields[at] = plain(fields[at], level)
+        if at < len(fields):
+            fields[at] = plain(fields[at], level)
     return fields if changes.tag is None else [changes.tag, *fields]
 
 
@@ -147,6 +149,21 @@ def needed_by(value: Any) -> int:
     for at in changes.nested:
         needed = max(needed, needed_by(fields[at]))
     return needed
+
+
+def fits(encoded: Any, value: Any, level: int) -> bool:
+    """Return whether a version that reads only this level can decode arrays, which this one decodes as `value`."""
+    if isinstance(value, (list, tuple)):
+        return all(map(fits, encoded, value, repeat(level)))
+    changes = _changes(value.__class__)
+    if changes is None:
+        return True
+    items, fields = encoded if changes.tag is None else encoded[1:], msgspec.structs.astuple(value)
+    return (
+        changes.since <= level
+        and len(items) <= size_at(value.__class__, level)
+        and all(fits(items[at], fields[at], level) for at in changes.nested if at < len(items))
+    )
 
 
 def stable(value: Any) -> Any:

@@ -65,8 +65,7 @@ def data_folder(config: Config) -> list[Finding]:
     try:
         check_format(config.data)
     except OtherFormat as error:
-        hint = "run that version, or found a new cluster with empty folders"
-        return [Finding("data folder", "wrong", f"it {describe_format(error.found)}", hint)]
+        return [Finding("data folder", "wrong", f"it {describe_format(error.found)}", error.advice)]
     if why := why_refused(config.data):
         return [Finding("data folder", "wrong", why)]
     folder = nearest(config.data)

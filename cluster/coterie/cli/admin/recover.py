@@ -47,11 +47,11 @@ def command(old: tuple[Path, ...], **options: Any) -> None:
 
     with tempfile.TemporaryFile() as backup:
         try:
-            broken = back_up_newest(old, backup.fileno())
+            warnings = back_up_newest(old, backup.fileno())
         except (FolderUnusable, OSError) as error:
             exit_with(exits.REFUSED, f"coterie recover: {error}")
         # These folders are the last copy, so a broken rule must not stop the recovery.
-        for rule in broken:
-            echo_err(f"warning: the state breaks a rule: {rule}")
+        for warning in warnings:
+            echo_err(f"warning: {warning}")
         backup.seek(0)
         found("coterie recover", backup, accept_broken_rules=True, **options)

@@ -231,7 +231,8 @@ def _problems(best: ClusterView, silent: dict[str, str]) -> Iterator[Problem]:
     for index, names in diverged(best).items():
         yield Problem(
             f"nodes have diverged at index {index}: {', '.join(names)} differ",
-            "stop the node that differs from the others, keep its data, and replace it",
+            "if you have just upgraded the node that differs from the others, go back to the earlier "
+            "version; otherwise stop it, keep its data, and replace it",
         )
     for node in best.nodes:
         yield from _reported_by(node, best)
@@ -262,9 +263,15 @@ def _unfinished_changes(best: ClusterView) -> Iterator[Problem]:
 def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
     """Yield the problems that a node has reported about itself."""
     if node.diverged:
+        advice = "restart it; if this comes back, replace it"
+        versions = {one.version for one in best.nodes if one.version and not one.diverged}
+        if others := versions - {node.version}:
+            advice = (
+                f"version {node.version} gives other results than {min(others)}; stop the upgrade, "
+                f"and go back to one version by installing {min(others)} on {node.id}"
+            )
         yield Problem(
-            f"{node.id} has a wrong state and does not serve requests: restart it; if this comes "
-            "back, replace it",
+            f"{node.id} has a wrong state and does not serve requests: {advice}",
             "keep its data folder and its log for a bug report",
         )
     elif node.storage and node.storage.snapshot_error:

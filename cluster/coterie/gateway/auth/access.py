@@ -152,7 +152,7 @@ def _scheduled_jobs(machine: Machine, command: Command) -> list[JobTemplate]:
         given = dict(command.jobs or ())
         after = (
             task.job
-            if TASK_SETTINGS.keeps(new.kept, "job")
+            if TASK_SETTINGS.keeps(new.named, "job")
             else settings_after(new, given.get(new.id), task).job
             for new in command.tasks
             if (task := _task(machine, command.pool, new.id))
@@ -183,7 +183,7 @@ def _administers(machine: Machine, command: Command) -> bool:
         # A task whose schedule is removed also loses its pause.
         return any(
             _timing(machine, command.pool, new.id) is not None
-            and not TASK_SETTINGS.keeps(new.kept, "schedule")
+            and not TASK_SETTINGS.keeps(new.named, "schedule")
             if new.schedule is None
             else new.paused is not None
             for new in command.tasks

@@ -40,7 +40,7 @@ def usage(context: ReadContext, request: ParsedRequest) -> UsageView:
 
 
 def _set_role(request: ParsedRequest) -> SetRole:
-    body, kept = SetRole.settings.split(request.body)
+    body, named = SetRole.settings.split(request.body)
     for at, right in enumerate(body.rights or ()):
         check_name(right, f"rights[{at}]")
         kind = right.partition(" ")[2].partition("/")[0]
@@ -49,7 +49,7 @@ def _set_role(request: ParsedRequest) -> SetRole:
                 f"rights[{at}]", f'"{kind}" is unknown; use * or one of: {", ".join(KINDS)}'
             )
     role = check_name(request.path["role"], "role")
-    return SetRole(role, body.rights, body.rate, body.memory_limit, kept)
+    return SetRole(role, body.rights, body.rate, body.memory_limit, named)
 
 
 def _delete_token(request: ParsedRequest) -> DeleteToken:

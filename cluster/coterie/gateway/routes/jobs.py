@@ -113,14 +113,14 @@ def _retry(rule: RetryRule | TubeRetryRule | None, field: str) -> Retry | None:
 
 def set_tube(request: ParsedRequest) -> SetTube:
     """Return the command that changes settings of a tube."""
-    body, kept = SetTube.settings.split(request.body)
+    body, named = SetTube.settings.split(request.body)
     rate = None
     if body.rate is not None:
         per = "1s" if body.rate.per is None else body.rate.per
         rate = Rate(body.rate.limit or 1, length_ms(per, "rate.per", 1, limits.LENGTH_MS_MAX))
     keep_ms = 0 if body.keep is None else length_ms(body.keep, "keep", 0, limits.LENGTH_MS_MAX)
     retry = _retry(body.retry, "retry")
-    return SetTube(name_in(request, "tube"), body.group_limit, rate, keep_ms, kept, retry)
+    return SetTube(name_in(request, "tube"), body.group_limit, rate, keep_ms, named, retry)
 
 
 def delete(request: ParsedRequest) -> DeleteJob:

@@ -19,7 +19,7 @@ from coterie.api.rooms import (
     cookie_name,
 )
 from coterie.api.schema.base import Command
-from coterie.api.schema.settings import KEEP, named
+from coterie.api.schema.settings import KEEP, if_named
 from coterie.gateway.credentials import passes
 from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.parsing import (
@@ -42,8 +42,8 @@ CHALLENGE: Final = 'Bearer realm="coterie waiting room"'
 
 def set_room(request: ParsedRequest) -> SetRoom:
     """Return the command of a request."""
-    body, kept = SetRoom.settings.split(request.body)
-    interval, opens_at = request.body.window_interval, named(body.opens_at, 0)
+    body, named = SetRoom.settings.split(request.body)
+    interval, opens_at = request.body.window_interval, if_named(body.opens_at, 0)
     rate, interval_ms = None, None
     if body.rate is not None:
         if body.window_size is not None or interval is not KEEP:
@@ -62,8 +62,8 @@ def set_room(request: ParsedRequest) -> SetRoom:
         interval_ms,
         body.active_windows or 2,
         opens_at_ms=None if opens_at is None else wall_ms(opens_at, "opens_at"),
-        paused=named(body.paused, False),
-        kept=kept,
+        paused=if_named(body.paused, False),
+        named=named,
         is_served=bool(body.gate),
         rate=rate,
         stay_ms=_stay_ms(body.stay, "stay"),

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from coterie.api.limits import TASK_DATA_BYTES_MAX
 from coterie.api.schema import durations
 from coterie.api.schema.base import Refusal
-from coterie.api.schema.settings import KEEP, named
+from coterie.api.schema.settings import ALL, KEEP, if_named
 from coterie.api.tasks import (
     OPERATIONS,
     OVERLAP_RULES,
@@ -89,8 +89,8 @@ def put(request: ParsedRequest) -> PutTasks:
         name_in(request, "pool"),
         tuple(tasks),
         body.replace,
-        named(body.cap, 0),
-        named(body.give_back, False),
+        if_named(body.cap, 0),
+        if_named(body.give_back, False),
         tuple(jobs) or None,
     )
 
@@ -110,7 +110,7 @@ def _new_task(task: TaskToPut, field: str, *, keeps: bool) -> tuple[NewTask, Job
     is_short = isinstance(task.schedule, str)
     if isinstance(task.schedule, str | TaskSchedule):
         task = replace(task, schedule=_with_implied(task.schedule))
-    task, kept = TASK_SETTINGS.split(task)
+    task, named = TASK_SETTINGS.split(task)
     data, is_text = to_optional_bytes(task.data, f"{field}.data", TASK_DATA_BYTES_MAX)
     if is_text and (size := len(encode_json(task.data))) > DATA_JSON_BYTES_MAX:
         raise Problem(
@@ -126,16 +126,16 @@ def _new_task(task: TaskToPut, field: str, *, keeps: bool) -> tuple[NewTask, Job
                 raise
             # The client did not send the part that the problem names.
             raise bad_request(f"{field}.schedule", problem.detail.partition(": ")[2]) from None
-        paused = named(task.schedule.paused, False)
+        paused = if_named(task.schedule.paused, False)
     if task.job is not None:
         tube = check_name(task.job.tube, f"{field}.job.tube") if task.job.tube else ""
         job = JobTemplate(tube, **job_options(task.job, tube, f"{field}.job."))
-    kept = kept if keeps else 0
     # With kept settings, the state machine checks this.
-    if not kept and (conflict := conflict_in(schedule, job)):
-        raise bad_request(f"{field}.{conflict[0]}", conflict[1])
+    if not keeps and (conflict := conflict_in(schedule, job)):
+        raise bad_request(f"{field}.{conflict.field}", conflict.explanation())
     id = check_name(task.id, f"{field}.id")
-    return NewTask(id, data, is_text, schedule, paused, task.max_failures or 0, kept), job
+    named = named if keeps else ALL
+    return NewTask(id, data, is_text, schedule, paused, task.max_failures or 0, named), job
 
 
 def work(request: ParsedRequest) -> Work:

@@ -36,12 +36,14 @@ from coterie.gateway.replies.derived import problem_of
 
 def issue(request: ParsedRequest) -> IssueTicket | IssuePermanentTicket:
     """Return the command that issues a ticket."""
-    body, kept = TICKET_SETTINGS.split(request.body)
+    body, named = TICKET_SETTINGS.split(request.body)
     data, is_text = to_optional_bytes(body.data, "data", TICKET_DATA_BYTES_MAX)
     fields = name_in(request, "name"), check_name(body.ticket, "ticket"), data, is_text
     if body.session is None:
-        return IssuePermanentTicket(*fields, _labels(body.labels), kept)
-    return IssueTicket(check_session(body.session), *fields, labels=_labels(body.labels), kept=kept)
+        return IssuePermanentTicket(*fields, _labels(body.labels), named)
+    return IssueTicket(
+        check_session(body.session), *fields, labels=_labels(body.labels), named=named
+    )
 
 
 def claim(request: ParsedRequest) -> ClaimTicket:

@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import islice
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from coterie.api import limits
 from coterie.api.batch import Batch
 from coterie.api.primitives import COLLECTIONS, HELD_KINDS
@@ -334,7 +336,7 @@ class Core:
     def take_away(self, revocation: Revocation) -> None:
         """Free a revoked grant. The revocation stays: only a release shows that the holder knows of it."""
         session, owned_key = self.holder(revocation.session), revocation.owned_key
-        grant = revocation.grant = revocation.grant._replace(force=True)
+        grant = revocation.grant = replace(revocation.grant, force=True)
         self.expiries.disarm(revocation)
         if session.owned.get(owned_key) == grant.token:
             self._free(session, owned_key, grant.token)

@@ -164,8 +164,9 @@ class Session:
     def count_revocation(self, revocation: Revocation, sign: int) -> None:
         """Count a revocation as a further grant, because it can outlast the revoked one."""
         if self.accounts is not None:
-            kind, name, _, reason, part, *_ = revocation.grant
-            self.accounts.change(self.principal, kind, sign, sign * text_bytes(name, reason, part))
+            grant = revocation.grant
+            size = text_bytes(grant.name, grant.reason, grant.part)
+            self.accounts.change(self.principal, grant.kind, sign, sign * size)
 
     def matches(self, text: str) -> bool:
         """Return whether its id, name or meta contains a text, which is in lower case."""

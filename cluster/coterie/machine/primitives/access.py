@@ -171,9 +171,9 @@ class Access(Primitive):
         current = self.roles.view(command.role, 0) if command.role in roles else None
         if current is None and command.role in BUILT_IN_ROLES:
             current = RoleView(command.role, BUILT_IN_ROLES[command.role])
-        command = command.settings.merge(command, command.kept, current)
+        command = command.settings.merge(command, command.named, current)
         if command.rights is None:
-            return InvalidSetting.missing("rights", "role", command.role)
+            return InvalidSetting("rights", "new_role", (command.role,))
         if command.role not in roles and len(roles) >= ROLES_MAX:
             return QueueFull("roles", ROLES_MAX)
         role = RoleSet(command.role, command.rights, command.rate, command.memory_limit)

@@ -231,7 +231,8 @@ class TaskChecker(Checker):
         many = max(most.get(worked.pool, 0), len(page.workers)) + len(entry.queued) + 1
         page.workers[worked.session] = command.only
         page.is_choosy |= command.only is not None
-        for id, token in worked.given_back:
+        for given in worked.given_back:
+            id, token = given.id, given.token
             holders = self._stopping.get((worked.pool, id), {})
             holder = page.held.get(token, (holders.get(token), id))
             if holder != (worked.session, id):
@@ -494,7 +495,8 @@ def _work(client: Client, session: Session, pool: str) -> Part:
     if isinstance(worked, Worked) and worked.given_back and not command.stops_at_once:
         # The worker stops, and reports it.
         yield Pause(1 + int(rng.expovariate(1 / (20 * MS))))
-        stopped = yield from client.call(ReleaseTasks(session.id, pool, worked.given_back))
+        given_back = tuple((task.id, task.token) for task in worked.given_back)
+        stopped = yield from client.call(ReleaseTasks(session.id, pool, given_back))
         session.note(stopped)
     if not isinstance(worked, Worked) or not worked.tasks:
         return

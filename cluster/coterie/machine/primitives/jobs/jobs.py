@@ -435,12 +435,13 @@ class Jobs(WallTimePrimitive):
         """Change settings of a tube. Reservations beyond a new limit continue."""
         core, name = self._core, command.tube
         tube = self.store.tubes.get(name)
-        if command.settings.keeps(command.kept, "rate.limit") and (tube is None or not tube.rate):
-            return InvalidSetting.missing("rate.limit", "rate of tube", name)
-        command = command.settings.merge(command, command.kept, tube)
+        keeps_limit = command.rate and command.settings.keeps(command.named, "rate.limit")
+        if keeps_limit and (tube is None or not tube.rate):
+            return InvalidSetting("rate.limit", "new_rate", ("tube", name))
+        command = command.settings.merge(command, command.named, tube)
         if command.retry == Retry():
             command = replace(command, retry=None)
-        if name in self.store.tubes or command != SetTube(name, kept=command.kept):
+        if name in self.store.tubes or command != SetTube(name, named=command.named):
             if (refusal := self._refuse_tube(name)) is not None:
                 return refusal
             if command.rate is not None and (refusal := self._refuse_rate(name)) is not None:
@@ -480,8 +481,7 @@ class Jobs(WallTimePrimitive):
         assert hold.token == token
         self.store.emit("lost", job, hold)
         if session.has_expired:
-            why = Failure(SESSION_EXPIRED, f"session {session.id} expired")
-            self.store.fail(job, why, session, is_death=True)
+            self.store.fail(job, Failure(SESSION_EXPIRED), session, is_death=True)
             self.store.after_failure(job, hold, session=session)
         else:
             self.store.report(job, hold, "lost", session)

@@ -34,7 +34,7 @@ def throttle(core: Core, tube: Tube) -> None:
         tube.throttle = None
     if tube.rate is None:
         return
-    left, per_ms = tube.rate
+    left, per_ms = tube.rate.limit, tube.rate.per_ms
     for at_ms, number in reversed(tube.starts):
         left -= number
         if left <= 0:

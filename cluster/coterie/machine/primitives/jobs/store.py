@@ -705,9 +705,7 @@ class JobStore:
         self.end_hold(job)
         job.counters.timeouts += 1
         self.timeouts += 1
-        lasted_ms = self.core.now_ms - hold.since_ms
-        why = Failure(TIME_TO_RUN_EXCEEDED, f"not finished after {lasted_ms} ms")
-        self.fail(job, why, self.session_of(hold), is_death=True)
+        self.fail(job, Failure(TIME_TO_RUN_EXCEEDED), self.session_of(hold), is_death=True)
         self.emit("timed_out", job, hold)
         self.after_failure(job, hold)
 

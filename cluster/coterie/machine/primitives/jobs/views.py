@@ -8,6 +8,7 @@ from typing import Any
 
 from msgspec import UNSET
 
+from coterie.api.failures import MESSAGES, with_message
 from coterie.api.jobs import FINISHED_STATES, STATES, JobTotals, JobView, TubeView
 from coterie.api.schema.fields import payload_of
 from coterie.machine.primitives.jobs.finished import FinishedJob
@@ -208,7 +209,7 @@ def _shared(job: Job | FinishedJob, now_ms: int) -> dict[str, Any]:
         "attempts": past.attempts,
         "started_at_ms": past.started_ms or None,
         "failures": past.failures,
-        "last_error": past.last_error,
+        "last_error": with_message(past.last_error, MESSAGES),
         "traceback": past.traceback,
         "timeouts": past.timeouts,
         "releases": past.releases,

@@ -8,10 +8,11 @@ therefore verify the new tokens.
 from __future__ import annotations
 
 from hashlib import blake2b
-from typing import NamedTuple
+
+from coterie.api.schema.base import Value
 
 
-class RoomKeys(NamedTuple):
+class RoomKeys(Value, frozen=True):
     """The secret of a room, and the versions of its admission key.
 
     Attributes:

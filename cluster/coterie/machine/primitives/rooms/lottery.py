@@ -9,12 +9,14 @@ from __future__ import annotations
 
 from hashlib import blake2b
 from math import isqrt
-from typing import Final, NamedTuple
+from typing import Final
+
+from coterie.api.schema.base import Value
 
 _ROUNDS: Final = 6
 
 
-class Lottery(NamedTuple):
+class Lottery(Value, frozen=True):
     """A permutation of the `size` positions after `start`. Clients never see its `seed`."""
 
     start: int

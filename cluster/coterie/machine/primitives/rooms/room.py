@@ -9,10 +9,12 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections import deque
 from dataclasses import dataclass, field
-from typing import ClassVar, Final, NamedTuple
+from operator import attrgetter
+from typing import ClassVar, Final
 
 from coterie.api import limits
 from coterie.api.rooms import ACTIVE, EXPIRED, WAITING, AdmissionRate, PlaceStatus, PlaceView
+from coterie.api.schema.base import Value
 from coterie.machine.kernel.sizes import text_bytes
 from coterie.machine.primitives.rooms.gate import Gate
 from coterie.machine.primitives.rooms.keys import RoomKeys
@@ -31,7 +33,7 @@ def window_of(rate: AdmissionRate) -> tuple[int, int]:
     return size, -(-size * rate.per_ms // rate.limit)
 
 
-class WindowStep(NamedTuple):
+class WindowStep(Value, frozen=True):
     """One step of a window: it admitted the places up to `end`."""
 
     end: int
@@ -183,8 +185,8 @@ class Room:
 
     def drop_unused(self) -> None:
         """Take back the places of the newest step that no visitor has."""
-        end, at_ms = self.steps[-1]
-        self.steps[-1] = WindowStep(min(end, self.joined), at_ms)
+        step = self.steps[-1]
+        self.steps[-1] = WindowStep(min(step.end, self.joined), step.at_ms)
 
     def extend(self, end: int, now_ms: int) -> None:
         """Let the newest step reach at least this place."""
@@ -281,7 +283,7 @@ class Room:
 
     def admitted_ms(self, rank: int) -> int:
         """Return the time of the step of an active place."""
-        return self.steps[bisect_left(self.steps, (rank,))].at_ms
+        return self.steps[bisect_left(self.steps, rank, key=attrgetter("end"))].at_ms
 
     def poll_ms(self, place: PlaceView) -> int:
         """Return when a visitor who waits at the gate must ask again.

@@ -44,7 +44,6 @@ from coterie.api.rooms import (
     SetRoom,
 )
 from coterie.api.schema.base import InvalidSetting, Outcome, Refusal
-from coterie.api.schema.durations import roughly
 from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
@@ -344,17 +343,17 @@ class Rooms(Primitive):
     def _refuse_set(self, command: SetRoom) -> Refusal | None:
         self._core.budget.spend(ACTION)
         room = self._by_name.get(command.room)
-        if command.settings.keeps(command.kept, "rate.limit") and room is None:
-            return InvalidSetting.missing("rate.limit", "rate of room", command.room)
+        if command.rate and command.settings.keeps(command.named, "rate.limit") and room is None:
+            return InvalidSetting("rate.limit", "new_rate", ("room", command.room))
         command = _merged(command, room)
         if command.window_size is None and command.window_interval_ms is None:
             is_change = command.paused is not None or command.opens_at_ms is not None
             if is_change and not command.is_served:
                 return RoomNotFound(command.room)
-            return InvalidSetting.missing("rate", "waiting room", command.room)
+            return InvalidSetting("rate", "new_room", (command.room,))
         if command.window_size is None or command.window_interval_ms is None:
             field = "window_size" if command.window_size is None else "window_interval"
-            return InvalidSetting.missing(field, "waiting room", command.room)
+            return InvalidSetting(field, "new_room", (command.room,))
         if (refusal := _refuse_options(command, room)) is not None:
             return refusal
         if room is None:
@@ -516,7 +515,7 @@ class Rooms(Primitive):
 
     def _dump(self) -> WeightedRows:
         for room in self._by_name.values():
-            timer, steps = room.timer, list(map(list, room.steps))
+            timer, steps = room.timer, list(room.steps)
             order, deadline_ms = (
                 (0, DISARMED) if timer is None else (timer.order, timer.deadline_ms)
             )
@@ -527,9 +526,6 @@ class Rooms(Primitive):
                 order=order,
                 deadline_ms=deadline_ms,
                 opening=opening and [opening.deadline_ms, opening.order],
-                rate=room.rate and list(room.rate),
-                keys=list(room.keys),
-                lottery=room.lottery and list(room.lottery),
                 gate=gate
                 and _GATE.dump(
                     gate, confirmed=_bytes_of(gate.confirmed), admitted=_bytes_of(gate.admitted)
@@ -554,14 +550,14 @@ class Rooms(Primitive):
 
 def _merged(command: SetRoom, room: Room | None) -> SetRoom:
     """Return a command with the settings that it leaves as they are, and the window of its rate."""
-    settings, kept = command.settings, command.kept
+    settings, named = command.settings, command.named
     if room is not None and command.rate is not None:
         room = replace(room, rate=room.shown_rate)  # For a part of the rate that is left out.
-    command = settings.merge(command, kept, room)
+    command = settings.merge(command, named, room)
     names_window = not (
-        settings.keeps(kept, "window_size") and settings.keeps(kept, "window_interval_ms")
+        settings.keeps(named, "window_size") and settings.keeps(named, "window_interval_ms")
     )
-    if names_window and settings.keeps(kept, "rate"):
+    if names_window and settings.keeps(named, "rate"):
         return structs.replace(command, rate=None)
     if command.rate is None:
         return command
@@ -590,14 +586,12 @@ def _refuse_options(command: SetRoom, room: Room | None) -> Refusal | None:
     """Check the merged settings of a gate."""
     stay_ms, max_ms = command.stay_ms, command.stay_max_ms
     if stay_ms is not None and max_ms is not None and max_ms < stay_ms:
-        problem = f"{roughly(max_ms)} is shorter than stay ({roughly(stay_ms)}); change one of them"
-        return InvalidSetting("stay_max", problem)
+        return InvalidSetting("stay_max", "shorter_than_stay", lengths_ms=(max_ms, stay_ms))
     given = {"gate": command.is_served or None, "stay": stay_ms, "stay_max": max_ms}
     if command.check_every_ms if room is None else room.check_every_ms:
         for field, value in given.items():
             if value is not None:
-                problem = "is not possible in the room of session-queue; use another room"
-                return InvalidSetting(field, problem)
+                return InvalidSetting(field, "room_of_front")
     return None
 
 

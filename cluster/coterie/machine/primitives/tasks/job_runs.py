@@ -7,7 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from coterie.api.failures import Failure, LastError
+from msgspec.structs import asdict, replace
+
+from coterie.api.failures import LastError
 from coterie.api.jobs import DuplicateKey, PutJob, Retry, ScheduledBy
 from coterie.api.schema.base import Refusal
 from coterie.api.tasks import ALLOW, FAILED, LastRun
@@ -66,18 +68,16 @@ class JobRuns:
         body, is_text = (task.id.encode(), True) if task.data is None else (task.data, task.is_text)
         retry = template.retry or Retry()
         if task.max_failures and retry.max_failures is None:
-            template = template._replace(retry=retry._replace(max_failures=task.max_failures))
-        template = template._replace(name=template.name or task.id)
-        command = PutJob(body=body, is_text=is_text, **template._asdict())
+            template = replace(template, retry=replace(retry, max_failures=task.max_failures))
+        template = replace(template, name=template.name or task.id)
+        command = PutJob(body=body, is_text=is_text, **asdict(template))
         by = ScheduledBy(task.pool.name, task.id, slot_ms)
         refusal = self._jobs.put_for(task.principal, command, by)
         overlaps = isinstance(refusal, DuplicateKey) and refusal.state != "buried"
         if refusal is not None and not overlaps:
-            core, failure = self._core, Failure(refusal.code, refusal.detail()[:1_000])
+            core = self._core
             with core.accounts.changing(task):
-                task.last_error = LastError(
-                    *core.accounts.storable(task.principal, failure), core.wall_ms
-                )
+                task.last_error = LastError(refusal.code, "", None, core.wall_ms)
             core.tallies.count(KIND, by.pool, "failed")
             self._end_failed(task)
             self._runs.add_failed(task, slot_ms, 1, 1)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from itertools import islice
-from typing import NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from coterie.api.schema.base import InvalidSetting
+from coterie.api.schema.settings import ALL
 from coterie.api.tasks import (
     TASK_SETTINGS,
     JobTemplate,
@@ -24,7 +25,7 @@ from coterie.machine.primitives.tasks.pools import Task, TaskPool, settings_byte
 from coterie.shares import ROOT
 
 
-class TaskSettings(NamedTuple):
+class TaskSettings(Struct, frozen=True, gc=False):
     """The values of `TASK_SETTINGS`."""
 
     data: bytes | None
@@ -37,13 +38,13 @@ class TaskSettings(NamedTuple):
 def settings_after(new: NewTask, job: JobTemplate | None, task: Task | None) -> TaskSettings:
     """Return the settings that a task has after a put."""
     after = TaskSettings(new.data, new.is_text, new.schedule, new.max_failures, job)
-    if task is None or not new.kept:
+    if task is None or new.named == ALL:
         return after
     schedule = None if task.timing is None else task.timing.schedule
     before = TaskSettings(task.data, task.is_text, schedule, task.max_failures, task.job)
-    after = TASK_SETTINGS.merge(after, new.kept, before)
+    after = TASK_SETTINGS.merge(after, new.named, before)
     if after.schedule and after.schedule.cron and not after.schedule.timezone:
-        return after._replace(schedule=after.schedule._replace(timezone="UTC"))
+        return replace(after, schedule=replace(after.schedule, timezone="UTC"))
     return after
 
 
@@ -54,7 +55,7 @@ def takes_over(new: NewTask, task: Task) -> bool:
     """
     if new.schedule is not None and task.timing is None:
         return True
-    return not (TASK_SETTINGS.keeps(new.kept, "data") and TASK_SETTINGS.keeps(new.kept, "job"))
+    return not (TASK_SETTINGS.keeps(new.named, "data") and TASK_SETTINGS.keeps(new.named, "job"))
 
 
 def is_same(new: NewTask, job: JobTemplate | None, task: Task) -> bool:
@@ -127,14 +128,15 @@ def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks
     tasks, jobs = list(command.tasks), dict(command.jobs or ())
     for at, new in enumerate(tasks):
         task, given = None if pool is None else pool.tasks.get(new.id), jobs.get(new.id)
-        is_complete = not new.kept and (given is None or given.tube)
+        is_complete = new.named == ALL and (given is None or given.tube)
         if is_complete or not (task or given or new.schedule):
             continue
         if task is not None and is_same(new, given, task):
             continue
-        data, is_text, schedule, max_failures, job = settings_after(new, given, task)
+        after = settings_after(new, given, task)
+        schedule, job = after.schedule, after.job
         if conflict := conflict_in(schedule, job):
-            return InvalidSetting(f"tasks[{at}].{conflict[0]}", conflict[1])
+            return replace(conflict, field=f"tasks[{at}].{conflict.field}")
         # The node that checked the rights for the tubes may not have known this job yet.
         if (
             task is not None
@@ -143,9 +145,14 @@ def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks
             and takes_over(new, task)
             and not (given and tubes_of(given) == tubes_of(job))
         ):
-            why = "was set by another principal; name its tube, and its dead_letter if it has one"
-            return InvalidSetting(f"tasks[{at}].job", why)
-        tasks[at] = NewTask(new.id, data, is_text, schedule, new.paused, max_failures, new.kept)
+            return InvalidSetting(f"tasks[{at}].job", "job_of_other_principal")
+        tasks[at] = replace(
+            new,
+            data=after.data,
+            is_text=after.is_text,
+            schedule=schedule,
+            max_failures=after.max_failures,
+        )
         if job is not None:
             jobs[new.id] = job
     return replace(command, tasks=tuple(tasks), jobs=tuple(jobs.items()))

@@ -10,12 +10,13 @@ from bisect import bisect_left, insort
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from itertools import islice
-from typing import Any, ClassVar, Final, NamedTuple
+from typing import Any, ClassVar, Final
 
 from sortedcontainers import SortedList
 
 from coterie.api import limits
 from coterie.api.failures import LastError
+from coterie.api.schema.base import Value
 from coterie.api.tasks import (
     BLOCKED,
     DELAYED,
@@ -271,7 +272,7 @@ class PoolWorker:
         return self.only is None or run.task.id in self.only
 
 
-class Removal(NamedTuple):
+class Removal(Value, frozen=True):
     """The tasks of a pool are being removed, in the order of their ids.
 
     Attributes:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
+from msgspec.structs import replace
+
 from coterie.api.failures import Failure, LastError
 from coterie.api.tasks import BLOCKED, DELAYED, FAILED, FREE, HELD, LastRun, RunState
 from coterie.machine.kernel.core import Core
@@ -209,7 +211,7 @@ class Runs:
         with core.accounts.changing(task):
             task.last_error = LastError(failure.type, failure.message, worker, core.wall_ms)
         if task.timing is not None and task.last_run is not None:
-            task.last_run = task.last_run._replace(result="failed")
+            task.last_run = replace(task.last_run, result="failed")
             if kept := core.tallies.runs.get((task.pool.name, task.id)):
                 kept[0] = task.last_run
         if task.is_renewed:

@@ -50,7 +50,7 @@ class TaskStore:
         """Remove tasks while steps are left; of a deleted pool also its waiters, its workers, and itself."""
         core, name = self._core, pool.name
         assert pool.removal is not None
-        kept, total = pool.removal
+        kept, total = pool.removal.kept, pool.removal.tasks
         while kept is None and pool.queue:
             if core.interrupts(KIND, name):
                 return

@@ -405,9 +405,7 @@ class Tasks(WallTimePrimitive):
         pool = self.pools[owned_key[1]]
         if owned_key[2]:
             run = pool.runs[int(owned_key[2].rpartition("#")[2])]
-            failure = None
-            if session.has_expired:
-                failure = Failure(SESSION_EXPIRED, f"session {session.id} expired")
+            failure = Failure(SESSION_EXPIRED) if session.has_expired else None
             self.runs.lose(run, session, token, failure)
         else:
             self.store.leave(pool, pool.workers[session.id])
@@ -625,7 +623,7 @@ class Tasks(WallTimePrimitive):
         given_back: tuple[TaskToken, ...],
     ) -> Worked:
         """Fill up the share of a worker, and return all its tasks."""
-        wanted_back = {token for _, token in given_back}
+        wanted_back = {task.token for task in given_back}
         for run in worker.held.values():
             self._core.granted_again(run.token)
         # The tasks that it must stop are in each response too.

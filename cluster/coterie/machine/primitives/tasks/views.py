@@ -7,6 +7,7 @@ from typing import Any
 
 from msgspec import UNSET
 
+from coterie.api.failures import TASK_MESSAGES, with_message
 from coterie.api.tasks import (
     BLOCKED,
     DELAYED,
@@ -88,7 +89,7 @@ def view_of_task(task: Task, jobs: Sequence[Job], now_ms: int) -> TaskView:
         attempts=runs[0].attempts if runs else 0,
         failures=runs[0].failures if runs else 0,
         max_failures=task.max_failures,
-        last_error=task.last_error,
+        last_error=with_message(task.last_error, TASK_MESSAGES),
         worker_count=task.pool.workers_for(task.id),
         last_run=task.last_run,
         job=task.job,

@@ -10,10 +10,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import chain, filterfalse
 from operator import attrgetter
-from typing import ClassVar, NamedTuple, TypeAlias
+from typing import ClassVar, TypeAlias
 
 from sortedcontainers import SortedDict
 
+from coterie.api.schema.base import Value
 from coterie.api.tickets import Labels
 from coterie.machine.kernel.budget import ITEMS_PER_STEP, Budget
 from coterie.machine.kernel.core import Core
@@ -44,7 +45,7 @@ class Claim:
     principal: str = ""
 
 
-class Offer(NamedTuple):
+class Offer(Value, frozen=True):
     """A ticket as a session issued it."""
 
     session: str

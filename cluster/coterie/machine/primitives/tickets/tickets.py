@@ -443,7 +443,7 @@ class Tickets(Primitive):
         issuer = command.session if isinstance(command, IssueTicket) else PERMANENT
         if ticket is None or ticket.is_orphan or ticket.issuer != issuer:
             return command
-        return TICKET_SETTINGS.merge(command, command.kept, ticket)
+        return TICKET_SETTINGS.merge(command, command.named, ticket)
 
     def _growth(self, commands: Sequence[AnyIssue], principal: str) -> int:
         total = new_bytes("resources", (one.name for one in commands), self.resources.names)

@@ -1,0 +1,65 @@
+"""Cases for the recorded logs, with counts of steps that neither a unit test nor a worst case reaches."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from benchmarks.worst_cases import HOUR, HOURLY, State
+from coterie.api import jobs, locks, sessions, tasks, tickets
+from coterie.api.batch import Batch
+from tests.swarm.laws import other_limits
+
+
+def a_suspect_waits_for_its_worker(s: State) -> None:
+    s.build([jobs.PutJob("t", b"", ttr_ms=1_000, retry=jobs.Retry(delay_ms=0))] * 2)
+    for _ in range(2):
+        s.build([jobs.ReserveJobs(("t",), limit=2, worker="w")])
+        s.wait("both die", 2_000)
+    _, reserved = s.build([jobs.PutJob("u", b""), jobs.ReserveJobs(("u",), worker="w")])
+    s.build([jobs.ReserveJobs(("t", *s.names(72)), worker="w", wait_ms=HOUR)])
+    s.build(jobs.DeleteJob(job.job, job.token) for job in reserved.jobs)
+
+
+def a_client_of_ticketd_claims_again(s: State) -> None:
+    [session] = s.open(sweep_ms=1_000)
+    s.build(tickets.IssueTicket(session, "r", name, bytes(1_000)) for name in s.names(40))
+    s.build(tickets.ClaimTicket(session, "r", hold=1 + hold) for hold in range(40))
+    s.build([tickets.ClaimTicket(session, "r")])
+
+
+def a_session_with_many_waits_is_revoked(s: State) -> None:
+    ids = s.open(2)
+    s.build(locks.AcquireLock(id, name, wait_ms=HOUR) for id in ids for name in s.names(40))
+    s.build([sessions.RevokeSession(ids[1])])
+
+
+def a_worker_gives_many_tasks_back(s: State) -> None:
+    ids = s.open(13)
+    s.build([tasks.PutTasks("p", tuple(map(tasks.NewTask, s.names(130))), give_back=True)])
+    worked, *_ = s.build(tasks.Work(id, "p", 130) for id in [*ids, ids[0]])
+    s.build(tasks.RemoveTask("p", task.id) for task in worked.tasks[:30])
+    stopped = tuple((task.id, task.token) for task in worked.tasks[:30])
+    s.build([Batch((tasks.ReleaseTasks(ids[0], "p", stopped),), atomic=True)])
+
+
+def a_schedule_has_many_jobs(s: State) -> None:
+    task = tasks.NewTask("a", schedule=replace(HOURLY, overlap=tasks.ALLOW))
+    s.build([tasks.PutTasks("p", (task,), jobs=(("a", tasks.JobTemplate("t")),))])
+    s.build([tasks.RunTask("p", "a")] * 10)
+
+
+def new_keys_replace_old_ones(s: State) -> None:
+    with other_limits({"KEYS_MEMORY_MAX": 8_000}):
+        for key in s.names(30):
+            s.send([jobs.PutJob("t", b"")], key=key)
+            s.wait("the keys get older", 60_000)
+
+
+RARE_CASES = (
+    a_suspect_waits_for_its_worker,
+    a_client_of_ticketd_claims_again,
+    a_session_with_many_waits_is_revoked,
+    a_worker_gives_many_tasks_back,
+    a_schedule_has_many_jobs,
+    new_keys_replace_old_ones,
+)
