@@ -25,6 +25,7 @@ from coterie.api.jobs import DeleteJob, PutJob, ReserveJobs
 from coterie.api.schema import levels
 from coterie.api.schema.base import Refusal
 from coterie.api.schema.levels import RaiseLevel
+from coterie.machine import snapshot
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin, RequestOutcome
 from coterie.machine.machine import Machine
 from coterie.wire import batch, commands
@@ -47,6 +48,8 @@ UNIT_TEST_BYTES_MAX = 10_000
 STATES_PER_LOG = 8
 WALK_ENTRIES = 3_000
 SEEDS_MAX = 1_000
+
+RECORDS = {kind: record for kind, record, _ in snapshot._tables(Machine().core, levels.LEVEL)}
 
 _REAL_LIMITS = {name: value for name, value in vars(limits).items() if name.isupper()}
 
@@ -92,11 +95,21 @@ def replay(log: Log, machine: Machine) -> Results:
         with laws.other_limits(changed) if changed else contextlib.nullcontext():
             machine.apply(index, batch.decode(payload, commands.at(machine.level)))
         if (len(log.entries) - number) % every == 0:
-            head, *rows, _ = machine.dump()
-            # How the records are divided into rows is not a rule.
-            records = [(kind, record) for kind, some in rows for record in some]
-            states.update(msgspec.msgpack.encode([head, records]))
+            states.update(_state_of(machine))
     return Results(machine.digest, machine.core.budget.total, states.hexdigest()[:16])
+
+
+def _state_of(machine: Machine) -> bytes:
+    """Return the records of a snapshot. Their division into rows, and defaults that are left out, are no rules."""
+    head, *rows, _ = machine.dump()
+    records = [
+        (kind, msgspec.convert(record, RECORDS[kind], builtin_types=(bytes,)))
+        for kind, some in rows
+        for record in some
+    ]
+    if machine.level < levels.LEVEL:
+        records = levels.plain(records, machine.level)
+    return msgspec.msgpack.encode([head, records])
 
 
 def record(file: Path) -> None:

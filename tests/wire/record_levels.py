@@ -25,7 +25,6 @@ import coterie.machine
 from coterie.api.contract import COMMANDS, OUTCOMES
 from coterie.api.schema import levels
 from coterie.machine import snapshot
-from coterie.machine.machine import Machine
 from coterie.version import FORMAT
 from tests.gateway.example_requests import EXAMPLES
 from tests.wire import level_logs
@@ -86,8 +85,7 @@ def stored_types(level: int) -> list[Any]:
                 for field in msgspec.structs.fields(kind)[: levels.size_at(kind, level)]:
                     visit(field.type)
 
-    records = (record for _, record, _ in snapshot._tables(Machine().core, level))
-    for kind in (*COMMANDS, *OUTCOMES, snapshot.Head, *records):
+    for kind in (*COMMANDS, *OUTCOMES, snapshot.Head, *level_logs.RECORDS.values()):
         visit(kind)
     return [*found]
 

@@ -71,17 +71,9 @@ def run_in(changes: tuple[Change, ...], folder: Path, tests: str) -> str:
     """Run some of the tests above in another version, and return the output."""
     # Import the copy before pytest adds the checkout to the path.
     program = "import coterie, pytest; pytest.main()"
+    options = "--assert=plain", "--tb=line", "-pno:cacheprovider", "-k", tests
     return subprocess.run(
-        [
-            sys.executable,
-            "-c",
-            program,
-            "--assert=plain",
-            "-pno:cacheprovider",
-            __file__,
-            "-k",
-            tests,
-        ],
+        [sys.executable, "-c", program, *options, __file__],
         cwd=copy_with(folder, changes),
         stdout=subprocess.PIPE,
         text=True,
