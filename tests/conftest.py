@@ -11,6 +11,7 @@ import random
 import re
 import resource
 import signal
+import sys
 import threading
 from collections.abc import Callable, Generator, Iterator, Mapping
 from pathlib import Path
@@ -179,6 +180,24 @@ def pytest_collection_finish() -> None:
     # The import of readline sets it behind `os.environ`, and the command line would wrap its tables.
     os.environ.pop("COLUMNS", None)
     os.unsetenv("COLUMNS")
+
+
+@pytest.fixture(scope="session")
+def forker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[object]:
+    """Start the process of `tests/cli/forker.py`. Yield None on other systems than Linux."""
+    from tests.cli.running import Forker
+
+    if sys.platform == "linux":
+        with Forker(tmp_path_factory.mktemp("forker")) as started:
+            yield started
+    else:
+        yield None
+
+
+@pytest.fixture
+def forked(forker: object, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let `tests.cli.running.finish` fork its processes, which saves the time of their imports."""
+    monkeypatch.setattr("tests.cli.running.forker", forker)
 
 
 @pytest.fixture

@@ -6,12 +6,14 @@ import asyncio
 import contextlib
 import os
 import signal
+import subprocess
 import sys
 import uuid
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
+from coterie.launcher import processes
 from tests.client.proxied_node import ProxiedNode
 
 ROOT = Path(__file__).parents[2]
@@ -65,8 +67,64 @@ def kill_all(mark: str) -> None:
                     os.kill(int(place.parent.name), signal.SIGKILL)
 
 
+class Forker:
+    """Run `forker.py` during the block."""
+
+    def __init__(self, pipes: Path):
+        self.pipes = pipes
+
+    def __enter__(self) -> Self:
+        os.mkfifo(self.pipes / "door")
+        self._process = subprocess.Popen(
+            [sys.executable, "-P", Path(__file__).with_name("forker.py"), self.pipes],
+            env=clean_environ(),
+            stdout=subprocess.PIPE,
+            preexec_fn=processes.dies_with_parent(),  # noqa: PLW1509 - it takes no locks
+        )
+        assert self._process.stdout is not None
+        assert self._process.stdout.readline() == b"open\n"
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._process.kill()
+        self._process.communicate()
+
+    async def finish(self, *words: str, environ: dict[str, str]) -> tuple[int, str, str]:
+        """Run a program without input, and kill it if the call is cancelled."""
+        folder = self.pipes / uuid.uuid4().hex
+        folder.mkdir()
+        (folder / "0").touch()
+        for name in ("1", "2", "request.end"):
+            os.mkfifo(folder / name)
+        variables = map("=".join, (environ | {MARK: folder.name}).items())
+        fields = (folder, Path.cwd(), len(words), *words, *variables)
+        (folder / "request").write_text("".join(f"{field}\0" for field in fields))
+        async with (
+            reading(folder / "1") as stdout,
+            reading(folder / "2") as stderr,
+            reading(folder / "request.end") as end,
+        ):
+            (self.pipes / "door").write_text(f"{folder}/request\n")
+            pid = int(await end.readline())
+            try:
+                code, out, err = await asyncio.gather(end.read(), stdout.read(), stderr.read())
+            finally:
+                if not end.at_eof():
+                    with contextlib.suppress(ProcessLookupError):
+                        os.kill(pid, signal.SIGKILL)
+                kill_all(folder.name)
+        return int(code), out.decode(), err.decode()
+
+
+forker: Forker | None = None
+"""Set by the fixture `forked`."""
+
+
 async def finish(*arguments: str, environ: dict[str, str] | None = None) -> tuple[int, str, str]:
     """Run `coterie`; return its exit code, standard output and standard error."""
+    if forker is not None:
+        environ = clean_environ() if environ is None else environ
+        return await forker.finish("coterie", *arguments, environ=environ)
     async with coterie(*arguments, environ=environ) as process:
         out, err = await process.communicate()
         assert process.returncode is not None

@@ -16,6 +16,8 @@ from coterie import AsyncClient
 from tests.cli.machine import serving
 from tests.cli.running import clean_environ, finish
 
+pytestmark = pytest.mark.usefixtures("forked")
+
 REPOSITORY = Path(__file__).parents[2]
 
 

@@ -12,6 +12,8 @@ from tests.cli.admin.test_status import node, view
 from tests.cli.running import finish
 from tests.client.proxied_node import ProxiedNode, problem
 
+pytestmark = pytest.mark.usefixtures("forked")
+
 
 def member(name: str, **more: Any) -> dict[str, Any]:
     """Return a voter as in `/v1/cluster`."""

@@ -19,6 +19,8 @@ from tests.cli.running import LONG_TIMEOUT, clean_environ, finish
 from tests.client.proxied_node import ProxiedNode, problem
 from tests.node.backups import backup_of
 
+pytestmark = pytest.mark.usefixtures("forked")
+
 FULL_DISK = {"disk_bytes": 9, "disk_free_bytes": 0, "log_bytes": 9, "snapshot_error": "no space"}
 
 

@@ -11,6 +11,8 @@ from tests.cli.admin.test_status import node, view
 from tests.cli.running import LONG_TIMEOUT, finish
 from tests.client.proxied_node import ProxiedNode, problem
 
+pytestmark = pytest.mark.usefixtures("forked")
+
 
 async def test_the_state_of_an_upgrade() -> None:
     """With the version of each node, and the next step."""

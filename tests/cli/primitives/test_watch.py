@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import json
 
+import pytest
 from aiohttp import web
 
 from tests.cli.machine import Shell
 from tests.cli.running import clean_environ, finish
 from tests.gateway.auth.test_access import client, guarded
 from tests.gateway.conftest import MakeApi, make_api
+
+pytestmark = pytest.mark.usefixtures("forked")
 
 __all__ = ["make_api"]
 

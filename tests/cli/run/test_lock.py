@@ -32,6 +32,8 @@ from tests.cli.running import (
 )
 from tests.client.proxied_node import ProxiedNode, problem
 
+pytestmark = pytest.mark.usefixtures("forked")
+
 READY = "echo ready; "
 # Runs until its standard input is closed.
 UNTIL_EOF = (READY + "read -r line; echo got $line",)

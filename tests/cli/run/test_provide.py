@@ -14,6 +14,8 @@ from coterie.client.rpc import operations
 from tests.cli.machine import serving
 from tests.cli.running import clean_environ, coterie, finish, line_of, rest_of
 
+pytestmark = pytest.mark.usefixtures("forked")
+
 Process = asyncio.subprocess.Process
 
 

@@ -8,6 +8,8 @@ from aiohttp import web
 from tests.cli.running import clean_environ, coterie, finish
 from tests.client.proxied_node import Gate, ProxiedNode, problem
 
+pytestmark = pytest.mark.usefixtures("forked")
+
 
 def refusing(part: str, code: str) -> Gate:
     async def gate(path: str) -> web.Response | None:

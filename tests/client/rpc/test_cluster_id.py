@@ -23,6 +23,8 @@ from tests.cli.running import finish
 from tests.client.adapter import either_client
 from tests.polling import until
 
+pytestmark = pytest.mark.usefixtures("forked")
+
 PUT = Request("POST", "/v1/tubes/mail/jobs", {"body": "hello"}, key="put")
 SHELLS = pytest.mark.parametrize("variant", ["asyncio", "sync"])
 

@@ -1,7 +1,7 @@
 """Run the examples of a page in a shell, one after the other.
 
 The shell is bash, and its variables exist for the whole page. `coterie` and `python` are run by
-`forker.py`. `python3` is a child of the shell, for examples that send it a signal.
+`tests/cli/forker.py`. `python3` is a child of the shell, for examples that send it a signal.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import NamedTuple, Self
 
 from coterie.launcher import processes
-from tests.docs.pages import ROOT
 
 # A limit for commands that hang. One line of a page can wait a minute for each of several nodes.
 ONE_COMMAND_S_MAX = 300.0
@@ -26,10 +25,10 @@ ask_forker() {
     local at code
     at=$(mktemp "$DESK/request.XXXXXXXX")
     mkfifo "$at.end"
-    { printf '%s\\0' "$BASHPID" "$PWD" "$#" "$@"; env --null; } > "$at"
+    { printf '%s\\0' "/proc/$BASHPID/fd" "$PWD" "$#" "$@"; env --null; } > "$at"
     # In a shell of its own: it is our standard output that the forker takes over.
     (printf '%s\\n' "$at" > "$DESK/door")
-    read -r code < "$at.end"
+    { read -r _; read -r code; } < "$at.end"
     return "$code"
 }
 coterie() {
@@ -47,34 +46,6 @@ class Ran(NamedTuple):
 
     code: int
     printed: str
-
-
-class Forker:
-    """Run the process that forks for examples during the block."""
-
-    def __init__(self, pipes: Path):
-        self.pipes = pipes
-        self._process: asyncio.subprocess.Process | None = None
-
-    async def __aenter__(self) -> Self:
-        os.mkfifo(self.pipes / "door")
-        self._process = await asyncio.create_subprocess_exec(
-            sys.executable,
-            "-P",
-            str(Path(__file__).with_name("forker.py")),
-            str(self.pipes),
-            env=os.environ | {"PYTHONPATH": f"{ROOT / 'cluster'}:{ROOT}"},
-            stdout=asyncio.subprocess.PIPE,
-            preexec_fn=processes.dies_with_parent(),
-        )
-        assert self._process.stdout is not None
-        assert await self._process.stdout.readline() == b"open\n"
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        assert self._process is not None
-        self._process.kill()
-        await self._process.communicate()
 
 
 class Shell:

@@ -17,11 +17,12 @@ import pytest_asyncio
 
 from coterie.client.aio import AsyncClient
 from coterie.client.rpc.requests import Request
+from tests.cli.running import Forker
 from tests.docs.comparing import is_shown
 from tests.docs.pages import ELSEWHERE, ROOT, Block, blocks_of, pages, text_of
 from tests.integration.cluster import NAMES, Cluster, started
 from tests.integration.docs.examples import Place, run_console
-from tests.integration.docs.shell import Forker, Shell
+from tests.integration.docs.shell import Shell
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -43,13 +44,6 @@ def tools() -> None:
     missing = [tool for tool in ("bash", "curl", "jq", "pgrep") if shutil.which(tool) is None]
     if missing:
         pytest.skip(f"not installed: {', '.join(missing)}")
-
-
-@pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def forker(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Forker]:
-    """Return the forker."""
-    async with Forker(tmp_path_factory.mktemp("desk")) as forker:
-        yield forker
 
 
 def run_pages() -> list[str]:

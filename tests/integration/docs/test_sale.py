@@ -11,24 +11,24 @@ import pytest
 from aiohttp.test_utils import unused_port
 
 from jepsen.tools.debian_programs import found
+from tests.cli.running import Forker
 from tests.docs.pages import blocks_of, text_of
 from tests.integration.cluster import started
 from tests.integration.docs.examples import Place, run_console
-from tests.integration.docs.shell import Forker, Shell
+from tests.integration.docs.shell import Shell
 from tests.integration.docs.test_pages import place_of
 
 PAGE = "tutorials/sale.md"
 
 
-async def test_the_tutorial_works(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
+async def test_the_tutorial_works(
+    forker: Forker, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     nginx, new_folder = found("nginx"), tmp_path_factory.mktemp
     text = Place(
         {"8000": str(unused_port()), "8080": str(unused_port()), "$ nginx": f"$ {nginx}"}
     ).here(text_of(PAGE))
-    async with (
-        started(new_folder("sale"), fronts=["gate"]) as cluster,
-        Forker(new_folder("forker")) as forker,
-    ):
+    async with started(new_folder("sale"), fronts=["gate"]) as cluster:
         place, variables = place_of(cluster), {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
         gates = (member.fronts["gate"].port for member in cluster.members.values())
         text = Place({f"737{at}": str(port) for at, port in enumerate(gates, 1)}).here(text)
