@@ -23,7 +23,7 @@ ARGS ?=
 # macOS has make 3.81, which lacks this option.
 OUTPUT_SYNC := $(if $(filter output-sync,$(.FEATURES)),--output-sync)
 
-FIRST := run demo test long format generate docs clean
+FIRST := run demo test check long format generate docs clean
 LIST = awk -F ':.*\#\# ' '/^[a-z-]+:/ && NF == 2 { printf "make %-12s %s\n", $$1, $$2 }'
 
 .PHONY: help help-all
@@ -51,14 +51,28 @@ PYTEST := $(BIN)/python -m pytest
 # The tests of a file share a cluster. Files with few tests are often the slowest, so do not run them last.
 TESTS := $(PYTEST) --numprocesses=4 --dist=loadfile --no-loadscope-reorder
 
+# `make test` runs the short tests at these paths, which cover each feature that users see.
+# `make check` runs all other short tests.
+FEATURES := tests/integration/test_kills.py 'tests/simulation/test_seeds.py::test_all_workloads[mixed]' \
+	tests/cli/run/test_lock.py tests/cli/test_examples.py \
+	tests/client/ tests/fronts/ tests/gateway/routes/ tests/machine/primitives/
+SELECT_test := -m "not long" $(FEATURES)
+SELECT_check := -m "not long" $(FEATURES:%=--ignore=%) $(FEATURES:%=--deselect=%)
+
 .PHONY: test
-test: $(TESTING) ## lint, types, imports, and all tests except the long ones
-	@$(MAKE) --no-print-directory --jobs=2 $(OUTPUT_SYNC) $(VENV)/.bytecode lint types contracts
-	@$(TESTS) -m "not long" $(ARGS)
+test: ## primitives, fronts, SDK, command line, a few simulated clusters and a real one
+	@echo "make test takes about 5 minutes on two cores, with its installation; make check tests more"
+	@$(MAKE) --no-print-directory --silent $(VENV)/.bytecode-test
+	@$(TESTS) $(SELECT_test) $(ARGS)
+
+.PHONY: check
+check: $(TESTING) ## lint, types, imports, and all other short tests
+	@$(MAKE) --no-print-directory --jobs=2 $(OUTPUT_SYNC) $(VENV)/.bytecode-check lint types contracts
+	@$(TESTS) $(SELECT_check) $(ARGS)
 
 # In a new clone, each worker would compile all modules at the same time. The tests report any errors.
-$(VENV)/.bytecode: $(TESTING)
-	@$(BIN)/python -m pytest --collect-only -m "not long" >/dev/null || true
+$(VENV)/.bytecode-%: $(TESTING)
+	@$(PYTEST) --collect-only $(SELECT_$*) >/dev/null || true
 	@touch $@
 
 EVERY ?= 3
@@ -260,7 +274,7 @@ clean: ## remove the environment, built tools, data of `make run` and every cach
 
 # --- the environment --------------------------------------------------------------------------
 
-# Each target installs only what it needs: to run, for `make test`, for `make docs`, or everything. Each
+# Each target installs only what it needs: to run, for the short tests, for `make docs`, or everything. Each
 # step has a stamp that is written last, so that an interrupted installation is repeated.
 #
 # The lock files are complete, so `--no-deps`: no installer resolves anything, and what is published

@@ -53,8 +53,8 @@ LONG = re.compile(
     )""",
     re.VERBOSE,
 )
-"""Files with the mark `long`: they are slow, or need a library or a program that `make test` does not
-install. It does not import them."""
+"""Files with the mark `long`: they are slow, or need a library or a program that `make test` and
+`make check` do not install. These targets do not import them."""
 
 # All runs have the same examples, except for longer ones (tests/walks.py). There is no deadline, because
 # the machine may be busy.

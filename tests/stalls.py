@@ -2,7 +2,7 @@
 
     python -m tests.stalls --every 0.5 .venv/bin/pytest tests/client
 
-`make test` must pass like this (`make test-stalled`).
+All short tests must pass like this (`make test-stalled`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The parts of `make long`: none is left out, and a run without tests fails."""
+"""`make test`, `make check` and the parts of `make long`: no test is left out, and a run without tests fails."""
 
 from __future__ import annotations
 
@@ -11,6 +11,28 @@ import pytest
 from tests.parts import FLOODS, PATHS, part_of
 
 ROOT = Path(__file__).parents[1]
+
+
+def selection_of(target: str) -> list[str]:
+    """Return the arguments with which a target selects among the short tests."""
+    fakes = ["MAKE=true", "TESTING=", "ARGS=", "TESTS=echo"]
+    printed = subprocess.check_output(["make", target, *fakes], cwd=ROOT, text=True)
+    [arguments] = re.findall(r"^-m not long (.*)", printed, re.MULTILINE)
+    return arguments.split()
+
+
+def test_make_check_leaves_out_only_the_tests_of_make_test() -> None:
+    paths = selection_of("test")
+    left_out = [f"--{option}={path}" for option in ("ignore", "deselect") for path in paths]
+    assert selection_of("check") == left_out
+    # `--deselect` takes a prefix: "tests/cli" would also match "tests/client".
+    assert all(path.endswith(("/", ".py", "]")) for path in paths)
+
+
+@pytest.mark.parametrize("file", [".ci/run", ".github/workflows/test.yml"])
+def test_ci_runs_both_targets(file: str) -> None:
+    text = (ROOT / file).read_text(encoding="utf-8")
+    assert re.findall(r"make (?:--\S+ )?(\w+) .*ARGS=", text) == ["test", "check"]
 
 
 @pytest.mark.parametrize(

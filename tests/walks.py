@@ -19,7 +19,7 @@ def scaled(count: int) -> int:
 
 
 def mostly_long(numbers: range) -> list[object]:
-    """Return the numbers of walks as parameters. `make test` runs the first quarter, `make long` the others."""
+    """Return the numbers of walks as parameters. The first quarter are short tests, and the others are long."""
     return [
         pytest.param(number, marks=() if number < len(numbers) / 4 else pytest.mark.long)
         for number in numbers

@@ -14,7 +14,7 @@ concurrency:
 
 jobs:
   test:
-    name: make test, ${{ matrix.os }}, Python ${{ matrix.python }}
+    name: make test and check, ${{ matrix.os }}, Python ${{ matrix.python }}
     runs-on: ${{ matrix.os }}
     timeout-minutes: 90
     strategy:
@@ -32,6 +32,7 @@ jobs:
         with:
           python-version: ${{ matrix.python }}
       - run: make test PYTHON=python${{ matrix.python }} ARGS="--color=yes --durations=10"
+      - run: make check ARGS="--color=yes --durations=10"
 
   windows:
     name: SDK, Windows

@@ -15,7 +15,7 @@ from coterie.testing.virtual import VirtualCluster
 @pytest.fixture(scope="session")
 def shop() -> ModuleType:
     """Set up Django, and return the module of the tasks."""
-    # `make test` loads this file, and does not install Django.
+    # `make check` loads this file, and does not install Django.
     import django
     from django.conf import settings
 
