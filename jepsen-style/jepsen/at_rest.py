@@ -27,7 +27,7 @@ KEPT: Final[Mapping[str, str]] = {
     # A node: members, the log, and what it knows about its peers.
     "Capacity": "promotable",
     "Counters": "sync_buckets",
-    "Digests": "_own _reports",
+    "Digests": "_own _reports reported",
     "Engine": (
         "journal _peers _followed _voters _learners _votes _SyncObj__raftLog _SyncObj__properies "
         "_SyncObj__otherNodes _SyncObj__readonlyNodes _SyncObj__connectedNodes "
@@ -42,6 +42,7 @@ KEPT: Final[Mapping[str, str]] = {
     "Peers": "_connected _received",
     "Priorities": "_attempts",
     "ReadIndex": "echoed",
+    "ReplayCheck": "_journal",
     "WallClock": "_seen",
     # A gateway: routes, caches and metrics.
     "Context": "operations route_metrics",

@@ -11,6 +11,7 @@ import pytest
 
 from coterie.api.jobs import PutJob
 from coterie.machine.kernel.tokens import Tokens
+from coterie.node import digests
 from coterie.node.recovery import back_up_newest
 from coterie.node.replay import ReplayDiffers
 from coterie.replication.engine import EngineSettings
@@ -125,6 +126,41 @@ def test_an_outvoted_node_can_go_back(make: Make) -> None:
     put(nodes, 3)
     nodes.restart("b")
     nodes.until(lambda: nodes["b"].status().ready)
+
+
+def test_a_node_that_was_behind_is_outvoted_by_the_past_of_the_others(make: Make) -> None:
+    """It has no past of its own for these entries. The others still vote and replicate, so it could serve."""
+    nodes = make()
+    nodes.elect("a")
+    nodes.crash("c")
+    nodes.session("a")
+    put(nodes, 300)
+    with another_rule():
+        for name in "ab":
+            nodes.crash(name)
+        nodes.start("c")
+        nodes.engine_settings = EngineSettings(apply_entries_max=1)
+        for name in "ab":
+            nodes.start(name)
+        nodes.until(lambda: nodes["c"].replica.digests.is_diverged)
+    restart_all(nodes, "1.0")
+    nodes.until(lambda: nodes["c"].status().ready)
+
+
+def test_an_unchecked_replay_outvotes_no_node(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(digests, "EVERY", 16)
+    nodes = make()
+    nodes.elect("a")
+    nodes.session("a")
+    put(nodes, 500)
+    nodes.engine_settings = EngineSettings(apply_entries_max=1)
+    with another_rule():
+        for name in "bc":
+            nodes.restart(name)
+        with pytest.raises(ReplayDiffers):
+            nodes.until(
+                lambda: any(node.replica.digests.differing for node in nodes.nodes.values())
+            )
 
 
 def test_the_digest_needs_no_sync_of_its_own(make: Make) -> None:

@@ -2,6 +2,9 @@
 
 A running digest covers all outcomes so far, so the digests of two nodes that differ once differ at all
 later positions.
+
+After a start, a node first reports the digest in its journal, and nothing from its unchecked replay (`replay.py`). So a
+node that was behind is compared with the past of the others, even if all have restarted with a faulty version.
 """
 
 from __future__ import annotations
@@ -13,8 +16,8 @@ from collections.abc import Collection
 logger = logging.getLogger(__name__)
 
 DIVERGED = (
-    "the state of this node differs from that of most nodes: if you have just upgraded it, go back to the "
-    "earlier version; otherwise restart it, and replace it if it differs again"
+    "the state of this node differs from that of most nodes: during an upgrade, install their version on it, "
+    "even if you have to go back; otherwise restart it, and replace it if it differs again"
 )
 
 EVERY = 256
@@ -29,6 +32,7 @@ class Digests:
 
     Attributes:
         newest: position and digest that this node reports to the others.
+        reported: the position that each peer has reported last. This node notes its digest there too.
         differing: peers whose digest differed at the last comparison.
         is_diverged: at the last `judge`, most nodes had another digest.
     """
@@ -36,13 +40,15 @@ class Digests:
     def __init__(self) -> None:
         self.newest = (0, "")
         self.differing: set[str] = set()
+        self.reported: dict[str, int] = {}
         self.is_diverged = False
         self._own: dict[int, str] = {}
         self._reports: dict[str, deque[tuple[int, str]]] = {}
 
     def note(self, index: int, digest: str) -> None:
         """Store the digest of this node, and compare it with earlier reports of the others."""
-        self.newest = index, digest
+        if index % EVERY == 0:
+            self.newest = index, digest
         self._own[index] = digest
         if len(self._own) > _KEPT:
             del self._own[next(iter(self._own))]
@@ -53,6 +59,7 @@ class Digests:
 
     def receive(self, peer: str, index: int, digest: str) -> None:
         """Compare the digest that a peer reports; if this node is behind, compare it later."""
+        self.reported[peer] = index
         reports = self._reports.setdefault(peer, deque(maxlen=_REPORTS_KEPT))
         if (index, digest) not in reports:
             reports.append((index, digest))

@@ -293,7 +293,8 @@ class Health:
         index, digest = status.digest_at
         if index:
             self._replica.digests.receive(peer, index, digest)
-        if status.applied_index == self._engine.applied_index:
+        are_checked = status.applied_index >= index and not self._replica.replay.is_pending
+        if are_checked and status.applied_index == self._engine.applied_index:
             # A quiet cluster needs minutes to reach the next position at which all nodes note their digest.
             own = self._replica.machine.digest
             self._replica.digests.compare(peer, status.applied_index, own, status.digest)

@@ -618,13 +618,11 @@ class Node:
 
     def _follow_digests(self) -> None:
         """Stop serving and leading if the state of this node differs from that of most nodes."""
-        digests, replay = self.replica.digests, self.replica.replay
-        if replay.is_pending:
-            return  # The recorded digest is that of an earlier start, and decides first.
+        digests = self.replica.digests
         if digests.judge(self._peers.names):
             self.engine.may_lead = not digests.is_diverged
             if digests.is_diverged:
-                replay.forget()
+                self.replica.replay.forget()
                 detail = "the state of this node is wrong; repeat at another node"
                 self.requests.fail_clients(errors.Timeout(detail))
         if digests.is_diverged and self.engine.is_leader:

@@ -19,9 +19,9 @@ class ReplayDiffers(Exception):
     def __init__(self, index: int, wrote: str, runs: str) -> None:
         super().__init__(
             f"the log up to entry {index} has other results in this version ({runs}) than in version "
-            f"{wrote}, which wrote it; go back to exactly that version, which can still use this data "
-            "folder, and report the bug. If that version stops too, replace this node; if most nodes "
-            "stop, run coterie recover"
+            f"{wrote}, which wrote it; if you have just upgraded this node, go back to that version, which "
+            "can still use the data folder. Otherwise replace this node, or run coterie recover if most "
+            "nodes stop. Please report this bug"
         )
 
 
@@ -36,6 +36,12 @@ class ReplayCheck:
         self.is_pending = journal.applied != NOTHING_APPLIED
         self._journal = journal
         self._version = version
+
+    @property
+    def recorded(self) -> tuple[int, str]:
+        """The position and the digest in the journal; position 0 if there is none."""
+        index, digest, _ = self._journal.applied
+        return index, digest.hex()
 
     def on_entry(self, index: int, digest: bytes) -> None:
         """Check or record the running digest after an entry.

@@ -58,6 +58,7 @@ class Replica:
         self.first_level = levels.LEAST
         self.follower_clock = FollowerClock()
         self.digests = Digests()
+        self.digests.newest = replay.recorded
         self.replay = replay
         self.replays_to = 0
         self.last_backup = admission.identity.backup
@@ -135,7 +136,8 @@ class Replica:
             # The previous process has counted this entry; in the metrics, it would look like new work.
             self.machine.core.tallies = Tallies()
         self._follow_level()
-        if index % digests.EVERY == 0:
+        is_compared = index % digests.EVERY == 0 or index in self.digests.reported.values()
+        if is_compared and not self.replay.is_pending:
             self.digests.note(index, self.machine.digest)
         self._counters.entries_applied += 1
         self._counters.commands_applied += len(outcomes)

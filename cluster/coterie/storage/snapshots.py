@@ -649,7 +649,7 @@ class SnapshotReader:
         earlier_format: a format that is accepted beside the current one.
 
     Attributes:
-        format: that of the file, when its head is read.
+        format: the format of the file, known when its head is read.
     """
 
     def __init__(self, name: str, earlier_format: int | None = None) -> None:

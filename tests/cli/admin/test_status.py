@@ -68,7 +68,10 @@ class TestVerdicts:
         """A replacement with the new version would differ again."""
         nodes = [node("n1"), node("n2"), node("n3", diverged=True, version="2")]
         [reason] = judge(state(nodes=nodes), {})[1]
-        assert reason.endswith("go back to one version by installing 1 on n3")
+        assert reason.startswith("n3 and n1 have different states, and both may serve")
+        nodes[2]["why_not_ready"] = "its state differs"
+        [reason] = judge(state(nodes=nodes), {})[1]
+        assert reason.endswith("install 1 on n3, even if you have to go back")
 
     def test_the_view_of_the_newest_leader_is_used(self) -> None:
         """A disconnected node has an old term."""

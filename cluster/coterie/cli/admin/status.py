@@ -262,13 +262,19 @@ def _unfinished_changes(best: ClusterView) -> Iterator[Problem]:
 
 def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
     """Yield the problems that a node has reported about itself."""
-    if node.diverged:
+    if node.diverged and not node.why_not_ready:
+        yield Problem(
+            f"{node.id} and {best.node} have different states, and both may serve requests until most nodes "
+            "agree with one of them: start all other nodes; during an upgrade, with the earlier version",
+            "do not restart these two before",
+        )
+    elif node.diverged:
         advice = "restart it; if this comes back, replace it"
         versions = {one.version for one in best.nodes if one.version and not one.diverged}
         if others := versions - {node.version}:
             advice = (
-                f"version {node.version} gives other results than {min(others)}; stop the upgrade, "
-                f"and go back to one version by installing {min(others)} on {node.id}"
+                f"version {node.version} gives other results than {min(others)}, which most nodes run; "
+                f"install {min(others)} on {node.id}, even if you have to go back"
             )
         yield Problem(
             f"{node.id} has a wrong state and does not serve requests: {advice}",
