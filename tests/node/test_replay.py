@@ -147,6 +147,20 @@ def test_a_node_that_was_behind_is_outvoted_by_the_past_of_the_others(make: Make
     nodes.until(lambda: nodes["c"].status().ready)
 
 
+def test_a_node_that_catches_up_with_other_results_answers_no_client(make: Make) -> None:
+    """The reports of its peers precede its own requests in the log."""
+    nodes = make()
+    nodes.elect("a")
+    nodes.crash("c")
+    session = nodes.session("a")
+    nodes.granted("a", session, "orders")
+    nodes.until(nodes.is_level)
+    nodes.start("c").machine.tokens.last += 100
+    asks = [nodes.submit("c", PutJob("mail", b"")), nodes.read("c")]
+    nodes.until(lambda: all(ask.is_over for ask in asks))
+    assert all(ask.error for ask in asks)
+
+
 def test_an_unchecked_replay_outvotes_no_node(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(digests, "EVERY", 16)
     nodes = make()

@@ -1,7 +1,8 @@
 """Find nodes whose state has diverged: compare running digests at equal log positions.
 
 A running digest covers all outcomes so far, so the digests of two nodes that differ once differ at all
-later positions.
+later positions. Each status has the current digest of its node, for peers that are not ahead of it, and an earlier one at a
+position that all nodes note.
 
 After a start, a node first reports the digest in its journal, and nothing from its unchecked replay (`replay.py`). So a
 node that was behind is compared with the past of the others, even if all have restarted with a faulty version.
@@ -10,7 +11,6 @@ node that was behind is compared with the past of the others, even if all have r
 from __future__ import annotations
 
 import logging
-from collections import deque
 from collections.abc import Collection
 
 logger = logging.getLogger(__name__)
@@ -24,7 +24,6 @@ EVERY = 256
 """A power of two: every node notes its digest at the multiples of this position."""
 
 _KEPT = 64
-_REPORTS_KEPT = 8
 
 
 class Digests:
@@ -32,43 +31,45 @@ class Digests:
 
     Attributes:
         newest: position and digest that this node reports to the others.
-        reported: the position that each peer has reported last. This node notes its digest there too.
-        differing: peers whose digest differed at the last comparison.
+        awaited: the digests of peers at positions that this node has not reached, by position and peer.
+        differing: the peers with another digest, and the position at which this was found.
         is_diverged: at the last `judge`, most nodes had another digest.
     """
 
     def __init__(self) -> None:
         self.newest = (0, "")
-        self.differing: set[str] = set()
-        self.reported: dict[str, int] = {}
+        self.awaited: dict[int, dict[str, str]] = {}
+        self.differing: dict[str, int] = {}
         self.is_diverged = False
         self._own: dict[int, str] = {}
-        self._reports: dict[str, deque[tuple[int, str]]] = {}
 
     def note(self, index: int, digest: str) -> None:
-        """Store the digest of this node, and compare it with earlier reports of the others."""
+        """Process the digest of this node at a multiple of `EVERY`, or at an awaited position."""
         if index % EVERY == 0:
             self.newest = index, digest
-        self._own[index] = digest
-        if len(self._own) > _KEPT:
-            del self._own[next(iter(self._own))]
-        for peer, reports in self._reports.items():
-            for reported_index, reported in reports:
-                if reported_index == index:
-                    self.compare(peer, index, digest, reported)
+            self._own[index] = digest
+            if len(self._own) > _KEPT:
+                del self._own[next(iter(self._own))]
+        for peer, reported in self.awaited.pop(index, {}).items():
+            self._compare(peer, index, digest, reported)
 
-    def receive(self, peer: str, index: int, digest: str) -> None:
-        """Compare the digest that a peer reports; if this node is behind, compare it later."""
-        self.reported[peer] = index
-        reports = self._reports.setdefault(peer, deque(maxlen=_REPORTS_KEPT))
-        if (index, digest) not in reports:
-            reports.append((index, digest))
-            if index in self._own:
-                self.compare(peer, index, self._own[index], digest)
+    def receive(self, peer: str, index: int, digest: str, applied: tuple[int, str]) -> None:
+        """Compare the digest that a peer reports; if this node is behind, compare it later.
+
+        Args:
+            applied: the current position and digest of this node.
+        """
+        if index > applied[0]:
+            # The first reports stay, because they precede all requests of a node that catches up.
+            if len(self.awaited) < _KEPT or index in self.awaited:
+                self.awaited.setdefault(index, {})[peer] = digest
+        elif own := applied[1] if index == applied[0] else self._own.get(index):
+            self._compare(peer, index, own, digest)
 
     def judge(self, peers: Collection[str]) -> bool:
         """Update `is_diverged`, given all other members; return whether it has changed."""
-        self.differing.intersection_update(peers)
+        for removed in self.differing.keys() - peers:
+            del self.differing[removed]
         if self.is_diverged == (2 * len(self.differing) > len(peers) + 1):
             return False
         self.is_diverged = not self.is_diverged
@@ -80,17 +81,18 @@ class Digests:
             logger.warning("the state of this node is equal to that of the other nodes again")
         return True
 
-    def compare(self, peer: str, index: int, own: str, digest: str) -> None:
-        """Compare the digest of this node at a position with that of a peer."""
+    def _compare(self, peer: str, index: int, own: str, digest: str) -> None:
         if own == digest:
-            self.differing.discard(peer)
+            if peer in self.differing and index >= self.differing[peer]:
+                del self.differing[peer]
         elif peer not in self.differing:
-            self.differing.add(peer)
+            self.differing[peer] = index
             logger.warning(
                 "at entry %d, the digest is %s here, but %s on %s", index, own, digest, peer
             )
 
-    def forget_own(self) -> None:
-        """The state was replaced by a snapshot: start again."""
+    def forget_own(self, index: int) -> None:
+        """The state was replaced by the snapshot of this position: start again."""
+        self.awaited = {at: digests for at, digests in self.awaited.items() if at > index}
         self._own.clear()
         self.differing.clear()

@@ -290,14 +290,7 @@ class Health:
         self._peers.note(peer, status, now)
         if (echo_ms := status.echoes_ms.get(self._settings.node)) is not None:
             self._peers.note_echo(peer, echo_ms, now)
-        index, digest = status.digest_at
-        if index:
-            self._replica.digests.receive(peer, index, digest)
-        are_checked = status.applied_index >= index and not self._replica.replay.is_pending
-        if are_checked and status.applied_index == self._engine.applied_index:
-            # A quiet cluster needs minutes to reach the next position at which all nodes note their digest.
-            own = self._replica.machine.digest
-            self._replica.digests.compare(peer, status.applied_index, own, status.digest)
+        self._replica.compare_with(peer, status)
         self._wall_clock.note(peer, status.wall_ms)
         if status.backup_at_ms and self._replica.is_member:
             backup = status.backup_index, status.backup_at_ms

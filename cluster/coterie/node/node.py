@@ -181,6 +181,7 @@ class Node:
             wake=wake,
         )
         replica.on_entry, replica.on_snapshot = requests.on_entry, requests.on_snapshot
+        replica.on_compared = self._follow_digests
         self._scheduler = SlotProposer(replica, requests, wall_clock=self.wall_clock, clock=clock)
         self._upgrades = Upgrades(settings, replica=replica, requests=requests, admission=admission)
         self._transfers = Transfers(
@@ -521,6 +522,8 @@ class Node:
     def _sweep(self, now: float) -> None:
         """Let each part check its deadlines."""
         self._follow_digests()
+        if self.replica.digests.is_diverged and self.engine.is_leader:
+            self._transfers.request(None, ignore_reply)
         self._consider_upgrade(now)
         self.requests.sweep(now)
         error: errors.CoterieError | None = None
@@ -625,8 +628,6 @@ class Node:
                 self.replica.replay.forget()
                 detail = "the state of this node is wrong; repeat at another node"
                 self.requests.fail_clients(errors.Timeout(detail))
-        if digests.is_diverged and self.engine.is_leader:
-            self._transfers.request(None, ignore_reply)
 
     def _consider_upgrade(self, now: float) -> None:
         term = self.leadership.term

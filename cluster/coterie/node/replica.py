@@ -21,7 +21,11 @@ from coterie.storage.backups import BackupInfo, BackupStream
 from coterie.storage.snapshots import DumpFailed
 from coterie.wire import batch, commands, snapshot
 from coterie.wire.cbor import WireError
+from coterie.wire.frames import Status
 from coterie.wire.members import Members
+
+_FIRST_APPLIED = 2
+"""Each node writes entry 1 itself, and does not apply it."""
 
 
 class Replica:
@@ -39,6 +43,7 @@ class Replica:
         replays_to: the last entry that was in the log at the start.
         last_backup: see `Identity.backup`. The position decides which is the last, because a clock can be wrong.
         on_entry: called with the position and the outcomes of each applied entry.
+        on_compared: called after digests were compared, before clients get further outcomes.
         on_snapshot: called with the position of a snapshot that has replaced the state.
     """
 
@@ -65,6 +70,7 @@ class Replica:
         self.on_entry: Callable[[int, Sequence[RequestOutcome]], None] = lambda index, outcomes: (
             None
         )
+        self.on_compared: Callable[[], None] = lambda: None
         self.on_snapshot: Callable[[int], None] = lambda index: None
         self._settings = settings
         self._admission = admission
@@ -84,6 +90,16 @@ class Replica:
         """Free a small part of such a state."""
         if self._dismantling is not None and not next(self._dismantling, False):
             self._dismantling = None
+
+    def compare_with(self, peer: str, status: Status) -> None:
+        """Compare the digests in the status of a peer, except those of an unchecked replay on either side."""
+        reports = [status.digest_at]
+        if status.applied_index > status.digest_at[0]:
+            reports.append((status.applied_index, status.digest))
+        first = self.replay.recorded[0] if self.replay.is_pending else _FIRST_APPLIED
+        for index, digest in reports:
+            if index >= first:
+                self.digests.receive(peer, index, digest, (self.machine.index, self.machine.digest))
 
     def backup(self, *, term: int, wall_ms: int) -> BackupStream:
         """Start a backup, whose header has this term and time.
@@ -136,9 +152,7 @@ class Replica:
             # The previous process has counted this entry; in the metrics, it would look like new work.
             self.machine.core.tallies = Tallies()
         self._follow_level()
-        is_compared = index % digests.EVERY == 0 or index in self.digests.reported.values()
-        if is_compared and not self.replay.is_pending:
-            self.digests.note(index, self.machine.digest)
+        self._note_digest(index)
         self._counters.entries_applied += 1
         self._counters.commands_applied += len(outcomes)
         self.follower_clock.see(now, self.machine.now_ms)
@@ -146,10 +160,11 @@ class Replica:
 
     def skip(self, index: int) -> None:
         self.machine.skip(index)
+        self._note_digest(index)
 
     def apply_members(self, index: int, members: Members) -> None:
         # Members are not part of the state.
-        self.machine.skip(index)
+        self.skip(index)
         self._admission.removed = members.removed
         self._admission.on_change()
 
@@ -186,10 +201,16 @@ class Replica:
             raise WireError(
                 f"the snapshot of entry {index} contains the state of entry {machine.index}"
             )
-        self.digests.forget_own()
+        self.digests.forget_own(index)
         self.replay.on_snapshot(index)
         self.follower_clock.see(self._clock(), machine.now_ms)
         self.on_snapshot(index)
+
+    def _note_digest(self, index: int) -> None:
+        is_compared = index % digests.EVERY == 0 or index in self.digests.awaited
+        if is_compared and not self.replay.is_pending:
+            self.digests.note(index, self.machine.digest)
+            self.on_compared()
 
     def _follow_level(self) -> None:
         self._admission.level = level = self.machine.level

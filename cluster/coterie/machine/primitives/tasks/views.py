@@ -7,7 +7,7 @@ from typing import Any
 
 from msgspec import UNSET
 
-from coterie.api.failures import TASK_MESSAGES, with_message
+from coterie.api.failures import MESSAGES, TASK_MESSAGES, LastError, with_message
 from coterie.api.tasks import (
     BLOCKED,
     DELAYED,
@@ -89,7 +89,7 @@ def view_of_task(task: Task, jobs: Sequence[Job], now_ms: int) -> TaskView:
         attempts=runs[0].attempts if runs else 0,
         failures=runs[0].failures if runs else 0,
         max_failures=task.max_failures,
-        last_error=with_message(task.last_error, TASK_MESSAGES),
+        last_error=_last_error(task),
         worker_count=task.pool.workers_for(task.id),
         last_run=task.last_run,
         job=task.job,
@@ -152,3 +152,9 @@ def _view_of_schedule(timing: TaskTiming) -> ScheduleView:
         jitter_ms=schedule.jitter_ms,
         paused=timing.paused,
     )
+
+
+def _last_error(task: Task) -> LastError | None:
+    error = task.last_error
+    # A worker can report the code of a refusal too, which is then not about the job of this schedule.
+    return with_message(error, MESSAGES if error and error.worker else TASK_MESSAGES)
