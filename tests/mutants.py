@@ -17,13 +17,16 @@ import gc
 import hashlib
 import importlib
 import itertools
+import math
 import multiprocessing
 import os
 import pickle
+import random
 import re
 import resource
 import signal
 import subprocess
+import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -91,6 +94,10 @@ class Mutations(MutationVisitor):
         return node in self._log_texts or super()._skip_node_and_children(node)
 
 
+Candidates = dict[str, Callable[[], Mutant]]
+"""By the name of a mutant, the function that creates it."""
+
+
 def mutants_of(path: Path) -> Iterator[tuple[str, Callable[[], Mutant]]]:
     """Yield the name of each mutant of a file, and a function that creates it, which is slow."""
     source, visitor = path.read_text(encoding="utf-8"), Mutations()
@@ -124,7 +131,7 @@ def changed_lines(diff_text: str) -> dict[Path, set[int]]:
     return lines
 
 
-def of_change(base: str) -> list[Mutant]:
+def of_change(base: str) -> Candidates:
     """Return the mutants of the lines that differ from a commit, also in files that git does not know yet."""
 
     def git(*arguments: str) -> str:
@@ -134,21 +141,29 @@ def of_change(base: str) -> list[Mutant]:
         git("diff", "--unified=0", "--no-color", "--src-prefix=a/", "--dst-prefix=b/", base)
     )
     new = [ROOT / name for name in git("ls-files", "--others", "--exclude-standard").splitlines()]
-    return [
-        create()
+    return {
+        name: create
         for path in sorted({*changed, *new})
         if path.suffix == ".py"
         and "do not edit" not in path.read_text(encoding="utf-8")[:200].lower()
         for name, create in mutants_of(path)
         if path in new or int(name.split(":")[1]) in changed[path]
-    ]
+    }
 
 
-def find(names: list[str]) -> list[Mutant]:
+def sample(path: Path, seed: int) -> Candidates:
+    """Return all mutants of a file or a folder, in random order."""
+    files = sorted(path.rglob("*.py")) if path.is_dir() else [path]
+    found = [mutant for file in files for mutant in mutants_of(file)]
+    random.Random(seed).shuffle(found)
+    return dict(found)
+
+
+def find(names: list[str]) -> Candidates:
     """Return the mutants with these names."""
     paths = {PACKAGE / name.partition(":")[0] for name in names}
     found = {name: create for path in paths for name, create in mutants_of(path)}
-    return [found[name]() for name in names]
+    return {name: found[name] for name in names}
 
 
 def diff(mutant: Mutant) -> str:
@@ -314,6 +329,13 @@ def main() -> None:
     parser.add_argument("names", nargs="*", help="run these mutants instead of those of a change")
     parser.add_argument("--base", default="HEAD", help="mutate what differs from this commit")
     parser.add_argument(
+        "--sample", help="mutate this file or folder of cluster/coterie instead, in random order"
+    )
+    parser.add_argument("--seed", type=int, default=0, help="selects the order of --sample")
+    parser.add_argument(
+        "--minutes", type=float, default=math.inf, help="start no further mutant after this time"
+    )
+    parser.add_argument(
         "--tests",
         type=Path,
         action="append",
@@ -324,25 +346,35 @@ def main() -> None:
         "--seconds", type=float, default=20, help="the tests of one mutant may take this long"
     )
     arguments = parser.parse_args()
+    deadline = time.monotonic() + 60 * arguments.minutes
 
     for name in LIBRARIES:
         importlib.import_module(name)
-    mutants = find(arguments.names) if arguments.names else of_change(arguments.base)
-    sources = sorted({mutant.path for mutant in mutants})
+    if arguments.names:
+        mutants = find(arguments.names)
+    elif arguments.sample:
+        mutants = sample(PACKAGE / arguments.sample, arguments.seed)
+    else:
+        mutants = of_change(arguments.base)
+    sources = sorted({PACKAGE / name.partition(":")[0] for name in mutants})
     files = [file.resolve() for file in arguments.tests]
     files = files or sorted({file for source in sources for file in test_files(source)})
     print(f"{len(mutants)} mutants in {len(sources)} files; {len(files)} files of tests")
     tests = list(measured_tests(sources, files))
-    killed = 0
-    for mutant in mutants:
+    killed = survived = 0
+    for create in mutants.values():
+        if time.monotonic() > deadline:
+            break
+        mutant = create()
         selected = select(mutant, tests, arguments.seconds)
         if test := killer(mutant, selected):
             killed += 1
             print(f"{mutant.name} is killed by {test.name}")
         else:
+            survived += 1
             print(f"{mutant.name} SURVIVES {len(selected)} tests\n{diff(mutant)}")
             print(f"replay: make mutants ARGS={mutant.name}\n")
-    print(f"{killed} killed, {len(mutants) - killed} to read")
+    print(f"{killed} killed, {survived} to read, {len(mutants) - killed - survived} not run")
 
 
 if __name__ == "__main__":
