@@ -1918,3 +1918,28 @@ def dies_and_comes_back(group: Group, stop_at: int) -> None:
     group.start("b")
     group.until(group.is_level)
     assert group.machine("b").log == group.machine("c").log
+
+
+def test_a_power_loss_during_an_install_leaves_no_conflicting_tail(make: Make) -> None:
+    """The old log of b is longer than the snapshot. It is kept without it, or removed with it."""
+    source = make(settings=SMALL)
+    far_behind(source, count=25)
+    source.elect("c")
+    source.commit(*numbered(25))
+    head, data = state_file(source, "c")
+    assert head.term > 1
+    old, new = (1, head.index + 5, 1), (head.index, head.index, head.term)
+    found = set()
+    for stop_at in itertools.count():
+        group = make()
+        alone(group, "b")
+        group.inject("a", "b", append(1, 0, *[1] * (head.index + 4)))
+        group.step()
+        group.disk("b").stop_at = group.disk("b").operations + stop_at
+        group.inject("c", "b", Snapshot(term=head.term, beat=1, head=head, offset=0, data=data))
+        group.step()
+        if "b" in group.running:
+            break
+        engine = group.start("b")
+        found.add((engine.applied_index, engine.last_index, engine.term_at(engine.last_index)))
+    assert found == {old, new}
