@@ -9,6 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+	"unsafe"
 )
 
 // These tests run in the virtual time of testing/synctest, so their durations are exact.
@@ -85,6 +86,55 @@ func TestALeaseEndsWithoutItsTimer(t *testing.T) {
 		time.Sleep(9 * time.Second)
 		if err := h.Err(); !errors.Is(err, ErrLost) || context.Cause(h.ctx) != err {
 			t.Errorf("Err is %v, and the cause is %v", err, context.Cause(h.ctx))
+		}
+	})
+}
+
+// ago returns a time whose two clocks have advanced by these durations since. Package time cannot
+// create one, so this changes the field that has the monotonic reading.
+func ago(t *testing.T, wall, monotonic time.Duration) time.Time {
+	now := time.Now()
+	then := now.Add(-wall)
+	(*struct {
+		_         uint64
+		monotonic time.Duration
+	})(unsafe.Pointer(&then)).monotonic += wall - monotonic
+	if now.Sub(then) != monotonic || now.Sub(then.Round(0)) != wall {
+		t.Fatal("the layout of time.Time has changed; update this function")
+	}
+	return then
+}
+
+// Virtual time has only one clock, so this test reads the real ones.
+func TestALeaseCountsTheTimeInWhichTheMachineSlept(t *testing.T) {
+	for name, c := range map[string]struct {
+		wall, monotonic time.Duration
+		want            error
+	}{
+		"short sleep":         {time.Minute, 0, nil},
+		"long sleep":          {time.Hour, 0, ErrLost},
+		"wall clock set back": {0, time.Hour, ErrLost},
+	} {
+		l := newLease(t.Context(), "test", term{ago(t, c.wall, c.monotonic), time.Hour}, nil)
+		if err := l.hold(t.Context()).Err(); !errors.Is(err, c.want) {
+			t.Errorf("%s: Err is %v; want %v", name, err, c.want)
+		}
+	}
+}
+
+func TestALeaseIsCancelledSoonAfterTheMachineWakes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		l := newLease(t.Context(), "test", term{start, ttl}, nil)
+		go l.watch()
+		synctest.Wait()
+		// In a sleep, the lease gets older while its timer stands still.
+		l.mu.Lock()
+		l.term.sent = start.Add(-ttl)
+		l.mu.Unlock()
+		<-l.ctx.Done()
+		if got := time.Since(start); got > 250*time.Millisecond {
+			t.Errorf("cancelled after %v", got)
 		}
 	})
 }

@@ -7,10 +7,11 @@ import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
 import { test } from "node:test";
 import { Client, LostError, UnavailableError } from "../src/index.js";
-import { usableMs } from "../src/lease.js";
+import { Hold, Lease, usableMs } from "../src/lease.js";
 import { fromPayload, operation, rawOperation, toPayload } from "../src/operations.js";
 import { parseEndpoints, shuffled } from "../src/platform/endpoints.js";
 import { createLookup } from "../src/platform/resolver.js";
+import type { Connection } from "../src/rpc/connection.js";
 import { serverSentEvents } from "../src/rpc/http.js";
 import { Link } from "../src/rpc/link.js";
 import type { Attempt } from "../src/rpc/transport.js";
@@ -94,6 +95,29 @@ test("the clock includes sleep, and never goes back", (t) => {
   wallMs += 60_000;
   assert.equal(Math.round(now() - before), 60_000);
 });
+
+for (const noticedBy of ["token", "signal"]) {
+  test(`a lease counts the time in which the machine slept: ${noticedBy}`, async (t) => {
+    let wallMs = Date.now();
+    t.mock.method(Date, "now", () => wallMs);
+    t.mock.timers.enable({ apis: ["setTimeout"] });
+    const silent = { closed: new AbortController().signal, send: () => new Promise(() => {}) };
+    const lease = new Lease(silent as unknown as Connection, {
+      subject: "session a",
+      ttlMs: 600_000,
+      sentAt: now(),
+      renewal: () => operation("renewSession", { id: "a", session: "b" }),
+    });
+    const lock = new Hold(lease, "lock a", [1]).expose({});
+    wallMs += 300_000;
+    assert.equal(lock.token, 1);
+    wallMs += 300_000;
+    if (noticedBy === "token") assert.throws(() => lock.token, LostError);
+    else t.mock.timers.tick(250);
+    await new Promise(setImmediate);
+    assert.ok(lock.signal.reason instanceof LostError);
+  });
+}
 
 test("a timer can be longer than setTimeout allows", (t) => {
   t.mock.timers.enable({ apis: ["setTimeout"] });
