@@ -28,8 +28,9 @@ from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
 from coterie.node import old_backups
 from coterie.node.garbage import dismantle
-from coterie.replication.base import MEMBERS, REGULAR
+from coterie.replication.base import MEMBERS, REGULAR, fit_journal
 from coterie.replication.engine import FirstState
+from coterie.replication.guard import EngineFault
 from coterie.storage.backups import (
     BackupInfo,
     BackupInvalid,
@@ -313,7 +314,7 @@ def _reading(folder: Path) -> Iterator[None]:
         yield
     except OtherFormat as error:
         raise FolderUnusable(f"{folder}: {error}") from error
-    except (IdentityMismatch, JournalCorrupt, SnapshotCorrupt, ValueError) as error:
+    except (EngineFault, IdentityMismatch, JournalCorrupt, SnapshotCorrupt, ValueError) as error:
         raise FolderUnusable(
             f"{folder}: the folder cannot be read; leave it out, and use those of other nodes, or a "
             f"backup\nIts node would report: {error}"
@@ -335,11 +336,10 @@ class SavedFolder:
         self._identity = Identity.read(disk)
         self._journal = Journal.open(disk, newest=self._identity.segment)
         self._snapshots = SnapshotStore(disk)
-        latest = self._snapshots.latest
-        self.end = max(
-            (0, 0) if latest is None else (latest.term, latest.index),
-            (self._journal[-1][2], self._journal[-1][1]) if self._journal else (0, 0),
-        )
+        # As at the start of a node, because the journal may not continue the snapshot.
+        fit_journal(self._journal, self._snapshots.latest)
+        _, index, term = self._journal[-1]
+        self.end = term, index
         """Term and position of the last entry."""
         if self.end <= (0, 1):
             raise FolderUnusable(f"{folder}: the node has no data; use the folder of another one")

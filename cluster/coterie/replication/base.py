@@ -74,6 +74,50 @@ class EngineSettings:
     transfer_lag_max: int = 1_000
 
 
+def fit_journal(journal: Journal, snapshot: SnapshotHead | None) -> None:
+    """Make the journal continue at the end of the snapshot, or raise EngineFault (G3, G5)."""
+    if snapshot is None:
+        if len(journal) == 0:
+            # The first entry is never sent.
+            journal.add(NO_OP, 1, 0)
+        elif journal[0][1] != 1:
+            raise EngineFault(
+                f"the journal starts at entry {journal[0][1]}, but there is no snapshot of "
+                "the earlier entries: the data folder is incomplete; replace this node"
+            )
+        return
+    if snapshot.term > journal.getCurrentTerm():
+        raise EngineFault(
+            f"the newest snapshot ends in term {snapshot.term} but the stored term is "
+            f"{journal.getCurrentTerm()}: the data folder is damaged; replace this node"
+        )
+    if len(journal):
+        first = journal[0][1]
+        if first > snapshot.index:
+            raise EngineFault(
+                f"the journal starts at entry {first}, after the end of the newest snapshot "
+                f"({snapshot.index}): the data folder is incomplete; replace this node"
+            )
+        position = snapshot.index - first
+        if position < len(journal) and journal[position][2] == snapshot.term:
+            if position > 1:
+                journal.deleteEntriesTo(position - 1)
+            return
+        # The node stopped after a received snapshot was renamed and before its journal was
+        # synced.
+    restart_journal(journal, snapshot)
+
+
+def restart_journal(journal: Journal, snapshot: SnapshotHead) -> None:
+    """Start a new log after a snapshot.
+
+    An empty command replaces the last entry of the snapshot. It is the first entry of the log,
+    and the first entry is never sent: a follower that needs it gets the snapshot.
+    """
+    journal.clear()
+    journal.add(NO_OP, snapshot.index, snapshot.term)
+
+
 class EngineBase(syncobj.SyncObj):
     """The part of a Raft member that does not depend on the others."""
 
@@ -115,7 +159,7 @@ class EngineBase(syncobj.SyncObj):
         self._leader_seen_at = float("-inf")
         self._answer_beat = 0
         # Before the base class, whose constructor reads all properties.
-        self._fit_journal()
+        fit_journal(journal, snapshots.latest)
         conf = SyncObjConf(
             autoTick=False,
             password=None,
@@ -266,49 +310,6 @@ class EngineBase(syncobj.SyncObj):
             command, index, _ = journal[position]
             self._note_members(index, command)
         self._follow_members()
-
-    def _fit_journal(self) -> None:
-        """Make the journal continue at the end of the snapshot, or raise an error (G3, G5)."""
-        journal, snapshot = self.journal, self.snapshots.latest
-        if snapshot is None:
-            if len(journal) == 0:
-                # The first entry is never sent.
-                journal.add(NO_OP, 1, 0)
-            elif journal[0][1] != 1:
-                raise EngineFault(
-                    f"the journal starts at entry {journal[0][1]}, but there is no snapshot of "
-                    "the earlier entries: the data folder is incomplete; replace this node"
-                )
-            return
-        if snapshot.term > journal.getCurrentTerm():
-            raise EngineFault(
-                f"the newest snapshot ends in term {snapshot.term} but the stored term is "
-                f"{journal.getCurrentTerm()}: the data folder is damaged; replace this node"
-            )
-        if len(journal):
-            first = journal[0][1]
-            if first > snapshot.index:
-                raise EngineFault(
-                    f"the journal starts at entry {first}, after the end of the newest snapshot "
-                    f"({snapshot.index}): the data folder is incomplete; replace this node"
-                )
-            position = snapshot.index - first
-            if position < len(journal) and journal[position][2] == snapshot.term:
-                if position > 1:
-                    journal.deleteEntriesTo(position - 1)
-                return
-            # The node stopped after a received snapshot was renamed and before its journal was
-            # synced.
-        self._restart_journal(snapshot)
-
-    def _restart_journal(self, snapshot: SnapshotHead) -> None:
-        """Start a new log after a snapshot.
-
-        An empty command replaces the last entry of the snapshot. It is the first entry of the log,
-        and the first entry is never sent: a follower that needs it gets the snapshot.
-        """
-        self.journal.clear()
-        self.journal.add(NO_OP, snapshot.index, snapshot.term)
 
     # ---- members: G14
 

@@ -13,7 +13,7 @@ from typing import Any
 from pysyncobj.config import SERIALIZER_STATE
 
 from coterie.api.schema.levels import LevelNotSupported
-from coterie.replication.base import EngineBase
+from coterie.replication.base import EngineBase, restart_journal
 from coterie.replication.guard import SnapshotTransfer, check_committed
 from coterie.replication.library import Peer
 from coterie.storage.background import Background
@@ -262,7 +262,7 @@ class CatchUp(EngineBase):
         # Also the entries after the snapshot: this log is replaced, but other logs may contain
         # them.
         self._fail_waiting()
-        self._restart_journal(received)
+        restart_journal(self.journal, received)
         self._SyncObj__raftLastApplied = received.index
         self._SyncObj__raftCommitIndex = max(self.commit_index, received.index)
         self.journal.setRaftCommitIndex(self.commit_index)
