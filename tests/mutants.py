@@ -300,6 +300,7 @@ def select(mutant: Mutant, tests: list[Test], seconds: float) -> list[Test]:
     """Return the tests that execute the statement: first those of its module, fastest first.
 
     The other tests of its module follow, because they may use a cached result of the statement.
+    `seconds` limits only the tests of other modules.
     """
     file = mutant.name.partition(":")[0]
     in_file = [test for test in tests if file in test.lines]
@@ -308,7 +309,9 @@ def select(mutant: Mutant, tests: list[Test], seconds: float) -> list[Test]:
         found = [test for test in in_file if test.name != IMPORT]
     own = str(Path("tests", file).with_name(f"test_{mutant.path.name}"))
     found.sort(key=lambda test: (not test.name.startswith(own), test.seconds))
-    totals = itertools.accumulate(test.seconds for test in found)
+    totals = itertools.accumulate(
+        0 if test.name.startswith(own) else test.seconds for test in found
+    )
     found = found[: 1 + sum(total < seconds for total in totals)]
     return found + [test for test in tests if test.name.startswith(own) and test not in found]
 
@@ -343,7 +346,7 @@ def main() -> None:
         help="a file of tests to use instead of those of the changed packages; can be repeated",
     )
     parser.add_argument(
-        "--seconds", type=float, default=20, help="the tests of one mutant may take this long"
+        "--seconds", type=float, default=20, help="time for the tests of other modules, per mutant"
     )
     arguments = parser.parse_args()
     deadline = time.monotonic() + 60 * arguments.minutes
