@@ -435,6 +435,28 @@ def test_an_append_of_an_old_term_is_answered_with_the_term(make: Make) -> None:
     assert group.engine("b").leader == "a"
 
 
+@pytest.mark.parametrize(
+    "message",
+    [
+        append(1, 0, 2, 2, commit=3, term=2),
+        Snapshot(term=2, beat=1, head=SnapshotHead(3, 1), offset=0, data=b""),
+        VoteRequest(term=2, last_index=9, last_term=2, handover=True),
+    ],
+    ids=["append", "snapshot", "vote"],
+)
+def test_a_request_of_an_old_term_changes_nothing(make: Make, message: frames.RaftMessage) -> None:
+    group = make()
+    alone(group)
+    engine = group.engine("b")
+    group.inject("a", "b", append(1, 0, 1, 1, commit=2, term=3))
+    group.step()
+    group.inject("c", "b", message)
+    group.step()
+    assert (engine.leader, engine.voted_for) == ("a", None)
+    assert (engine.commit_index, engine.term_at(3)) == (2, 1)
+    assert [p.message for p in group.sent_by("b") if p.target == "c"] == [TermNotice(term=3)]
+
+
 # ---- snapshot messages and the commit index: G5 ---------------------------------------------
 
 
@@ -645,6 +667,17 @@ def test_a_prevote_is_not_granted_to_a_log_that_is_behind(make: Make) -> None:
     group.inject("c", "b", request)
     group.step()
     assert group.sent[mark:] == []
+
+
+@pytest.mark.parametrize("size", [2, 3, 4, 5])
+def test_only_a_majority_starts_an_election(make: Make, size: int) -> None:
+    group = make(size)
+    for name in group.names[size // 2 :]:
+        group.crash(name)
+    group.run(2.0)
+    assert {group.engine(name).term for name in group.running} == {0}
+    group.start(group.names[-1])
+    group.until(lambda: group.leader)
 
 
 def test_a_prevote_in_an_old_term_gets_the_current_term(make: Make) -> None:
@@ -1920,20 +1953,23 @@ def dies_and_comes_back(group: Group, stop_at: int) -> None:
     assert group.machine("b").log == group.machine("c").log
 
 
-def test_a_power_loss_during_an_install_leaves_no_conflicting_tail(make: Make) -> None:
-    """The old log of b is longer than the snapshot. It is kept without it, or removed with it."""
+@pytest.mark.parametrize("longer_by", [-1, 0, 5])
+def test_a_power_loss_during_an_install_leaves_no_conflicting_tail(
+    make: Make, longer_by: int
+) -> None:
+    """The old log of b is from an earlier term. A start has either this log or the snapshot."""
     source = make(settings=SMALL)
     far_behind(source, count=25)
     source.elect("c")
     source.commit(*numbered(25))
     head, data = state_file(source, "c")
     assert head.term > 1
-    old, new = (1, head.index + 5, 1), (head.index, head.index, head.term)
+    old, new = (1, head.index + longer_by, 1), (head.index, head.index, head.term)
     found = set()
     for stop_at in itertools.count():
         group = make()
         alone(group, "b")
-        group.inject("a", "b", append(1, 0, *[1] * (head.index + 4)))
+        group.inject("a", "b", append(1, 0, *[1] * (head.index + longer_by - 1)))
         group.step()
         group.disk("b").stop_at = group.disk("b").operations + stop_at
         group.inject("c", "b", Snapshot(term=head.term, beat=1, head=head, offset=0, data=data))

@@ -327,14 +327,17 @@ def test_a_single_node_serves_a_read_at_once_but_not_before_it_is_applied() -> N
     assert served(reads, 7, "") == []
 
 
+@pytest.mark.parametrize("beat", [0, 10])
 @pytest.mark.parametrize(("peers", "needed"), [("b", 1), ("bc", 1), ("bcd", 2), ("bcde", 2)])
-def test_a_read_waits_for_a_majority_that_counts_the_leader(peers: str, needed: int) -> None:
+def test_a_read_waits_for_a_majority_that_counts_the_leader(
+    peers: str, needed: int, beat: int
+) -> None:
     """Groups of 2, 3, 4 and 5 nodes."""
-    reads = ReadIndex(beat=10)
+    reads = ReadIndex(beat=beat)
     Read(reads, 7)
     for count, peer in enumerate(peers[:needed], start=1):
         assert served(reads, 9, peers) == []
-        reads.echo(peer, 11)
+        reads.echo(peer, beat + 1)
         assert bool(served(reads, 9, peers)) is (count == needed)
 
 

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import random
 from collections.abc import Callable
 
 import msgspec
 import pytest
 
-from coterie.replication.engine import EngineSettings
+from coterie.replication.engine import EngineSettings, FirstState
 from coterie.replication.guard import EngineFault
-from coterie.wire.frames import Append, AppendResponse, TermNotice, VoteResponse
+from coterie.wire.frames import Append, AppendResponse, SnapshotHead, TermNotice, VoteResponse
 from coterie.wire.members import Member, Members, decode_members, encode_members
-from tests.replication.group import Group, Make, carries, numbered
+from jepsen.simulation.disk import Stopped
+from tests.replication.group import Group, Make, carries, founders_of, numbered
 from tests.walks import mostly_long
 
 
@@ -289,6 +292,34 @@ def test_only_an_empty_node_founds_a_cluster(make: Make) -> None:
     assert [group.engine(name).members for name in "bc"] == [founders] * 2
     with pytest.raises(EngineFault, match="empty data folder"):
         group.engine("a").found(founders)
+
+
+def test_a_node_with_only_members_or_only_entries_founds_no_cluster(make: Make) -> None:
+    group = make(3, founders=2)
+    group.inject("a", "c", Append(1, 1, 1, 1, 0, ((2, 1, b"\x00x"),)))
+    group.step()
+    for name in "ac":
+        with pytest.raises(EngineFault, match="empty data folder"):
+            group.engine(name).found(founders_of(name))
+
+
+def test_a_power_loss_leaves_a_restored_node_empty_or_complete(make: Make) -> None:
+    """It is complete once `found` has returned."""
+    founders = founders_of("a")
+    state = FirstState(SnapshotHead(50, 7), [b'[50, "x"]'], [(50, "x")])
+    empty, complete = (None, 1, []), (founders, 50, [b"x"])
+    for stop_at in itertools.count():
+        group, has_returned = make(1, founders=0), False
+        group.disk("a").stop_at = group.disk("a").operations + stop_at
+        with contextlib.suppress(Stopped):
+            group.engine("a").found(founders, state)
+            has_returned = True
+        engine = group.restart("a")
+        found = engine.members, engine.last_index, group.machine("a").payloads
+        assert found in (empty, complete)
+        if has_returned:
+            break
+    assert found == complete
 
 
 def test_a_demotion_that_is_not_committed_blocks_no_election(make: Make) -> None:
