@@ -8,13 +8,13 @@ from coterie.wire import snapshot
 from jepsen.simulation.backups import written
 
 
-def backup_of(machine: Machine) -> bytes:
+def backup_of(machine: Machine, *, term: int = 1) -> bytes:
     """Return a backup of a state."""
     info = BackupInfo(
         cluster="simulation",
         node="n1",
         index=machine.index,
-        term=1,
+        term=term,
         last_token=machine.tokens.last,
         level=machine.level,
         wall_ms=machine.core.wall_ms,

@@ -88,3 +88,9 @@ def test_a_folder_without_its_newest_snapshot_is_refused(tmp_path: Path, in_snap
     folder = save(tmp_path / "a", [1, 1, 1, 1, 1], in_snapshot=in_snapshot, compacted=3)
     with pytest.raises(FolderUnusable, match=r"leave it out.*\n.*journal starts at entry 4"):
         recovered(folder)
+
+
+def test_a_folder_without_entries_is_refused(tmp_path: Path) -> None:
+    """The recovered cluster would be empty."""
+    with pytest.raises(FolderUnusable, match="the node has no data"):
+        recovered(save(tmp_path / "a", []))
