@@ -225,7 +225,8 @@ class Access(Primitive):
 
     def _dump_roles(self) -> WeightedRows:
         for role, rights in self.roles.names.items():
-            yield 1 + len(rights), [*msgspec.structs.astuple(self.roles.view(role, 0))]
+            view = self.roles.view(role, 0)
+            yield 1 + len(rights), [getattr(view, name) for name in _RoleRecord.__struct_fields__]
 
     def _load_roles(self, records: Iterable[_RoleRecord], restoring: Restoring) -> None:
         for record in records:
