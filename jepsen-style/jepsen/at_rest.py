@@ -27,7 +27,7 @@ KEPT: Final[Mapping[str, str]] = {
     # A node: members, the log, and what it knows about its peers.
     "Capacity": "promotable",
     "Counters": "sync_buckets",
-    "Digests": "_own awaited",
+    "Digests": "_own awaited _agreed_at",
     "Engine": (
         "journal _peers _followed _voters _learners _votes _SyncObj__raftLog _SyncObj__properies "
         "_SyncObj__otherNodes _SyncObj__readonlyNodes _SyncObj__connectedNodes "

@@ -10,6 +10,7 @@ from unittest import mock
 import pytest
 
 from coterie.api.jobs import PutJob
+from coterie.errors import NotReady
 from coterie.machine.kernel.tokens import Tokens
 from coterie.node import digests
 from coterie.node.recovery import back_up_newest
@@ -159,6 +160,28 @@ def test_a_node_that_catches_up_with_other_results_answers_no_client(make: Make)
     asks = [nodes.submit("c", PutJob("mail", b"")), nodes.read("c")]
     nodes.until(lambda: all(ask.is_over for ask in asks))
     assert all(ask.error for ask in asks)
+
+
+@pytest.mark.parametrize("faulty", "ab")
+def test_two_nodes_that_differ_wait_for_the_third(make: Make, faulty: str) -> None:
+    """Each could grant the same lock. After the decision, the third may fail again."""
+    nodes, healthy = make(), "ab".replace(faulty, "")
+    nodes.elect("a")
+    nodes.crash("c")
+    nodes[faulty].machine.tokens.last += 100
+    nodes.session("a")
+    nodes.run(1.5)
+    for name in "ab":
+        with pytest.raises(NotReady, match="too few nodes run"):
+            nodes.session(name)
+        with pytest.raises(ValueError, match="too few nodes run"):
+            nodes[name].replica.dump()
+    nodes.start("c")
+    nodes.until(lambda: nodes[faulty].replica.digests.is_diverged)
+    nodes.run(2.0)
+    nodes.crash("c")
+    nodes.run(3.0)
+    nodes.session(healthy)
 
 
 def test_an_unchecked_replay_outvotes_no_node(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:

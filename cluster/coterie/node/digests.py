@@ -11,13 +11,18 @@ node that was behind is compared with the past of the others, even if all have r
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 
 logger = logging.getLogger(__name__)
 
 DIVERGED = (
     "the state of this node differs from that of most nodes: during an upgrade, install their version on it, "
     "even if you have to go back; otherwise restart it, and replace it if it differs again"
+)
+
+DISPUTED = (
+    "the state of this node differs from that of another one, and too few nodes run to decide which is "
+    "right: start all other nodes; during an upgrade, with the earlier version"
 )
 
 EVERY = 256
@@ -33,15 +38,21 @@ class Digests:
         newest: position and digest that this node reports to the others.
         awaited: the digests of peers at positions that this node has not reached, by position and peer.
         differing: the peers with another digest, and the position at which this was found.
-        is_diverged: at the last `judge`, most nodes had another digest.
+        verdict: why this node must not serve clients, DIVERGED or DISPUTED; None if it may.
     """
 
     def __init__(self) -> None:
         self.newest = (0, "")
         self.awaited: dict[int, dict[str, str]] = {}
         self.differing: dict[str, int] = {}
-        self.is_diverged = False
+        self.verdict: str | None = None
+        self._agreed_at: dict[str, int] = {}
         self._own: dict[int, str] = {}
+
+    @property
+    def is_diverged(self) -> bool:
+        """Whether most nodes had another digest at the last `judge`."""
+        return self.verdict == DIVERGED
 
     def note(self, index: int, digest: str) -> None:
         """Process the digest of this node at a multiple of `EVERY`, or at an awaited position."""
@@ -66,23 +77,41 @@ class Digests:
         elif own := applied[1] if index == applied[0] else self._own.get(index):
             self._compare(peer, index, own, digest)
 
-    def judge(self, peers: Collection[str]) -> bool:
-        """Update `is_diverged`, given all other members; return whether it has changed."""
+    def judge(self, peers: Collection[str], is_connected: Callable[[str], bool]) -> bool:
+        """Update `verdict`, given all other members; return whether it has changed."""
         for removed in self.differing.keys() - peers:
             del self.differing[removed]
-        if self.is_diverged == (2 * len(self.differing) > len(peers) + 1):
+        verdict = self._verdict(peers, is_connected) if self.differing else None
+        if verdict == self.verdict:
             return False
-        self.is_diverged = not self.is_diverged
-        if self.is_diverged:
+        self.verdict = verdict
+        if verdict:
             logger.critical(
-                "%s: other digests than on %s", DIVERGED, ", ".join(sorted(self.differing))
+                "%s: other digests than on %s", verdict, ", ".join(sorted(self.differing))
             )
         else:
-            logger.warning("the state of this node is equal to that of the other nodes again")
+            logger.warning("the state of this node is no longer in doubt")
         return True
+
+    def _verdict(self, peers: Collection[str], is_connected: Callable[[str], bool]) -> str | None:
+        half = (len(peers) + 1) / 2
+        if len(self.differing) > half:
+            return DIVERGED
+        # Two nodes with different states can still commit entries, and each could grant the same lock.
+        disputed = [index for peer, index in self.differing.items() if is_connected(peer)]
+        if not disputed:
+            return None
+        # A connected peer counts until it differs, so that one faulty node does not interrupt the others.
+        agreeing = sum(
+            is_connected(peer) or self._agreed_at.get(peer, 0) >= max(disputed)
+            for peer in peers
+            if peer not in self.differing
+        )
+        return None if 1 + agreeing > half else DISPUTED
 
     def _compare(self, peer: str, index: int, own: str, digest: str) -> None:
         if own == digest:
+            self._agreed_at[peer] = max(index, self._agreed_at.get(peer, 0))
             if peer in self.differing and index >= self.differing[peer]:
                 del self.differing[peer]
         elif peer not in self.differing:

@@ -12,7 +12,6 @@ from coterie.api.schema import levels
 from coterie.api.schema.base import Command
 from coterie.node.capacity import PROCESS_BYTES, Capacity, Report
 from coterie.node.clock import WallClock
-from coterie.node.digests import DIVERGED
 from coterie.node.founding import Founding
 from coterie.node.leadership import Leadership
 from coterie.node.membership import MembersAdmin
@@ -93,8 +92,8 @@ class Health:
         replica = self._replica
         if self.is_draining:
             raise shutting_down()
-        if replica.digests.is_diverged:
-            raise errors.NotReady(DIVERGED)
+        if replica.digests.verdict:
+            raise errors.NotReady(replica.digests.verdict)
         if not replica.is_member:
             raise errors.NotReady(self._why_not_a_member(self._clock()))
         if (machine := replica.machine).level < replica.first_level:
@@ -205,7 +204,7 @@ class Health:
         After a restart, until the node has caught up, this is the age of the last applied entry.
         """
         now = self._clock()
-        if self._replica.digests.is_diverged or self._replica.replay.is_pending:
+        if self._replica.digests.verdict or self._replica.replay.is_pending:
             return None
         if self._engine.is_settled_leader:
             return int((now - self.round_at) * 1000) if self._is_stalled(now) else 0
@@ -309,8 +308,8 @@ class Health:
         engine = self._engine
         if self.is_draining:
             return "shutting down"
-        if self._replica.digests.is_diverged:
-            return DIVERGED
+        if self._replica.digests.verdict:
+            return self._replica.digests.verdict
         if self._is_stalled(now):
             stalled_ms = int((now - self.round_at) * 1000)
             return (

@@ -18,7 +18,6 @@ from coterie.api.schema.base import Command
 from coterie.machine.machine import Machine
 from coterie.node.capacity import Capacity
 from coterie.node.clock import WallClock
-from coterie.node.digests import DIVERGED
 from coterie.node.founding import Founding
 from coterie.node.health import Health
 from coterie.node.leadership import Leadership
@@ -452,7 +451,7 @@ class Node:
         self.requests.submit_renewals(now)
         if self.requests.has_new:
             self.requests.send_new(now)
-        if self._reads.has_new and not replica.digests.is_diverged:
+        if self._reads.has_new and not replica.digests.verdict:
             self._reads.ask_leader(now)
         if engine.tick_wanted or now >= self._tick_at:
             engine.tick(self._send_ahead)
@@ -530,8 +529,8 @@ class Node:
         without_leader = 0.0 if self.engine.leader is not None else now - self.leadership.lost_at
         if without_leader >= self.settings.no_leader_after:
             error = no_leader(definite=True)
-        elif self.replica.digests.is_diverged:
-            error = errors.NotReady(DIVERGED)
+        elif self.replica.digests.verdict:
+            error = errors.NotReady(self.replica.digests.verdict)
         self._reads.sweep(now, error)
         self._members.step(now)
         self._founding.step(now)
@@ -598,7 +597,7 @@ class Node:
     def _follow_state(self) -> None:
         """Complete the reads that have waited for the local state, and call the listeners."""
         replica = self.replica
-        if self._reads.has_confirmed and not replica.digests.is_diverged:
+        if self._reads.has_confirmed and not replica.digests.verdict:
             self._reads.serve()
         if replica.machine.index != self._notified_index:
             self._notified_index = replica.machine.index
@@ -620,13 +619,14 @@ class Node:
         )
 
     def _follow_digests(self) -> None:
-        """Stop serving and leading if the state of this node differs from that of most nodes."""
+        """Stop serving if the state of this node is in doubt, and also leading if most nodes have another."""
         digests = self.replica.digests
-        if digests.judge(self._peers.names):
+        if digests.judge(self._peers.names, self._peers.is_connected):
             self.engine.may_lead = not digests.is_diverged
             if digests.is_diverged:
                 self.replica.replay.forget()
-                detail = "the state of this node is wrong; repeat at another node"
+            if digests.verdict:
+                detail = "the state of this node may be wrong; repeat at another node"
                 self.requests.fail_clients(errors.Timeout(detail))
 
     def _consider_upgrade(self, now: float) -> None:

@@ -12,7 +12,7 @@ from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.machine import Machine
 from coterie.node import digests
 from coterie.node.clock import FollowerClock
-from coterie.node.digests import DIVERGED, Digests
+from coterie.node.digests import Digests
 from coterie.node.garbage import dismantle
 from coterie.node.replay import ReplayCheck
 from coterie.node.settings import Counters, NodeSettings
@@ -185,9 +185,9 @@ class Replica:
         admission.on_change()
 
     def dump(self) -> Iterable[bytes]:
-        if self.digests.is_diverged:
+        if self.digests.verdict:
             # After a restart, the last snapshot and the log may give the right state.
-            raise ValueError(DIVERGED)
+            raise ValueError(self.digests.verdict)
         return snapshot.save(self.machine)
 
     def decode(self, chunks: Iterable[bytes]) -> Machine:

@@ -68,7 +68,7 @@ class TestVerdicts:
         """A replacement with the new version would differ again."""
         nodes = [node("n1"), node("n2"), node("n3", diverged=True, version="2")]
         [reason] = judge(state(nodes=nodes), {})[1]
-        assert reason.startswith("n3 and n1 have different states, and both may serve")
+        assert reason.startswith("n3 and n1 have different states, and no majority")
         nodes[2]["why_not_ready"] = "its state differs"
         [reason] = judge(state(nodes=nodes), {})[1]
         assert reason.endswith("install 1 on n3, even if you have to go back")

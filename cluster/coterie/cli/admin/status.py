@@ -262,10 +262,11 @@ def _unfinished_changes(best: ClusterView) -> Iterator[Problem]:
 
 def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
     """Yield the problems that a node has reported about itself."""
-    if node.diverged and not node.why_not_ready:
+    is_outvoted = node.why_not_ready and (best.ready or node.id == best.node)
+    if node.diverged and not is_outvoted:
         yield Problem(
-            f"{node.id} and {best.node} have different states, and both may serve requests until most nodes "
-            "agree with one of them: start all other nodes; during an upgrade, with the earlier version",
+            f"{node.id} and {best.node} have different states, and no majority has decided which is "
+            "right: start all other nodes; during an upgrade, with the earlier version",
             "do not restart these two before",
         )
     elif node.diverged:
