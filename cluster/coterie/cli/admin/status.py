@@ -270,7 +270,9 @@ def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
             "do not restart these two before",
         )
     elif node.diverged:
-        advice = "restart it; if this comes back, replace it"
+        advice = (
+            "after an upgrade, go back; otherwise restart it, and replace it if this comes back"
+        )
         versions = {one.version for one in best.nodes if one.version and not one.diverged}
         if others := versions - {node.version}:
             advice = (
