@@ -673,7 +673,7 @@ class Model:
             assert live is not None
             live.ends_ms = self.clock.time_ms + live.ttl_ms
             response = tuple(self.to_stop(stops, not command.stops_at_once))
-            return Worked(command.pool, live.id, 0, (), response)
+            return Worked(command.pool, live.id, 0, (), tuple(TaskToken(*one) for one in response))
         if stops and isinstance(command, (FinishTasks, ReleaseTasks)):
             return self.each(command)
         if isinstance(command, LeavePool):
