@@ -354,7 +354,8 @@ async def test_a_failed_job_keeps_its_error_and_goes_to_its_dead_letter(
     def failed() -> Any:
         info = jobs.job(put.job, 0)
         assert info is not None
-        return info.tube, info.failures, info.last_error and info.last_error[:2]
+        error = info.last_error
+        return info.tube, info.failures, error and (error.type, error.message)
 
     [job] = await tube.reserve()
     await job.release()
