@@ -184,6 +184,25 @@ def test_two_nodes_that_differ_wait_for_the_third(make: Make, faulty: str) -> No
     nodes.session(healthy)
 
 
+@pytest.mark.parametrize("leader_dies", [False, True])
+def test_a_dispute_lasts_until_the_third_node_is_compared(make: Make, leader_dies: bool) -> None:
+    """Its connection alone shows nothing, because it still has to catch up."""
+    nodes = make()
+    nodes.elect("a")
+    nodes.crash("c")
+    nodes["b"].machine.tokens.last += 100
+    nodes.session("a")
+    nodes.run(1.5)
+    if leader_dies:
+        nodes.crash("a")
+        nodes.run(1.0)
+    nodes.start("c")
+    faulty = nodes["b"].replica.digests
+    nodes.until(lambda: faulty.verdict != digests.DISPUTED)
+    assert faulty.is_diverged
+    nodes.until(lambda: nodes["c"].status().ready or leader_dies)
+
+
 def test_an_unchecked_replay_outvotes_no_node(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(digests, "EVERY", 16)
     nodes = make()

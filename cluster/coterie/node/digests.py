@@ -98,12 +98,16 @@ class Digests:
         if len(self.differing) > half:
             return DIVERGED
         # Two nodes with different states can still commit entries, and each could grant the same lock.
-        disputed = [index for peer, index in self.differing.items() if is_connected(peer)]
+        disputed = [
+            index for peer, index in self.differing.items() if self.verdict or is_connected(peer)
+        ]
         if not disputed:
             return None
         # A connected peer counts until it differs, so that one faulty node does not interrupt the others.
+        # But once this node has stopped serving, only equal digests let it continue.
         agreeing = sum(
-            is_connected(peer) or self._agreed_at.get(peer, 0) >= max(disputed)
+            self._agreed_at.get(peer, 0) >= max(disputed)
+            or (is_connected(peer) and not self.verdict)
             for peer in peers
             if peer not in self.differing
         )
