@@ -100,7 +100,7 @@ def replay(log: Log, machine: Machine) -> Results:
 
 
 def _state_of(machine: Machine) -> bytes:
-    """Return the records of a snapshot. Their division into rows, and defaults that are left out, are no rules."""
+    """Encode the records of a snapshot, regardless of their division into rows and of omitted defaults."""
     head, *rows, _ = machine.dump()
     records = [
         (kind, msgspec.convert(record, RECORDS[kind], builtin_types=(bytes,)))

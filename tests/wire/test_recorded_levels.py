@@ -1,4 +1,4 @@
-"""This version and a later one keep what is recorded for each feature level; see `record_levels.py`."""
+"""Compare this version and a later one with the recorded files of each feature level; see `record_levels.py`."""
 
 from __future__ import annotations
 

@@ -316,7 +316,7 @@ class InvalidSetting(Refusal, frozen=True, tag=28):
     lengths_ms: tuple[int, ...] = ()
 
     def explanation(self) -> str:
-        """Return what is wrong with the field, and what to do."""
+        """Return the text of the problem, with its remedy."""
         return _SETTING_PROBLEMS[self.problem].format(*self.names, *map(roughly, self.lengths_ms))
 
     def detail(self) -> str:
