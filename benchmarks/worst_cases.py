@@ -404,7 +404,6 @@ def many_rooms_and_a_full_gate(s: State) -> None:
 
 def _job(at: int, **options: Any) -> jobs.PutJob:
     """Return a job with every feature that has an index."""
-    letter = jobs.DeadLetter("dead", 1)
     return jobs.PutJob(
         "t",
         b"",
@@ -412,7 +411,7 @@ def _job(at: int, **options: Any) -> jobs.PutJob:
         key=f"k{at}",
         group=f"g{at % 1_000}",
         keep_ms=HOUR,
-        dead_letter=letter,
+        retry=jobs.Retry(1 + at % 2),
         **options,
     )
 
@@ -436,7 +435,8 @@ def a_pause_ends_for_all_workers(s: State) -> None:
     s.wait("the pause ends", HOUR)
     s.wait("the rate allows more", 1_000)
     s.wait("reservations time out", HOUR)
-    s.send([jobs.RetryJobs("t", "dead")] * 20)
+    s.send([jobs.RetryJobs("t")] * 10)
+    s.send(repeat(jobs.RetryJobs("t", ids=tuple(range(1, total))[-limits.JOB_IDS_MAX :])), "by id")
 
 
 @case(
@@ -445,7 +445,7 @@ def a_pause_ends_for_all_workers(s: State) -> None:
     jobs.TouchJob,
     jobs.DeleteJob,
     jobs.ReleaseJob,
-    jobs.BuryJob,
+    jobs.FailJob,
     jobs.ReturnJob,
     jobs.KickJob,
     jobs.KickTube,
@@ -473,10 +473,10 @@ def a_large_tube(s: State) -> None:
     s.send(jobs.DeleteJob(*one) for one in held)
     s.send(jobs.ReturnJob(*one) for one in held)
     s.send(jobs.ReleaseJob(*one, error=ERROR) for one in held)
-    s.send(jobs.BuryJob(*one, error=ERROR, force=one[0] % 2 == 0) for one in held)
+    s.send(jobs.FailJob(*one, error=ERROR, force=one[0] % 2 == 0) for one in held)
     s.batches(jobs.ReleaseJob(*one, error=Failure("E")) for one in held)
     s.batches(map(_job, count(MANY)))
-    s.send([jobs.KickTube("t", limits.JOBS_PER_KICK_MAX)])
+    s.send([jobs.KickTube("t", MANY)])
     s.send([sessions.CloseSession(session)])
     s.wait("dates pass", 0, HOUR + limits.JOB_DATE_MARGIN_MS)
     s.wait("delays end", 2 * HOUR)
@@ -506,12 +506,14 @@ def waits_for_many_tubes(s: State) -> None:
 def suspects(s: State) -> None:
     total = len(s.range(MANY))
     s.build([jobs.PutJob("t", b"", ttr_ms=HOUR, retry=jobs.Retry(2))] * total)
-    s.build([jobs.ReserveJobs(("t",), limit=1_000, worker="dies")] * (1 + total // 1_000))
-    s.wait("their worker dies", HOUR)
+    for _ in range(2):
+        s.build([jobs.ReserveJobs(("t",), limit=1_000, worker="dies")] * (1 + total // 200))
+        s.wait("their worker dies", HOUR)
+        s.wait("they return", HOUR)
     reserve = jobs.ReserveJobs(("t",), limit=1_000, wait_ms=LONG, worker="next")
     [first] = s.send([reserve], "a suspect")
     s.build([reserve] * len(s.range(limits.WAITERS_PER_TUBE_MAX)))
-    s.send([jobs.PutJob("t", b"")] * 20, "for blocked waiters")
+    s.send([jobs.PutJob("t", b"")] * 20, "for waiters with a suspect")
     s.send([jobs.DeleteJob(first.jobs[0].job, first.jobs[0].token)], "of a suspect")
 
 

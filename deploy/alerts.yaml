@@ -223,7 +223,16 @@ groups:
         annotations:
           summary: Tube {{ $labels.tube }} is {{ $value | humanizeDuration }} behind.
           description: >-
-            It has too few workers, is paused, is at its rate, or has dead letters. See `coterie jobs tube`.
+            It has too few workers, is paused, is at its rate, or has a blocked group or waiting suspects. See `coterie jobs tube`.
+
+      - alert: CoterieTubeFailing
+        # The average keeps the alert steady if about half of the attempts fail.
+        expr: quantile by (job, tube) (0.5, avg_over_time(coterie_tube_failing[2m])) > 0.5
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Most attempts in tube {{ $labels.tube }} fail, or many of its jobs keep failing.
+          description: "`coterie jobs failures` shows the errors. After a fix, `coterie jobs retry` ends the backoffs."
 
       - alert: CoterieJobsDying
         # increase() would miss the first job of a new series.
@@ -232,7 +241,7 @@ groups:
           < 900
         labels: {severity: warning}
         annotations:
-          summary: Jobs of tube {{ $labels.tube }} were buried, or moved to a dead letter tube.
+          summary: Jobs of tube {{ $labels.tube }} have failed, and were given up.
           description: The dashboard shows their errors. `coterie jobs retry` runs them again.
 
       - alert: CoterieScheduleLate
@@ -241,6 +250,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: A scheduled run of pool {{ $labels.pool }} has had no worker for {{ $value | humanizeDuration }}.
+
+      - alert: CoterieScheduleFailing
+        expr: quantile by (job, pool) (0.5, coterie_pool_failing_schedules) > 0
+        for: 3m
+        labels: {severity: warning}
+        annotations:
+          summary: The runs of a schedule of pool {{ $labels.pool }} keep failing.
+          description: The page of the pool in the dashboard shows the last error of each schedule.
 
       - alert: CoterieRunsMissed
         expr: >-

@@ -70,7 +70,7 @@ def end(held: Any, finish: Command) -> Any:
     if not finish.get("permanent"):
         raise error
     return (
-        held.bury(error=error) if hasattr(held, "bury") else held.release(error=error, final=True)
+        held.fail(error=error) if hasattr(held, "fail") else held.release(error=error, final=True)
     )
 
 

@@ -14,6 +14,7 @@ import (
 	"log/slog"
 	"runtime"
 	"runtime/pprof"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -100,7 +101,7 @@ func TestMoreWaitersThanAChannelAllows(t *testing.T) {
 	callers.Wait()
 }
 
-func TestFailingJobsAreBuried(t *testing.T) {
+func TestFailingJobsAreGivenUp(t *testing.T) {
 	for _, test := range []struct {
 		fail     func() error
 		attempts int64
@@ -119,7 +120,7 @@ func TestFailingJobsAreBuried(t *testing.T) {
 		var job *api.JobView
 		until(t, func() bool {
 			job = must(coterie.Call(t.Context(), client, api.GetJob{Job: put.Job}))
-			return job.State == "buried"
+			return job.State == "failed"
 		})
 		if job.Attempts != test.attempts || !strings.HasPrefix(job.LastError.Message, test.message) || !bytes.Equal(job.Body.Bytes(), body) {
 			t.Errorf("%s: %d attempts, and the error %+v", test.message, job.Attempts, job.LastError)
@@ -127,6 +128,27 @@ func TestFailingJobsAreBuried(t *testing.T) {
 		if (job.Traceback != "") != strings.HasPrefix(test.message, "panic") {
 			t.Errorf("%s: the traceback is %v", test.message, job.Traceback)
 		}
+	}
+}
+
+func TestRetryAndPurgeChangeOnlyTheSelectedJobs(t *testing.T) {
+	client, tube := setUp(t)
+	ctx := t.Context()
+	// They need two pages of ids.
+	jobs := slices.Repeat([]api.PutJob{{Tube: tube, Body: "x", Delay: time.Hour}}, 5100)
+	jobs[0].Name = "remind"
+	first := fmt.Sprint(must(client.PutMany(ctx, jobs))[0].Job)
+	if _, err := client.PurgeJobs(ctx, api.ListJobIds{Tube: tube, ID: new("")}); !errors.Is(err, api.ErrBadRequest) {
+		t.Errorf("an empty ID: %v", err)
+	}
+	got := []int64{
+		must(coterie.Call(ctx, client, api.PurgeTube{Tube: tube, IDs: new([]int64)})).Purged,
+		must(client.RetryJobs(ctx, api.ListJobIds{Tube: tube})),
+		must(client.RetryJobs(ctx, api.ListJobIds{Tube: tube, ID: &first})),
+		must(client.PurgeJobs(ctx, api.ListJobIds{Tube: tube, Name: new("")})),
+	}
+	if want := []int64{0, 0, 1, 5099}; !slices.Equal(got, want) {
+		t.Errorf("got %v; want %v", got, want)
 	}
 }
 
@@ -226,7 +248,7 @@ func TestAHandlerThatExitsItsGoroutineHasFailed(t *testing.T) {
 	config := coterie.WorkerConfig{Tubes: []string{tube}}
 	go client.NewWorker(config, func(context.Context, *coterie.Job) error { runtime.Goexit(); return nil }).Run(t.Context())
 	until(t, func() bool {
-		return must(coterie.Call(t.Context(), client, api.GetJob{Job: put.Job})).State == "buried"
+		return must(coterie.Call(t.Context(), client, api.GetJob{Job: put.Job})).State == "failed"
 	})
 }
 
@@ -425,7 +447,7 @@ func TestAHandlerThatIgnoresItsTimeLimitBlocksOneSlot(t *testing.T) {
 	}
 	job := putWork(t, client, name, "a")
 	until(t, func() bool {
-		return must(coterie.Call(t.Context(), client, api.GetJob{Job: job})).State == "buried" &&
+		return must(coterie.Call(t.Context(), client, api.GetJob{Job: job})).State == "failed" &&
 			must(coterie.Call(t.Context(), client, api.GetTask{Pool: name, Task: "a"})).State == "failed"
 	})
 	if calls.Load() != 2 {

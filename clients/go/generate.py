@@ -33,10 +33,14 @@ PATTERNS = {"^(?:[0-9]+(?:": "time.Duration", "^[1-9][0-9]": "int64"}
 ENCODERS = {
     "time.Duration": ("duration", "duration(o.%s)"),
     "*time.Duration": ("*duration", "(*duration)(o.%s)"),
+    "*[]int64": ("*idList", "(*idList)(o.%s)"),
     "any": ("payload", "payload{o.%s}"),
 }
 # Durations for which 0 differs from leaving them out. They are pointers, like such numbers.
 ZERO_IS_A_VALUE = {"keep", "jitter", "poll"}
+# Members that select jobs. They are pointers, like `ids` in a body, because dropping an empty value would select all jobs.
+SELECTOR_OPERATIONS = {"listJobs", "listJobIds"}
+SELECTOR_MEMBERS = {"id", "key", "name", "error", "search"}
 # The client encodes names and creates keys, so the document's descriptions would mislead.
 NOTES = {"path": "", "header": "optional; see [Request]"}
 HANDWRITTEN = {"BatchCommand"}
@@ -162,7 +166,8 @@ class Generator:
         fields = [
             Field(
                 exported(name),
-                "*" * (name in ZERO_IS_A_VALUE) + self._type(member, is_input=is_input),
+                "*" * (name in ZERO_IS_A_VALUE or (is_input and name == "ids"))
+                + self._type(member, is_input=is_input),
                 name if name in schema.get("required", ()) else f"{name},omitzero",
                 member.get("description") or choices_of(member)[-1].get("description", ""),
             )
@@ -194,13 +199,15 @@ class Generator:
             reference = operation["requestBody"]["content"]["application/json"]["schema"]["$ref"]
             body = self._schemas[reference.rpartition("/")[2]]
         fields, params, members = [], "", f', Operation: "{operation["operationId"]}"'
+        has_selector = operation["operationId"] in SELECTOR_OPERATIONS
         for parameter in operation.get("parameters", ()):
             if parameter["name"] in body.get("properties", ()):
                 continue
             field, schema = exported(parameter["name"]), parameter["schema"]
             kind = self._type(schema, is_input=True)
             if parameter["in"] == "query":
-                kind = "*" * (schema.get("minimum") == 0) + kind
+                selects = has_selector and parameter["name"] in SELECTOR_MEMBERS
+                kind = "*" * (selects or schema.get("minimum") == 0) + kind
             if parameter["in"] == "header":
                 members += f", {field}: o.{field}"
             else:

@@ -24,7 +24,8 @@ type Job struct {
 	Body api.Payload
 	// Token is the fencing token of this attempt.
 	Token int64
-	// Attempt is the number of this attempt, from 1. Failures is the number of failed ones.
+	// Attempt is the number of this attempt, from 1. Failures is the number of failed ones that count
+	// towards MaxFailures.
 	Attempt, Failures int64
 	// MaxFailures is the number of failures after which the job is given up; 0 means no limit.
 	MaxFailures int64
@@ -179,12 +180,16 @@ func (w *worker) report(ctx context.Context, r api.Reservation, outcome error, r
 		_, err := w.client.insist(ctx, requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Delay: later.Delay}))
 		return err
 	}
-	w.client.config.Logger.Error("coterie: a job has failed", "job", r.Job, "tube", r.Tube, "error", outcome,
-		"failures", r.Failures+1, "max_failures", r.MaxFailures, "permanent", isPermanent(outcome))
+	next := "retrying"
+	if isPermanent(outcome) || (r.MaxFailures > 0 && r.Failures+1 >= r.MaxFailures) {
+		next = "failed"
+	}
+	w.client.config.Logger.Error("coterie: an attempt at a job has failed", "job", r.Job, "tube", r.Tube, "error", outcome,
+		"failures", r.Failures+1, "max_failures", r.MaxFailures, "next_state", next)
 	failure := w.client.describe(outcome)
 	failed := func(stack string) api.Request {
 		if isPermanent(outcome) {
-			return requestOf(api.BuryJob{Job: r.Job, Token: &r.Token, Error: failure, Traceback: stack})
+			return requestOf(api.FailJob{Job: r.Job, Token: &r.Token, Error: failure, Traceback: stack})
 		}
 		return requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Error: failure, Traceback: stack})
 	}

@@ -2,7 +2,7 @@
 
 __version__ = "0.5.0.dev0"
 
-FORMAT = 12
+FORMAT = 13
 """The version of data folders, backups and the peer protocol. A node refuses all others.
 
 Raising it is a break without a rolling upgrade. From the first published release on, changes get a feature level
@@ -23,6 +23,7 @@ LAST_COMMITS = {
     9: "46c8d907",
     10: "a105fb6b",
     11: "37dc3b9e",
+    12: "c5a19069",
 }
 """For earlier formats, the last commit that reads them."""
 

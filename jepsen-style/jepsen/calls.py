@@ -75,9 +75,8 @@ ROUTES: Final[Mapping[str, Route]] = {
     "job.reserve": Route("POST", "tubes/{key}/reserve"),
     "job.touch": Route("POST", "jobs/{job}/touch"),
     "job.release": Route("POST", "jobs/{job}/release"),
-    "job.bury": Route("POST", "jobs/{job}/bury"),
-    "job.kick": Route("POST", "jobs/{job}/kick"),
-    "job.kick_tube": Route("POST", "tubes/{key}/kick"),
+    "job.fail": Route("POST", "jobs/{job}/fail"),
+    "job.retry": Route("POST", "tubes/{key}/retry"),
     "job.delete": Route("POST", "jobs/{job}/delete"),
     "job.cancel": Route("DELETE", "jobs/{job}"),
     "job.read": _read("jobs/{job}"),
@@ -181,7 +180,7 @@ async def call(
 
 
 def _is_bare(f: str) -> bool:
-    return f in {"room.join", "job.kick"}
+    return f == "room.join"
 
 
 def _in_api(value: Any) -> Any:

@@ -374,7 +374,7 @@ class JobState(NamedTuple):
     """The state of a job.
 
     Attributes:
-        stage: "none", "idle" (ready, delayed or buried), "reserved", "gone".
+        stage: "none", "idle" (ready, delayed, retrying or failed), "reserved", "gone".
         token: token of its reservation; UNKNOWN if no response contained it.
         last: the newest known token.
     """
@@ -436,7 +436,7 @@ def _is_view(operation: Operation) -> bool:
 
 
 def job() -> Model[frozenset[JobState]]:
-    """The life of one job: "put", "reserve" → {token}, "touch", "release", "bury" and "delete"
+    """The life of one job: "put", "reserve" → {token}, "touch", "release", "fail" and "delete"
     {token}, "cancel" → {cancelled}, "read". There may be unknown reservations, and reservations
     time out, so its state is a set of possible states.
     """

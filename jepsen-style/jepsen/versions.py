@@ -89,7 +89,7 @@ _NEW_FIELD_OF_A_VALUE: tuple[Change, ...] = (
         "    jitter: bool | None = None",
         _newer("jitter"),
     ),
-    _after("api/jobs.py", '"retry.delay_max_ms",', '        "retry.jitter",'),
+    _after("api/jobs.py", '"failed_blocks_group",', '        "retry.jitter",'),
     _after("api/jobs.py", "RetryDelayMax | None = None", "    jitter: bool | None = None"),
     _after("api/jobs.py", "RetryDelayMax | None = KEEP", "    jitter: bool | None = KEEP"),
     ("gateway/routes/jobs.py", '"delay_max")', '"delay_max"), rule.jitter'),

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from coterie.api import limits
-from coterie.api.jobs import BuryJob, DeleteJob, ReleaseJob
+from coterie.api.jobs import DeleteJob, FailJob, ReleaseJob
 from coterie.api.schema.base import Command
 from coterie.client import aio
 from coterie.client.rpc import operations
@@ -304,13 +304,13 @@ async def test_places_of_a_room(client: Any) -> None:
 
 
 async def test_jobs_are_put_reserved_and_ended(client: Any) -> None:
-    """Done, released, buried, cancelled."""
+    """Done, released, failed, cancelled."""
     tube = client.tube("mail")
     put = await tube.put("hello", key="k/1")
     with pytest.raises(DuplicateKey) as caught:
         await tube.put("again", key="k/1")
     assert caught.value.job == put.job
-    assert await tube.cancel("k/1")
+    assert await tube.cancel(key="k/1")
     assert not await tube.cancel(put.job)
 
     await tube.put(b"\x00", priority=1)
@@ -321,8 +321,8 @@ async def test_jobs_are_put_reserved_and_ended(client: Any) -> None:
     await one.done()
     with pytest.raises(LockLost):
         _ = one.token
-    await two.bury()
-    assert await tube.kick() == 1
+    await two.fail()
+    assert await tube.retry() == 1
     with pytest.raises(ValueError, match="later"):
         await fail_at((await tube.reserve())[0])
     async with (await tube.reserve(wait="5s"))[0] as job:
@@ -344,34 +344,32 @@ class Unprintable(Exception):
         raise ValueError
 
 
-async def test_a_failed_job_keeps_its_error_and_goes_to_its_dead_letter(
-    client: Any, served: ServedNode
-) -> None:
-    """With release, bury, and an exception in the block. A cancellation is not a failure."""
+async def test_a_failed_job_keeps_its_error(client: Any, served: ServedNode) -> None:
+    """With release, fail, and an exception in the block. A cancellation is not a failure."""
     tube, jobs = client.tube("mail"), served.node.machine.jobs.views
-    put = await tube.put("hello", dead_letter={"tube": "failed"}, max_failures=4, retry_delay=0)
+    put = await tube.put("hello", max_failures=4, retry_delay=0)
 
     def failed() -> Any:
         info = jobs.job(put.job, 0)
         assert info is not None
         error = info.last_error
-        return info.tube, info.failures, error and (error.type, error.message)
+        return info.state, info.failures, error and (error.type, error.message)
 
     [job] = await tube.reserve()
     await job.release()
     [job] = await tube.reserve()
     with pytest.raises(asyncio.CancelledError):
         await fail_at(job, asyncio.CancelledError())
-    assert failed() == ("mail", 0, None)
+    assert failed() == ("ready", 0, None)
     [job] = await tube.reserve()
     with pytest.raises(ValueError, match="later"):
         await fail_at(job)
-    assert failed() == ("mail", 1, ("ValueError", "later"))
+    assert failed() == ("ready", 1, ("ValueError", "later"))
     [job] = await tube.reserve()
-    await job.bury(error=OSError("a name that is no text: \udcff" + "." * 2_000))
+    await job.fail(error=OSError("a name that is no text: \udcff" + "." * 2_000))
     _, failures, (kind, message) = failed()
     assert (failures, kind, len(message)) == (2, "OSError", 1_000)
-    assert await tube.retry(dead_letter="failed") == 1
+    assert await tube.retry() == 1
     [job] = await tube.reserve()
     await job.release(error=Unprintable())
     assert failed()[2][0] == "Unprintable"
@@ -382,13 +380,6 @@ async def test_a_failed_job_keeps_its_error_and_goes_to_its_dead_letter(
         [job] = await tube.reserve()
     await job.release(error=ValueError("no"), delay="1h")
     assert failed() == ("failed", 6, ("ValueError", "no"))
-
-
-@pytest.mark.parametrize("letter", [("failed", 4), {"after": 4}, {"tube": "x", "count": 1}])
-async def test_an_invalid_dead_letter_is_rejected(client: Any, letter: Any) -> None:
-    """The message has a valid example."""
-    with pytest.raises(ValueError, match='dead_letter: .*expected a dict such as {"tube": '):
-        await client.tube("mail").put("hello", dead_letter=letter)
 
 
 async def test_an_expired_reservation_is_lost(client: Any, served: ServedNode) -> None:
@@ -417,10 +408,10 @@ async def test_a_job_may_be_put_for_a_date(client: Any, served: ServedNode) -> N
     await tube.put("now", at=0)
     [job] = await tube.reserve()
     await job.release(at=date)
-    assert await tube.purge("delayed") == 4
+    assert await tube.purge(state="delayed") == 4
 
 
-@pytest.mark.parametrize("take", [DeleteJob, ReleaseJob, BuryJob])
+@pytest.mark.parametrize("take", [DeleteJob, ReleaseJob, FailJob])
 async def test_a_job_that_an_operator_takes_away_is_lost(
     client: Any, served: ServedNode, take: Callable[[int, int], Command]
 ) -> None:
@@ -452,7 +443,7 @@ async def test_a_purge_takes_jobs_from_their_workers(
         await tube.put("x", ttr="1s", delay=delay)
     [job, other] = await tube.reserve(limit=2)
     working = asyncio.create_task(hold_until_lost(job))
-    assert await tube.purge("delayed") == 2
+    assert await tube.purge(state="delayed") == 2
     assert await tube.purge() == 3
     with pytest.raises(LockLost, match="job"):
         await working
@@ -484,7 +475,7 @@ async def test_an_error_after_the_first_part_of_the_tasks_is_not_definite(client
 
 
 async def test_a_worker_processes_all_jobs(client: Any) -> None:
-    """Failed jobs are retried or buried."""
+    """Failed jobs are retried or given up."""
     tube = client.tube("work")
     for body in ("good", "bad", "hopeless"):
         await tube.put(body)
@@ -504,7 +495,7 @@ async def test_a_worker_processes_all_jobs(client: Any) -> None:
         "work",
         handle=handle,
         concurrency=2,
-        on_error=lambda job, error: "bury" if isinstance(error, LookupError) else "release",
+        on_error=lambda job, error: "fail" if isinstance(error, LookupError) else "release",
     )
     await asyncio.wait_for(worker.run(), 60)
     assert sorted(done) == [
@@ -515,7 +506,7 @@ async def test_a_worker_processes_all_jobs(client: Any) -> None:
         ("hopeless", 1),
     ]
     figures = await tube.show()
-    assert (figures.buried, figures.ready, figures.reserved) == (1, 0, 0)
+    assert (figures.failed, figures.ready, figures.reserved) == (1, 0, 0)
 
 
 VALUES: list[Any] = [

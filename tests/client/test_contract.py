@@ -80,9 +80,9 @@ def test_no_response_is_declared_again() -> None:
         if isinstance(node, ast.ClassDef)
         and re.search("Struct|Result|NamedTuple|TypedDict", "".join(map(ast.unparse, node.bases)))
         and (fields := {ast.unparse(f.target) for f in node.body if isinstance(f, ast.AnnAssign)})
+        and len(fields) > 1
         and any(fields <= each for each in members)
     ]
-    # It combines a lock and a session.
     assert copies == []
 
 

@@ -38,7 +38,7 @@ PAGES = {
 }
 """The address of every page, with its heading."""
 
-DEAD_BODY = {"event": "order.paid", "order": 2**63 - 25, "total": 80.0}
+WEBHOOK_BODY = {"event": "order.paid", "order": 2**63 - 25, "total": 80.0}
 TRACEBACK = """Traceback (most recent call last):
   File "/srv/shop/workers.py", line 41, in handle
     await deliver(job.body)
@@ -125,13 +125,15 @@ class Shop:
     async def _jobs(self) -> None:
         for user in ("ada", "bob", "eve", "kim"):
             body = {"to": f"{user}@example.com", "template": "welcome"}
-            await self._call("POST tubes/mail/jobs", body=body, key=f"welcome-{user}")
-        rule = {"tube": "webhooks-dead", "after": 1}
-        await self._call("POST tubes/webhooks/jobs", body=DEAD_BODY, dead_letter=rule)
+            await self._call(
+                "POST tubes/mail/jobs", body=body, key=f"welcome-{user}", name="send_mail"
+            )
+        retry = {"delay": "1h"}
+        await self._call("POST tubes/webhooks/jobs", body=WEBHOOK_BODY, retry=retry)
         await self._call("POST tubes/mail/jobs", body="reminder", delay="2h")
         for tube, verb, kind, message in (
-            ("mail", "bury", "SMTPRecipientsRefused", "550 mailbox unavailable: ada@example.com"),
-            ("mail", "bury", "TimeoutError", "no response from smtp.example.com after 30 s"),
+            ("mail", "fail", "SMTPRecipientsRefused", "550 mailbox unavailable: ada@example.com"),
+            ("mail", "fail", "TimeoutError", "no response from smtp.example.com after 30 s"),
             ("webhooks", "release", "HTTPError", "502 Bad Gateway"),
         ):
             [job] = (await self._call(f"POST tubes/{tube}/reserve", "worker-1"))["jobs"]

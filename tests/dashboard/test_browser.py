@@ -20,14 +20,16 @@ import yarl
 from aiohttp import web
 from playwright.async_api import Error, Locator, Page, Route, expect
 
-from coterie.api.jobs import PutJob
+from coterie.api.failures import Failure
+from coterie.api.jobs import FailJob, PutJob, ReleaseJob, ReserveJob, ReserveJobs, SetTube
 from coterie.api.locks import AcquireLocks
 from coterie.client.rpc.requests import Request
 from coterie.gateway.credentials.principals import Principals, root_token
+from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.testing.local_node import LocalNode
 from coterie.testing.processes import ProcessCluster
 from tests.dashboard import tools
-from tests.dashboard.shop import DEAD_BODY, PAGES, Shop, sign_in, visit
+from tests.dashboard.shop import PAGES, TRACEBACK, WEBHOOK_BODY, Shop, sign_in, visit
 from tests.dashboard.traffic import pass_time
 from tests.gateway.conftest import Api, MakeApi
 from tests.polling import until
@@ -62,7 +64,7 @@ async def _act(scope: Locator, label: str, message: str, **fields: str) -> None:
     async def is_ready() -> bool:
         return bool(await page.evaluate("fetch('readyz').then(response => response.ok)"))
 
-    await scope.get_by_role("button", name=label).click()
+    await scope.get_by_role("button", name=label, exact=True).click()
     for name, value in fields.items():
         await dialog.locator(f"[name={name}]").fill(value)
     for _ in range(30):
@@ -225,13 +227,14 @@ async def test_groups_and_results(shop: Shop, page: Page) -> None:
 async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
     api, main = shop.api, page.get_by_role("main")
     for link in ("Jobs", "mail", "#1"):
-        await page.get_by_role("link", name=link, exact=True).click()
+        await page.get_by_role("link", name=link, exact=True).first.click()
     await expect(page.locator("pre").first).to_contain_text("550 mailbox unavailable")
-    await _act(main, "Retry", "Job #1 is ready")
+    await _act(main, "Retry", "Job #1 was retried")
     assert (await api.get("/v1/jobs/1")).body["state"] == "ready"
     await _act(main, "Cancel job", "was cancelled")
     assert (await api.get("/v1/jobs/1")).status == 404
-    await _act(main, "Retry all buried", "Retried 1 job")
+    await _act(main, "Retry all", "Retried 1 job")
+    assert (await api.get("/v1/tubes/mail")).body["delayed"] == 1
 
     # A worker is faster than the user.
     await visit(page, "job?id=3", "Job #3")
@@ -240,15 +243,10 @@ async def test_jobs_and_schedules(shop: Shop, page: Page) -> None:
     await _act(main, "Cancel job", "already reserved")
     await page.keyboard.press("Escape")
     await page.reload()
-    await _act(main, "Bury", "Job #3 is buried")
+    await _act(main, "Fail job", "Job #3 has failed")
 
     await visit(page, "job?id=5", "Job #5")
-    await expect(page.locator("pre").last).to_contain_text(str(DEAD_BODY["order"]))
-    await visit(page, "tube?name=webhooks-dead", "webhooks-dead")
-    await _act(main, "Retry all from webhooks", "Retried 1 job")
-    job = (await api.get("/v1/tubes/webhooks/peek")).body["job"]
-    assert job["job"] == 5
-    assert (await api.get("/v1/tubes/webhooks-dead")).body["dead"] == 0
+    await expect(page.locator("pre").last).to_contain_text(str(WEBHOOK_BODY["order"]))
 
     await visit(page, "schedules", "Schedules")
     await expect(_row(page, "export")).to_contain_text("no space left on device")
@@ -263,14 +261,14 @@ async def test_pause_and_purge_a_tube(shop: Shop, page: Page) -> None:
     async def tube() -> Any:
         return (await api.get("/v1/tubes/mail")).body
 
-    await visit(page, "tube?name=mail", "mail")
+    await visit(page, "tube?name=mail&state=failed", "mail")
     await _act(main, "Pause", "is paused for 15m", **{"for": "15m"})
     assert (await tube())["resumes_in_ms"] == 900_000
     await _act(main, "Resume", "was resumed")
     assert not (await tube())["paused"]
 
     await _act(main, "Purge", "Purged 2 jobs.")
-    assert [(await tube())[state] for state in ("buried", "ready", "delayed")] == [0, 2, 1]
+    assert [(await tube())[state] for state in ("failed", "ready", "delayed")] == [0, 2, 1]
 
     # This takes several requests. The response to the second one is lost.
     for _ in range(4_000):
@@ -284,14 +282,14 @@ async def test_pause_and_purge_a_tube(shop: Shop, page: Page) -> None:
         await (route.abort() if len(counts) == 2 else route.fulfill(response=response))
 
     await page.route("**/purge", lose_second, times=2)
+    await main.get_by_role("link", name="unfinished").click()
+    await expect(main).to_contain_text("Unfinished jobs.")
     await main.get_by_role("button", name="Purge").click()
-    await dialog.get_by_label("Jobs to delete").select_option("all jobs")
+    await expect(dialog).to_contain_text("4,003 jobs: 4,002 ready, 1 delayed.")
     await _check_accessibility(page)
     await dialog.get_by_role("button", name="Purge").click()
     await expect(alert := dialog.get_by_role("alert")).to_be_visible()
-    await expect(alert).to_contain_text(
-        f"Purged {counts[0]:,} jobs, with {4_003 - counts[0]:,} left;"
-    )
+    await expect(alert).to_contain_text(f"Purged {counts[0]:,} of 4,003 jobs;")
     await dialog.get_by_role("button", name="Purge").click()
     await expect(page.locator("#toast")).to_have_text("Purged 4,003 jobs.")
 
@@ -309,12 +307,12 @@ async def test_actions_affect_only_the_selected_jobs(api: Api, page: Page) -> No
 
     for _ in range(5):
         await put("2h")
-    await page.goto(f"{_url(api)}#/tube?name=mail")
+    await page.goto(f"{_url(api)}#/tube?name=mail&state=delayed")
     await main.get_by_role("button", name="Select all").click()
     await page.get_by_label("Select job #5").uncheck()
     # A new job takes the first row, and a selected one leaves.
     await put("1h")
-    await api.post("/v1/jobs/1/kick")
+    await api.post("/v1/tubes/mail/retry", {"ids": [1]})
     await expect(boxes.first).to_have_value("6")
     await expect(page.get_by_label("Select job #1")).to_have_count(0)
     await expect(checked).to_have_count(3)
@@ -334,26 +332,107 @@ async def test_actions_affect_only_the_selected_jobs(api: Api, page: Page) -> No
     await main.get_by_role("button", name="Select all").click()
     await api.delete("/v1/jobs/5")
     await put("1h")
-    await _act(main, "Retry selected", "Retried 1 of 2 jobs: there is no job 5")
+    await _act(main, "Retry selected", "Retried 1 of 2 jobs: job 5 is already")
     assert (await ids("ready"), await ids("delayed")) == ([1, 6], [7])
 
 
-async def test_retry_some_dead_jobs(api: Api, page: Page) -> None:
-    for job in range(1, 5):
-        rule, error = {"tube": "dead", "after": 1}, {"type": "Error", "message": "no"}
-        await api.post("/v1/tubes/mail/jobs", {"body": "hello", "dead_letter": rule})
-        [reserved] = (await api.post("/v1/tubes/mail/reserve", {})).body["jobs"]
-        await api.post(f"/v1/jobs/{job}/release", {"token": reserved["token"], "error": error})
-    await page.goto(f"{_url(api)}#/tube?name=dead")
-    await _act(_row(page, "#1"), "Retry", "Job #1 is ready in “mail”")
-    await expect(page.get_by_role("checkbox")).to_have_count(3)
-    await page.get_by_role("button", name="Live").click()
-    for job in (2, 3):
-        await page.get_by_label(f"Select job #{job}").check()
-    await api.delete("/v1/jobs/2")
-    await _act(page.get_by_role("main"), "Retry selected", "Retried 1 of 2 jobs: job 2 is already")
-    jobs = (await api.get("/v1/tubes/mail/jobs?state=ready")).body["jobs"]
-    assert [job["job"] for job in jobs] == [1, 3]
+def _put_order(
+    api: Api, order: int, name: str | None, error: str = "", *, is_final: bool = True
+) -> int:
+    """Put a task of Django, let an attempt fail if there is an `error`, and return its id."""
+    call = {"task": name, "args": ["eur"], "kwargs": {"order": order}, "secret": "f" * 32}
+    job = api.node.carry_out(PutJob("shop", json.dumps(call).encode(), None, name=name)).job
+    if error:
+        token = api.node.carry_out(ReserveJob(job)).reservation.token
+        end = FailJob if is_final else ReleaseJob
+        api.node.carry_out(end(job, token, error=Failure(error, "no"), traceback=TRACEBACK * 20))
+    return job
+
+
+async def test_find_an_order_and_retry_only_its_kind(api: Api, page: Page) -> None:
+    main = page.get_by_role("main")
+    # The first page of the search is empty.
+    for _ in range(STEPS_MAX):
+        _put_order(api, 1, "shop.ship", "KeyError")
+    _put_order(api, 2, "shop.charge", "TimeoutError", is_final=False)
+    kind = [_put_order(api, 3, "shop.charge", "KeyError")]
+    kind.append(_put_order(api, 4711, "shop.charge", "KeyError", is_final=False))
+    await page.goto(_url(api))
+    await main.get_by_role("listitem").filter(has_text="Failing tube").get_by_role("link").click()
+    await expect(page.locator("td[data-label=Example]")).to_have_count(3)
+
+    held: asyncio.Queue[Route] = asyncio.Queue()
+    await page.route("**/jobs?*after=*", lambda route: held.put_nowait(route))
+    await page.get_by_label("Search").fill("4711")
+    await expect(main).to_contain_text("Still searching")
+    await expect(main).not_to_contain_text("No unfinished jobs")
+    deleted = _put_order(api, 4711, "shop.ship")
+    await (await held.get()).continue_()
+    arguments = page.locator("td[data-label=Arguments] code")
+    await expect(arguments).to_have_count(2)
+    # An update reads only the jobs that were found.
+    await api.delete(f"/v1/jobs/{deleted}")
+    await expect(arguments).to_have_text(['["eur"] {"order":4711}'])
+    assert held.empty()
+
+    await main.get_by_role("link", name=f"#{kind[1]}").click()
+    await expect(page.locator("pre").nth(1)).to_have_text(TRACEBACK * 20)
+    await _act(main, "Retry all of this kind", "Retried 2 jobs.")
+    ready = (await api.get("/v1/tubes/shop/jobs?state=ready")).body["jobs"]
+    assert [job["job"] for job in ready] == kind
+
+
+async def test_purge_and_retry_change_only_the_listed_jobs(api: Api, page: Page) -> None:
+    main, dialog = page.get_by_role("main"), page.get_by_role("dialog")
+    for order in range(120):
+        _put_order(api, order, None if order < 20 else "shop.ship", "KeyError")
+    await page.goto(f"{_url(api)}#/tube?name=shop")
+    await main.get_by_role("link", name="KeyError").last.click()
+    await page.reload()
+    await main.get_by_role("button", name="Purge").click()
+    await expect(dialog).to_contain_text("without a name")
+    await expect(dialog).to_contain_text("20 jobs: 20 failed.")
+    late = _put_order(api, 120, None, "KeyError")
+    await api.post("/v1/tubes/shop/retry", {"ids": [1]})
+    await dialog.get_by_role("button", name="Purge").click()
+    await expect(page.locator("#toast")).to_contain_text("Purged 19 of 20 jobs;")
+    await expect(page.locator("td:first-child")).to_have_text([f"#{late}"])
+
+    await main.get_by_role("link", name="Clear filters").click()
+    await _act(main, "Retry 100 jobs", "Retried 100 jobs.")
+    tube = (await api.get("/v1/tubes/shop")).body
+    assert (tube["ready"], tube["failed"]) == (101, 1)
+    await page.get_by_label("Search").fill("SECRET")
+    await expect(_row(page, "#21")).to_contain_text("found in")
+
+    await main.get_by_role("button", name="Purge").click()
+    await expect(dialog).to_be_visible()
+    await page.evaluate("location.hash = '#/tube?name=shop&search=119'")
+    await expect(dialog).to_be_hidden()
+
+
+async def test_ids_suspects_and_blocked_jobs_on_a_phone(api: Api, page: Page) -> None:
+    main, django_id = page.get_by_role("main"), f"2-{'a1' * 16}"
+    api.node.carry_out(SetTube("shop", group_limit=1))
+    for group in ("ann", "bob", "bob"):
+        api.node.carry_out(PutJob("shop", b"", group=group))
+    for worker in ("first", "second"):
+        api.node.carry_out(ReserveJobs(("shop",), limit=2, worker=worker))
+        for _ in ("TTR", "backoff"):
+            await api.advance(121_000)
+    api.node.carry_out(ReserveJob(2))
+    await page.set_viewport_size(PHONE)
+    await page.goto(f"{_url(api)}#/tube?name=shop")
+    await expect(_row(page, "#3")).to_contain_text("blocked by #2")
+    jobs, charts = [await page.locator(part).bounding_box() for part in ("table", ".trends")]
+    assert jobs["y"] < charts["y"]
+
+    await page.get_by_label("Job id").fill("99")
+    await expect(main).to_contain_text("no job 99")
+    await page.get_by_label("Job id").fill(django_id)
+    await expect(page.locator("td:first-child a")).to_have_text(["#2"])
+    await visit(page, f"job?id={django_id}", "Job #2")
+    await expect(main).to_contain_text("This job is a suspect")
 
 
 async def test_settings_that_others_have_changed_are_kept(shop: Shop, page: Page) -> None:
@@ -513,7 +592,7 @@ async def test_buttons_need_the_same_rights_as_their_requests(
     await sign_in(page, "ct_ada_s")
     fields = {"Change limit": {"limit": "9"}}
     for address, heading, label, right, message in (
-        ("tube?name=mail", "mail", "Retry all buried", "use jobs/mail", "Retried"),
+        ("tube?name=mail", "mail", "Retry all", "use jobs/mail", "Retried"),
         ("tube?name=mail&state=ready", "mail", "Pause", "admin jobs/mail", "paused"),
         ("rooms", "Waiting rooms", "Change rate", "admin rooms/winter-sale", "admits"),
         ("semaphores", "Semaphores", "Change limit", "admin semaphores/database", "is 9"),

@@ -35,16 +35,41 @@ async def test_each_problem_links_to_its_page(api: Api, page: Page) -> None:
     await api.advance(120_000)
     for text, heading in (
         ("Sessions billing-", "Session"),
-        ("Tube webhooks-dead has 1 dead job", "Tube"),
-        ("Tube mail has 2 buried jobs", "Tube"),
+        ("Tube mail has 2 failed jobs", "Tube"),
         ("Pool reports has given up 1 run", "Pool"),
         ("Tube archive is 11m behind", "Tube"),
         ("Lock nightly-report has had a waiter for 2m", "Lock"),
     ):
         await lines.get_by_role("listitem").filter(has_text=text).get_by_role("link").first.click()
-        await expect(page.locator(".heading p")).to_contain_text(heading)
+        await expect(page.locator(".heading p").first).to_contain_text(heading)
         await visit(page, "overview", "Overview")
     await expect(main).not_to_contain_text("All clear")
+
+
+async def test_a_failing_schedule_is_found_on_any_page_of_its_pool(api: Api, page: Page) -> None:
+    session, pool = await api.open(), "/v1/pools/reports"
+    tasks = [{"id": f"report-{number:02}", "schedule": "1h"} for number in range(51)]
+    await api.call("PUT", f"{pool}/tasks", {"tasks": tasks})
+    failure = {
+        "session": session,
+        "error": {"type": "OSError", "message": "disk full"},
+        "final": True,
+    }
+    for _ in range(3):
+        await api.post(f"{pool}/tasks/report-50/run")
+        [run] = (await api.post(f"{pool}/work", {"session": session})).body["tasks"]
+        await api.post(
+            f"{pool}/release", failure | {"tasks": [{"id": run["id"], "token": run["token"]}]}
+        )
+    await page.goto(f"http://{api.host}:{api.port}/")
+    await (
+        page.get_by_role("listitem")
+        .filter(has_text="1 failing schedule")
+        .get_by_role("link")
+        .click()
+    )
+    await page.get_by_role("alert").get_by_role("link", name="report-50").click()
+    await expect(page.locator("pre")).to_have_text("OSError: disk full")
 
 
 async def test_no_all_clear_for_what_was_not_checked(api: Api, page: Page) -> None:
@@ -65,7 +90,7 @@ async def test_no_all_clear_for_what_was_not_checked(api: Api, page: Page) -> No
 async def test_a_chart_follows_data_colors_and_size(api: Api, page: Page) -> None:
     await traffic.work(api, minutes=5)
     await page.goto(f"http://{api.host}:{api.port}/#/tube?name=mail")
-    figure = page.get_by_role("figure").filter(has_text="Buried")
+    figure = page.get_by_role("figure").filter(has_text="Retrying")
     canvas = await figure.locator("canvas").element_handle()
     await expect(figure.get_by_role("img", name="Ready: from")).to_be_visible()
 
@@ -118,7 +143,7 @@ async def test_real_workers_a_tenant_and_a_restart(tmp_path: Path, page: Page) -
                 await client.call(Request("POST", "/v1/tubes/mail/jobs", body={"body": body}))
             tasks = [{"id": "export", "schedule": "1s"}]
             await client.call(Request("PUT", "/v1/pools/reports/tasks", body={"tasks": tasks}))
-            worker = client.worker("mail", handle=send, on_error="bury")
+            worker = client.worker("mail", handle=send, on_error="fail")
             runner = client.runner("reports", name="reporter")
             runner.task(export)
             for service in (worker, runner):
@@ -145,5 +170,5 @@ async def test_real_workers_a_tenant_and_a_restart(tmp_path: Path, page: Page) -
         await visit(page, "overview", "Sign in")
         await sign_in(page, cluster.token("read jobs/mail"))
         await expect(page.get_by_role("img", name="Finished: always 0.")).to_have_count(1)
-        await expect(main).to_contain_text("Tube mail has 1 buried job")
+        await expect(main).to_contain_text("Tube mail has 1 failed job")
         await expect(main).to_contain_text("Not checked: the nodes, deadlocks, and objects that")

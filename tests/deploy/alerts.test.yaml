@@ -124,6 +124,8 @@ tests:
       - {series: 'coterie_pool_late_seconds{job="coterie", instance="n1", pool="p"}', values: "0+60x60"}
       - {series: 'coterie_pool_last_missed_timestamp_seconds{job="coterie", instance="n1", pool="p"}', values: "_x30 1800x30"}
       - {series: 'coterie_pool_runs{job="coterie", instance="n1", pool="p", state="failed"}', values: "1x60"}
+      - {series: 'coterie_tube_failing{job="coterie", instance="n1", tube="mail"}', values: "0x29 1x30"}
+      - {series: 'coterie_pool_failing_schedules{job="coterie", instance="n1", pool="p"}', values: "0x29 1x30"}
       - {series: 'coterie_room_estimated_wait_seconds{job="coterie", instance="n1", room="sale"}', values: "4000x60"}
       - {series: 'coterie_room_admitted{job="coterie", instance="n1", room="sale"}', values: "5x60"}
       - {series: 'coterie_semaphore_waiting{job="coterie", instance="n1", semaphore="s"}', values: "1x60"}
@@ -138,6 +140,8 @@ tests:
           - {labels: '{alertname="CoterieScheduleLate"}', value: 1}
           - {labels: '{alertname="CoterieRunsMissed"}', value: 1}
           - {labels: '{alertname="CoterieRunsFailed"}', value: 1}
+          - {labels: '{alertname="CoterieTubeFailing"}', value: 1}
+          - {labels: '{alertname="CoterieScheduleFailing"}', value: 1}
           - {labels: '{alertname="CoterieRoomWaitLong"}', value: 1}
           - {labels: '{alertname="CoterieSemaphoreBusy"}', value: 1}
           - {labels: '{alertname="CoterieResourceBusy"}', value: 1}

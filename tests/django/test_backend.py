@@ -38,7 +38,7 @@ def test_a_task_and_its_result(shop: Any, make: Any, coterie: VirtualCluster) ->
     backend, result = make(), shop.add.enqueue(1, second=2)
     assert shop.add.get_result(result.id) == result
     assert (result.status, result.attempts, result.task) == ("READY", 0, shop.add)
-    assert coterie.client().tube("").job(job_of(result)).name == shop.add.module_path
+    assert coterie.client().tube("shop/default").job(job_of(result)).name == shop.add.module_path
     finished(backend, result)
     assert (result.status, result.return_value, result.attempts) == ("SUCCESSFUL", 3, 1)
     assert result.enqueued_at <= result.started_at <= result.finished_at
@@ -58,8 +58,9 @@ def test_arguments_must_be_json(shop: Any, make: Any) -> None:
 def test_a_failed_task_does_not_block_its_group_and_can_be_retried(
     shop: Any, make: Any, coterie: VirtualCluster
 ) -> None:
-    backend, tube = make(GROUP_ARGUMENT="tenant"), coterie.client().tube("shop/default")
-    tube.configure(group_limit=1)
+    backend = make(GROUP_ARGUMENT="tenant", PER_QUEUE={"default": {"GROUP_LIMIT": 1}})
+    tube = coterie.client().tube("shop/default")
+    call_command("coterie_apply")
     result, later = shop.fail.enqueue("ann", times=1), shop.add.enqueue(1, tenant="ann")
     assert finished(backend, later).status == "SUCCESSFUL"
     result.refresh()
@@ -68,7 +69,7 @@ def test_a_failed_task_does_not_block_its_group_and_can_be_retried(
     assert "in fail" in error.traceback
     assert error.traceback.endswith("OutOfStock: no\nbolts\n")
     assert result.enqueued_at <= result.started_at == result.last_attempted_at <= result.finished_at
-    assert tube.retry(dead_letter="shop/default.failed") == 1
+    assert tube.retry(error="OutOfStock") == 1
     assert (finished(backend, result).return_value, result.attempts) == (2, 2)
 
 
@@ -85,7 +86,7 @@ def test_retries_of_a_task_override_those_of_its_queue(
     )
     result, tube = shop.fail.enqueue(), coterie.client().tube("shop/default")
     with working(backend):
-        until(lambda: tube.show().delayed)
+        until(lambda: tube.show().retrying)
     assert tube.job(job_of(result)).time_left_ms >= 30 * 60_000
     assert backend.get_result(result.id).status == "READY"
     coterie.advance("1h")
@@ -99,6 +100,19 @@ def test_a_task_runs_again_after_its_worker_has_died(
     coterie.client().tube("shop/default").reserve()
     coterie.advance("2m")
     assert (finished(backend, result).return_value, result.attempts) == (1, 2)
+
+
+def test_a_death_beside_other_tasks_is_an_attempt_but_uses_no_retry(
+    shop: Any, make: Any, coterie: VirtualCluster
+) -> None:
+    backend, tube = make(RETRIES=1, RETRY_DELAY="1h"), coterie.client().tube("shop/default")
+    result, _ = shop.fail.enqueue(), shop.add.enqueue(1)
+    tube.reserve(limit=2)
+    coterie.advance("5m")
+    with working(backend):
+        until(lambda: tube.jobs(state="retrying", error="OutOfStock"))
+    coterie.advance("1h")
+    assert (finished(backend, result).status, result.attempts) == ("FAILED", 3)
 
 
 @pytest.mark.parametrize(
@@ -146,21 +160,21 @@ def test_the_group_is_the_value_of_an_argument(
         shop.double.enqueue(9),
         shop.leave.enqueue(),
     ]
-    groups = [coterie.client().tube("").job(job_of(result)).group for result in results]
+    groups = [coterie.client().tube("shop/default").job(job_of(result)).group for result in results]
     assert groups == ["7", "8", None, "ann", "nobody", "9", None]
 
 
 def test_any_value_can_be_a_group(shop: Any, make: Any, coterie: VirtualCluster) -> None:
     make(GROUP_ARGUMENT="tenant")
     results = [shop.add.enqueue(1, tenant=value) for value in ("", "a\nb", "x" * 300, "")]
-    groups = [coterie.client().tube("").job(job_of(result)).group for result in results]
+    groups = [coterie.client().tube("shop/default").job(job_of(result)).group for result in results]
     assert (len(set(groups)), groups[0]) == (3, groups[3])
 
 
 def test_a_deep_value_is_stored(shop: Any, make: Any) -> None:
     backend, deep = make(), json.loads("[" * 95 + "]" * 95)
     assert finished(backend, shop.add.enqueue(deep, [])).return_value == deep
-    assert isinstance(backend.client.tube("").job(1).result, bytes)
+    assert isinstance(backend.client.tube("shop/default").job(1).result, bytes)
 
 
 def test_signals(shop: Any, make: Any) -> None:
@@ -220,7 +234,7 @@ def test_a_job_causes_no_import(shop: Any, make: Any, coterie: VirtualCluster, s
     with pytest.raises(exceptions.TaskResultDoesNotExist):
         backend.get_result(f"{jobs[2]}-{'0' * 32}")
     with working(backend):
-        assert [tube.job(job, wait="1m").state for job in jobs] == ["buried"] * 4
+        assert [tube.job(job, wait="1m").state for job in jobs] == ["failed"] * 4
     result = finished(backend, shop.fail.enqueue(text=f"\n{script}.OutOfStock: forged"))
     assert result.errors[0].exception_class is shop.OutOfStock
 

@@ -153,3 +153,11 @@ def test_the_rights_that_the_tutorial_names(
         assert finished(backend, shop.fail.enqueue()).status == "FAILED"
     with make(ENDPOINTS=cluster.urls, TOKEN=cluster.token("admin */shop/"), **NEW).client:
         assert apply()[-1] == 'Removed schedule "often"'
+
+
+def test_a_deployment_stops_failed_tasks_from_blocking_their_group(make: Any) -> None:
+    """A tube from the backup of an older version has the group limit already."""
+    tube = make(PER_QUEUE={"default": {"GROUP_LIMIT": 1}}).client.tube("shop/default")
+    tube.configure(group_limit=1)
+    assert apply() == ['Changed group limit "default"']
+    assert not tube.show().failed_blocks_group

@@ -161,8 +161,7 @@ def test_nothing_is_lost_overlaps_or_stays_blocked(
     assert report.skipped > 0
     assert log("report") == ["start", "end"] * report.fired
     left = tube.show()
-    assert (left.ready, left.delayed, left.reserved, left.buried) == (0, 0, 0, 0)
-    assert client.tube("default.failed").show().dead == 2
+    assert (left.ready, left.delayed, left.reserved, left.retrying, left.failed) == (0, 0, 0, 0, 2)
 
 
 ASYNC_TASK = """

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from coterie.api import limits
 from coterie.api.batch import Batch
-from coterie.api.jobs import DeadLetter, PutJob
+from coterie.api.jobs import PutJob, Retry
 from coterie.api.sessions import KeepAliveMany
 from coterie.errors import NoLeader, ShuttingDown, Timeout
 from coterie.fronts.beanstalkd.connection import SAFETY_MARGIN_MS
@@ -140,8 +140,8 @@ class TestJobs:
     async def test_releasing_and_burying_are_failures(
         self, one: BeanstalkClient, node: LocalNode
     ) -> None:
-        """Which can move a job to its dead letter tube; closing the connection is not one."""
-        node.carry_out(PutJob("default", b"x", dead_letter=DeadLetter("dead", 2)))
+        """They count towards the limit of a job; closing the connection is not one."""
+        node.carry_out(PutJob("default", b"x", retry=Retry(2)))
         await one.reserve()
         assert await one.ask("bury 1 0") == "BURIED"
         assert await one.ask("kick 1") == "KICKED 1"
@@ -150,7 +150,7 @@ class TestJobs:
             assert await one.ask(f"release 1 0 {delay}") == "RELEASED"
         info = node.machine.jobs.views.job(1, 0)
         assert info is not None
-        assert (info.tube, info.failures) == ("dead", 3)
+        assert (info.state, info.failures) == ("failed", 3)
         assert info.last_error is not None
         assert info.last_error.type == "released"
 
@@ -166,6 +166,17 @@ class TestJobs:
         assert (await one.figures("stats-tube default"))["pause-time-left"] == 4
         node.advance(4_001)
         assert (await one.figures("stats-tube default"))["pause-time-left"] == 0
+
+    async def test_a_retrying_job_is_delayed(self, one: BeanstalkClient) -> None:
+        for delay in (10, 0, 30):
+            await one.put(delay=delay)
+        assert await one.ask(f"release {await one.reserve()} 0 20") == "RELEASED"
+        assert (await one.figures("stats-job 2"))["state"] == "delayed"
+        for line in ("stats", "stats-tube default"):
+            assert (await one.figures(line))["current-jobs-delayed"] == 3
+        for job in (1, 2, 3):
+            assert await one.ask("peek-delayed") == f"FOUND {job} 1\r\nx"
+            assert await one.ask("kick 1") == "KICKED 1"
 
     async def test_reserve_job_takes_any_job_without_a_holder(
         self, one: BeanstalkClient, node: LocalNode

@@ -56,7 +56,7 @@ class Place:
         return client
 
     def jobs(self, state: str) -> list[str]:
-        found = self.node.machine.jobs.views.jobs("default", state, 0, limit=100)
+        found = self.node.machine.jobs.views.jobs("default", [state], 0, limit=100)
         return [names.id_of(job.key, job.job) for job in found]
 
 

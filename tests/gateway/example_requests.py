@@ -302,8 +302,12 @@ _JOBS: Final = (
         {"tubes": ["mail", "sms"], "session": "<worker>", "limit": 5},
         keep={"again": "jobs.0.token"},
     ),
-    ExampleRequest("bury the job", "POST /v1/jobs/<job>/bury", {"token": "<again>"}),
-    ExampleRequest("kick the job", "POST /v1/jobs/<job>/kick"),
+    ExampleRequest("give the job up", "POST /v1/jobs/<job>/fail", {"token": "<again>"}),
+    ExampleRequest("count the failures of a tube by kind", "GET /v1/tubes/mail/failures"),
+    ExampleRequest("find the ids of failed jobs", "GET /v1/tubes/mail/ids?state=failed,retrying"),
+    ExampleRequest(
+        "retry these jobs", "POST /v1/tubes/mail/retry", {"state": "failed", "ids": ["<job>"]}
+    ),
     ExampleRequest(
         "reserve a specific job", "POST /v1/jobs/<job>/reserve", {}, keep={"last": "token"}
     ),
@@ -325,20 +329,16 @@ _JOBS: Final = (
         201,
     ),
     ExampleRequest(
-        "put a job with a dead letter tube",
+        "put a job with its own limit of failures",
         "POST /v1/tubes/mail/jobs",
         {
             "body": {"base64": "AAEC"},
             "key": "import 7",
-            "dead_letter": {"tube": "failed", "after": 3},
+            "retry": {"max_failures": 3},
         },
         201,
     ),
     ExampleRequest("cancel a job by key", "DELETE /v1/tubes/mail/jobs?key=import%207"),
-    ExampleRequest("kick up to ten jobs", "POST /v1/tubes/mail/kick", {"bound": 10}),
-    ExampleRequest(
-        "retry the dead jobs of a tube", "POST /v1/tubes/mail/retry", {"dead_letter": "failed"}
-    ),
     ExampleRequest("delete all jobs of a tube", "POST /v1/tubes/mail/purge"),
     ExampleRequest("pause a tube", "PUT /v1/tubes/mail/pause", {"for": "10s"}),
     ExampleRequest(

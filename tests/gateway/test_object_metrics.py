@@ -6,11 +6,9 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from coterie.api.failures import Failure
 from coterie.api.jobs import (
-    BuryJob,
-    DeadLetter,
     DeleteJob,
+    FailJob,
     PutJob,
-    ReleaseJob,
     ReserveJobs,
 )
 from coterie.api.locks import AcquireLock, ReleaseLock
@@ -53,18 +51,16 @@ def test_the_counters_of_a_tube_outlast_it() -> None:
     node, failure = LocalNode(), Failure("Error", "no")
     node.carry_out(PutJob("mail", b""))
     node.carry_out(DeleteJob(*reserve(node)))
-    node.carry_out(PutJob("mail", b"", dead_letter=DeadLetter("dead", 1)))
-    node.carry_out(ReleaseJob(*reserve(node), error=failure))
-    node.carry_out(BuryJob(*reserve(node, "dead")))
+    node.carry_out(PutJob("mail", b""))
+    node.carry_out(FailJob(*reserve(node), error=failure))
+    assert scrape(node)["tube_jobs mail failed"] == 1
+    node.carry_out(DeleteJob(2))
     assert "mail" not in node.machine.jobs.names
     assert {
         "tube_jobs mail ready": 0,
         "tube_finished_total mail": 1,
         "tube_failed_total mail": 1,
         "tube_given_up_total mail": 1,
-        "tube_jobs dead buried": 1,
-        "tube_failed_total dead": 0,
-        "tube_given_up_total dead": 1,
     }.items() <= scrape(node).items()
 
 
@@ -137,7 +133,7 @@ def test_the_busiest_objects_have_series() -> None:
     for tube in "wxyzz":
         node.carry_out(PutJob(tube, b""))
     node.carry_out(DeleteJob(*reserve(node, "w")))
-    node.carry_out(BuryJob(*reserve(node, "x")))
+    node.carry_out(FailJob(*reserve(node, "x")))
     for size in range(1, 6):
         series = scrape(node, objects_max=size)
         tubes = {name.split()[1] for name in series if name.startswith("tube_")}

@@ -224,7 +224,7 @@ async def test_only_releases_that_a_session_protects_can_wait(api: Api) -> None:
     [
         ("deleteJob", {"result": "x" * 7_800}),
         ("releaseJob", {"error": {"type": "E", "message": "x"}, "traceback": "x" * 4_000}),
-        ("buryJob", {"error": {"type": "E", "message": "x"}, "traceback": "x" * 4_000}),
+        ("failJob", {"error": {"type": "E", "message": "x"}, "traceback": "x" * 4_000}),
     ],
 )
 async def test_a_renewal_passes_the_ends_of_many_jobs_with_results(

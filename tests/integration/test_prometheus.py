@@ -131,7 +131,9 @@ async def cause_trouble(cluster: Cluster) -> list[asyncio.Task[object]]:
     """Give each alert on the users' work a reason, and return the requests that wait."""
     ann, bob = [await cluster.open_session("n1") for _ in range(2)]
     error = {"type": "Error", "message": "no"}
-    await run_job(cluster, ODD, "bury", error=error)
+    await run_job(cluster, ODD, "fail", error=error)
+    for _ in range(8):
+        await run_job(cluster, ODD, "release", error=error, delay="1h")
     await run_job(cluster, "mail", "delete")
     for _ in range(7):
         await call(cluster, "POST /v1/tubes/mail/jobs", body="", ttr="1h")
@@ -145,6 +147,15 @@ async def cause_trouble(cluster: Cluster) -> list[asyncio.Task[object]]:
     await call(cluster, release, session=ann, tasks=tasks, error=error, final=True)
     await call(cluster, "PUT /v1/pools/reports/tasks", tasks=[{"id": "late", "schedule": "1h"}])
     await call(cluster, "POST /v1/pools/reports/tasks/late/run")
+    for _ in range(3):
+        (task,) = (await call(cluster, "POST /v1/pools/reports/work", session=ann))["tasks"]
+        await call(
+            cluster,
+            release,
+            session=ann,
+            tasks=[{"id": "late", "token": task["token"]}],
+            error=error,
+        )
 
     token = await cluster.granted("n1", "orders", ann)
     next_grant = asyncio.create_task(cluster.acquire("n1", "orders", bob, wait="1h"))
@@ -180,6 +191,8 @@ async def check_alerts(prometheus: Prometheus) -> None:
     expected = {
         "CoterieTubeBehind": {"mail"},
         "CoterieJobsDying": {ODD},
+        "CoterieTubeFailing": {ODD},
+        "CoterieScheduleFailing": {"reports"},
         "CoterieScheduleLate": {"reports", "ticks"},
         "CoterieRunsMissed": {"ticks"},
         "CoterieRunsFailed": {"reports"},
@@ -202,7 +215,7 @@ async def check_panels(prometheus: Prometheus) -> None:
     tickets = {"gpus free": 0, "gpus claimed": 1, "gpus unavailable": 0}
     expected = {
         ("Jobs", "{{tube}}: {{state}}"): jobs
-        | {"ready mail": 5, "reserved mail": 2, f"buried {ODD}": 1},
+        | {"ready mail": 5, "reserved mail": 2, f"failed {ODD}": 1, f"retrying {ODD}": 8},
         ("Sessions", ""): {"": 2},
         ("Held", "jobs reserved"): {"": 2},
         ("Visitors of waiting rooms", "{{room}}: waiting"): {"sale": 2},

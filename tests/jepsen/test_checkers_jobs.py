@@ -134,14 +134,18 @@ def test_jobs_that_are_wrong_are_found(name: str) -> None:
     assert 0 < len(verdict.counterexample) <= 6
 
 
-def test_a_kick_brings_a_job_before_its_delay() -> None:
-    """For a single job or a tube."""
-    for kick in ({"job": 1}, None):
+def test_a_retry_ends_a_delay_only_if_it_names_the_job_or_its_state() -> None:
+    for selector, ends in (
+        ({"ids": [1]}, True),
+        ({"state": "delayed"}, True),
+        ({"ids": [2]}, False),
+        ({"state": "failed"}, False),
+    ):
         history = HistoryBuilder()
         put(history, 1, delay_ms=1_000)
-        history.did("job.kick" if kick else "job.kick_tube", "t", kick or {}, kicked=1)
+        history.did("job.retry", "t", selector, retried=1)
         reserve(history, 1, 10)
-        assert JOBS.check(history.lines).passed
+        assert JOBS.check(history.lines).passed == ends
 
 
 # Tasks.

@@ -15,7 +15,7 @@ from msgspec import inspect
 from coterie.api.contract import COMMANDS
 from coterie.api.failures import Failure
 from coterie.api.indirect import RetireWorker
-from coterie.api.jobs import DeadLetter, PutJob, ReleaseJob, Reserved, ReserveJobs, RetryJobs
+from coterie.api.jobs import PutJob, ReleaseJob, Reserved, ReserveJobs, RetryJobs
 from coterie.api.rooms import ConfirmPlace, DeleteRoom, JoinRoom, SetRoom
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, Outcome
@@ -107,7 +107,7 @@ class Run:
         while len(drive.machine.sessions) < 3:
             self.apply(self.value(TYPES[OpenSession], ""))
         if kind is RetryJobs:
-            self.add_dead_job()
+            self.add_retrying_job()
         elif kind is ConfirmPlace and unused:
             self.invite_visitors()
         before = self.objects()
@@ -123,9 +123,9 @@ class Run:
                 return command, outcome
         return None
 
-    def add_dead_job(self) -> None:
-        """Move a job to a dead letter tube, which random commands rarely do."""
-        self.apply(PutJob("a", b"", dead_letter=DeadLetter("b", 1)))
+    def add_retrying_job(self) -> None:
+        """Let an attempt fail, which random commands rarely do."""
+        self.apply(PutJob("a", b""))
         reserved = self.apply(ReserveJobs(("a",)))
         for job in reserved.jobs if isinstance(reserved, Reserved) else ():
             self.apply(ReleaseJob(job.job, job.token, error=Failure("Error", "no")))

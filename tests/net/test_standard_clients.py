@@ -56,7 +56,7 @@ async def test_the_gateway(api: Api, command: list[str]) -> None:
         f"plain HEAD {url}/livez ",
         f"plain HEAD {url}/v1/watch ",
         f"websocket GET {url}/v1/channel ",
-        f'h2c POST {url}/v1/tubes/mail/purge {{"state": "buried"}}',
+        f'h2c POST {url}/v1/tubes/mail/purge {{"state": "failed"}}',
         *(f'{mode} POST {url}/v1/sessions {{"ttl": "7s"}}' for mode in BODY_MODES),
     )
     assert responses[:4] == [(404, ""), (200, ""), (200, ""), (101, "")]

@@ -8,12 +8,21 @@ from __future__ import annotations
 
 import zlib
 from pathlib import Path
+from typing import Any
 
 import pytest
 from click.testing import CliRunner
 
 from coterie.api.fifos import AwaitTurn, FinishTurn
-from coterie.api.jobs import PutJob, Rate, ReserveJobs, Retry
+from coterie.api.jobs import (
+    PutJob,
+    Rate,
+    ReserveJob,
+    ReserveJobs,
+    Retry,
+    RetryJobs,
+    SetTube,
+)
 from coterie.api.locks import AcquireLock
 from coterie.api.rooms import AdmissionRate, JoinRoom
 from coterie.api.schema.base import Refusal
@@ -21,6 +30,7 @@ from coterie.api.tasks import Work
 from coterie.cli.admin.backup import verify
 from coterie.gateway.credentials.principals import Principals
 from coterie.machine import invariants
+from coterie.node import old_backups
 from coterie.node.recovery import read_backup
 from tests.cli.running import finish
 from tests.machine.drive import Drive
@@ -60,16 +70,16 @@ def test_jobs(drive: Drive) -> None:
         b"dated": ("mail", "delayed"),
         b"reserved": ("mail", "ready"),
         b"reserved without a session": ("mail", "reserved"),
-        b"retrying": ("mail", "delayed"),
-        b"buried": ("mail", "buried"),
-        b"given up": ("mail", "buried"),
+        b"retrying": ("mail", "retrying"),
+        b"buried": ("mail", "failed"),
+        b"given up": ("mail", "failed"),
         b"next in group": ("mail", "ready"),
-        b"dead letter": ("mail.dead", "ready"),
+        b"dead letter": ("mail", "failed"),
         b"has a dead letter tube": ("mail", "ready"),
         b"too slow": ("mail", "ready"),
         b"suspect": ("video", "ready"),
         b"neighbour": ("video", "ready"),
-        b"has the key": ("reports", "buried"),
+        b"has the key": ("reports", "failed"),
         b"report": ("reports", "ready"),
         b"left": ("left", "ready"),
         b"batch": ("batch", "ready"),
@@ -84,6 +94,38 @@ def test_jobs(drive: Drive) -> None:
     assert {job.body: job.result for job in finished} == {b"done": b"sent", b"cancelled": None}
     repeat = drive.one(PutJob("mail", b"ready"), key="ready", fingerprint=b"f")
     assert repeat.job == jobs[b"ready"].job
+
+
+def test_a_dead_letter_blocks_no_group_and_can_be_retried(drive: Drive) -> None:
+    views = drive.machine.jobs.views
+    drive.one(SetTube("mail", group_limit=1))
+    ann, ben = (drive.one(PutJob("mail", b"", group=name)).job for name in ("ann", "ben"))
+    assert views.job(views.job(ann, 0).blocked_by, 0).body == b"given up"
+    assert (views.job(ben, 0).blocked_by, "mail.dead" in views.names) == (None, False)
+    dead = views.id_of("mail", "order-3")
+    drive.one(RetryJobs("mail", ids=(dead,)))
+    again = drive.one(ReserveJob(dead)).reservation
+    assert (again.body, again.key, again.max_failures) == (b"dead letter", "order-3", 1)
+
+
+def test_states_that_this_backup_lacks(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A dead letter is reserved, and its former tube is gone. A blocked worker waits although jobs are ready."""
+
+    def changed(row: list[Any]) -> list[Any]:
+        for job in row[1] if row[0] == "jobs" else ():
+            if job[2] == b"reserved":
+                job[14][7] = "gone"  # came_from
+        if row[0] == "tube places":
+            row[1][0][0] = ["empty", "video"]
+        return row
+
+    converted = old_backups.converted
+    monkeypatch.setattr(old_backups, "converted", lambda rows: converted(map(changed, rows)))
+    machine = restore(BACKUP.read_bytes(), keep_tokens=["*"]).decoded
+    assert [job.body for job in machine.jobs.views.in_state("gone", "failed")] == [b"reserved"]
+    assert invariants.summary(machine) == []
 
 
 def test_schedules_and_tasks(drive: Drive) -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.jobs.store import JobStore
-from coterie.machine.primitives.jobs.tubes import Hold, Job, Tube
+from coterie.machine.primitives.jobs.tubes import Job, Reservation, Tube
 from jepsen.zoo.bug import edited, planted
 from jepsen.zoo.registry import ZOO
 from tests.simulation.planted import Plant, assert_detected
@@ -18,8 +20,8 @@ def delays_are_cut_short(monkeypatch: pytest.MonkeyPatch) -> None:
     """Delayed jobs are ready after nine tenths of the time."""
     make_ready = JobStore.make_ready
 
-    def hasty(self: JobStore, job: Job, delay_ms: int = 0, at_ms: int | None = None) -> None:
-        make_ready(self, job, delay_ms - delay_ms // 10, at_ms)
+    def hasty(self: JobStore, job: Job, delay_ms: int = 0, *others: Any) -> None:
+        make_ready(self, job, delay_ms - delay_ms // 10, *others)
 
     monkeypatch.setattr(JobStore, "make_ready", hasty)
 
@@ -31,24 +33,23 @@ def dates_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def reservations_end_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reservations expire after half of their time."""
-    arm_hold = JobStore.arm_hold
+    arm_reservation = JobStore.arm_reservation
 
-    def hasty(self: JobStore, hold: Hold) -> None:
-        hold.deadline_ms -= (hold.deadline_ms - hold.since_ms) // 2
-        arm_hold(self, hold)
+    def hasty(self: JobStore, reservation: Reservation) -> None:
+        reservation.deadline_ms -= (reservation.deadline_ms - reservation.since_ms) // 2
+        arm_reservation(self, reservation)
 
-    monkeypatch.setattr(JobStore, "arm_hold", hasty)
+    monkeypatch.setattr(JobStore, "arm_reservation", hasty)
 
 
 def a_failed_job_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Jobs are not moved to the dead letter tube."""
+    """A job that is given up disappears."""
     give_up = JobStore.give_up
 
-    def careless(self: JobStore, job: Job, hold: Hold | None, *, may_move: bool = True) -> None:
-        give_up(self, job, hold, may_move=may_move)
-        if job.is_dead:
-            self.dequeue(job)
-            del self.jobs[job.id]
+    def careless(self: JobStore, job: Job, reservation: Reservation | None) -> None:
+        give_up(self, job, reservation)
+        self.dequeue(job)
+        del self.jobs[job.id]
 
     monkeypatch.setattr(JobStore, "give_up", careless)
 
@@ -60,7 +61,7 @@ def keys_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def a_touch_does_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """The outcome has the remaining time."""
-    slip(monkeypatch, "touch", ("now_ms + job.ttr_ms", "hold.since_ms + job.ttr_ms"))
+    slip(monkeypatch, "touch", ("now_ms + job.ttr_ms", "reservation.since_ms + job.ttr_ms"))
 
 
 def released_jobs_are_ready_at_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from coterie.api.jobs import (
-    BuryJob,
     CancelJob,
     Cancelled,
     DeleteJob,
+    FailJob,
     JobDeleted,
     JobMoved,
     JobPut,
@@ -128,7 +128,7 @@ def test_an_accepted_stale_token_is_detected(bench: Bench) -> None:
     bench.reserve(5)
     bench.apply(ReleaseJob(1, 5), JobMoved(1, "t", "ready"), 1_000)
     bench.reserve(6, 1_000)
-    bench.apply(BuryJob(1, 5), JobMoved(1, "t", "buried"), 1_001)
+    bench.apply(FailJob(1, 5), JobMoved(1, "t", "failed"), 1_001)
     assert bench.violations == ["a late token is stale"] * 2
 
 

@@ -11,8 +11,6 @@ from dataclasses import replace
 
 import pytest
 
-from coterie.api.failures import Failure
-from coterie.api.jobs import DeadLetter, PutJob, ReleaseJob, Reserved, ReserveJobs, RetryJobs
 from coterie.api.tasks import (
     FinishTasks,
     NewTask,
@@ -27,7 +25,7 @@ from coterie.node import schedules
 from coterie.wire.frames import MembersRequest
 from jepsen.simulation import faults, operators
 from jepsen.simulation.network import SECOND
-from jepsen.simulation.workloads import jobs, tasks, tickets
+from jepsen.simulation.workloads import tasks, tickets
 from tests.node.backups import backup_of
 from tests.replication.group import library_clock
 from tests.simulation.test_operators import Site
@@ -150,19 +148,6 @@ def test_a_drain_ends_with_a_ticket_whose_claim_was_revoked() -> None:
     bench.do(ReleaseTicket(claimant, name, "a", claim.token))
     bench.do(IssueTicket(claimant, name, "a"))
     bench.do(ClaimTicket(claimant, name))
-    assert bench.violations == []
-
-
-def test_a_retry_ends_the_delay_of_a_job_in_its_dead_letter_tube() -> None:
-    bench = Bench(jobs.JobChecker)
-    bench.do(PutJob("t", b"", dead_letter=DeadLetter("dead", 1)))
-    first = bench.outcome(bench.do(ReserveJobs(("t",))))
-    assert isinstance(first, Reserved)
-    [job] = first.jobs
-    bench.do(ReleaseJob(job.job, job.token, delay_ms=2_000, error=Failure("E", "no")))
-    bench.do(RetryJobs("t", "dead"))
-    again = bench.outcome(bench.do(ReserveJobs(("t",))))
-    assert isinstance(again, Reserved) and again.jobs
     assert bench.violations == []
 
 

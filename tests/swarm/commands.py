@@ -141,9 +141,13 @@ class RandomCommands:
                 (_, name, part), token = pick(held)
                 part = part.rpartition(":")[2].partition("#")[0] or pick(self._parts)
                 ids |= {"token": token, "name": name, "pool": name, "ticket": part, "task": part}
-        if {"job", "only"} & {*fields} and (jobs := list(machine.jobs.store.jobs.values())):
-            job = pick(pick([[one for one in jobs if one.hold] or jobs, jobs]))
-            ids |= {"job": job.id, "only": job.id, "token": job.hold.token if job.hold else 0}
+        if {"job", "ids"} & {*fields} and (jobs := list(machine.jobs.store.jobs.values())):
+            job = pick(pick([[one for one in jobs if one.reservation] or jobs, jobs]))
+            ids |= {
+                "job": job.id,
+                "ids": job.id,
+                "token": job.reservation.token if job.reservation else 0,
+            }
         if "position" in fields and machine.rooms.names:
             room = pick(machine.rooms.names.values())
             position = max(0, room.joined - pick(range(8)))

@@ -11,11 +11,12 @@ from tests.swarm.laws import other_limits
 
 
 def a_suspect_waits_for_its_worker(s: State) -> None:
-    s.build([jobs.PutJob("t", b"", ttr_ms=1_000, retry=jobs.Retry(delay_ms=0))] * 2)
+    s.build([jobs.PutJob("t", b"", ttr_ms=1_000)] * 2)
     for _ in range(2):
         s.build([jobs.ReserveJobs(("t",), limit=2, worker="w")])
         s.wait("both die", 2_000)
-    _, reserved = s.build([jobs.PutJob("u", b""), jobs.ReserveJobs(("u",), worker="w")])
+        s.wait("both return", 2_000)
+    [reserved] = s.build([jobs.ReserveJobs(("t",), worker="w")])
     s.build([jobs.ReserveJobs(("t", *s.names(72)), worker="w", wait_ms=HOUR)])
     s.build(jobs.DeleteJob(job.job, job.token) for job in reserved.jobs)
 
@@ -46,6 +47,8 @@ def a_schedule_has_many_jobs(s: State) -> None:
     task = tasks.NewTask("a", schedule=replace(HOURLY, overlap=tasks.ALLOW))
     s.build([tasks.PutTasks("p", (task,), jobs=(("a", tasks.JobTemplate("t")),))])
     s.build([tasks.RunTask("p", "a")] * 10)
+    s.build(jobs.FailJob(id, 0, force=True) for id in range(1, 11))
+    s.build([tasks.RunTask("p", "a"), jobs.FailJob(11, 0, force=True)])
 
 
 def new_keys_replace_old_ones(s: State) -> None:

@@ -248,7 +248,7 @@ def test_numbers_are_unique_and_stay() -> None:
         "ReserveJob": 82,
         "DeleteJob": 83,
         "ReleaseJob": 84,
-        "BuryJob": 85,
+        "FailJob": 85,
         "TouchJob": 86,
         "KickJob": 87,
         "KickTube": 88,

@@ -105,7 +105,7 @@
     - {cluster: PUT /v1/tubes/$name, body: {retry: {delay: 1h}}}
     - {use: client-has-job, ttr_ms: 300000}
     - {do: finish, token: $job.token, error: broken}
-    - {poll: GET /v1/jobs/$job.job, expect: {state: delayed, failures: 1, time_left_ms: {above: 3000000}}}
+    - {poll: GET /v1/jobs/$job.job, expect: {state: retrying, failures: 1, time_left_ms: {above: 3000000}}}
 
 - name: tube-limits-the-failures
   rule: J4
@@ -115,19 +115,19 @@
     - {do: finish, token: $job.token, error: broken}
     - {event: started, as: job}
     - {do: finish, token: $job.token, error: broken}
-    - {poll: GET /v1/jobs/$job.job, expect: {state: buried, failures: 2, last_error: {message: broken}}}
+    - {poll: GET /v1/jobs/$job.job, expect: {state: failed, failures: 2, last_error: {message: broken}}}
 
 - name: job-fails-for-good
   rule: J4
   steps:
-    - {cluster: PUT /v1/tubes/$name, body: {group_limit: 1}}
-    - {cluster: POST /v1/tubes/$name/jobs, body: {body: first, group: ann, dead_letter: {tube: $name/dead}}}
+    - {cluster: PUT /v1/tubes/$name, body: {group_limit: 1, failed_blocks_group: false}}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: first, group: ann}}
     - {cluster: POST /v1/tubes/$name/jobs, body: {body: second, group: ann}}
     - {do: work, tube: $name, concurrency: 2}
     - {event: started, expect: {body: first}, as: job}
     - {do: finish, token: $job.token, error: broken, permanent: true}
     - {event: started, expect: {body: second}}
-    - {cluster: GET /v1/jobs/$job.job, expect: {tube: $name/dead, failures: 1, last_error: {message: broken}}}
+    - {cluster: GET /v1/jobs/$job.job, expect: {state: failed, failures: 1, last_error: {message: broken}}}
 
 - name: postponed-job-has-not-failed
   rule: J4
@@ -161,19 +161,18 @@
   rule: J7
   steps:
     - {cluster: PUT /v1/tubes/$name, body: {retry: {max_failures: 1}}}
-    - {cluster: POST /v1/tubes/$name/jobs, body: {body: deadly, ttr: 5s, dead_letter: {tube: $name/dead}}, as: deadly}
-    - {cluster: POST /v1/tubes/$name/jobs, body: {body: healthy, ttr: 5s, dead_letter: {tube: $name/dead}}}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: deadly, ttr: 5s}, as: deadly}
+    - {cluster: POST /v1/tubes/$name/jobs, body: {body: healthy, ttr: 5s, priority: 1}}
     - {do: work, tube: $name, concurrency: 2}
     - {event: started}
     - {event: started}
     - {signal: SIGKILL}
     - {poll: GET /v1/tubes/$name, expect: {ready: 2}}
     - {do: connect}
-    - {do: work, tube: $name, concurrency: 2}
+    - {do: work, tube: $name, concurrency: 1}
     - {event: started, expect: {body: deadly}}
-    - {no_event: started, for_ms: 500}
     - {signal: SIGKILL}
-    - {poll: GET /v1/jobs/$deadly.job, expect: {tube: $name/dead}}
+    - {poll: GET /v1/jobs/$deadly.job, expect: {state: failed}}
     - {do: connect}
     - {do: work, tube: $name, concurrency: 2}
     - {event: started, expect: {body: healthy}, as: job}

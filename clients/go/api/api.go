@@ -6,7 +6,7 @@
 // An optional field with its zero value is not sent, so the cluster uses its default. A field of
 // the type any takes a string, a []byte, or a value that encoding/json can encode. A number or
 // a duration is a pointer if 0 differs from leaving it out; since Go 1.26, write Keep: new(time.Hour).
-// A negative duration is sent as 0.
+// The same holds for a text or a list that selects jobs. A negative duration is sent as 0.
 //
 // A setting of an existing object stays as it is if it is not sent. To remove it, name it in Unset:
 //
@@ -222,6 +222,11 @@ func (p payload) MarshalJSON() ([]byte, error) {
 	}
 	return json.Marshal(p.value)
 }
+
+// idList encodes a nil slice as an empty list, because null would select all jobs.
+type idList []int64
+
+func (l idList) MarshalJSON() ([]byte, error) { return json.Marshal(append([]int64{}, l...)) }
 
 // duration is rounded up to milliseconds, the resolution of the cluster. A negative one means now,
 // as for a timer.

@@ -1265,15 +1265,15 @@ type PutJob struct {
 	// how long a reservation lasts; default: 60s
 	TTR time.Duration `json:"ttr,omitzero"`
 	// 1..200 bytes of UTF-8 without control characters
-	Key        string          `json:"key,omitzero"`
-	DeadLetter *DeadLetterRule `json:"dead_letter,omitzero"`
+	Key string `json:"key,omitzero"`
 	// time at which the job is ready, with its zone: "2026-03-01T08:00:00Z"
 	At time.Time `json:"at,omitzero"`
 	// such as a tenant or an account; the groups of a tube take turns
 	Group string `json:"group,omitzero"`
 	// how long the job stays after it is done or cancelled; default: as its tube
 	Keep *time.Duration `json:"keep,omitzero"`
-	// cancel the job that has the key; if it is reserved, it continues without the key
+	// cancel the job that has the key, or else the newest failed job that had it; a reserved job continues
+	// without the key
 	Replace bool `json:"replace,omitzero"`
 	// what the job does, such as a function; lists show it and filter by it
 	Name  string     `json:"name,omitzero"`
@@ -1297,8 +1297,8 @@ func (o PutJob) Request() (Request, *JobPut) {
 	return Request{Method: "POST", Path: "/v1/tubes/{tube}/jobs", Operation: "putJob", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"tube", o.Tube}), new(JobPut)
 }
 
-// CancelJobByKey is the operation DELETE /v1/tubes/{tube}/jobs. Cancel the job with this key in a
-// tube.
+// CancelJobByKey is the operation DELETE /v1/tubes/{tube}/jobs. Cancel the job of a tube that has this
+// key, or else the newest failed job that had it.
 type CancelJobByKey struct {
 	Tube string `json:"-"`
 	// key of the job
@@ -1312,16 +1312,24 @@ func (o CancelJobByKey) Request() (Request, *Cancelled) {
 	return Request{Method: "DELETE", Path: "/v1/tubes/{tube}/jobs", Operation: "cancelJobByKey", IdempotencyKey: o.IdempotencyKey}.with(param{"tube", o.Tube}, param{"key", o.Key}), new(Cancelled)
 }
 
-// ListJobs is the operation GET /v1/tubes/{tube}/jobs. List the jobs of a tube in one state, in order,
-// or find one by its key.
+// ListJobs is the operation GET /v1/tubes/{tube}/jobs. List or search the jobs of a tube.
 type ListJobs struct {
 	Tube string `json:"-"`
-	// state of the jobs
+	// only the jobs with these ids, up to 200, separated by commas; an id that the tube does not have is
+	// an error
+	ID *string `json:"-"`
+	// only the job that has this key, or else the newest failed, done or cancelled job that had it
+	Key *string `json:"-"`
+	// only jobs in these states, separated by commas; default: all except done and cancelled, or all with
+	// an id or a key
 	State string `json:"-"`
-	// key of the job
-	Key string `json:"-"`
-	// only jobs with this name
-	Name string `json:"-"`
+	// only jobs with this name; empty: without a name
+	Name *string `json:"-"`
+	// only jobs whose last error has this type; empty: failed jobs without an error
+	Error *string `json:"-"`
+	// only jobs with this text in their name, key, body, error type or error message; ignores case. A
+	// number does not match a part of a longer one
+	Search *string `json:"-"`
 	// start after this entry: `next` of the previous page
 	After string `json:"-"`
 	// maximum number of results
@@ -1332,7 +1340,7 @@ type ListJobs struct {
 
 // Request implements [Operation].
 func (o ListJobs) Request() (Request, *JobPage) {
-	return Request{Method: "GET", Path: "/v1/tubes/{tube}/jobs", Operation: "listJobs"}.with(param{"tube", o.Tube}, param{"state", o.State}, param{"key", o.Key}, param{"name", o.Name}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(JobPage)
+	return Request{Method: "GET", Path: "/v1/tubes/{tube}/jobs", Operation: "listJobs"}.with(param{"tube", o.Tube}, param{"id", o.ID}, param{"key", o.Key}, param{"state", o.State}, param{"name", o.Name}, param{"error", o.Error}, param{"search", o.Search}, param{"after", o.After}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(JobPage)
 }
 
 // ReserveJobs is the operation POST /v1/tubes/{tube}/reserve. Reserve ready jobs of a tube, or wait
@@ -1397,8 +1405,8 @@ func (o ReserveFromTubes) Request() (Request, *Reserved) {
 	return Request{Method: "POST", Path: "/v1/reserve", Operation: "reserveFromTubes", IdempotencyKey: o.IdempotencyKey, Body: o, Wait: o.Wait}, new(Reserved)
 }
 
-// ReserveJob is the operation POST /v1/jobs/{job}/reserve. Reserve this job if it is ready, delayed or
-// buried.
+// ReserveJob is the operation POST /v1/jobs/{job}/reserve. Reserve this job unless it is reserved or
+// finished.
 //
 // The pause, the group limit and the rate of its tube do not prevent this. With a session, the
 // reservation ends when the session does.
@@ -1480,11 +1488,11 @@ func (o ReleaseJob) Request() (Request, *JobMoved) {
 	return Request{Method: "POST", Path: "/v1/jobs/{job}/release", Operation: "releaseJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(JobMoved)
 }
 
-// BuryJob is the operation POST /v1/jobs/{job}/bury. Give up a reserved job: move it to its dead
-// letter tube, or else bury it until it is kicked.
+// FailJob is the operation POST /v1/jobs/{job}/fail. Give up a reserved job. It is `failed` until it
+// is retried or deleted.
 //
 // The attempt counts as failed only if there is an `error`.
-type BuryJob struct {
+type FailJob struct {
 	Job int64 `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
@@ -1495,13 +1503,13 @@ type BuryJob struct {
 	Error    *AttemptError `json:"error,omitzero"`
 	// where the error occurred; the last 4,000 characters are stored
 	Traceback string `json:"traceback,omitzero"`
-	// instead of the token: bury it in any state. Its worker continues until its next touch
+	// instead of the token: give it up in any state. Its worker continues until its next touch
 	Force bool `json:"force,omitzero"`
 }
 
 // Request implements [Operation].
-func (o BuryJob) Request() (Request, *JobMoved) {
-	return Request{Method: "POST", Path: "/v1/jobs/{job}/bury", Operation: "buryJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(JobMoved)
+func (o FailJob) Request() (Request, *JobMoved) {
+	return Request{Method: "POST", Path: "/v1/jobs/{job}/fail", Operation: "failJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true}.with(param{"job", o.Job}), new(JobMoved)
 }
 
 // TouchJob is the operation POST /v1/jobs/{job}/touch. Restart the time-to-run of a reservation.
@@ -1520,53 +1528,88 @@ func (o TouchJob) Request() (Request, *Touched) {
 	return Request{Method: "POST", Path: "/v1/jobs/{job}/touch", Operation: "touchJob", IdempotencyKey: o.IdempotencyKey, Body: o, Urgent: true, Renews: true}.with(param{"job", o.Job}), new(Touched)
 }
 
-// KickJob is the operation POST /v1/jobs/{job}/kick. Make a buried or delayed job ready.
-type KickJob struct {
-	Job int64 `json:"-"`
-	// optional; see [Request]
-	IdempotencyKey string `json:"-"`
-	// fencing token of the grant
-	Token *int64 `json:"token,omitzero"`
-}
-
-// Request implements [Operation].
-func (o KickJob) Request() (Request, *JobKicked) {
-	return Request{Method: "POST", Path: "/v1/jobs/{job}/kick", Operation: "kickJob", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"job", o.Job}), new(JobKicked)
-}
-
 // CancelJob is the operation DELETE /v1/jobs/{job}. Cancel a job unless it is reserved; the response
 // shows which of the two was the case.
 type CancelJob struct {
 	Job int64 `json:"-"`
+	// tube that the job must belong to
+	Tube string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 }
 
 // Request implements [Operation].
 func (o CancelJob) Request() (Request, *Cancelled) {
-	return Request{Method: "DELETE", Path: "/v1/jobs/{job}", Operation: "cancelJob", IdempotencyKey: o.IdempotencyKey}.with(param{"job", o.Job}), new(Cancelled)
+	return Request{Method: "DELETE", Path: "/v1/jobs/{job}", Operation: "cancelJob", IdempotencyKey: o.IdempotencyKey}.with(param{"job", o.Job}, param{"tube", o.Tube}), new(Cancelled)
 }
 
 // GetJob is the operation GET /v1/jobs/{job}. Show a job: its state, its body, its history, its
 // result.
 type GetJob struct {
 	Job int64 `json:"-"`
-	// wait at most this long, up to 1h, until the job is done, cancelled, buried or dead
+	// wait at most this long, up to 1h, until the job is done, cancelled or failed
 	Wait time.Duration `json:"-"`
+	// tube that the job must belong to
+	Tube string `json:"-"`
 	// linearizable: reflects every acknowledged write; stale: the state of this node
 	Consistency string `json:"-"`
 }
 
 // Request implements [Operation].
 func (o GetJob) Request() (Request, *JobView) {
-	return Request{Method: "GET", Path: "/v1/jobs/{job}", Operation: "getJob", Wait: o.Wait}.with(param{"job", o.Job}, param{"wait", o.Wait}, param{"consistency", o.Consistency}), new(JobView)
+	return Request{Method: "GET", Path: "/v1/jobs/{job}", Operation: "getJob", Wait: o.Wait}.with(param{"job", o.Job}, param{"wait", o.Wait}, param{"tube", o.Tube}, param{"consistency", o.Consistency}), new(JobView)
+}
+
+// ListJobIds is the operation GET /v1/tubes/{tube}/ids. List only the ids of the selected jobs, to
+// count, retry or purge them.
+type ListJobIds struct {
+	Tube string `json:"-"`
+	// only the jobs with these ids, up to 200, separated by commas; an id that the tube does not have is
+	// an error
+	ID *string `json:"-"`
+	// only the job that has this key, or else the newest failed, done or cancelled job that had it
+	Key *string `json:"-"`
+	// only jobs in these states, separated by commas; default: all except done and cancelled, or all with
+	// an id or a key
+	State string `json:"-"`
+	// only jobs with this name; empty: without a name
+	Name *string `json:"-"`
+	// only jobs whose last error has this type; empty: failed jobs without an error
+	Error *string `json:"-"`
+	// only jobs with this text in their name, key, body, error type or error message; ignores case. A
+	// number does not match a part of a longer one
+	Search *string `json:"-"`
+	// start after this entry: `next` of the previous page
+	After string `json:"-"`
+	// linearizable: reflects every acknowledged write; stale: the state of this node
+	Consistency string `json:"-"`
+}
+
+// Request implements [Operation].
+func (o ListJobIds) Request() (Request, *JobIdPage) {
+	return Request{Method: "GET", Path: "/v1/tubes/{tube}/ids", Operation: "listJobIds"}.with(param{"tube", o.Tube}, param{"id", o.ID}, param{"key", o.Key}, param{"state", o.State}, param{"name", o.Name}, param{"error", o.Error}, param{"search", o.Search}, param{"after", o.After}, param{"consistency", o.Consistency}), new(JobIdPage)
+}
+
+// ListFailures is the operation GET /v1/tubes/{tube}/failures. Count the failed and retrying jobs of a
+// tube by name and error type.
+type ListFailures struct {
+	Tube string `json:"-"`
+	// maximum number of results
+	Limit int64 `json:"-"`
+	// linearizable: reflects every acknowledged write; stale: the state of this node
+	Consistency string `json:"-"`
+}
+
+// Request implements [Operation].
+func (o ListFailures) Request() (Request, *TubeFailures) {
+	return Request{Method: "GET", Path: "/v1/tubes/{tube}/failures", Operation: "listFailures"}.with(param{"tube", o.Tube}, param{"limit", o.Limit}, param{"consistency", o.Consistency}), new(TubeFailures)
 }
 
 // PeekJob is the operation GET /v1/tubes/{tube}/peek. Show the first job of a tube in one state,
 // without reserving it.
 type PeekJob struct {
 	Tube string `json:"-"`
-	// state of the jobs
+	// state of the job
 	State string `json:"-"`
 	// linearizable: reflects every acknowledged write; stale: the state of this node
 	Consistency string `json:"-"`
@@ -1577,29 +1620,29 @@ func (o PeekJob) Request() (Request, *FirstJob) {
 	return Request{Method: "GET", Path: "/v1/tubes/{tube}/peek", Operation: "peekJob"}.with(param{"tube", o.Tube}, param{"state", o.State}, param{"consistency", o.Consistency}), new(FirstJob)
 }
 
-// KickTube is the operation POST /v1/tubes/{tube}/kick. Make buried jobs of a tube ready, or delayed
-// ones if none is buried.
-type KickTube struct {
-	Tube string `json:"-"`
-	// optional; see [Request]
-	IdempotencyKey string `json:"-"`
-	// maximum number of jobs; default: 1
-	Bound int64 `json:"bound,omitzero"`
-}
-
-// Request implements [Operation].
-func (o KickTube) Request() (Request, *TubeKicked) {
-	return Request{Method: "POST", Path: "/v1/tubes/{tube}/kick", Operation: "kickTube", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"tube", o.Tube}), new(TubeKicked)
-}
-
-// PurgeTube is the operation POST /v1/tubes/{tube}/purge. Delete the jobs of a tube, including
-// reserved ones; repeat it while some are `left`.
+// PurgeTube is the operation POST /v1/tubes/{tube}/purge. Delete jobs of a tube, including reserved
+// ones; repeat it while some are `left`.
+//
+// Without `state` and `ids`, these are all jobs that are not done or cancelled. With both, jobs that
+// are no longer in that state are skipped. With only `ids`, an unknown id is an error, and nothing is
+// deleted.
 type PurgeTube struct {
 	Tube string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
 	// only jobs in this state
 	State string `json:"state,omitzero"`
+	// ids of the jobs; default: all jobs
+	IDs *[]int64 `json:"ids,omitzero"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o PurgeTube) MarshalJSON() ([]byte, error) {
+	type plain PurgeTube
+	return json.Marshal(struct {
+		plain
+		IDs *idList `json:"ids,omitzero"`
+	}{plain(o), (*idList)(o.IDs)})
 }
 
 // Request implements [Operation].
@@ -1607,16 +1650,29 @@ func (o PurgeTube) Request() (Request, *TubePurged) {
 	return Request{Method: "POST", Path: "/v1/tubes/{tube}/purge", Operation: "purgeTube", IdempotencyKey: o.IdempotencyKey, Body: o}.with(param{"tube", o.Tube}), new(TubePurged)
 }
 
-// RetryJobs is the operation POST /v1/tubes/{tube}/retry. Make the buried or the dead jobs of a tube
-// ready again; repeat it while some are `left`.
+// RetryJobs is the operation POST /v1/tubes/{tube}/retry. Make failed and retrying jobs of a tube
+// ready now; repeat it while some are `left`.
+//
+// A delayed job is included only if its id or its state is named. With both `state` and `ids`, jobs
+// that are no longer in that state are skipped. With only `ids`, an unknown id is an error, and
+// nothing is retried.
 type RetryJobs struct {
 	Tube string `json:"-"`
 	// optional; see [Request]
 	IdempotencyKey string `json:"-"`
-	// instead of buried jobs, bring back those that were moved to this tube
-	DeadLetter string `json:"dead_letter,omitzero"`
-	// only the job with this id, if it is among them
-	Only *int64 `json:"only,omitzero"`
+	// only jobs in this state
+	State string `json:"state,omitzero"`
+	// ids of the jobs; default: all jobs
+	IDs *[]int64 `json:"ids,omitzero"`
+}
+
+// MarshalJSON implements [json.Marshaler].
+func (o RetryJobs) MarshalJSON() ([]byte, error) {
+	type plain RetryJobs
+	return json.Marshal(struct {
+		plain
+		IDs *idList `json:"ids,omitzero"`
+	}{plain(o), (*idList)(o.IDs)})
 }
 
 // Request implements [Operation].
@@ -1637,7 +1693,10 @@ type SetTube struct {
 	// how long new jobs stay after they are done or cancelled; default: 0s
 	Keep  *time.Duration `json:"keep,omitzero"`
 	Retry *TubeRetryRule `json:"retry,omitzero"`
-	// settings to remove, or to give their defaults: "group_limit", "rate", "keep", "retry"
+	// whether a failed job stops its group, with a group limit of 1; default: true
+	FailedBlocksGroup *bool `json:"failed_blocks_group,omitzero"`
+	// settings to remove, or to give their defaults: "group_limit", "rate", "keep", "retry",
+	// "failed_blocks_group"
 	Unset []string `json:"-"`
 }
 
@@ -2603,24 +2662,6 @@ type ClusterView struct {
 	Nodes              []NodeView        `json:"nodes"`
 }
 
-// DeadLetter is a schema of the API. The tube that the job is moved to when it is given up; with
-// `after`, after this many failed attempts.
-type DeadLetter struct {
-	// 1..200 bytes of UTF-8 without control characters
-	Tube  string `json:"tube"`
-	After *int64 `json:"after"`
-}
-
-// DeadLetterRule is a schema of the API. Move the job to `tube`, with its history, when it is given
-// up.
-//
-// `after` means the same as `retry.max_failures` of the job.
-type DeadLetterRule struct {
-	// 1..200 bytes of UTF-8 without control characters
-	Tube  string `json:"tube"`
-	After *int64 `json:"after,omitzero"`
-}
-
 // Deadlock is a schema of the API. Sessions that wait for each other.
 //
 // `likely`: all sessions that could release the objects are waiting. Only another thread of one of
@@ -2707,6 +2748,22 @@ type ExplainedWait struct {
 	// milliseconds
 	FreeInMs *int64 `json:"free_in_ms"`
 	Advice   string `json:"advice"`
+}
+
+// FailureGroup is a schema of the API. The `count` jobs with the same `name` and the same type of last
+// `error` that are `failed` or `retrying`.
+//
+// `name` and `error` are empty for jobs without one, as in a selector. `example` is the id of one of
+// the jobs, and `message` is that of its error.
+type FailureGroup struct {
+	Name     string `json:"name"`
+	Error    string `json:"error"`
+	Count    int64  `json:"count"`
+	Failed   int64  `json:"failed"`
+	Retrying int64  `json:"retrying"`
+	// id of the job
+	Example int64  `json:"example"`
+	Message string `json:"message"`
 }
 
 // FifoCreated is a schema of the API. The FIFO queue has these settings. A timeout of 0 means none.
@@ -2951,19 +3008,17 @@ type JobDeleted struct {
 	State string `json:"state"`
 }
 
-// JobKicked is a schema of the API. The job is ready. `kicked` is false if it was ready before.
-type JobKicked struct {
-	// id of the job
-	Job    int64  `json:"job"`
-	Tube   string `json:"tube"`
-	Kicked bool   `json:"kicked"`
-	State  string `json:"state"`
+// JobIdPage is a schema of the API. The ids of selected jobs; pass `next` as `after` to get the next
+// page, also after an empty one.
+//
+// A job that changes its state between two pages can be in both, or in neither.
+type JobIdPage struct {
+	Selections []JobSelection `json:"selections"`
+	Next       string         `json:"next,omitzero"`
 }
 
-// JobMoved is a schema of the API. The job's tube and state. A delayed job is ready after
+// JobMoved is a schema of the API. The job's tube and state. A delayed or retrying job is ready after
 // `ready_in_ms`.
-//
-// If the job was given up, it is buried, or the tube is its dead letter tube.
 type JobMoved struct {
 	// id of the job
 	Job   int64  `json:"job"`
@@ -2979,11 +3034,12 @@ type JobNotFound struct {
 	Job int64 `json:"job"`
 }
 
-// JobPage is a schema of the API. Jobs of a tube in one state, in order; pass `next` as `after` to get
-// the next page.
+// JobPage is a schema of the API. Selected jobs of a tube; pass `next` as `after` to get the next
+// page.
 //
-// Done and cancelled jobs are newest first. With `name`, a page can be short or empty, and have a
-// `next`.
+// Failed jobs come first, then retrying, reserved, ready and delayed ones, each in the order of their
+// queue. Done and cancelled jobs are newest first. A page of a search can be short or empty, and have
+// a `next`.
 type JobPage struct {
 	Jobs []JobView `json:"jobs"`
 	Next string    `json:"next,omitzero"`
@@ -3011,6 +3067,13 @@ type JobReserved struct {
 	ExpiresInMs int64 `json:"expires_in_ms"`
 }
 
+// JobSelection is a schema of the API. Up to 500 jobs in the same state. This is also the body of a
+// request that retries or purges them.
+type JobSelection struct {
+	State string  `json:"state"`
+	IDs   []int64 `json:"ids"`
+}
+
 // JobTemplate is a schema of the API. The job that each slot of a schedule puts. Its body is the data
 // of the task, or else its id.
 type JobTemplate struct {
@@ -3021,9 +3084,8 @@ type JobTemplate struct {
 	// 1..200 bytes of UTF-8 without control characters
 	Key string `json:"key"`
 	// 1..200 bytes of UTF-8 without control characters
-	Group      string      `json:"group"`
-	KeepMs     *int64      `json:"keep_ms"`
-	DeadLetter *DeadLetter `json:"dead_letter"`
+	Group  string `json:"group"`
+	KeepMs *int64 `json:"keep_ms"`
 	// 1..200 bytes of UTF-8 without control characters
 	Name  string `json:"name"`
 	Retry *Retry `json:"retry"`
@@ -3039,7 +3101,8 @@ type JobTotals struct {
 	Ready    int64 `json:"ready"`
 	Delayed  int64 `json:"delayed"`
 	Reserved int64 `json:"reserved"`
-	Buried   int64 `json:"buried"`
+	Retrying int64 `json:"retrying"`
+	Failed   int64 `json:"failed"`
 	Urgent   int64 `json:"urgent"`
 	Put      int64 `json:"put"`
 	Timeouts int64 `json:"timeouts"`
@@ -3047,13 +3110,14 @@ type JobTotals struct {
 
 // JobView is a schema of the API. One job.
 //
-// `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else
-// 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error`
-// and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `session`,
-// `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is
-// ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with
-// its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds since
-// 1970. `blocked_by`: the job of its group that a ready job waits for.
+// `time_left_ms`: until a delayed or retrying job is ready, a reservation ends, or a finished job is
+// removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with
+// `last_error` and `traceback`. `manual_retries` counts the requests that have retried the job.
+// `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
+// delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it
+// is `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in
+// milliseconds since 1970. `blocked_by`: the job of its group that a ready job waits for. `suspect`:
+// its workers keep dying, so it waits for a worker that has no other suspect.
 type JobView struct {
 	// id of the job
 	Job   int64  `json:"job"`
@@ -3072,17 +3136,14 @@ type JobView struct {
 	// milliseconds
 	TimeLeftMs int64 `json:"time_left_ms"`
 	// milliseconds
-	AtMs       *int64      `json:"at_ms"`
-	Attempts   int64       `json:"attempts"`
-	Failures   int64       `json:"failures"`
-	LastError  *LastError  `json:"last_error"`
-	Timeouts   int64       `json:"timeouts"`
-	Releases   int64       `json:"releases"`
-	Buries     int64       `json:"buries"`
-	Kicks      int64       `json:"kicks"`
-	CameFrom   string      `json:"came_from"`
-	DeadLetter *DeadLetter `json:"dead_letter"`
-	Session    string      `json:"session"`
+	AtMs          *int64     `json:"at_ms"`
+	Attempts      int64      `json:"attempts"`
+	Failures      int64      `json:"failures"`
+	LastError     *LastError `json:"last_error"`
+	Timeouts      int64      `json:"timeouts"`
+	Releases      int64      `json:"releases"`
+	ManualRetries int64      `json:"manual_retries"`
+	Session       string     `json:"session"`
 	// milliseconds
 	ReservedForMs *int64 `json:"reserved_for_ms"`
 	Worker        string `json:"worker"`
@@ -3099,12 +3160,13 @@ type JobView struct {
 	// id of the job
 	BlockedBy *int64       `json:"blocked_by"`
 	Schedule  *ScheduledBy `json:"schedule"`
+	Suspect   bool         `json:"suspect"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }
 
-// JobsRetried is a schema of the API. `retried` jobs are ready again; repeat the request if some are
-// `left`.
+// JobsRetried is a schema of the API. `retried` jobs are ready again. If some are `left`, repeat the
+// request, with the last `left` ids if it had any.
 type JobsRetried struct {
 	Tube    string `json:"tube"`
 	Retried int64  `json:"retried"`
@@ -3399,13 +3461,12 @@ type OneReserved struct {
 	// fencing token of the grant
 	Token int64 `json:"token"`
 	// milliseconds
-	TTRMs      int64       `json:"ttr_ms"`
-	Priority   int64       `json:"priority"`
-	Attempt    int64       `json:"attempt"`
-	Key        string      `json:"key"`
-	Failures   int64       `json:"failures"`
-	DeadLetter *DeadLetter `json:"dead_letter"`
-	Group      string      `json:"group"`
+	TTRMs    int64  `json:"ttr_ms"`
+	Priority int64  `json:"priority"`
+	Attempt  int64  `json:"attempt"`
+	Key      string `json:"key"`
+	Failures int64  `json:"failures"`
+	Group    string `json:"group"`
 	// milliseconds
 	KeepMs      int64  `json:"keep_ms"`
 	Name        string `json:"name"`
@@ -3487,6 +3548,8 @@ type PoolSummary struct {
 
 // PoolView is a schema of the API. One pool with its sessions, in order of joining, and a page of its
 // tasks, by id.
+//
+// `failing`: the ids of the first 20 schedules, of all pages, whose last three attempts have failed.
 type PoolView struct {
 	Pool         string        `json:"pool"`
 	Cap          *int64        `json:"cap"`
@@ -3499,6 +3562,7 @@ type PoolView struct {
 	Share        int64         `json:"share"`
 	Sessions     []PoolSession `json:"sessions"`
 	Tasks        []TaskView    `json:"tasks"`
+	Failing      []string      `json:"failing"`
 	Next         string        `json:"next,omitzero"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
@@ -3559,10 +3623,10 @@ type RefusedTask struct {
 // Reservation is a schema of the API. A reserved job: one worker has it under `token` for `ttr_ms`, or
 // longer if it is touched.
 //
-// `attempt` counts the reservations of the job, including this one. `failures` counts its failed
-// attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
-// stays with its result after it is done. With a session, `ttr_ms` is at most the time until it
-// expires. The job is given up after `max_failures` failures; 0: no limit.
+// `attempt` counts the reservations of the job, including this one. `failures`: its failed attempts
+// that count towards `max_failures`. `keep_ms`: how long the job stays with its result after it is
+// done. With a session, `ttr_ms` is at most the time until it expires. The job is given up after
+// `max_failures` failures; 0: no limit.
 type Reservation struct {
 	// id of the job
 	Job  int64  `json:"job"`
@@ -3572,13 +3636,12 @@ type Reservation struct {
 	// fencing token of the grant
 	Token int64 `json:"token"`
 	// milliseconds
-	TTRMs      int64       `json:"ttr_ms"`
-	Priority   int64       `json:"priority"`
-	Attempt    int64       `json:"attempt"`
-	Key        string      `json:"key"`
-	Failures   int64       `json:"failures"`
-	DeadLetter *DeadLetter `json:"dead_letter"`
-	Group      string      `json:"group"`
+	TTRMs    int64  `json:"ttr_ms"`
+	Priority int64  `json:"priority"`
+	Attempt  int64  `json:"attempt"`
+	Key      string `json:"key"`
+	Failures int64  `json:"failures"`
+	Group    string `json:"group"`
 	// milliseconds
 	KeepMs      int64  `json:"keep_ms"`
 	Name        string `json:"name"`
@@ -4150,13 +4213,12 @@ type TaskJob struct {
 	// such as a tenant or an account; the groups of a tube take turns
 	Group string `json:"group,omitzero"`
 	// how long the job stays after it is done or cancelled; default: as its tube
-	Keep       *time.Duration  `json:"keep,omitzero"`
-	DeadLetter *DeadLetterRule `json:"dead_letter,omitzero"`
+	Keep *time.Duration `json:"keep,omitzero"`
 	// what the job does, such as a function; lists show it and filter by it
 	Name  string     `json:"name,omitzero"`
 	Retry *RetryRule `json:"retry,omitzero"`
-	// settings to remove, or to give their defaults: "priority", "ttr", "key", "group", "keep",
-	// "dead_letter", "name", "retry"
+	// settings to remove, or to give their defaults: "priority", "ttr", "key", "group", "keep", "name",
+	// "retry"
 	Unset []string `json:"-"`
 }
 
@@ -4503,12 +4565,11 @@ type Trends struct {
 	Complete bool                  `json:"complete"`
 }
 
-// TubeKicked is a schema of the API. `kicked` jobs were made ready; `left` others are still buried, or
-// delayed if none was buried.
-type TubeKicked struct {
-	Tube   string `json:"tube"`
-	Kicked int64  `json:"kicked"`
-	Left   int64  `json:"left"`
+// TubeFailures is a schema of the API. The groups of failures, largest first. `complete` is false if
+// there are more; at most 1,000 are examined.
+type TubeFailures struct {
+	Failures []FailureGroup `json:"failures"`
+	Complete bool           `json:"complete"`
 }
 
 // TubePage is a schema of the API. Tubes by name; pass `next` as `after` to get the next page.
@@ -4528,8 +4589,8 @@ type TubePaused struct {
 	Paused      bool  `json:"paused"`
 }
 
-// TubePurged is a schema of the API. `purged` jobs were deleted; repeat the request if some are
-// `left`.
+// TubePurged is a schema of the API. `purged` jobs were deleted. If some are `left`, repeat the
+// request, with the last `left` ids if it had any.
 type TubePurged struct {
 	Tube   string `json:"tube"`
 	Purged int64  `json:"purged"`
@@ -4538,9 +4599,8 @@ type TubePurged struct {
 
 // TubeRetryRule is a schema of the API. What happens after a failed attempt.
 //
-// An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if
-// the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or
-// else buried.
+// An attempt fails if the job is released with an `error`, if its `ttr` is exceeded, or if the session
+// of its worker expires. The job is `retrying` during its backoff, and `failed` when it is given up.
 type TubeRetryRule struct {
 	// failed attempts after which a job is given up; 0: no limit; default: 25
 	MaxFailures *int64 `json:"max_failures,omitzero"`
@@ -4568,24 +4628,30 @@ type TubeSet struct {
 	GroupLimit *int64 `json:"group_limit"`
 	Rate       *Rate  `json:"rate"`
 	// milliseconds
-	KeepMs int64  `json:"keep_ms"`
-	Retry  *Retry `json:"retry"`
+	KeepMs            int64  `json:"keep_ms"`
+	Retry             *Retry `json:"retry"`
+	FailedBlocksGroup bool   `json:"failed_blocks_group"`
 }
 
 // TubeView is a schema of the API. One tube. A tube without jobs, waiters, pause and settings loses
 // its counters.
 //
 // `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for
-// `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created. `dead`:
-// jobs in any state that were moved here as dead letters. `oldest_ready_ms`: the longest time for
-// which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs.
-// `throttled_for_ms`: time until the `rate` allows the next reservation.
+// `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created. `done` and
+// `cancelled` count the jobs that are kept. `oldest_ready_ms`: the longest time for which a job has
+// been ready, among up to 16 of the first jobs. `groups`: those that have jobs. `throttled_for_ms`:
+// time until the `rate` allows the next reservation. `failing`: most of its recent attempts have
+// failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker gets only one at
+// a time.
 type TubeView struct {
 	Tube      string `json:"tube"`
 	Ready     int64  `json:"ready"`
 	Delayed   int64  `json:"delayed"`
 	Reserved  int64  `json:"reserved"`
-	Buried    int64  `json:"buried"`
+	Retrying  int64  `json:"retrying"`
+	Failed    int64  `json:"failed"`
+	Done      int64  `json:"done"`
+	Cancelled int64  `json:"cancelled"`
 	Urgent    int64  `json:"urgent"`
 	Waiting   int64  `json:"waiting"`
 	TotalJobs int64  `json:"total_jobs"`
@@ -4597,7 +4663,6 @@ type TubeView struct {
 	ResumesInMs int64 `json:"resumes_in_ms"`
 	// milliseconds
 	OldestWaitMs *int64 `json:"oldest_wait_ms"`
-	Dead         int64  `json:"dead"`
 	// milliseconds
 	OldestReadyMs *int64 `json:"oldest_ready_ms"`
 	GroupLimit    *int64 `json:"group_limit"`
@@ -4606,9 +4671,12 @@ type TubeView struct {
 	KeepMs int64 `json:"keep_ms"`
 	Groups int64 `json:"groups"`
 	// milliseconds
-	ThrottledForMs int64  `json:"throttled_for_ms"`
-	Retry          *Retry `json:"retry"`
-	Paused         bool   `json:"paused"`
+	ThrottledForMs    int64  `json:"throttled_for_ms"`
+	Retry             *Retry `json:"retry"`
+	FailedBlocksGroup bool   `json:"failed_blocks_group"`
+	Failing           bool   `json:"failing"`
+	Suspects          int64  `json:"suspects"`
+	Paused            bool   `json:"paused"`
 	// its owner; absent if access control was off at its creation
 	Principal string `json:"principal,omitzero"`
 }
@@ -4687,11 +4755,13 @@ type WantedLock struct {
 // WarningGroup is a schema of the API. The number of objects with the same problem, and the five with
 // the highest values.
 //
-// `jobs_dead`, `jobs_buried`: the number of such jobs in a tube. `runs_failed`: runs of a pool that
-// were given up. `schedule_late`: milliseconds for which a scheduled run has had no worker, from 5
-// minutes. `tube_behind`: milliseconds for which a job has been ready, from 10 minutes, unless all
-// ready jobs may be dead ones. `lock_wait`: milliseconds for which the first waiter has waited, from 1
-// minute; not for elections.
+// `tube_failing`: jobs that need another attempt, in a tube whose recent attempts have mostly failed,
+// or in which many jobs keep failing. `jobs_failed`: jobs of a tube that were given up.
+// `workers_dying`: suspects of a tube, which are jobs whose workers have died twice.
+// `schedule_failing`: schedules of a pool whose last three attempts have failed. `runs_failed`: runs
+// of a pool that were given up. `schedule_late`: milliseconds for which a scheduled run has had no
+// worker, from 5 minutes. `tube_behind`: milliseconds for which a job has been ready, from 10 minutes.
+// `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for elections.
 type WarningGroup struct {
 	Reason string           `json:"reason"`
 	Count  int64            `json:"count"`
@@ -4732,7 +4802,6 @@ type WatchEvent struct {
 	Why           string `json:"why,omitzero"`
 	By            string `json:"by,omitzero"`
 	Error         string `json:"error,omitzero"`
-	CameFrom      string `json:"came_from,omitzero"`
 	Units         *int64 `json:"units,omitzero"`
 	Left          *int64 `json:"left,omitzero"`
 	Limit         *int64 `json:"limit,omitzero"`

@@ -239,7 +239,7 @@ export type DuplicateKey = {
   key: string;
   /** id of the job */
   job: number;
-  state: "buried" | "delayed" | "ready" | "reserved";
+  state: "delayed" | "failed" | "ready" | "reserved" | "retrying";
 };
 /** The job is not reserved. */
 export type NotReserved = {
@@ -247,7 +247,7 @@ export type NotReserved = {
   job: number;
   /** fencing token of the grant */
   token: number;
-  state: "buried" | "delayed" | "ready" | "reserved";
+  state: "delayed" | "failed" | "ready" | "reserved" | "retrying";
 };
 /** The job is reserved. `session` is null for a worker without a session. The reservation ends after `expires_in_ms` unless it is touched. */
 export type JobReserved = {
@@ -335,7 +335,6 @@ export type WatchEvent = {
   why?: string | null;
   by?: string | null;
   error?: string | null;
-  came_from?: string | null;
   units?: number | null;
   left?: number | null;
   limit?: number | null;
@@ -1290,24 +1289,17 @@ export type PutJobBody = {
   ttr?: string;
   /** 1..200 bytes of UTF-8 without control characters */
   key?: string | null;
-  dead_letter?: DeadLetterRule | null;
   /** time at which the job is ready, with its zone: "2026-03-01T08:00:00Z" */
   at?: string | null;
   /** such as a tenant or an account; the groups of a tube take turns */
   group?: string | null;
   /** how long the job stays after it is done or cancelled; default: as its tube */
   keep?: string | null;
-  /** cancel the job that has the key; if it is reserved, it continues without the key */
+  /** cancel the job that has the key, or else the newest failed job that had it; a reserved job continues without the key */
   replace?: boolean;
   /** what the job does, such as a function; lists show it and filter by it */
   name?: string | null;
   retry?: RetryRule | null;
-};
-/** Move the job to `tube`, with its history, when it is given up. `after` means the same as `retry.max_failures` of the job. */
-export type DeadLetterRule = {
-  /** 1..200 bytes of UTF-8 without control characters */
-  tube: string;
-  after?: number | null;
 };
 /** Overrides members of the tube's `retry` for one job. */
 export type RetryRule = {
@@ -1323,7 +1315,7 @@ export type JobPut = {
   /** id of the job */
   job: number;
   tube: string;
-  state: "buried" | "delayed" | "ready" | "reserved";
+  state: "delayed" | "failed" | "ready" | "reserved" | "retrying";
 };
 /** Reserve up to `limit` jobs, waiting at most `wait` for the first one. With a session, the jobs return to their tubes when it ends. */
 export type ReserveJobsBody = {
@@ -1340,7 +1332,7 @@ export type ReserveJobsBody = {
 export type Reserved = {
   jobs: Array<Reservation>;
 };
-/** A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched. `attempt` counts the reservations of the job, including this one. `failures` counts its failed attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires. The job is given up after `max_failures` failures; 0: no limit. */
+/** A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched. `attempt` counts the reservations of the job, including this one. `failures`: its failed attempts that count towards `max_failures`. `keep_ms`: how long the job stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires. The job is given up after `max_failures` failures; 0: no limit. */
 export type Reservation = {
   /** id of the job */
   job: number;
@@ -1355,18 +1347,11 @@ export type Reservation = {
   attempt: number;
   key: string | null;
   failures: number;
-  dead_letter: DeadLetter | null;
   group: string | null;
   /** milliseconds */
   keep_ms: number;
   name: string | null;
   max_failures: number;
-};
-/** The tube that the job is moved to when it is given up; with `after`, after this many failed attempts. */
-export type DeadLetter = {
-  /** 1..200 bytes of UTF-8 without control characters */
-  tube: string;
-  after: number | null;
 };
 /** Reserve jobs of several tubes, in order of priority. At the same priority, the tubes take turns. */
 export type ReserveFromTubesBody = {
@@ -1380,7 +1365,7 @@ export type ReserveFromTubesBody = {
   worker?: string | null;
   tubes: Array<string>;
 };
-/** Reserve this job if it is ready, delayed or buried. The pause, the group limit and the rate of its tube do not prevent this. With a session, the reservation ends when the session does. */
+/** Reserve this job unless it is reserved or finished. The pause, the group limit and the rate of its tube do not prevent this. With a session, the reservation ends when the session does. */
 export type ReserveJob = {
   /** the secret of the session: `session` in the response that opened it */
   session?: string | null;
@@ -1400,7 +1385,6 @@ export type OneReserved = {
   attempt: number;
   key: string | null;
   failures: number;
-  dead_letter: DeadLetter | null;
   group: string | null;
   /** milliseconds */
   keep_ms: number;
@@ -1443,17 +1427,17 @@ export type AttemptError = {
   /** default: the name or id of the session */
   worker?: string | null;
 };
-/** The job's tube and state. A delayed job is ready after `ready_in_ms`. If the job was given up, it is buried, or the tube is its dead letter tube. */
+/** The job's tube and state. A delayed or retrying job is ready after `ready_in_ms`. */
 export type JobMoved = {
   /** id of the job */
   job: number;
   tube: string;
-  state: "buried" | "delayed" | "ready" | "reserved";
+  state: "delayed" | "failed" | "ready" | "reserved" | "retrying";
   /** milliseconds */
   ready_in_ms: number;
 };
-/** Give the job up: move it to its dead letter tube, or else bury it until it is kicked. The attempt counts as failed only if there is an `error`. */
-export type BuryJobBody = {
+/** Give the job up. It is `failed` until it is retried or deleted. The attempt counts as failed only if there is an `error`. */
+export type FailJobBody = {
   /** fencing token of the grant */
   token?: number | null;
   /** new priority; smaller numbers are served first; default: as before */
@@ -1461,7 +1445,7 @@ export type BuryJobBody = {
   error?: AttemptError | null;
   /** where the error occurred; the last 4,000 characters are stored */
   traceback?: string | null;
-  /** instead of the token: bury it in any state. Its worker continues until its next touch */
+  /** instead of the token: give it up in any state. Its worker continues until its next touch */
   force?: boolean;
 };
 /** Restart the time-to-run of a reservation. A reservation that was made for longer is not shortened. */
@@ -1478,19 +1462,6 @@ export type Touched = {
   expires_in_ms: number;
   state: "reserved";
 };
-/** Make the job ready. `token` is accepted as in other requests, and ignored. */
-export type KickJobBody = {
-  /** fencing token of the grant */
-  token?: number | null;
-};
-/** The job is ready. `kicked` is false if it was ready before. */
-export type JobKicked = {
-  /** id of the job */
-  job: number;
-  tube: string;
-  kicked: boolean;
-  state: "ready";
-};
 /** `cancelled`: the job was not reserved, and never will be. Otherwise, it is reserved, for at most `expires_in_ms` unless its worker touches it, or it does not exist. `job` is null if no job has the key. */
 export type Cancelled = {
   /** id of the job */
@@ -1500,12 +1471,12 @@ export type Cancelled = {
   /** milliseconds */
   expires_in_ms: number | null;
 };
-/** One job. `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `came_from`: tube before the job was moved to its dead letter tube. `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds since 1970. `blocked_by`: the job of its group that a ready job waits for. */
+/** One job. `time_left_ms`: until a delayed or retrying job is ready, a reservation ends, or a finished job is removed; else 0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error` and `traceback`. `manual_retries` counts the requests that have retried the job. `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds since 1970. `blocked_by`: the job of its group that a ready job waits for. `suspect`: its workers keep dying, so it waits for a worker that has no other suspect. */
 export type JobView = {
   /** id of the job */
   job: number;
   tube: string;
-  state: "buried" | "cancelled" | "delayed" | "done" | "ready" | "reserved";
+  state: "cancelled" | "delayed" | "done" | "failed" | "ready" | "reserved" | "retrying";
   /** text, {"base64": "…"} for bytes (in CBOR also a byte string), or other JSON */
   body: unknown;
   key: string | null;
@@ -1525,10 +1496,7 @@ export type JobView = {
   last_error: LastError | null;
   timeouts: number;
   releases: number;
-  buries: number;
-  kicks: number;
-  came_from: string | null;
-  dead_letter: DeadLetter | null;
+  manual_retries: number;
   session: string | null;
   /** milliseconds */
   reserved_for_ms: number | null;
@@ -1546,6 +1514,7 @@ export type JobView = {
   /** id of the job */
   blocked_by: number | null;
   schedule: ScheduledBy | null;
+  suspect: boolean;
   /** its owner; absent if access control was off at its creation */
   principal?: string;
 };
@@ -1570,45 +1539,62 @@ export type ScheduledBy = {
   task: string;
   slot_ms: number;
 };
-/** Jobs of a tube in one state, in order; pass `next` as `after` to get the next page. Done and cancelled jobs are newest first. With `name`, a page can be short or empty, and have a `next`. */
+/** Selected jobs of a tube; pass `next` as `after` to get the next page. Failed jobs come first, then retrying, reserved, ready and delayed ones, each in the order of their queue. Done and cancelled jobs are newest first. A page of a search can be short or empty, and have a `next`. */
 export type JobPage = {
   jobs: Array<JobView>;
   next?: string | null;
+};
+/** The ids of selected jobs; pass `next` as `after` to get the next page, also after an empty one. A job that changes its state between two pages can be in both, or in neither. */
+export type JobIdPage = {
+  selections: Array<JobSelection>;
+  next?: string | null;
+};
+/** Up to 500 jobs in the same state. This is also the body of a request that retries or purges them. */
+export type JobSelection = {
+  state: "cancelled" | "delayed" | "done" | "failed" | "ready" | "reserved" | "retrying";
+  ids: Array<number>;
+};
+/** The groups of failures, largest first. `complete` is false if there are more; at most 1,000 are examined. */
+export type TubeFailures = {
+  failures: Array<FailureGroup>;
+  complete: boolean;
+};
+/** The `count` jobs with the same `name` and the same type of last `error` that are `failed` or `retrying`. `name` and `error` are empty for jobs without one, as in a selector. `example` is the id of one of the jobs, and `message` is that of its error. */
+export type FailureGroup = {
+  name: string;
+  error: string;
+  count: number;
+  failed: number;
+  retrying: number;
+  /** id of the job */
+  example: number;
+  message: string;
 };
 /** The first job of the tube in the requested state, or null. */
 export type FirstJob = {
   job: JobView | null;
 };
-/** Make buried jobs ready, or delayed ones if none is buried. */
-export type KickTubeBody = {
-  /** maximum number of jobs; default: 1 */
-  bound?: number;
-};
-/** `kicked` jobs were made ready; `left` others are still buried, or delayed if none was buried. */
-export type TubeKicked = {
-  tube: string;
-  kicked: number;
-  left: number;
-};
-/** Delete the jobs of a tube, including reserved ones; repeat it while some are `left`. */
+/** Delete jobs of a tube, including reserved ones; repeat it while some are `left`. Without `state` and `ids`, these are all jobs that are not done or cancelled. With both, jobs that are no longer in that state are skipped. With only `ids`, an unknown id is an error, and nothing is deleted. */
 export type PurgeTube = {
   /** only jobs in this state */
-  state?: "buried" | "delayed" | "ready" | "reserved" | null;
+  state?: "cancelled" | "delayed" | "done" | "failed" | "ready" | "reserved" | "retrying" | null;
+  /** ids of the jobs; default: all jobs */
+  ids?: Array<number> | null;
 };
-/** `purged` jobs were deleted; repeat the request if some are `left`. */
+/** `purged` jobs were deleted. If some are `left`, repeat the request, with the last `left` ids if it had any. */
 export type TubePurged = {
   tube: string;
   purged: number;
   left: number;
 };
-/** Make the buried or the dead jobs of a tube ready again; repeat it while some are `left`. */
+/** Make failed and retrying jobs of a tube ready now; repeat it while some are `left`. A delayed job is included only if its id or its state is named. With both `state` and `ids`, jobs that are no longer in that state are skipped. With only `ids`, an unknown id is an error, and nothing is retried. */
 export type RetryJobs = {
-  /** instead of buried jobs, bring back those that were moved to this tube */
-  dead_letter?: string | null;
-  /** only the job with this id, if it is among them */
-  only?: number | null;
+  /** only jobs in this state */
+  state?: "delayed" | "failed" | "retrying" | null;
+  /** ids of the jobs; default: all jobs */
+  ids?: Array<number> | null;
 };
-/** `retried` jobs are ready again; repeat the request if some are `left`. */
+/** `retried` jobs are ready again. If some are `left`, repeat the request, with the last `left` ids if it had any. */
 export type JobsRetried = {
   tube: string;
   retried: number;
@@ -1622,6 +1608,8 @@ export type SetTubeBody = {
   /** how long new jobs stay after they are done or cancelled; default: 0s */
   keep?: string | null;
   retry?: TubeRetryRule | null;
+  /** whether a failed job stops its group, with a group limit of 1; default: true */
+  failed_blocks_group?: boolean | null;
 };
 /** At most `limit` jobs are reserved in any period of the length `per`, by all workers together. A new rate requires `limit`. */
 export type RateRule = {
@@ -1629,7 +1617,7 @@ export type RateRule = {
   /** length of the period; default: 1s */
   per?: string | null;
 };
-/** What happens after a failed attempt. An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or else buried. */
+/** What happens after a failed attempt. An attempt fails if the job is released with an `error`, if its `ttr` is exceeded, or if the session of its worker expires. The job is `retrying` during its backoff, and `failed` when it is given up. */
 export type TubeRetryRule = {
   /** failed attempts after which a job is given up; 0: no limit; default: 25 */
   max_failures?: number | null;
@@ -1646,6 +1634,7 @@ export type TubeSet = {
   /** milliseconds */
   keep_ms: number;
   retry: Retry | null;
+  failed_blocks_group: boolean;
 };
 /** At most `limit` jobs are reserved in any period of `per_ms`. */
 export type Rate = {
@@ -1664,13 +1653,16 @@ export type TubePaused = {
   resumes_in_ms: number;
   paused: boolean;
 };
-/** One tube. A tube without jobs, waiters, pause and settings loses its counters. `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created. `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: the longest time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs. `throttled_for_ms`: time until the `rate` allows the next reservation. */
+/** One tube. A tube without jobs, waiters, pause and settings loses its counters. `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created. `done` and `cancelled` count the jobs that are kept. `oldest_ready_ms`: the longest time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs. `throttled_for_ms`: time until the `rate` allows the next reservation. `failing`: most of its recent attempts have failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker gets only one at a time. */
 export type TubeView = {
   tube: string;
   ready: number;
   delayed: number;
   reserved: number;
-  buried: number;
+  retrying: number;
+  failed: number;
+  done: number;
+  cancelled: number;
   urgent: number;
   waiting: number;
   total_jobs: number;
@@ -1682,7 +1674,6 @@ export type TubeView = {
   resumes_in_ms: number;
   /** milliseconds */
   oldest_wait_ms: number | null;
-  dead: number;
   /** milliseconds */
   oldest_ready_ms: number | null;
   group_limit: number | null;
@@ -1693,6 +1684,9 @@ export type TubeView = {
   /** milliseconds */
   throttled_for_ms: number;
   retry: Retry | null;
+  failed_blocks_group: boolean;
+  failing: boolean;
+  suspects: number;
   paused: boolean;
   /** its owner; absent if access control was off at its creation */
   principal?: string;
@@ -1712,7 +1706,8 @@ export type JobTotals = {
   ready: number;
   delayed: number;
   reserved: number;
-  buried: number;
+  retrying: number;
+  failed: number;
   urgent: number;
   put: number;
   timeouts: number;
@@ -1767,7 +1762,6 @@ export type TaskJob = {
   group?: string | null;
   /** how long the job stays after it is done or cancelled; default: as its tube */
   keep?: string | null;
-  dead_letter?: DeadLetterRule | null;
   /** what the job does, such as a function; lists show it and filter by it */
   name?: string | null;
   retry?: RetryRule | null;
@@ -1979,7 +1973,6 @@ export type JobTemplate = {
   /** 1..200 bytes of UTF-8 without control characters */
   group: string | null;
   keep_ms: number | null;
-  dead_letter: DeadLetter | null;
   /** 1..200 bytes of UTF-8 without control characters */
   name: string | null;
   retry: Retry | null;
@@ -1988,7 +1981,7 @@ export type JobTemplate = {
 export type TaskHistory = {
   runs: Array<LastRun>;
 };
-/** One pool with its sessions, in order of joining, and a page of its tasks, by id. */
+/** One pool with its sessions, in order of joining, and a page of its tasks, by id. `failing`: the ids of the first 20 schedules, of all pages, whose last three attempts have failed. */
 export type PoolView = {
   pool: string;
   cap: number | null;
@@ -2001,6 +1994,7 @@ export type PoolView = {
   share: number;
   sessions: Array<PoolSession>;
   tasks: Array<TaskView>;
+  failing: Array<string>;
   next?: string | null;
   /** its owner; absent if access control was off at its creation */
   principal?: string;
@@ -2197,9 +2191,9 @@ export type Warnings = {
   warnings: Array<WarningGroup>;
   incomplete: Array<string>;
 };
-/** The number of objects with the same problem, and the five with the highest values. `jobs_dead`, `jobs_buried`: the number of such jobs in a tube. `runs_failed`: runs of a pool that were given up. `schedule_late`: milliseconds for which a scheduled run has had no worker, from 5 minutes. `tube_behind`: milliseconds for which a job has been ready, from 10 minutes, unless all ready jobs may be dead ones. `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for elections. */
+/** The number of objects with the same problem, and the five with the highest values. `tube_failing`: jobs that need another attempt, in a tube whose recent attempts have mostly failed, or in which many jobs keep failing. `jobs_failed`: jobs of a tube that were given up. `workers_dying`: suspects of a tube, which are jobs whose workers have died twice. `schedule_failing`: schedules of a pool whose last three attempts have failed. `runs_failed`: runs of a pool that were given up. `schedule_late`: milliseconds for which a scheduled run has had no worker, from 5 minutes. `tube_behind`: milliseconds for which a job has been ready, from 10 minutes. `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for elections. */
 export type WarningGroup = {
-  reason: "jobs_buried" | "jobs_dead" | "lock_wait" | "runs_failed" | "schedule_late" | "tube_behind";
+  reason: "jobs_failed" | "lock_wait" | "runs_failed" | "schedule_failing" | "schedule_late" | "tube_behind" | "tube_failing" | "workers_dying";
   count: number;
   worst: Array<AffectedObject>;
 };
@@ -2715,14 +2709,13 @@ export type PutJobCommand = {
   ttr?: string;
   /** 1..200 bytes of UTF-8 without control characters */
   key?: string | null;
-  dead_letter?: DeadLetterRule | null;
   /** time at which the job is ready, with its zone: "2026-03-01T08:00:00Z" */
   at?: string | null;
   /** such as a tenant or an account; the groups of a tube take turns */
   group?: string | null;
   /** how long the job stays after it is done or cancelled; default: as its tube */
   keep?: string | null;
-  /** cancel the job that has the key; if it is reserved, it continues without the key */
+  /** cancel the job that has the key, or else the newest failed job that had it; a reserved job continues without the key */
   replace?: boolean;
   /** what the job does, such as a function; lists show it and filter by it */
   name?: string | null;
@@ -2750,7 +2743,7 @@ export type ReserveFromTubesCommand = {
   worker?: string | null;
   tubes: Array<string>;
 };
-/** Reserve this job if it is ready, delayed or buried. */
+/** Reserve this job unless it is reserved or finished. */
 export type ReserveJobCommand = {
   call: "reserveJob";
   job: number;
@@ -2782,9 +2775,9 @@ export type ReleaseJobCommand = {
   /** where the error occurred; the last 4,000 characters are stored */
   traceback?: string | null;
 };
-/** Give up a reserved job: move it to its dead letter tube, or else bury it until it is kicked. */
-export type BuryJobCommand = {
-  call: "buryJob";
+/** Give up a reserved job. It is `failed` until it is retried or deleted. */
+export type FailJobCommand = {
+  call: "failJob";
   job: number;
   /** fencing token of the grant */
   token?: number | null;
@@ -2793,7 +2786,7 @@ export type BuryJobCommand = {
   error?: AttemptError | null;
   /** where the error occurred; the last 4,000 characters are stored */
   traceback?: string | null;
-  /** instead of the token: bury it in any state. Its worker continues until its next touch */
+  /** instead of the token: give it up in any state. Its worker continues until its next touch */
   force?: boolean;
 };
 /** Restart the time-to-run of a reservation. */
@@ -2803,46 +2796,35 @@ export type TouchJobCommand = {
   /** fencing token of the grant */
   token: number;
 };
-/** Make a buried or delayed job ready. */
-export type KickJobCommand = {
-  call: "kickJob";
-  job: number;
-  /** fencing token of the grant */
-  token?: number | null;
-};
 /** Cancel a job unless it is reserved; the response shows which of the two was the case. */
 export type CancelJobCommand = {
   call: "cancelJob";
   job: number;
+  tube?: string;
 };
-/** Cancel the job with this key in a tube. */
+/** Cancel the job of a tube that has this key, or else the newest failed job that had it. */
 export type CancelJobByKeyCommand = {
   call: "cancelJobByKey";
   tube: string;
   key: string;
 };
-/** Make buried jobs of a tube ready, or delayed ones if none is buried. */
-export type KickTubeCommand = {
-  call: "kickTube";
-  tube: string;
-  /** maximum number of jobs; default: 1 */
-  bound?: number;
-};
-/** Delete the jobs of a tube, including reserved ones; repeat it while some are `left`. */
+/** Delete jobs of a tube, including reserved ones; repeat it while some are `left`. */
 export type PurgeTubeCommand = {
   call: "purgeTube";
   tube: string;
   /** only jobs in this state */
-  state?: "buried" | "delayed" | "ready" | "reserved" | null;
+  state?: "cancelled" | "delayed" | "done" | "failed" | "ready" | "reserved" | "retrying" | null;
+  /** ids of the jobs; default: all jobs */
+  ids?: Array<number> | null;
 };
-/** Make the buried or the dead jobs of a tube ready again; repeat it while some are `left`. */
+/** Make failed and retrying jobs of a tube ready now; repeat it while some are `left`. */
 export type RetryJobsCommand = {
   call: "retryJobs";
   tube: string;
-  /** instead of buried jobs, bring back those that were moved to this tube */
-  dead_letter?: string | null;
-  /** only the job with this id, if it is among them */
-  only?: number | null;
+  /** only jobs in this state */
+  state?: "delayed" | "failed" | "retrying" | null;
+  /** ids of the jobs; default: all jobs */
+  ids?: Array<number> | null;
 };
 /** Change settings of a tube. */
 export type SetTubeCommand = {
@@ -2854,6 +2836,8 @@ export type SetTubeCommand = {
   /** how long new jobs stay after they are done or cancelled; default: 0s */
   keep?: string | null;
   retry?: TubeRetryRule | null;
+  /** whether a failed job stops its group, with a group limit of 1; default: true */
+  failed_blocks_group?: boolean | null;
 };
 /** Pause a tube for a time; 0 ends the pause. */
 export type PauseTubeCommand = {
@@ -2981,7 +2965,7 @@ export type DeleteTokenCommand = {
   pause_schedules?: boolean;
 };
 /** A command of a batch. Its `call` is an operation id, or method and path. */
-export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | RotateAdmissionKeyCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | BuryJobCommand | TouchJobCommand | KickJobCommand | CancelJobCommand | CancelJobByKeyCommand | KickTubeCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
+export type BatchCommand = PathCommand | OpenSessionCommand | RenewSessionsCommand | RenewSessionCommand | RevokeSessionCommand | RevokeSessionsCommand | CloseSessionCommand | AcquireLocksCommand | ReleaseLocksCommand | AcquireLockCommand | ReleaseLockCommand | RevokeLockCommand | SetSemaphoreCommand | DeleteSemaphoreCommand | AcquireSemaphoreCommand | ReleaseSemaphoreCommand | RevokeSemaphoreCommand | IssueTicketCommand | RemoveTicketCommand | DeleteTicketCommand | ClaimTicketCommand | ReleaseTicketCommand | DrainTicketCommand | ResumeTicketCommand | RevokeClaimCommand | CreateFifoCommand | DeleteFifoCommand | JoinFifoCommand | AwaitTurnCommand | ExtendTurnCommand | FinishTurnCommand | LeaveFifoCommand | SetRoomCommand | DeleteRoomCommand | JoinRoomCommand | RotateAdmissionKeyCommand | PutJobCommand | ReserveJobsCommand | ReserveFromTubesCommand | ReserveJobCommand | DeleteJobCommand | ReleaseJobCommand | FailJobCommand | TouchJobCommand | CancelJobCommand | CancelJobByKeyCommand | PurgeTubeCommand | RetryJobsCommand | SetTubeCommand | PauseTubeCommand | PutTasksCommand | DeleteTaskCommand | DeletePoolCommand | TakeTasksCommand | FinishTasksCommand | ReleaseTasksCommand | RevokeTasksCommand | LeavePoolCommand | PauseTaskCommand | ResumeTaskCommand | RunTaskCommand | SetRoleCommand | DeleteRoleCommand | DeleteTokenCommand;
 export type BadRequestProblem = ProblemDocument & BadRequestReason & {
   code?: "bad_request";
 };
@@ -3976,7 +3960,7 @@ export interface Operations {
     } & PutJobBody;
     response: JobPut;
   };
-  /** Cancel the job with this key in a tube. */
+  /** Cancel the job of a tube that has this key, or else the newest failed job that had it. */
   cancelJobByKey: {
     call: "DELETE /v1/tubes/{tube}/jobs";
     request: {
@@ -3987,18 +3971,24 @@ export interface Operations {
     };
     response: Cancelled;
   };
-  /** List the jobs of a tube in one state, in order, or find one by its key. */
+  /** List or search the jobs of a tube. */
   listJobs: {
     call: "GET /v1/tubes/{tube}/jobs";
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
       tube: string;
-      /** state of the jobs */
-      state?: "ready" | "delayed" | "reserved" | "buried" | "done" | "cancelled";
-      /** key of the job */
+      /** only the jobs with these ids, up to 200, separated by commas; an id that the tube does not have is an error */
+      id?: string;
+      /** only the job that has this key, or else the newest failed, done or cancelled job that had it */
       key?: string;
-      /** only jobs with this name */
+      /** only jobs in these states, separated by commas; default: all except done and cancelled, or all with an id or a key */
+      state?: string;
+      /** only jobs with this name; empty: without a name */
       name?: string;
+      /** only jobs whose last error has this type; empty: failed jobs without an error */
+      error?: string;
+      /** only jobs with this text in their name, key, body, error type or error message; ignores case. A number does not match a part of a longer one */
+      search?: string;
       /** start after this entry: `next` of the previous page */
       after?: string;
       /** maximum number of results */
@@ -4023,7 +4013,7 @@ export interface Operations {
     request: {} & ReserveFromTubesBody;
     response: Reserved;
   };
-  /** Reserve this job if it is ready, delayed or buried. */
+  /** Reserve this job unless it is reserved or finished. */
   reserveJob: {
     call: "POST /v1/jobs/{job}/reserve";
     request: ({
@@ -4050,13 +4040,13 @@ export interface Operations {
     }) & ReleaseJobBody;
     response: JobMoved;
   };
-  /** Give up a reserved job: move it to its dead letter tube, or else bury it until it is kicked. */
-  buryJob: {
-    call: "POST /v1/jobs/{job}/bury";
+  /** Give up a reserved job. It is `failed` until it is retried or deleted. */
+  failJob: {
+    call: "POST /v1/jobs/{job}/fail";
     request: ({
       /** 1..200 bytes of UTF-8, percent-encoded */
       job: number | string;
-    }) & BuryJobBody;
+    }) & FailJobBody;
     response: JobMoved;
   };
   /** Restart the time-to-run of a reservation. */
@@ -4068,21 +4058,14 @@ export interface Operations {
     }) & TouchJob;
     response: Touched;
   };
-  /** Make a buried or delayed job ready. */
-  kickJob: {
-    call: "POST /v1/jobs/{job}/kick";
-    request: ({
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      job: number | string;
-    }) & KickJobBody;
-    response: JobKicked;
-  };
   /** Cancel a job unless it is reserved; the response shows which of the two was the case. */
   cancelJob: {
     call: "DELETE /v1/jobs/{job}";
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
       job: number | string;
+      /** tube that the job must belong to */
+      tube?: string;
     };
     response: Cancelled;
   };
@@ -4092,12 +4075,52 @@ export interface Operations {
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
       job: number | string;
-      /** wait at most this long, up to 1h, until the job is done, cancelled, buried or dead */
+      /** wait at most this long, up to 1h, until the job is done, cancelled or failed */
       wait?: string;
+      /** tube that the job must belong to */
+      tube?: string;
       /** linearizable: reflects every acknowledged write; stale: the state of this node */
       consistency?: "linearizable" | "stale";
     };
     response: JobView;
+  };
+  /** List only the ids of the selected jobs, to count, retry or purge them. */
+  listJobIds: {
+    call: "GET /v1/tubes/{tube}/ids";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+      /** only the jobs with these ids, up to 200, separated by commas; an id that the tube does not have is an error */
+      id?: string;
+      /** only the job that has this key, or else the newest failed, done or cancelled job that had it */
+      key?: string;
+      /** only jobs in these states, separated by commas; default: all except done and cancelled, or all with an id or a key */
+      state?: string;
+      /** only jobs with this name; empty: without a name */
+      name?: string;
+      /** only jobs whose last error has this type; empty: failed jobs without an error */
+      error?: string;
+      /** only jobs with this text in their name, key, body, error type or error message; ignores case. A number does not match a part of a longer one */
+      search?: string;
+      /** start after this entry: `next` of the previous page */
+      after?: string;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: JobIdPage;
+  };
+  /** Count the failed and retrying jobs of a tube by name and error type. */
+  listFailures: {
+    call: "GET /v1/tubes/{tube}/failures";
+    request: {
+      /** 1..200 bytes of UTF-8, percent-encoded */
+      tube: string;
+      /** maximum number of results */
+      limit?: number;
+      /** linearizable: reflects every acknowledged write; stale: the state of this node */
+      consistency?: "linearizable" | "stale";
+    };
+    response: TubeFailures;
   };
   /** Show the first job of a tube in one state, without reserving it. */
   peekJob: {
@@ -4105,23 +4128,14 @@ export interface Operations {
     request: {
       /** 1..200 bytes of UTF-8, percent-encoded */
       tube: string;
-      /** state of the jobs */
-      state?: "ready" | "delayed" | "reserved" | "buried";
+      /** state of the job */
+      state?: "ready" | "delayed" | "reserved" | "retrying" | "failed";
       /** linearizable: reflects every acknowledged write; stale: the state of this node */
       consistency?: "linearizable" | "stale";
     };
     response: FirstJob;
   };
-  /** Make buried jobs of a tube ready, or delayed ones if none is buried. */
-  kickTube: {
-    call: "POST /v1/tubes/{tube}/kick";
-    request: {
-      /** 1..200 bytes of UTF-8, percent-encoded */
-      tube: string;
-    } & KickTubeBody;
-    response: TubeKicked;
-  };
-  /** Delete the jobs of a tube, including reserved ones; repeat it while some are `left`. */
+  /** Delete jobs of a tube, including reserved ones; repeat it while some are `left`. */
   purgeTube: {
     call: "POST /v1/tubes/{tube}/purge";
     request: {
@@ -4130,7 +4144,7 @@ export interface Operations {
     } & PurgeTube;
     response: TubePurged;
   };
-  /** Make the buried or the dead jobs of a tube ready again; repeat it while some are `left`. */
+  /** Make failed and retrying jobs of a tube ready now; repeat it while some are `left`. */
   retryJobs: {
     call: "POST /v1/tubes/{tube}/retry";
     request: {
@@ -4664,19 +4678,19 @@ export const routes = {
   listRooms: {"call": "GET /v1/rooms", "query": ["prefix", "after", "limit", "consistency"]},
   putJob: {"call": "POST /v1/tubes/{tube}/jobs", "body": true},
   cancelJobByKey: {"call": "DELETE /v1/tubes/{tube}/jobs", "query": ["key"]},
-  listJobs: {"call": "GET /v1/tubes/{tube}/jobs", "query": ["state", "key", "name", "after", "limit", "consistency"]},
+  listJobs: {"call": "GET /v1/tubes/{tube}/jobs", "query": ["id", "key", "state", "name", "error", "search", "after", "limit", "consistency"]},
   reserveJobs: {"call": "POST /v1/tubes/{tube}/reserve", "body": true},
   reserveFromTubes: {"call": "POST /v1/reserve", "body": true},
   reserveJob: {"call": "POST /v1/jobs/{job}/reserve", "body": true},
   deleteJob: {"call": "POST /v1/jobs/{job}/delete", "body": true, "urgent": true},
   releaseJob: {"call": "POST /v1/jobs/{job}/release", "body": true, "urgent": true},
-  buryJob: {"call": "POST /v1/jobs/{job}/bury", "body": true, "urgent": true},
+  failJob: {"call": "POST /v1/jobs/{job}/fail", "body": true, "urgent": true},
   touchJob: {"call": "POST /v1/jobs/{job}/touch", "body": true, "renews": true, "urgent": true},
-  kickJob: {"call": "POST /v1/jobs/{job}/kick", "body": true},
-  cancelJob: {"call": "DELETE /v1/jobs/{job}"},
-  getJob: {"call": "GET /v1/jobs/{job}", "query": ["wait", "consistency"]},
+  cancelJob: {"call": "DELETE /v1/jobs/{job}", "query": ["tube"]},
+  getJob: {"call": "GET /v1/jobs/{job}", "query": ["wait", "tube", "consistency"]},
+  listJobIds: {"call": "GET /v1/tubes/{tube}/ids", "query": ["id", "key", "state", "name", "error", "search", "after", "consistency"]},
+  listFailures: {"call": "GET /v1/tubes/{tube}/failures", "query": ["limit", "consistency"]},
   peekJob: {"call": "GET /v1/tubes/{tube}/peek", "query": ["state", "consistency"]},
-  kickTube: {"call": "POST /v1/tubes/{tube}/kick", "body": true},
   purgeTube: {"call": "POST /v1/tubes/{tube}/purge", "body": true},
   retryJobs: {"call": "POST /v1/tubes/{tube}/retry", "body": true},
   setTube: {"call": "PUT /v1/tubes/{tube}", "body": true},

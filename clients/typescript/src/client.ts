@@ -1,5 +1,5 @@
 import { createPlatform } from "#platform";
-import type { JobPut, TaskSchedule, TasksPut, WatchEvent } from "./api.js";
+import type { JobPut, JobSelection, TaskSchedule, TasksPut, WatchEvent } from "./api.js";
 import { ClosedError, LostError, messageOf, UnavailableError } from "./errors.js";
 import type { Held } from "./lease.js";
 import {
@@ -63,8 +63,6 @@ export interface PutOptions extends CallOptions {
    * from `delayMs` up to `delayMaxMs`.
    */
   retry?: { maxFailures?: number; delayMs?: number; delayMaxMs?: number };
-  /** Move the job to another tube when it is given up. `after` means the same as `retry.maxFailures`. */
-  deadLetter?: { tube: string; after?: number };
   /** Such as a tenant or an account. The groups of a tube take turns; `setTube` limits them. */
   group?: string;
   /** How long the job stays after it is done, with the return value of its handler, for `getJob`. */
@@ -78,6 +76,12 @@ export interface PutManyOptions extends Omit<PutOptions, "key" | "idempotencyKey
   /** The `key` of each job. */
   keys?: readonly (string | undefined)[];
 }
+
+/** The jobs of a tube that match all members. `call("listJobs", selector)` shows them. */
+export type JobSelector = Omit<RequestOf<"listJobIds">, "after">;
+
+/** `timeoutMs` applies to each request. */
+export type ChangeJobsOptions = Omit<CallOptions, "idempotencyKey">;
 
 export interface TaskDefinition {
   id: string;
@@ -201,6 +205,23 @@ export class Client implements AsyncDisposable {
   }
 
   /**
+   * Make the selected jobs ready now, and return their number. Without a `state`, it takes failed and retrying jobs, and
+   * delayed ones only by their `id`. It first lists all jobs, and skips those whose state has changed since then.
+   */
+  async retryJobs(selector: JobSelector, options: ChangeJobsOptions = {}): Promise<number> {
+    const state = selector.state ?? (selector.id ? "failed,retrying,delayed" : "failed,retrying");
+    return this.#changeJobs("retryJobs", { ...selector, state }, options);
+  }
+
+  /**
+   * Delete the selected jobs, including reserved ones, and return their number. With only a `tube`, these are all jobs
+   * that are not done or cancelled. It first lists all jobs, and skips those whose state has changed since then.
+   */
+  async purgeJobs(selector: JobSelector, options: ChangeJobsOptions = {}): Promise<number> {
+    return this.#changeJobs("purgeTube", selector, options);
+  }
+
+  /**
    * Start a worker. If the handler returns, its job is done, even if its signal was aborted. If it throws, the tube
    * decides when there is another attempt. `PermanentError` gives the job up now, and `PostponeError` delays it.
    */
@@ -314,6 +335,31 @@ export class Client implements AsyncDisposable {
     };
   }
 
+  async #changeJobs(
+    name: "retryJobs" | "purgeTube",
+    selector: JobSelector,
+    options: ChangeJobsOptions,
+  ): Promise<number> {
+    checkOptions("retryJobs and purgeJobs", options);
+    // List first, because a retried job can fail again, and would then be on a later page.
+    const selections: JobSelection[] = [];
+    let after: string | undefined;
+    do {
+      const page = await this.call("listJobIds", { ...selector, after }, options);
+      selections.push(...page.selections);
+      after = page.next ?? undefined;
+    } while (after);
+    let total = 0;
+    for (const { state, ids } of selections) {
+      for (let left = ids.length; left > 0;) {
+        const result = await this.call(name, { tube: selector.tube, state, ids: ids.slice(-left) }, options);
+        total += "retried" in result ? result.retried : result.purged;
+        left = result.left;
+      }
+    }
+    return total;
+  }
+
   async #send<Body>(encoded: Operation<Body>, options: CallOptions): Promise<Body> {
     checkOptions("call", options);
     using scope = new Scope(options.signal, this.#closed.signal);
@@ -376,7 +422,7 @@ export class Client implements AsyncDisposable {
 }
 
 function jobOf(tube: string, body: unknown, options: PutOptions): RequestOf<"putJob"> {
-  const { priority, key, deadLetter, delayMs, ttrMs, at, group, keepMs, replace, name, retry } = options;
+  const { priority, key, delayMs, ttrMs, at, group, keepMs, replace, name, retry } = options;
   checkOptions("retry", retry);
   const duration = (ms?: number) => (ms === undefined ? undefined : toDuration(ms));
   return {
@@ -384,7 +430,6 @@ function jobOf(tube: string, body: unknown, options: PutOptions): RequestOf<"put
     body: toPayload(body),
     priority,
     key,
-    dead_letter: deadLetter,
     delay: duration(delayMs),
     ttr: duration(ttrMs),
     at: at?.toISOString(),

@@ -2,8 +2,10 @@
 
 export type * as Api from "./api.js";
 export {
+  type ChangeJobsOptions,
   Client,
   type ClientOptions,
+  type JobSelector,
   type PutManyOptions,
   type PutOptions,
   type TaskDefinition,

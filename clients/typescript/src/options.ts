@@ -1,6 +1,6 @@
 /** Checks of options at run time: JavaScript has no compiler that refuses a misspelt one. */
 
-import type { ClientOptions, PutManyOptions, PutOptions } from "./client.js";
+import type { ChangeJobsOptions, ClientOptions, PutManyOptions, PutOptions } from "./client.js";
 import type { CallOptions } from "./rpc/connection.js";
 import type { AttemptOptions } from "./services/attempts.js";
 import type { ElectionOptions } from "./services/election.js";
@@ -19,7 +19,6 @@ const job = {
   delayMs: 1,
   at: 1,
   ttrMs: 1,
-  deadLetter: 1,
   group: 1,
   keepMs: 1,
   replace: 1,
@@ -47,6 +46,7 @@ const OPTIONS = {
   issue: { labels: 1, signal: 1 } satisfies Names<IssueOptions>,
   put: { ...job, key: 1, ...call } satisfies Names<PutOptions>,
   putMany: { ...job, keys: 1, signal: 1, timeoutMs: 1, token: 1 } satisfies Names<PutManyOptions>,
+  "retryJobs and purgeJobs": { signal: 1, timeoutMs: 1, token: 1 } satisfies Names<ChangeJobsOptions>,
   retry: { maxFailures: 1, delayMs: 1, delayMaxMs: 1 } satisfies Names<Required<PutOptions>["retry"]>,
   worker,
   runner: {

@@ -116,17 +116,31 @@ test("a ticket is issued once in a session, and withdrawn after a cancel", async
     if (what === "removed") break;
 });
 
-test("a job is buried after maxFailures, with its last error", async () => {
-  const causes: unknown[] = [];
-  await using client = new Client({ ...patient, onError: (error) => causes.push(error.cause) });
+test("a job is given up after maxFailures, with its last error", async () => {
+  const errors: Error[] = [];
+  await using client = new Client({ ...patient, onError: (error) => errors.push(error) });
   const { job } = await client.put("failing", "a", { retry: { maxFailures: 2, delayMs: 1, delayMaxMs: 1 } });
   const fail = ({ attempt }: Job) => Promise.reject(new RangeError(`attempt ${attempt} \ud800`));
   client.worker("failing", fail);
-  await until(async () => (await client.call("getJob", { job })).state === "buried");
+  await until(async () => (await client.call("getJob", { job })).state === "failed");
   const { last_error: error } = await client.call("getJob", { job });
   assert.deepEqual([error?.type, error?.message], ["RangeError", "attempt 2 \ufffd"]);
   assert.match((await client.call("getJob", { job })).traceback ?? "", /cluster\.test/);
-  assert.equal(causes.filter((cause) => cause instanceof RangeError).length, 2);
+  const messages = errors.filter(({ cause }) => cause instanceof RangeError).map(({ message }) => message);
+  assert.match(messages.join("\n"), /^job .* is retrying: .*\njob .* has failed: .*$/);
+});
+
+test("retry and purge change only the selected jobs", async () => {
+  await using client = new Client(patient);
+  const [tube, delayMs] = ["selected", 3_600_000];
+  const { job } = await client.put(tube, "x", { name: "remind", delayMs });
+  // They need two pages of ids.
+  await client.putMany(tube, Array(5100).fill("x"), { delayMs });
+  await assert.rejects(client.purgeJobs({ tube, id: "" }), (error) => isProblem(error, "bad_request"));
+  assert.equal((await client.call("purgeTube", { tube, ids: [] })).purged, 0);
+  assert.equal(await client.retryJobs({ tube }), 0);
+  assert.equal(await client.retryJobs({ tube, id: String(job) }), 1);
+  assert.equal(await client.purgeJobs({ tube, name: "" }), 5100);
 });
 
 test("a kept job has the return value, unless that cannot be stored", async () => {
@@ -298,7 +312,7 @@ test("a handler that ignores its time limit blocks one slot", { timeout: 60_000 
     return client.put("late", id, { retry: { delayMs: 0 } });
   };
   const { job } = await put("a");
-  await until(async () => (await client.call("getJob", { job })).state === "buried");
+  await until(async () => (await client.call("getJob", { job })).state === "failed");
   await until(async () => (await client.call("getTask", { pool: "late", task: "a" })).state === "failed");
   assert.equal(calls, 2);
   await put("b");

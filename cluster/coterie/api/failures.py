@@ -17,13 +17,12 @@ TIME_TO_RUN_EXCEEDED: Final = "time_to_run_exceeded"
 SESSION_EXPIRED: Final = "session_expired"
 
 MESSAGES: Final = {
-    TIME_TO_RUN_EXCEEDED: "not finished within its time-to-run",
+    TIME_TO_RUN_EXCEEDED: "not finished within its time-to-run; its worker may have died",
     SESSION_EXPIRED: "the session of its worker expired",
 }
 """The texts of the errors that the cluster records itself. It stores only their types, so a text can change in any version."""
 
 TASK_MESSAGES: Final = MESSAGES | {
-    "duplicate_key": "cannot put its job: a buried job of the tube has the same key; retry or delete that job",
     "queue_full": "cannot put its job: the limit of jobs, of their bytes, or of tubes is reached; delete some",
     "memory_share_exceeded": "cannot put its job: its principal has used up its memory; see coterie usage",
 }

@@ -6,7 +6,7 @@ Commands and outcomes have the numbers 80 to 119.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Annotated, Any, ClassVar, Final, Literal, TypeAlias, get_args
 
 import msgspec
@@ -50,10 +50,12 @@ from coterie.api.schema.operations import (
     AFTER,
     LIMIT,
     PREFIX,
+    SEARCH,
     WAIT,
     Body,
     Nothing,
     Query,
+    parse_text,
     read,
     write,
 )
@@ -61,6 +63,9 @@ from coterie.api.schema.settings import ALL, KEEP, Named, Settings
 
 HTTP_BODY_BYTES_MAX: Final = 64 * 1024
 """Size of a job's body in the HTTP API."""
+
+SELECTOR_IDS_MAX: Final = 200
+"""Ids in the query of a search, which has to fit into a URL."""
 
 # Longer than other lengths, because beanstalkd's clients send 32 bits of seconds.
 JobLengthMs = Annotated[int, Meta(ge=0, le=limits.JOB_LENGTH_MS_MAX)]
@@ -82,10 +87,18 @@ WorkerName = Annotated[
 ]
 TubeNames = Annotated[tuple[Name, ...], Meta(min_length=1, max_length=limits.TUBES_PER_RESERVE_MAX)]
 TubeList = Annotated[tuple[Name, ...], Meta(max_length=limits.TUBES_PER_KEEP_MAX)]
-JobState: TypeAlias = Literal["ready", "delayed", "reserved", "buried"]
+JobState: TypeAlias = Literal["ready", "delayed", "reserved", "retrying", "failed"]
 STATES: Final[tuple[JobState, ...]] = get_args(JobState)
 FinishedState: TypeAlias = Literal["done", "cancelled"]
 FINISHED_STATES: Final[tuple[FinishedState, ...]] = get_args(FinishedState)
+AnyState: TypeAlias = Literal[JobState, FinishedState]
+LISTED_STATES: Final = ("failed", "retrying", "reserved", "ready", "delayed", *FINISHED_STATES)
+"""All states, in the order of a list of jobs."""
+RetriedState: TypeAlias = Literal["failed", "retrying", "delayed"]
+JobIds = Annotated[
+    tuple[JobId, ...],
+    Meta(max_length=limits.JOB_IDS_MAX, description="ids of the jobs; default: all jobs"),
+]
 JobName = Annotated[
     Name, Meta(description="what the job does, such as a function; lists show it and filter by it")
 ]
@@ -144,13 +157,6 @@ ReadyAt = Annotated[
 ]
 
 
-class DeadLetter(Value, frozen=True):
-    """The tube that the job is moved to when it is given up; with `after`, after this many failed attempts."""
-
-    tube: Name
-    after: Annotated[int, Meta(ge=1, le=2**32)] | None = None
-
-
 class Retry(Value, frozen=True):
     """The limit of failed attempts, and the backoff between them. Null: as the tube, or the default."""
 
@@ -202,7 +208,6 @@ class PutJob(Command, frozen=True, tag=80):
     delay_ms: JobLengthMs = 0
     ttr_ms: JobLengthMs = 60_000
     key: JobKey | None = None
-    dead_letter: DeadLetter | None = None
     # For clients of goyaad, which orders jobs of the same priority by the time at which they became
     # ready, `overdue_ms` ago. `is_id`: the key must not be the id of another job without a key.
     by_due: bool = False
@@ -216,9 +221,6 @@ class PutJob(Command, frozen=True, tag=80):
     replace: bool | None = None
     name: Name | None = None
     retry: Retry | None = None
-
-    def texts_inside(self) -> Iterable[str]:
-        return () if self.dead_letter is None else (self.dead_letter.tube,)
 
 
 class ReserveJobs(Command, frozen=True, tag=81):
@@ -250,7 +252,7 @@ class ReserveJobs(Command, frozen=True, tag=81):
 
 
 class ReserveJob(Command, frozen=True, tag=82):
-    """Reserve this job if it is ready, delayed or buried.
+    """Reserve this job unless it is reserved or finished.
 
     The pause, the group limit and the rate of its tube do not prevent this. With a session, the
     reservation ends when the session does.
@@ -302,11 +304,11 @@ class ReleaseJob(Command, frozen=True, tag=84):
     traceback: Traceback | None = None
 
 
-class BuryJob(Command, frozen=True, tag=85):
-    """Give up a reserved job: move it to its dead letter tube, or else bury it until it is kicked.
+class FailJob(Command, frozen=True, tag=85):
+    """Give up a reserved job. It is `failed` until it is retried or deleted.
 
     Attributes:
-        force: bury it in any state, even if it has a dead letter tube, and ignore the token.
+        force: give it up in any state, and ignore the token.
     """
 
     is_urgent: ClassVar[bool] = True
@@ -334,13 +336,13 @@ class TouchJob(Command, frozen=True, tag=86):
 
 
 class KickJob(Command, frozen=True, tag=87):
-    """Make a buried or delayed job ready."""
+    """Make a failed, retrying or delayed job ready. For clients of beanstalkd."""
 
     job: JobId
 
 
 class KickTube(Command, frozen=True, tag=88):
-    """Make buried jobs of a tube ready, or delayed ones if none is buried."""
+    """Make failed jobs of a tube ready; without any, delayed and retrying ones. For clients of beanstalkd."""
 
     tube: Name
     bound: Count
@@ -350,10 +352,11 @@ class CancelJob(Command, frozen=True, tag=89):
     """Cancel a job unless it is reserved; the response shows which of the two was the case."""
 
     job: JobId
+    tube: Name | None = None
 
 
 class CancelKey(Command, frozen=True, tag=90):
-    """Cancel the job with this key in a tube."""
+    """Cancel the job of a tube that has this key, or else the newest failed job that had it."""
 
     tube: Name
     key: JobKey
@@ -395,12 +398,17 @@ class KeepTubes(Command, frozen=True, tag=93):
 
 
 class PurgeTube(Command, frozen=True, tag=94):
-    """Delete the jobs of a tube, including reserved ones; repeat it while some are `left`."""
+    """Delete jobs of a tube, including reserved ones; repeat it while some are `left`.
+
+    Without `state` and `ids`, these are all jobs that are not done or cancelled. With both, jobs that are no longer
+    in that state are skipped. With only `ids`, an unknown id is an error, and nothing is deleted.
+    """
 
     verb: ClassVar[Verb] = "admin"
 
     tube: Name
-    state: Annotated[JobState, Meta(description="only jobs in this state")] | None = None
+    state: Annotated[AnyState, Meta(description="only jobs in this state")] | None = None
+    ids: JobIds | None = None
 
 
 class SetTube(Command, frozen=True, tag=95):
@@ -417,6 +425,7 @@ class SetTube(Command, frozen=True, tag=95):
         "retry.max_failures",
         "retry.delay_ms",
         "retry.delay_max_ms",
+        "failed_blocks_group",
     )
 
     tube: Name
@@ -425,40 +434,22 @@ class SetTube(Command, frozen=True, tag=95):
     keep_ms: JobLengthMs = 0
     named: Named = ALL
     retry: Retry | None = None
+    failed_blocks_group: bool = True
 
 
 class RetryJobs(Command, frozen=True, tag=96):
-    """Make the buried or the dead jobs of a tube ready again; repeat it while some are `left`."""
+    """Make failed and retrying jobs of a tube ready now; repeat it while some are `left`.
 
-    tube: Name
-    dead_letter: (
-        Annotated[
-            Name,
-            Meta(
-                description="instead of buried jobs, bring back those that were moved to this tube"
-            ),
-        ]
-        | None
-    ) = None
-    only: (
-        Annotated[JobId, Meta(description="only the job with this id, if it is among them")] | None
-    ) = None
-
-    def object_names(self) -> Sequence[str]:
-        return (self.tube,) if self.dead_letter is None else (self.tube, self.dead_letter)
-
-
-# Request bodies that differ from their commands.
-
-
-class DeadLetterRule(Body, frozen=True):
-    """Move the job to `tube`, with its history, when it is given up.
-
-    `after` means the same as `retry.max_failures` of the job.
+    A delayed job is included only if its id or its state is named. With both `state` and `ids`, jobs that are no
+    longer in that state are skipped. With only `ids`, an unknown id is an error, and nothing is retried.
     """
 
     tube: Name
-    after: Annotated[int, Meta(ge=1, le=2**32)] | None = None
+    state: Annotated[RetriedState, Meta(description="only jobs in this state")] | None = None
+    ids: JobIds | None = None
+
+
+# Request bodies that differ from their commands.
 
 
 class RetryRule(Body, frozen=True):
@@ -472,9 +463,8 @@ class RetryRule(Body, frozen=True):
 class TubeRetryRule(Body, frozen=True):
     """What happens after a failed attempt.
 
-    An attempt fails if the job is released or buried with an `error`, if its `ttr` is exceeded, or if
-    the session of its worker expires. A job that is given up is moved to its `dead_letter` tube, or else
-    buried.
+    An attempt fails if the job is released with an `error`, if its `ttr` is exceeded, or if the session of its
+    worker expires. The job is `retrying` during its backoff, and `failed` when it is given up.
     """
 
     max_failures: MaxFailures | None = KEEP
@@ -494,15 +484,14 @@ class PutJobBody(Body, frozen=True):
     delay: Delay = "0s"
     ttr: Ttr = "60s"
     key: Name | None = None
-    dead_letter: DeadLetterRule | None = None
     at: ReadyAt | None = None
     group: GroupName | None = None
     keep: Keep | None = None
     replace: Annotated[
         bool,
         Meta(
-            description="cancel the job that has the key; if it is reserved, it continues without "
-            "the key"
+            description="cancel the job that has the key, or else the newest failed job that had it; "
+            "a reserved job continues without the key"
         ),
     ] = False
     name: JobName | None = None
@@ -534,6 +523,15 @@ class SetTubeBody(Body, frozen=True):
         | None
     ) = KEEP
     retry: TubeRetryRule | None = KEEP
+    failed_blocks_group: (
+        Annotated[
+            bool,
+            Meta(
+                description="whether a failed job stops its group, with a group limit of 1; default: true"
+            ),
+        ]
+        | None
+    ) = KEEP
 
 
 class DeleteJobBody(Body, frozen=True):
@@ -587,8 +585,8 @@ class ReleaseJobBody(Body, frozen=True):
     traceback: TracebackText | None = None
 
 
-class BuryJobBody(Body, frozen=True):
-    """Give the job up: move it to its dead letter tube, or else bury it until it is kicked.
+class FailJobBody(Body, frozen=True):
+    """Give the job up. It is `failed` until it is retried or deleted.
 
     The attempt counts as failed only if there is an `error`.
     """
@@ -600,28 +598,9 @@ class BuryJobBody(Body, frozen=True):
     force: Annotated[
         bool,
         Meta(
-            description="instead of the token: bury it in any state. Its worker continues until its next touch"
+            description="instead of the token: give it up in any state. Its worker continues until its next touch"
         ),
     ] = False
-
-
-class KickJobBody(Body, frozen=True):
-    """Make the job ready. `token` is accepted as in other requests, and ignored."""
-
-    token: Token | None = None
-
-
-class KickTubeBody(Body, frozen=True):
-    """Make buried jobs ready, or delayed ones if none is buried."""
-
-    bound: Annotated[
-        int,
-        Meta(
-            ge=1,
-            le=limits.JOBS_PER_KICK_MAX,
-            description="maximum number of jobs; default: 1",
-        ),
-    ] = 1
 
 
 class JobPut(Outcome, frozen=True, tag=80):
@@ -641,8 +620,8 @@ class JobPut(Outcome, frozen=True, tag=80):
 class Reservation(Value, frozen=True):
     """A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched.
 
-    `attempt` counts the reservations of the job, including this one. `failures` counts its failed
-    attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
+    `attempt` counts the reservations of the job, including this one. `failures`: its failed
+    attempts that count towards `max_failures`. `keep_ms`: how long the job
     stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires.
     The job is given up after `max_failures` failures; 0: no limit.
     """
@@ -657,7 +636,6 @@ class Reservation(Value, frozen=True):
     attempt: int
     key: str | None
     failures: int = 0
-    dead_letter: DeadLetter | None = None
     group: str | None = None
     keep_ms: Ms = 0
     name: str | None = None
@@ -695,10 +673,7 @@ class OneReserved(Outcome, frozen=True, tag=82):
 
 
 class JobMoved(Outcome, frozen=True, tag=83):
-    """The job's tube and state. A delayed job is ready after `ready_in_ms`.
-
-    If the job was given up, it is buried, or the tube is its dead letter tube.
-    """
+    """The job's tube and state. A delayed or retrying job is ready after `ready_in_ms`."""
 
     countdowns: ClassVar[tuple[str, ...]] = ("ready_in_ms",)
 
@@ -750,7 +725,7 @@ class Cancelled(Outcome, frozen=True, tag=86):
 
 
 class TubeKicked(Outcome, frozen=True, tag=87):
-    """`kicked` jobs were made ready; `left` others are still buried, or delayed if none was buried."""
+    """`kicked` jobs were made ready; `left` others are still in the same states."""
 
     tube: str
     kicked: int
@@ -833,7 +808,7 @@ class JobReserved(Refusal, frozen=True, tag=92):
         return (
             f"job {self.job} has been reserved by {by} for {roughly(self.reserved_for_ms)}; "
             f"the reservation ends in {roughly(self.expires_in_ms)} "
-            "unless it is touched; try again later, or bury it with force"
+            "unless it is touched; try again later, or fail it with force"
         )
 
 
@@ -841,10 +816,14 @@ class JobNotFound(NotFound, frozen=True, tag=93):
     """No such job."""
 
     code: ClassVar[str] = "job_not_found"
+    internal: ClassVar[tuple[str, ...]] = ("tube",)
 
     job: JobId
+    tube: str | None = None
 
     def detail(self) -> str:
+        if self.tube is not None:
+            return f'tube "{self.tube}" has no job {self.job}; check the tube, and that this is an id and not a key'
         return f"there is no job {self.job}; it may have been deleted or cancelled"
 
 
@@ -855,7 +834,7 @@ class TubesKept(Outcome, frozen=True, tag=94):
 
 
 class TubePurged(Outcome, frozen=True, tag=95):
-    """`purged` jobs were deleted; repeat the request if some are `left`."""
+    """`purged` jobs were deleted. If some are `left`, repeat the request, with the last `left` ids if it had any."""
 
     tube: str
     purged: int
@@ -870,10 +849,11 @@ class TubeSet(Outcome, frozen=True, tag=96):
     rate: Rate | None
     keep_ms: Ms
     retry: Retry | None = None
+    failed_blocks_group: bool = True
 
 
 class JobsRetried(Outcome, frozen=True, tag=97):
-    """`retried` jobs are ready again; repeat the request if some are `left`."""
+    """`retried` jobs are ready again. If some are `left`, repeat the request, with the last `left` ids if it had any."""
 
     tube: str
     retried: int
@@ -883,21 +863,22 @@ class JobsRetried(Outcome, frozen=True, tag=97):
 class JobView(msgspec.Struct, frozen=True):
     """One job.
 
-    `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else
+    `time_left_ms`: until a delayed or retrying job is ready, a reservation ends, or a finished job is removed; else
     0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error`
-    and `traceback`. `came_from`: tube before the job was moved to its dead letter tube.
+    and `traceback`. `manual_retries` counts the requests that have retried the job.
     `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
     delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
     `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds
-    since 1970. `blocked_by`: the job of its group that a ready job waits for.
+    since 1970. `blocked_by`: the job of its group that a ready job waits for. `suspect`: its workers keep
+    dying, so it waits for a worker that has no other suspect.
     """
 
     # The token finishes the job, so only its worker gets it.
-    internal: ClassVar[tuple[str, ...]] = ("token", "due_in_ms", "entry")
+    internal: ClassVar[tuple[str, ...]] = ("token", "due_in_ms", "entry", "buries")
 
     job: JobId
     tube: str
-    state: Literal[JobState, FinishedState]
+    state: AnyState
     body: bytes
     is_text: bool | None
     key: str | None
@@ -913,9 +894,7 @@ class JobView(msgspec.Struct, frozen=True):
     timeouts: int
     releases: int
     buries: int
-    kicks: int
-    came_from: str | None
-    dead_letter: DeadLetter | None
+    manual_retries: int
     token: Token | None
     session: str | None
     reserved_for_ms: Ms | None
@@ -933,6 +912,7 @@ class JobView(msgspec.Struct, frozen=True):
     started_at_ms: Ms | None = None
     blocked_by: JobId | None = None
     schedule: ScheduledBy | None = None
+    suspect: bool = False
     principal: Owner = msgspec.UNSET
 
 
@@ -943,13 +923,54 @@ class FirstJob(msgspec.Struct, frozen=True):
 
 
 class JobPage(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Jobs of a tube in one state, in order; pass `next` as `after` to get the next page.
+    """Selected jobs of a tube; pass `next` as `after` to get the next page.
 
-    Done and cancelled jobs are newest first. With `name`, a page can be short or empty, and have a `next`.
+    Failed jobs come first, then retrying, reserved, ready and delayed ones, each in the order of their queue. Done
+    and cancelled jobs are newest first. A page of a search can be short or empty, and have a `next`.
     """
 
     jobs: list[JobView]
     next: str | None = None
+
+
+class JobSelection(msgspec.Struct, frozen=True):
+    """Up to 500 jobs in the same state. This is also the body of a request that retries or purges them."""
+
+    state: AnyState
+    ids: list[JobId]
+
+
+class JobIdPage(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The ids of selected jobs; pass `next` as `after` to get the next page, also after an empty one.
+
+    A job that changes its state between two pages can be in both, or in neither.
+    """
+
+    selections: list[JobSelection]
+    next: str | None = None
+
+
+class FailureGroup(msgspec.Struct, frozen=True):
+    """The `count` jobs with the same `name` and the same type of last `error` that are `failed` or `retrying`.
+
+    `name` and `error` are empty for jobs without one, as in a selector. `example` is the id of one of the jobs, and
+    `message` is that of its error.
+    """
+
+    name: str
+    error: str
+    count: int
+    failed: int
+    retrying: int
+    example: JobId
+    message: str
+
+
+class TubeFailures(msgspec.Struct, frozen=True):
+    """The groups of failures, largest first. `complete` is false if there are more; at most 1,000 are examined."""
+
+    failures: list[FailureGroup]
+    complete: bool
 
 
 class TubeView(msgspec.Struct, frozen=True):
@@ -957,16 +978,20 @@ class TubeView(msgspec.Struct, frozen=True):
 
     `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for
     `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created.
-    `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: the longest
+    `done` and `cancelled` count the jobs that are kept. `oldest_ready_ms`: the longest
     time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs.
-    `throttled_for_ms`: time until the `rate` allows the next reservation.
+    `throttled_for_ms`: time until the `rate` allows the next reservation. `failing`: most of its recent attempts have
+    failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker gets only one at a time.
     """
 
     tube: str
     ready: int = 0
     delayed: int = 0
     reserved: int = 0
-    buried: int = 0
+    retrying: int = 0
+    failed: int = 0
+    done: int = 0
+    cancelled: int = 0
     urgent: int = 0
     waiting: int = 0
     total_jobs: int = 0
@@ -975,7 +1000,6 @@ class TubeView(msgspec.Struct, frozen=True):
     paused_for_ms: Ms = 0
     resumes_in_ms: Ms = 0
     oldest_wait_ms: Ms | None = None
-    dead: int = 0
     oldest_ready_ms: Ms | None = None
     group_limit: int | None = None
     rate: Rate | None = None
@@ -983,6 +1007,9 @@ class TubeView(msgspec.Struct, frozen=True):
     groups: int = 0
     throttled_for_ms: Ms = 0
     retry: Retry | None = None
+    failed_blocks_group: bool = True
+    failing: bool = False
+    suspects: int = 0
     principal: Owner = msgspec.UNSET
 
     @property
@@ -1000,7 +1027,8 @@ class JobTotals(msgspec.Struct, frozen=True):
     ready: int
     delayed: int
     reserved: int
-    buried: int
+    retrying: int
+    failed: int
     urgent: int
     put: int
     timeouts: int
@@ -1017,14 +1045,22 @@ class TubePage(msgspec.Struct, frozen=True, omit_defaults=True):
     next: str | None = None
 
 
-def _state_query(*states: str) -> Query:
-    def parse(text: str) -> str:
-        if text in states:
-            return text
-        raise ValueError(f'"{text[:40]}" is unknown; use one of {", ".join(states)}')
+def _parse_state(text: str, states: Sequence[str] = STATES) -> str:
+    if text in states:
+        return text
+    raise ValueError(f'"{text[:40]}" is unknown; use one of {", ".join(states)}')
 
-    schema = {"type": "string", "enum": list(states), "default": "ready"}
-    return Query("state", parse, "ready", schema, "state of the jobs")
+
+def _list_query(name: str, parse: Callable[[str], object], pattern: str, meaning: str) -> Query:
+    """Return a parameter with values that are separated by commas."""
+
+    def parse_all(text: str) -> list[object]:
+        if text.count(",") >= SELECTOR_IDS_MAX:
+            raise ValueError(f"has more than {SELECTOR_IDS_MAX} values; use several requests")
+        return [*map(parse, text.split(","))]
+
+    schema = {"type": "string", "pattern": f"^({pattern})(,({pattern}))*$"}
+    return Query(name, parse_all, (), schema, meaning)
 
 
 def _parse_key(text: str) -> str:
@@ -1033,20 +1069,81 @@ def _parse_key(text: str) -> str:
     raise ValueError(f"expected 1..{limits.NAME_BYTES_MAX} bytes")
 
 
-def _parse_entry(text: str) -> str:
-    if _ENTRY.fullmatch(text):
+def _parse_id(text: str) -> int:
+    if re.fullmatch(_ID_PATTERN, text) and int(text) <= 2**62:
+        return int(text)
+    raise ValueError(f'invalid job id "{text[:40]}"; expected a positive integer such as 17')
+
+
+def _parse_error_type(text: str) -> str:
+    if len(text) <= limits.ERROR_TYPE_LENGTH_MAX:
+        return text
+    raise ValueError(f"has more than {limits.ERROR_TYPE_LENGTH_MAX} characters")
+
+
+def _parse_search(text: str) -> str:
+    if not text.strip():
+        raise ValueError("is empty, and would match all jobs; leave it out for that")
+    return parse_text(text).strip().lower()
+
+
+def _parse_position(text: str) -> str:
+    if re.fullmatch(_POSITION_PATTERN, text):
         return text
     raise ValueError(f'"{text[:40]}" is not a valid position; use `next` of the previous page')
 
 
-_ENTRY: Final = re.compile("-?[0-9a-f]{1,60}")
-NAME: Final = Query("name", _parse_key, None, NAME_SCHEMA, "only jobs with this name")
-KEY: Final = Query("key", _parse_key, None, NAME_SCHEMA, "key of the job")
-ENTRY: Final = AFTER._replace(
-    parse=_parse_entry, schema={"type": "string", "pattern": f"^{_ENTRY.pattern}$"}
+_ID_PATTERN: Final = "[1-9][0-9]{0,18}"
+# The index of the state in LISTED_STATES, and the entry of the job.
+_POSITION_PATTERN: Final = "^[0-6]_-?[0-9a-f]{1,60}$"
+_POSITION: Final = AFTER._replace(
+    parse=_parse_position, schema={"type": "string", "pattern": _POSITION_PATTERN}
 )
+_STATE: Final = Query(
+    "state",
+    _parse_state,
+    "ready",
+    {"type": "string", "enum": list(STATES), "default": "ready"},
+    "state of the job",
+)
+_TUBE: Final = Query("tube", _parse_key, None, NAME_SCHEMA, "tube that the job must belong to")
+KEY: Final = Query("key", _parse_key, None, NAME_SCHEMA, "key of the job")
+SELECTOR: Final = (
+    _list_query(
+        "id",
+        _parse_id,
+        _ID_PATTERN,
+        "only the jobs with these ids, up to 200, separated by commas; an id that the tube does not have is an error",
+    ),
+    KEY._replace(
+        meaning="only the job that has this key, or else the newest failed, done or cancelled job that had it"
+    ),
+    _list_query(
+        "state",
+        lambda text: _parse_state(text, LISTED_STATES),
+        "|".join(LISTED_STATES),
+        "only jobs in these states, separated by commas; default: all except done and cancelled, or all with an id or a key",
+    ),
+    PREFIX._replace(
+        name="name", default=None, meaning="only jobs with this name; empty: without a name"
+    ),
+    Query(
+        "error",
+        _parse_error_type,
+        None,
+        {"type": "string", "maxLength": limits.ERROR_TYPE_LENGTH_MAX},
+        "only jobs whose last error has this type; empty: failed jobs without an error",
+    ),
+    SEARCH._replace(
+        parse=_parse_search,
+        schema={**SEARCH.schema, "minLength": 1},
+        meaning="only jobs with this text in their name, key, body, error type or error message; ignores case. A number does not match a part of a longer one",
+    ),
+)
+"""The parameters that select jobs. A job must match all of them."""
+
 _UNTIL_FINISHED: Final = WAIT._replace(
-    meaning="wait at most this long, up to 1h, until the job is done, cancelled, buried or dead"
+    meaning="wait at most this long, up to 1h, until the job is done, cancelled or failed"
 )
 
 _HELD = (JobNotFound, NotReserved, StaleToken)
@@ -1096,17 +1193,14 @@ OPERATIONS = (
         body_bytes_max=limits.JOB_RESULT_BYTES_MAX * JSON_PER_BYTE_MAX + 4096,
     ),
     write("POST /v1/jobs/{job}/release", ReleaseJob, JobMoved, *_HELD, body=ReleaseJobBody),
-    write("POST /v1/jobs/{job}/bury", BuryJob, JobMoved, *_HELD, body=BuryJobBody),
+    write("POST /v1/jobs/{job}/fail", FailJob, JobMoved, *_HELD, body=FailJobBody),
     write("POST /v1/jobs/{job}/touch", TouchJob, Touched, *_HELD, Revoked),
-    write(
-        "POST /v1/jobs/{job}/kick", KickJob, JobKicked, JobNotFound, JobReserved, body=KickJobBody
-    ),
-    write("DELETE /v1/jobs/{job}", CancelJob, Cancelled),
+    write("DELETE /v1/jobs/{job}", CancelJob, Cancelled, JobNotFound, body=Nothing, query=(_TUBE,)),
     read(
         "GET /v1/jobs/{job}",
         JobView,
         JobNotFound,
-        query=(_UNTIL_FINISHED,),
+        query=(_UNTIL_FINISHED, _TUBE),
         summary="Show a job: its state, its body, its history, its result.",
     ),
     write(
@@ -1119,18 +1213,31 @@ OPERATIONS = (
     read(
         "GET /v1/tubes/{tube}/jobs",
         JobPage,
-        query=(_state_query(*STATES, *FINISHED_STATES), KEY, NAME, ENTRY, LIMIT),
-        summary="List the jobs of a tube in one state, in order, or find one by its key.",
+        JobNotFound,
+        query=(*SELECTOR, _POSITION, LIMIT),
+        summary="List or search the jobs of a tube.",
+    ),
+    read(
+        "GET /v1/tubes/{tube}/ids",
+        JobIdPage,
+        JobNotFound,
+        query=(*SELECTOR, _POSITION),
+        summary="List only the ids of the selected jobs, to count, retry or purge them.",
+    ),
+    read(
+        "GET /v1/tubes/{tube}/failures",
+        TubeFailures,
+        query=(LIMIT,),
+        summary="Count the failed and retrying jobs of a tube by name and error type.",
     ),
     read(
         "GET /v1/tubes/{tube}/peek",
         FirstJob,
-        query=(_state_query(*STATES),),
+        query=(_STATE,),
         summary="Show the first job of a tube in one state, without reserving it.",
     ),
-    write("POST /v1/tubes/{tube}/kick", KickTube, TubeKicked, body=KickTubeBody),
-    write("POST /v1/tubes/{tube}/purge", PurgeTube, TubePurged),
-    write("POST /v1/tubes/{tube}/retry", RetryJobs, JobsRetried, QueueFull),
+    write("POST /v1/tubes/{tube}/purge", PurgeTube, TubePurged, JobNotFound),
+    write("POST /v1/tubes/{tube}/retry", RetryJobs, JobsRetried, JobNotFound),
     write("PUT /v1/tubes/{tube}", SetTube, TubeSet, QueueFull, body=SetTubeBody),
     write("PUT /v1/tubes/{tube}/pause", PauseTube, TubePaused, QueueFull),
     read(

@@ -53,7 +53,11 @@ JOBS_PER_RESERVE_MAX = 1_000
 RESERVED_BYTES_MAX = 1024 * 1024
 """Bodies in one response with several jobs."""
 
-JOBS_PER_KICK_MAX = 10_000
+JOB_IDS_MAX = 500
+"""Ids in one request that retries or purges jobs."""
+
+FAILED_JOBS_PER_SCHEDULE_MAX = 10
+"""A schedule that fails for weeks must not fill the memory, so its older failed jobs are deleted."""
 
 RATE_STEPS = 32
 """A tube with a rate counts its reservations in this many steps per period."""

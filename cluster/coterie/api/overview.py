@@ -10,7 +10,14 @@ from coterie.api.schema.fields import Ms
 from coterie.api.schema.operations import PREFIX, Query, parse_text, read
 
 WarningReason: TypeAlias = Literal[
-    "jobs_dead", "jobs_buried", "runs_failed", "schedule_late", "tube_behind", "lock_wait"
+    "tube_failing",
+    "jobs_failed",
+    "workers_dying",
+    "schedule_failing",
+    "runs_failed",
+    "schedule_late",
+    "tube_behind",
+    "lock_wait",
 ]
 
 
@@ -24,11 +31,13 @@ class AffectedObject(msgspec.Struct, frozen=True):
 class WarningGroup(msgspec.Struct, frozen=True):
     """The number of objects with the same problem, and the five with the highest values.
 
-    `jobs_dead`, `jobs_buried`: the number of such jobs in a tube. `runs_failed`: runs of a pool that were
-    given up. `schedule_late`: milliseconds for which a scheduled run has had no worker, from 5 minutes.
-    `tube_behind`: milliseconds for which a job has been ready, from 10 minutes, unless all ready jobs may
-    be dead ones. `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for
-    elections.
+    `tube_failing`: jobs that need another attempt, in a tube whose recent attempts have mostly failed, or in which
+    many jobs keep failing. `jobs_failed`: jobs of a tube that were given up.
+    `workers_dying`: suspects of a tube, which are jobs whose workers have died twice. `schedule_failing`: schedules of a pool
+    whose last three attempts have failed. `runs_failed`: runs of a pool that were given up. `schedule_late`:
+    milliseconds for which a scheduled run has had no worker, from 5 minutes. `tube_behind`: milliseconds for which a
+    job has been ready, from 10 minutes. `lock_wait`: milliseconds for which the first waiter has waited, from 1
+    minute; not for elections.
     """
 
     reason: WarningReason

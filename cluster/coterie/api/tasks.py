@@ -15,8 +15,6 @@ from msgspec.structs import replace
 from coterie.api import limits
 from coterie.api.failures import AttemptError, Failure, LastError
 from coterie.api.jobs import (
-    DeadLetter,
-    DeadLetterRule,
     GroupName,
     JobLengthMs,
     JobName,
@@ -129,7 +127,7 @@ TASK_SETTINGS: Final = Settings(
     "schedule.catchup_window=schedule.catchup_ms",
     "schedule.jitter_ms",
     "job",
-    *(f"job.{name}" for name in ("priority", "ttr_ms", "key", "group", "keep_ms", "dead_letter")),
+    *(f"job.{name}" for name in ("priority", "ttr_ms", "key", "group", "keep_ms")),
     *(f"job.{name}" for name in ("tube", "name", "retry")),
 )
 
@@ -165,14 +163,8 @@ class JobTemplate(Value, frozen=True):
     key: Name | None = None
     group: Name | None = None
     keep_ms: JobLengthMs | None = None
-    dead_letter: DeadLetter | None = None
     name: Name | None = None
     retry: Retry | None = None
-
-
-def tubes_of(job: JobTemplate) -> tuple[str, ...]:
-    """Return the tubes that the jobs of a schedule can be in."""
-    return (job.tube,) if job.dead_letter is None else (job.tube, job.dead_letter.tube)
 
 
 def conflict_in(schedule: Schedule | None, job: JobTemplate | None) -> InvalidSetting | None:
@@ -187,8 +179,6 @@ def conflict_in(schedule: Schedule | None, job: JobTemplate | None) -> InvalidSe
         return InvalidSetting("schedule.start", "needs_every")
     if job and not job.tube:
         return InvalidSetting("job.tube", "new_job")
-    if job and job.dead_letter and job.dead_letter.tube == job.tube:
-        return InvalidSetting("job.dead_letter.tube", "same_tube")
     return None
 
 
@@ -219,7 +209,7 @@ class PutTasks(Command, frozen=True, tag=120):
 
     def texts_inside(self) -> Iterable[str]:
         for _, job in self.jobs or ():
-            yield from filter(None, (*tubes_of(job), job.key, job.group, job.name))
+            yield from filter(None, (job.tube, job.key, job.group, job.name))
 
     def object_names(self) -> Sequence[str]:
         return (self.pool,)
@@ -426,7 +416,6 @@ class TaskJob(Body, frozen=True):
     key: Name | None = KEEP
     group: GroupName | None = KEEP
     keep: Keep | None = KEEP
-    dead_letter: DeadLetterRule | None = KEEP
     name: JobName | None = KEEP
     retry: RetryRule | None = KEEP
 
@@ -852,10 +841,14 @@ class PoolSummary(PoolCounts, frozen=True, kw_only=True):
 
 
 class PoolView(PoolCounts, frozen=True, kw_only=True, omit_defaults=True):
-    """One pool with its sessions, in order of joining, and a page of its tasks, by id."""
+    """One pool with its sessions, in order of joining, and a page of its tasks, by id.
+
+    `failing`: the ids of the first 20 schedules, of all pages, whose last three attempts have failed.
+    """
 
     sessions: list[PoolSession]
     tasks: list[TaskView]
+    failing: list[str]
     next: str | None = None
 
 

@@ -50,7 +50,6 @@ class WatchEvent(msgspec.Struct, frozen=True, omit_defaults=True):
     why: str | None = None
     by: str | None = None
     error: str | None = None
-    came_from: str | None = None
     units: int | None = None
     left: int | None = None
     limit: int | None = None

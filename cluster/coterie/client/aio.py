@@ -350,7 +350,7 @@ class AsyncClient:
                 A kept job stores the return value. When it raises an exception, `on_error` applies.
             concurrency: number of functions at the same time. The worker reserves jobs only for these, and
                 holds at most as many finished jobs until they are deleted.
-            on_error: "release" (retry as the tube is configured) or "bury" (give the job up), or a
+            on_error: "release" (retry as the tube is configured) or "fail" (give the job up), or a
                 function that returns one of them.
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_lost: called with a job whose reservation was lost while it was handled.

@@ -16,15 +16,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import threading
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
 from itertools import repeat
-from typing import Any, ClassVar, Self
+from typing import Any, ClassVar, Self, TypeVar, cast
 
 import msgspec
 
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import Length, delay_ms_of, ms_of, wait_ms_of
+from coterie.api.schema.operations import PAGE_MAX
 from coterie.api.schema.settings import KEEP
 from coterie.client.leases.held import Attempt
 from coterie.client.leases.holds import Grant, Hold
@@ -34,6 +35,17 @@ from coterie.client.objects import BaseObject, Moment
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.connection import LOG, Connection
 from coterie.client.rpc.deletes import DeleteBatcher
+from coterie.client.rpc.job_selection import (
+    ANY,
+    Selector,
+    Steps,
+    change_jobs,
+    checked_id,
+    checked_text,
+    find_ids,
+    find_jobs,
+    purge_jobs,
+)
 from coterie.client.rpc.payloads import (
     Default,
     Payload,
@@ -46,7 +58,7 @@ from coterie.client.rpc.payloads import (
 from coterie.client.rpc.process_name import worker_name
 from coterie.client.rpc.requests import ApiRequest, Operation, rate_setting, setting
 from coterie.client.rpc.responses import (
-    DeadLetter,
+    FailureGroup,
     JobMoved,
     JobPut,
     JobView,
@@ -59,6 +71,7 @@ from coterie.errors import (
     CoterieError,
     Definite,
     GrantEnded,
+    JobNotFound,
     LockLost,
     PutIncomplete,
     RateLimited,
@@ -66,17 +79,13 @@ from coterie.errors import (
     Withdrawn,
 )
 
+T = TypeVar("T")
+
 # Refusals that mean that the reservation has ended.
 RESERVATION_ENDED = frozenset({"stale_token", "not_reserved", "job_not_found"})
 MARGIN_MS_MAX = 5_000
 # Time limit for releasing jobs that no handler will get.
 RELEASE_TIMEOUT_MS = 5_000
-
-
-def _checked(letter: DeadLetter) -> DeadLetter:
-    if not isinstance(letter, Mapping) or letter.keys() - {"after"} != {"tube"}:
-        raise ValueError(f'dead_letter: {letter!r}; expected a dict such as {{"tube": "failed"}}')
-    return letter
 
 
 def _retry(
@@ -109,7 +118,6 @@ class AsyncTube(BaseObject):
         delay: Length = 0,
         ttr: Length | None = None,
         key: str | None = None,
-        dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
         group: str | None = None,
         keep: Length | None = None,
@@ -128,14 +136,13 @@ class AsyncTube(BaseObject):
             delay: time until the job is ready; a negative one is 0. Time without a leader does not
                 count.
             ttr: length of a reservation without renewals; by default, a minute.
-            key: a unique key. The tube accepts no other job with this key while the job exists.
-            dead_letter: where to move the job if it is given up, such as `{"tube": "failed"}`. Without
-                this, it is buried. A member `after` means the same as `max_failures`.
+            key: a unique key. The tube accepts no other job with this key until the job is finished or
+                failed.
             at: the time when the job is ready, instead of `delay`.
             group: such as a tenant or an account. The groups of a tube take turns; see `configure`.
             keep: how long the job stays after it is done or cancelled, for `job`; by default, as
                 set for the tube.
-            replace: cancel the job that has the same `key`. If that job is reserved, it continues
+            replace: cancel the job that has the same `key`, also a failed one. If that job is reserved, it continues
                 without the key.
             name: what the job does, such as a function. Lists show it, and filter by it.
             max_failures: overrides this setting of the tube; see `configure`.
@@ -152,7 +159,7 @@ class AsyncTube(BaseObject):
             JobPut(job=..., tube='mail', state='delayed')
         """
         retry = _retry(max_failures, retry_delay, retry_delay_max, None)
-        put = self._put_request(priority, delay, ttr, dead_letter, at, group, keep, name, retry)
+        put = self._put_request(priority, delay, ttr, at, group, keep, name, retry)
         request = put(body=payload_of(body, default), key=key, replace=replace or None)
         return await self._connection.send(request)
 
@@ -164,7 +171,6 @@ class AsyncTube(BaseObject):
         delay: Length = 0,
         ttr: Length | None = None,
         keys: Sequence[str | None] | None = None,
-        dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
         group: str | None = None,
         keep: Length | None = None,
@@ -199,7 +205,7 @@ class AsyncTube(BaseObject):
         if keys is not None and len(keys) != len(bodies):
             raise ValueError(f"keys: {len(keys)} for {len(bodies)} bodies; pass one for each body")
         retry = _retry(max_failures, retry_delay, retry_delay_max, None)
-        put = self._put_request(priority, delay, ttr, dead_letter, at, group, keep, name, retry)
+        put = self._put_request(priority, delay, ttr, at, group, keep, name, retry)
         pairs = zip(bodies, keys or repeat(None), strict=False)
         parts = []
         # All bodies are converted first, so that a TypeError means that no job was put.
@@ -216,7 +222,6 @@ class AsyncTube(BaseObject):
         priority: int,
         delay: Length,
         ttr: Length | None,
-        dead_letter: DeadLetter | None,
         at: Moment | None,
         group: str | None,
         keep: Length | None,
@@ -230,7 +235,6 @@ class AsyncTube(BaseObject):
             priority=priority,
             delay_ms=delay_ms_of(delay) or None,
             ttr_ms=None if ttr is None else ms_of(ttr, "ttr"),
-            dead_letter=None if dead_letter is None else _checked(dead_letter),
             at=at,
             group=group,
             keep_ms=None if keep is None else ms_of(keep, "keep"),
@@ -238,16 +242,19 @@ class AsyncTube(BaseObject):
             retry=retry,
         )
 
-    async def job(self, job: int, *, wait: Length = 0) -> JobView:
-        """Return a job by its id, with its `state` and its `result`; also after a move to another tube.
+    async def job(
+        self, job: int | None = None, *, key: str | None = None, wait: Length = 0
+    ) -> JobView:
+        """Return a job of this tube by its id or its key, with its `state` and its `result`.
 
         Args:
             job: the id that `put` has returned.
-            wait: wait at most this long until the job is done, cancelled, buried or dead. After this
-                time, the job is returned in its current state.
+            key: its key instead. If no job has it now, the newest failed or kept job that had it.
+            wait: wait at most this long until the job is done, cancelled or failed. After this time, the
+                job is returned in its current state.
 
         Raises:
-            JobNotFound: it does not exist, or it has finished and is not kept.
+            JobNotFound: the tube has no such job, or it has finished and is not kept.
 
         Examples:
             >>> put = await client.tube("sums").put([1, 2], keep="1h")
@@ -256,27 +263,84 @@ class AsyncTube(BaseObject):
             >>> (await client.tube("sums").job(put.job, wait="30s")).result
             3
         """
-        view = await self._connection.send(
-            operations.get_job(job, wait_ms=wait_ms_of(wait) or None)
-        )
-        body, result = payload_in(view.body), payload_in(view.result)
-        return msgspec.structs.replace(view, body=body, result=result)
+        _check_id_or_key(job, key)
+        wait_ms = wait_ms_of(wait) or None
+        if job is None:
+            assert key is not None
+            if not (found := await self.jobs(key=key)):
+                raise JobNotFound(f'tube "{self.name}" has no job with key "{key}"', status=404)
+            if wait_ms is None:
+                return found[0]
+            job = found[0].job
+        request = operations.get_job(job, tube=self.name, wait_ms=wait_ms)
+        return with_payloads(await self._connection.send(request))
 
-    async def cancel(self, job: int | str) -> bool:
-        """Cancel a job by its id or its key.
+    async def jobs(
+        self,
+        *,
+        ids: Iterable[int] = ANY,
+        key: str = ANY,
+        state: str | Iterable[str] = ANY,
+        name: str = ANY,
+        error: str = ANY,
+        search: str = ANY,
+        limit: int | None = None,
+    ) -> list[JobView]:
+        """Return the jobs that match all given arguments. `retry` and `purge` select jobs in the same way.
+
+        Args:
+            ids: the jobs with these ids. An empty list selects no job.
+            key: the job with this key, or else the newest failed or kept job that had it.
+            state: one or several of "ready", "delayed", "reserved", "retrying", "failed", "done" and
+                "cancelled". By default, the last two are selected only by `ids` or `key`.
+            name: jobs with this name; "", together with `error`: without a name.
+            error: jobs whose last error has this type, such as "TimeoutError"; "": failed jobs without an error.
+            search: jobs with this text, or this whole number, in their name, key, body or error; ignores case.
+            limit: maximum number of jobs; by default, all.
+
+        Raises:
+            JobNotFound: one of the `ids` is not a job of this tube.
+
+        Examples:
+            >>> puts = await client.tube("mail").put_many([{"order": 4711}, {"order": 4712}])
+            >>> [job.body for job in await client.tube("mail").jobs(search="4711")]
+            [{'order': 4711}]
+        """
+        selector = Selector(self.name, ids, state, key=key, name=name, error=error, search=search)
+        return [*map(with_payloads, await self._send_all(find_jobs(selector, limit)))]
+
+    async def failures(self) -> list[FailureGroup]:
+        """Count the failed and retrying jobs by name and error type; return up to 1,000 groups, largest first.
+
+        Examples:
+            >>> put = await client.tube("mail").put("ann", name="welcome")
+            >>> [job] = await client.tube("mail").reserve()
+            >>> moved = await job.fail(error=TimeoutError("mail server"))
+            >>> await client.tube("mail").failures()
+            [FailureGroup(name='welcome', error='TimeoutError', count=1, ...)]
+        """
+        request = operations.list_failures(self.name, limit=PAGE_MAX)
+        return (await self._connection.send(request)).failures
+
+    async def cancel(self, job: int | None = None, *, key: str | None = None) -> bool:
+        """Cancel a job of this tube by its id or its key.
 
         Returns:
-            True if no worker will get the job; False if one has it, or had it.
+            True if no worker will get the job; False if one has it, or it does not exist any more.
+
+        Raises:
+            JobNotFound: the job with this id belongs to another tube.
 
         Examples:
             >>> put = await client.tube("mail").put("reminder", delay="1h", key="order/7")
-            >>> await client.tube("mail").cancel("order/7")
+            >>> await client.tube("mail").cancel(key="order/7")
             True
         """
-        if isinstance(job, int):
-            request = operations.cancel_job(job)
+        _check_id_or_key(job, key)
+        if job is None:
+            request = operations.cancel_job_by_key(self.name, key=key)
         else:
-            request = operations.cancel_job_by_key(self.name, key=job)
+            request = operations.cancel_job(job, tube=self.name)
         return (await self._connection.send(request)).cancelled
 
     async def reserve(
@@ -315,6 +379,7 @@ class AsyncTube(BaseObject):
         max_failures: int | None = KEEP,
         retry_delay: Length | None = KEEP,
         retry_delay_max: Length | None = KEEP,
+        failed_blocks_group: bool | None = KEEP,
     ) -> None:
         """Change the given settings of the tube. None removes one.
 
@@ -326,6 +391,8 @@ class AsyncTube(BaseObject):
             max_failures: failed attempts after which a job is given up; 0: no limit. By default, 25.
             retry_delay: backoff after the first error; it doubles with each one. By default, a second.
             retry_delay_max: longest backoff, unless `retry_delay` is longer. By default, an hour.
+            failed_blocks_group: with a `group_limit` of 1, whether a failed job stops its group until it is
+                retried or deleted. By default, it does.
 
         Examples:
             >>> await client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
@@ -337,6 +404,7 @@ class AsyncTube(BaseObject):
                 rate=rate_setting(rate, per),
                 keep_ms=setting(keep, lambda length: ms_of(length, "keep")),
                 retry=_retry(max_failures, retry_delay, retry_delay_max, KEEP),
+                failed_blocks_group=setting(failed_blocks_group),
             )
         )
 
@@ -353,57 +421,81 @@ class AsyncTube(BaseObject):
             operations.pause_tube(self.name, for_ms=ms_of(length, "length"))
         )
 
-    async def purge(self, state: str | None = None) -> int:
-        """Delete the jobs of the tube, and return how many.
+    async def purge(
+        self,
+        *,
+        ids: Iterable[int] = ANY,
+        key: str = ANY,
+        state: str | Iterable[str] = ANY,
+        name: str = ANY,
+        error: str = ANY,
+        search: str = ANY,
+    ) -> int:
+        """Delete the jobs that `jobs` returns for these arguments, and return how many.
 
-        Workers lose their reservations. Jobs that are put in the meantime may remain.
+        Without arguments, these are all unfinished jobs. Workers lose their reservations. Jobs that are put
+        or change their state in the meantime may remain.
 
-        Args:
-            state: delete only jobs that are "ready", "delayed", "reserved" or "buried".
+        Raises:
+            JobNotFound: one of the `ids` is not a job of this tube. No job was deleted.
 
         Examples:
             >>> put = await client.tube("mail").put("welcome")
-            >>> await client.tube("mail").purge("ready")
+            >>> await client.tube("mail").purge(state="ready")
             1
         """
-        return await self._for_all(partial(operations.purge_tube, self.name, state=state), "purged")
+        selector = Selector(self.name, ids, state, key=key, name=name, error=error, search=search)
+        return await self._send_all(purge_jobs(selector))
 
-    async def retry(self, *, dead_letter: str | None = None, only: int | None = None) -> int:
-        """Make all buried jobs ready again, and return how many.
+    async def retry(
+        self,
+        *,
+        ids: Iterable[int] = ANY,
+        key: str = ANY,
+        state: str | Iterable[str] = ANY,
+        name: str = ANY,
+        error: str = ANY,
+        search: str = ANY,
+    ) -> int:
+        """Make failed and retrying jobs ready now, and return how many. The arguments are those of `jobs`.
 
-        Args:
-            dead_letter: instead, bring back the jobs that were moved from this tube to that one.
-            only: retry only the job with this id, if it is among them.
+        A delayed job is included only if `ids` or `state` names it. Jobs that change their state in the
+        meantime are skipped.
+
+        Raises:
+            JobNotFound: one of the `ids` is not a job of this tube. No job was retried.
 
         Examples:
             >>> put = await client.tube("mail").put("welcome")
             >>> [job] = await client.tube("mail").reserve()
-            >>> moved = await job.bury()
-            >>> await client.tube("mail").retry()
+            >>> moved = await job.fail(error=TimeoutError("mail server"))
+            >>> await client.tube("mail").retry(error="TimeoutError")
             1
         """
-        request = partial(operations.retry_jobs, self.name, dead_letter=dead_letter, only=only)
-        return await self._for_all(request, "retried")
+        selector = Selector(self.name, ids, state, key=key, name=name, error=error, search=search)
+        selector.restrict_to_retry()
+        found = await self._send_all(find_ids(selector))
+        return await self._send_all(change_jobs("retry", self.name, found))
 
-    async def _for_all(self, request: Callable[[], ApiRequest[Any]], member: str) -> int:
-        """Repeat a request for a few thousand jobs until it has covered those that exist now."""
-        found = await self._connection.send(request())
-        count: int = getattr(found, member)
-        total = count + found.left
-        while found.left and count < total:
-            found = await self._connection.send(request())
-            count += getattr(found, member)
-        return count
+    async def _send_all(self, steps: Steps[T]) -> T:
+        response = None
+        try:
+            while True:
+                response = await self._connection.send(steps.send(response))
+        except StopIteration as end:
+            return cast("T", end.value)
 
-    async def kick(self, most: int = 1) -> int:
-        """Make up to `most` buried jobs ready, or delayed ones if none is buried; return how many.
 
-        Examples:
-            >>> put = await client.tube("mail").put("reminder", delay="1h")
-            >>> await client.tube("mail").kick(100)
-            1
-        """
-        return (await self._connection.send(operations.kick_tube(self.name, bound=most))).kicked
+def _check_id_or_key(job: object, key: object) -> None:
+    if (job is None) == (checked_text("key", key) is None):
+        raise TypeError("pass either the id of a job, or key=")
+    if job is not None:
+        checked_id(job)
+
+
+def with_payloads(view: JobView) -> JobView:
+    """Return a job whose body and result are the values that were sent."""
+    return msgspec.structs.replace(view, body=payload_in(view.body), result=payload_in(view.result))
 
 
 class AsyncJob(Attempt):
@@ -419,7 +511,6 @@ class AsyncJob(Attempt):
         priority: jobs with smaller numbers come first.
         name: the name that it was put with, or else its id as text.
         max_failures: it is given up after this many failed attempts; 0: no limit.
-        dead_letter: where the job is moved if it is given up, or None.
         group: its group, or None.
         is_kept: whether the job stays with its result after it is done.
 
@@ -455,7 +546,6 @@ class AsyncJob(Attempt):
         self.attempt: int = reserved.attempt
         self.failures: int = reserved.failures
         self.max_failures: int = reserved.max_failures
-        self.dead_letter: DeadLetter | None = reserved.dead_letter
         self.group: str | None = reserved.group
         self.is_kept: bool = bool(reserved.keep_ms)
         self.body: Any = payload_in(reserved.body)
@@ -559,17 +649,17 @@ class AsyncJob(Attempt):
             >>> put = await client.tube("mail").put("welcome")
             >>> [job] = await client.tube("mail").reserve()
             >>> await job.release(delay="5m", error=TimeoutError("mail server"))
-            JobMoved(job=..., tube='mail', state='delayed', ready_in_ms=300000)
+            JobMoved(job=..., tube='mail', state='retrying', ready_in_ms=300000)
         """
         delay_ms = None if delay is None else delay_ms_of(delay)
-        return await self._fail(
+        return await self._end_attempt(
             operations.release_job, error, priority=priority, delay_ms=delay_ms, at=at
         )
 
-    async def bury(
+    async def fail(
         self, *, priority: int | None = None, error: BaseException | None = None
     ) -> JobMoved:
-        """Give the job up, and return its state: it moves to its dead letter tube, or is buried until a kick.
+        """Give the job up, and return its state. It stays in its tube as `failed` until it is retried or deleted.
 
         Args:
             priority: new priority.
@@ -581,14 +671,16 @@ class AsyncJob(Attempt):
         Examples:
             >>> put = await client.tube("mail").put("welcome")
             >>> [job] = await client.tube("mail").reserve()
-            >>> await job.bury(error=ValueError("invalid address"))
-            JobMoved(job=..., tube='mail', state='buried', ready_in_ms=0)
+            >>> await job.fail(error=ValueError("invalid address"))
+            JobMoved(job=..., tube='mail', state='failed', ready_in_ms=0)
         """
-        return await self._fail(operations.bury_job, error, priority=priority)
+        return await self._end_attempt(operations.fail_job, error, priority=priority)
 
-    async def _fail(
+    async def _end_attempt(
         self, operation: Operation[Any], error: BaseException | None, **fields: object
     ) -> JobMoved:
+        if not isinstance(error, BaseException | None):
+            raise TypeError(f"invalid error {error!r}; expected an exception such as ValueError(…)")
         response = await self._end_with(
             operation, error=failure_of(error), traceback=traceback_of(error), **fields
         )

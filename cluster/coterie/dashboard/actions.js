@@ -2,10 +2,10 @@
 
 import { h, render } from "preact";
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { Problem, pathOf, request } from "./api.js";
+import { Problem, Reader, pathOf, request } from "./api.js";
 import { sentence } from "./format.js";
 import { identity, may } from "./rights.js";
-import { code, html, notice } from "./ui.js";
+import { code, hint, html, notice } from "./ui.js";
 
 /** @import { ComponentChildren as Content } from "preact" */
 /** @typedef {(call: string, params: import("./api.js").Params, body?: object) => Promise<any>} Send */
@@ -13,7 +13,7 @@ import { code, html, notice } from "./ui.js";
  * @typedef {object} Action
  * @property {string} label Text of the button.
  * @property {string} question
- * @property {string | (() => Promise<Content>)} effect What will happen.
+ * @property {string | ((reader: Reader) => Promise<Content>)} effect What will happen. Closing the dialog ends its reads.
  * @property {Content} [fields] Inputs with names.
  * @property {string[]} needs Rights.
  * @property {boolean} [isDangerous] It cannot be undone.
@@ -56,6 +56,7 @@ function Confirmation({ id, action, missing }) {
   const edits = useRef(0);
   // Each request of an action has its own key, which is the same in the next attempt.
   const step = useRef(0);
+  const [reads] = useState(() => new AbortController());
   const [effect, setEffect] = useState(/** @type {Content} */ (null));
   const [error, setError] = useState("");
   const [isBusy, setBusy] = useState(false);
@@ -68,7 +69,8 @@ function Confirmation({ id, action, missing }) {
         html`<p>${identity.principal} may not do this. It needs a role with the right ${code(missing)}.</p>`,
       );
     else if (typeof action.effect === "string") setEffect(html`<p>${action.effect}</p>`);
-    else action.effect().then(setEffect, (error) => setError(sentence(error.message)));
+    else
+      action.effect(new Reader(reads.signal)).then(setEffect, (error) => setError(sentence(error.message)));
   }, []);
 
   /** @type {Send} */
@@ -101,9 +103,9 @@ function Confirmation({ id, action, missing }) {
   }
 
   return html`
-    <dialog ref=${dialog} aria-labelledby="question" aria-describedby="effect">
+    <dialog ref=${dialog} aria-labelledby="question" aria-describedby="effect" onClose=${() => reads.abort()}>
       <h2 id="question">${action.question}</h2>
-      <div id="effect">${effect}</div>
+      <div id="effect">${effect ?? (!error && hint("Loading…"))}</div>
       <form ref=${form} onInput=${() => edits.current++}
         onSubmit=${(/** @type {Event} */ event) => event.preventDefault()}>${!missing && action.fields}</form>
       ${error && notice("bad", error)}

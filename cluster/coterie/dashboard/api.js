@@ -13,11 +13,13 @@ export class Problem extends Error {
    * @param {number} status
    * @param {string} detail
    * @param {boolean} isDefinite The request certainly had no effect.
+   * @param {Record<string, unknown>} members The other members of the problem document.
    */
-  constructor(status, detail, isDefinite = true) {
+  constructor(status, detail, isDefinite = true, members = {}) {
     super(detail);
     this.status = status;
     this.isDefinite = isDefinite;
+    this.members = members;
   }
 }
 
@@ -38,7 +40,7 @@ export function pathOf(template, params) {
   let path = template;
   for (const [key, value] of Object.entries(params)) {
     if (!template.includes(`{${key}}`)) {
-      if (value != null && value !== "") query.set(key, String(value));
+      if (value != null) query.set(key, String(value));
     } else if (value === "." || value === "..") {
       // Browsers resolve these segments, even if they are encoded, and would request another object.
       throw new Problem(400, `a browser cannot request the name "${value}"; use the command line`);
@@ -63,8 +65,8 @@ export async function request(path, init = {}) {
   });
   if (response.ok) return response;
   // The error page of a proxy is not a problem document.
-  const { detail, definite } = await response.json().catch(() => ({}));
-  if (detail) throw new Problem(response.status, detail, definite);
+  const { detail, definite, ...members } = await response.json().catch(() => ({}));
+  if (detail) throw new Problem(response.status, detail, definite, members);
   throw new Problem(0, `a proxy responded with HTTP status ${response.status} instead of this node`, false);
 }
 

@@ -29,8 +29,8 @@ const DURATION = {
 // prettier-ignore
 const CHARTS = {
   tube: [
-    ["Jobs per minute", NUMBER, [["finished_per_minute", "Finished", "good"], ["failed_per_minute", "Failed", "bad"]]],
-    ["Jobs", NUMBER, [["ready", "Ready", "info"], ["reserved", "Reserved", "good"], ["delayed", "Delayed", "plain"], ["buried", "Buried", "bad"]]],
+    ["Jobs per minute", NUMBER, [["finished_per_minute", "Finished", "good"], ["failed_per_minute", "Failed attempts", "bad"]]],
+    ["Jobs", NUMBER, [["ready", "Ready", "info"], ["reserved", "Reserved", "good"], ["delayed", "Delayed", "plain"], ["retrying", "Retrying", "warning"], ["failed", "Failed", "bad"]]],
     ["Age of the oldest job", DURATION, [["oldest_ready_ms", "Ready for", "warning"]]],
   ],
   pool: [

@@ -171,13 +171,13 @@ function Filter({ name, label, type }) {
   // An update must not overwrite text that the user is still typing.
   useEffect(() => {
     if (input.current && !timer.current && input.current.value !== value) input.current.value = value;
-  }, [value]);
+  });
   const onInput = () => {
     const page = current().name;
     clearTimeout(timer.current);
     timer.current = setTimeout(() => {
       timer.current = 0;
-      if (page === current().name) location.replace(changed({ [name]: input.current?.value }));
+      if (page === current().name) location.replace(changed({ [name]: input.current?.value || null }));
     }, TYPING_MS);
   };
   return html`<input ref=${input} type=${type} aria-label=${label} placeholder=${label}

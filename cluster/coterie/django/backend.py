@@ -1,4 +1,4 @@
-"""The backend: a queue is a tube, a task is a job that is kept, and a failed task is a dead letter."""
+"""The backend: a queue is a tube, and a task is a job that is kept."""
 
 from __future__ import annotations
 
@@ -15,6 +15,8 @@ from django.utils import timezone
 from django.utils.crypto import constant_time_compare
 
 from coterie.api.schema.durations import Length
+from coterie.client.jobs import with_payloads
+from coterie.client.rpc import operations
 from coterie.client.sync.client import Client
 from coterie.django import compat, results
 from coterie.django.calls import Call, job_for
@@ -117,7 +119,11 @@ class CoterieBackend(compat.BaseTaskBackend):
     def _stored_result(self, id: int, wait: Length) -> Any:
         """Return the `TaskResult` of a job; None if it is not a task of this backend."""
         with suppress(JobNotFound, Forbidden):
-            job = self.client.tube(self.config.options.prefix).job(id, wait=wait)
+            # The id of a result does not name its queue.
+            request = operations.get_job(id)
+            job = with_payloads(request.decode(self.client.call(request)))
+            if wait:
+                job = self.client.tube(job.tube).job(id, wait=wait)
             with suppress(LookupError, ValueError):
                 return results.stored_result(self.config, job)
         return None

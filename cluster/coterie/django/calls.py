@@ -13,9 +13,9 @@ import msgspec
 from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.schema.converting import convert
 from coterie.django.compat import normalize_json
-from coterie.django.options import FAILED_SUFFIX, Config
+from coterie.django.options import Config
 
-# The cluster counts the death of a worker as a failure, and the task must run again even without RETRIES.
+# The cluster can count the death of a worker as a failure, and the task must run again even without RETRIES.
 WORKER_DEATHS_MAX = 25
 
 
@@ -85,7 +85,6 @@ def job_for(config: Config, task: Any, call: Call) -> dict[str, Any]:
         "group": None if group is None else _group_name(str(group)),
         "ttr": options.ttr,
         "keep": options.keep,
-        "dead_letter": {"tube": config.tube(task.queue_name) + FAILED_SUFFIX},
         "max_failures": options.retries + WORKER_DEATHS_MAX,
         "retry_delay": options.retry_delay,
         "retry_delay_max": options.retry_delay_max,

@@ -48,7 +48,9 @@ class Declarations:
         }
         for queue, options in config.per_queue.items():
             if options.group_limit is not None:
-                self._declared[Item("group limit", queue)] = options.group_limit
+                self._declared[Item("group limit", queue)] = _group_limit(
+                    options.group_limit, blocks=False
+                )
             if options.rate is not None:
                 self._declared[Item("rate", queue)] = _rate(
                     options.rate, ms_of(options.per or "1s")
@@ -109,7 +111,7 @@ class Declarations:
         """Give an item its declared value, or remove it."""
         value, tube = self._declared.get(item), self._client.tube(self._config.tube(item.name))
         if item.kind == "group limit":
-            tube.configure(group_limit=value)
+            tube.configure(**value or _group_limit(None, blocks=None))
         elif item.kind == "rate":
             tube.configure(**value or {"rate": None})
         elif value is None:
@@ -125,7 +127,9 @@ class Declarations:
         for queue in self._config.known_queues:
             tube = self._client.tube(self._config.tube(queue)).show()
             if tube.group_limit is not None:
-                found[Item("group limit", queue)] = tube.group_limit
+                found[Item("group limit", queue)] = _group_limit(
+                    tube.group_limit, blocks=tube.failed_blocks_group
+                )
             if tube.rate is not None:
                 found[Item("rate", queue)] = _rate(tube.rate.limit, tube.rate.per_ms)
         return found
@@ -173,7 +177,7 @@ def schedule_for(config: Config, schedule: ScheduleOptions) -> dict[str, Any]:
         },
         "job": {
             "tube": config.tube(task.queue_name),
-            **{name: job[name] for name in ("name", "priority", "group", "dead_letter")},
+            **{name: job[name] for name in ("name", "priority", "group")},
             "ttr_ms": _ms(job["ttr"]),
             "keep_ms": _ms(job["keep"]),
             "retry": {
@@ -183,6 +187,10 @@ def schedule_for(config: Config, schedule: ScheduleOptions) -> dict[str, Any]:
             },
         },
     }
+
+
+def _group_limit(limit: int | None, *, blocks: bool | None) -> dict[str, Any]:
+    return {"group_limit": limit, "failed_blocks_group": blocks}
 
 
 def _rate(limit: int, per_ms: int) -> dict[str, object]:

@@ -22,8 +22,6 @@ from coterie.node.schedules import parse_cron
 
 S = TypeVar("S", bound="Section")
 
-FAILED_SUFFIX = ".failed"
-
 
 class InvalidOption(ImproperlyConfigured):
     """A mistake in the OPTIONS. `where` is a Python expression for its place in the settings."""

@@ -32,9 +32,10 @@ DEPTH_MAX = 90
 _STATUS = {
     "ready": Status.READY,
     "delayed": Status.READY,
+    "retrying": Status.READY,
     "reserved": Status.RUNNING,
     "done": Status.SUCCESSFUL,
-    "buried": Status.FAILED,
+    "failed": Status.FAILED,
     "cancelled": Status.FAILED,
 }
 
@@ -78,15 +79,15 @@ def new_result(config: Config, task: Any, job: int, call: Call) -> Any:
     )
 
 
-def task_of(config: Config, job: Job | JobView, tube: str, call: Call) -> Any:
-    """Return the task of a job as it was enqueued into a tube.
+def task_of(config: Config, job: Job | JobView, call: Call) -> Any:
+    """Return the task of a job as it was enqueued.
 
     Raises:
         LookupError: this process does not have the task, or the tube is not a queue of the backend.
     """
-    queue = tube.removeprefix(config.options.prefix)
-    if config.tube(queue) != tube or not config.allows(queue):
-        raise LookupError(f'tube "{tube}" is not one of the QUEUES of the backend')
+    queue = job.tube.removeprefix(config.options.prefix)
+    if config.tube(queue) != job.tube or not config.allows(queue):
+        raise LookupError(f'tube "{job.tube}" is not one of the QUEUES of the backend')
     if call.task not in config.tasks:
         raise LookupError(f"unknown task {call.task!r}; {HINT}")
     return config.tasks[call.task].using(
@@ -130,11 +131,11 @@ def stored_result(config: Config, job: JobView) -> Any:
         LookupError, ValueError: the job is not a task of this backend.
     """
     call, error, stored = call_in(job.body), job.last_error, job.result or {}
-    task = task_of(config, job, job.came_from or job.tube, call)
+    task = task_of(config, job, call)
     if isinstance(stored, bytes):
         stored = json.loads(zlib.decompress(stored))
     returned = convert(stored, Returned)
-    status = Status.FAILED if job.came_from else _STATUS[job.state]
+    status = _STATUS[job.state]
     enqueued_at = call.enqueued_at or timezone.now() - timedelta(milliseconds=job.age_ms)
     started_at, finished_at = returned.started_at, returned.finished_at
     worker = returned.worker or job.worker or (error.worker if error else None)

@@ -92,7 +92,7 @@ class TaskWorker:
             _give_up(job, error)
             return None
         try:
-            task = results.task_of(self._config, job, job.tube, call)
+            task = results.task_of(self._config, job, call)
             if call.fits_signature:
                 bind(task, call.args, call.kwargs)
         except (LookupError, TypeError) as error:
@@ -116,7 +116,7 @@ class TaskWorker:
             close_old_connections()
 
     def _earlier_attempts(self, job: Job) -> int:
-        """Return the number of failures, including those before a retry by an operator."""
+        """Return the number of failures, including deaths beside other jobs, and those before a manual retry."""
         if job.attempt > job.failures + 1:
             with suppress(CoterieError):
                 return self._client.tube(job.tube).job(job.id).failures
@@ -131,7 +131,7 @@ class TaskWorker:
         if delays:
             # Each retry by an operator allows the whole time again.
             view = self._client.tube(job.tube).job(job.id)
-            delays = max(0, job.attempt - view.failures - 1 - view.kicks * most)
+            delays = max(0, job.attempt - view.failures - 1 - view.manual_retries * most)
         if delays >= most:
             _give_up(job, error)
             return
@@ -197,4 +197,4 @@ class TaskWorker:
 
 def _give_up(job: Job, error: BaseException) -> None:
     LOG.error("%s (%s) has failed, and is not retried", job, job.name, exc_info=error)
-    job.bury(error=error)
+    job.fail(error=error)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from itertools import islice
 from typing import Final, NamedTuple, TypeAlias
 
-from coterie.api.jobs import STATES, TubeView
+from coterie.api.jobs import STATES
 from coterie.api.tasks import DELAYED, FAILED, FREE, HELD
 from coterie.machine.kernel.tallies import BOUNDS_MS, LAST_LOSS_MS, Durations
 from coterie.machine.machine import Machine
@@ -39,7 +39,8 @@ MEANINGS: Final = {
     "coterie_tube_waiting_workers": "Requests that wait for a job.",
     "coterie_tube_finished_total": "Jobs that their workers have deleted.",
     "coterie_tube_failed_total": "Failed attempts, including reservations that have timed out.",
-    "coterie_tube_given_up_total": "Jobs that were buried, or moved to a dead letter tube.",
+    "coterie_tube_given_up_total": "Jobs that were given up, and became failed.",
+    "coterie_tube_failing": "1 if most recent attempts have failed, or many jobs keep failing; else 0.",
     "coterie_tube_last_given_up_timestamp_seconds": "When a job was last given up; 0 if unknown.",
     "coterie_pool_runs": "Runs by state.",
     "coterie_pool_workers": "Sessions that work in the pool.",
@@ -48,6 +49,7 @@ MEANINGS: Final = {
     "coterie_pool_missed_total": "Scheduled runs that were left out because they were too late.",
     "coterie_pool_last_missed_timestamp_seconds": "When a run was last left out; 0 if unknown.",
     "coterie_pool_failed_total": "Failed attempts.",
+    "coterie_pool_failing_schedules": "Schedules whose last three attempts have failed.",
     "coterie_room_waiting": "Visitors who wait, including those who have left.",
     "coterie_room_admitted": "Admitted places that have not expired.",
     "coterie_room_estimated_wait_seconds": "Estimated wait of the last visitor.",
@@ -79,7 +81,7 @@ def late_ms(machine: Machine, pool: TaskPool, wall_ms: int) -> int:
 
 
 def _tube(reading: Reading, name: str, counted: Counter[str]) -> Values:
-    tube = reading.machine.jobs.views.tube(name, reading.now_ms) or TubeView(name)
+    tube = reading.machine.jobs.views.view(name, reading.now_ms)
     return {
         "coterie_tube_jobs": {state: getattr(tube, state) for state in STATES},
         "coterie_tube_oldest_ready_seconds": (tube.oldest_ready_ms or 0) / 1_000,
@@ -87,6 +89,7 @@ def _tube(reading: Reading, name: str, counted: Counter[str]) -> Values:
         "coterie_tube_finished_total": counted["finished"],
         "coterie_tube_failed_total": counted["failed"],
         "coterie_tube_given_up_total": counted["given up"],
+        "coterie_tube_failing": int(tube.failing),
         "coterie_tube_last_given_up_timestamp_seconds": counted[LAST_LOSS_MS] / 1_000,
     }
 
@@ -103,6 +106,7 @@ def _pool(reading: Reading, name: str, counted: Counter[str]) -> Values:
     return {
         "coterie_pool_runs": {state: pool.counts[state] for state in (FREE, HELD, DELAYED, FAILED)},
         "coterie_pool_workers": len(pool.workers),
+        "coterie_pool_failing_schedules": len(pool.failing),
         "coterie_pool_late_seconds": late_ms(reading.machine, pool, reading.wall_ms) / 1_000,
         **counters,
     }
@@ -170,18 +174,26 @@ def _backlog(machine: Machine, kind: str, name: str) -> int:
     return len(machine.tickets.resources[name].queue) if kind == "ticket" else 0
 
 
+def _is_failing(machine: Machine, kind: str, name: str) -> bool:
+    if kind == "tube" and (tube := machine.jobs.store.tubes.get(name)) is not None:
+        return bool(tube.health.is_failing)
+    return (
+        kind == "task" and name in machine.tasks.pools and bool(machine.tasks.pools[name].failing)
+    )
+
+
 def busiest(reading: Reading, kind: str, limit: int) -> list[str]:
-    """Return the objects with a recent loss, then those with the largest backlog or the most work."""
+    """Return the objects that are failing or have a recent loss, then those with the largest backlog or the most work."""
     machine = reading.machine
     existing, counted = machine.core.primitives[kind].names, machine.core.tallies.by_kind[kind]
 
     def load(name: str) -> tuple[int, ...]:
-        backlog = _backlog(machine, kind, name)
+        is_failing, backlog = _is_failing(machine, kind, name), _backlog(machine, kind, name)
         if not (counters := counted.get(name)):
-            return False, backlog
+            return is_failing, backlog
         loss_ms = counters[LAST_LOSS_MS]
         is_recent = loss_ms > max(0, reading.wall_ms - _RECENT_LOSS_MS)
-        return is_recent, backlog, loss_ms, counters["finished"]
+        return is_failing or is_recent, backlog, loss_ms, counters["finished"]
 
     # A tube exists only while it has jobs or workers, but its series must not come and go.
     names = dict.fromkeys((*islice(existing, _OBJECTS_EXAMINED_MAX), *counted))

@@ -314,12 +314,10 @@ def _tubes(machine: Machine) -> Rules:
             "its groups have jobs and turns": all(
                 one.size and _issued(machine, one.turn) for one in groups
             ),
-            # Other workers may have been blocked by a suspect.
-            "no worker without a name or a session is first while a job is ready": _is_pending(
+            "no worker waits while a job other than a suspect is ready": _is_pending(
                 machine, "tube", name
             )
-            or not (tube.waiters and tube.is_available)
-            or bool(tube.waiters[0].worker or tube.waiters[0].session),
+            or not (tube.waiters and tube.next_job(with_suspects=False)),
             "no worker waits twice": _increase(one.arrival for one in tube.waiters),
             "its waiters want jobs for some time": all(
                 one.limit > 0 and (one.hold_ms is None or one.hold_ms > 0) for one in tube.waiters
@@ -331,16 +329,17 @@ def _tubes(machine: Machine) -> Rules:
 def _jobs(machine: Machine) -> Rules:
     store = machine.jobs.store
     jobs = store.jobs.values()
-    burials = [job.rank for job in jobs if job.state == tubes.BURIED]
-    reservations = [job.hold.token for job in jobs if job.hold]
+    given_up = [job.rank for job in jobs if job.state == tubes.FAILED]
+    reservations = [job.reservation.token for job in jobs if job.reservation]
     rules = {
-        "no counter of jobs is negative": min(store.tubes_made, store.burials, store.timeouts) >= 0,
+        "no counter of jobs is negative": min(store.tubes_made, store.given_up, store.timeouts)
+        >= 0,
         "only assigned ids were skipped": 0 <= store.skipped <= store.last_id,
         "jobs have assigned ids, in order": _increase([0, *store.jobs, store.last_id + 1]),
         "finished jobs have assigned ids": all(
             0 < id <= store.last_id for id in store.finished.by_id
         ),
-        "each burial has its own number": _increase([0, *sorted(burials), store.burials + 1]),
+        "each failed job has its own number": _increase([0, *sorted(given_up), store.given_up + 1]),
         "each reservation has its own token": _own_tokens(machine, reservations),
         "each job is in one queue": sum(store.counts) == len(jobs),
     }
@@ -349,14 +348,15 @@ def _jobs(machine: Machine) -> Rules:
         rules = {
             "it has a TTR": job.ttr_ms >= limits.JOB_TTR_MS_MIN,
             "its due time is valid": (job.due_ms or 0) >= -limits.JOB_LENGTH_MS_MAX,
-            "exactly a delayed job has a time to become ready": job.rank > 0
-            if job.state == tubes.DELAYED
+            "exactly a delayed or retrying job has a time to become ready": job.rank > 0
+            if job.state in tubes.TIMED
             else job.at_ms is None,
             "no other job has its key": not job.has_live_key
             or job.tube.job_of(job.key or "") == job.id,
             "exactly a reserved job has a reservation": (job.state == tubes.RESERVED)
-            == (job.hold is not None),
-            "its reservation has an end": job.hold is None or job.hold.deadline_ms >= 0,
+            == (job.reservation is not None),
+            "its reservation has an end": job.reservation is None
+            or job.reservation.deadline_ms >= 0,
         }
         yield f"job {job.id}", rules
 
@@ -407,7 +407,9 @@ def _tasks(machine: Machine, pool: TaskPool) -> Rules:
         for run in task.runs:
             is_held, is_delayed = run.state == tasks.HELD, run.state == tasks.DELAYED
             rules = {
-                "it has no more failures than attempts": run.failures <= run.attempts,
+                # An operator can give up the job of a schedule, with an error, before its first attempt.
+                "it has no more failures than attempts": run.failures <= run.attempts
+                or run.state == tasks.FAILED,
                 "exactly a held run has a session": is_held == (run.session is not None),
                 "only a held run has a start": is_held or run.since_ms == 0,
                 "exactly a delayed run has a due time": is_delayed == (run.due_ms is not None),

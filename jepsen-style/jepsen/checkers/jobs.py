@@ -8,9 +8,8 @@ Only certain puts, reservations and ends are judged; every body is unique in a h
 | `job.reserve` | tube | `wait_ms`, `limit`, `session` (optional) | `jobs: [{job, body, token}]` |
 | `job.touch` | tube | `job`, `token` | – |
 | `job.release` | tube | `job`, `token`, `delay_ms` (0) | – |
-| `job.bury` | tube | `job`, `token` | – |
-| `job.kick` | tube | `job` | `kicked` |
-| `job.kick_tube` | tube | – | `kicked` |
+| `job.fail` | tube | `job`, `token` | – |
+| `job.retry` | tube | `ids` or `state` | `retried` |
 | `job.delete` | tube | `job`, `token` | –; refused: `code` (`stale_token`, `job_not_found`) |
 | `job.cancel` | tube | `job` | `cancelled` |
 | `job.read` | tube | `job` | `job`, `state`, `body`; gone: `code` `job_not_found` |
@@ -44,7 +43,7 @@ from jepsen.verdicts import Verdict
 TTR_MS: Final = 60_000
 """Default TTR of a job."""
 
-ENDS: Final = frozenset({"job.delete", "job.release", "job.bury"})
+ENDS: Final = frozenset({"job.delete", "job.release", "job.fail"})
 
 
 @dataclass(slots=True)
@@ -78,10 +77,10 @@ class Jobs:
         lifetimes = Lifetimes(lines, made, rates)
         complaints = Violations(self.name)
         jobs = histories_of(made, complaints)
-        kicks = [c for c in made if c.f == "job.kick_tube" and c.may_have_happened]
+        retries = [c for c in made if c.f == "job.retry" and c.may_have_happened]
         for history in jobs.values():
             _ended_once(history, complaints)
-            _early(history, kicks, rates, complaints)
+            _early(history, retries, rates, complaints)
             _stale(history, complaints)
         for one, other in overlaps(job_holds(jobs.values(), lifetimes, rates)):
             complaints.add(
@@ -170,12 +169,16 @@ def _ended_once(history: JobHistory, complaints: Violations) -> None:
 
 
 def _early(
-    history: JobHistory, kicks: Sequence[Call], rates: Rates, complaints: Violations
+    history: JobHistory, retries: Sequence[Call], rates: Rates, complaints: Violations
 ) -> None:
-    """A job is not reserved before its delay is over, unless it was kicked."""
+    """A job is not reserved before its delay is over, unless it was retried."""
     delays = [call for call in history.calls_of("job.release") if call.is_ok]
     delays += [history.put] if history.put is not None else []
-    kicked = [*history.calls_of("job.kick"), *kicks]
+    retried = [
+        c
+        for c in retries
+        if history.job in c.value.get("ids", ()) or c.value.get("state") == "delayed"
+    ]
     for delayed in delays:
         delay_ms = int(delayed.value.get("delay_ms") or 0)
         token = int(delayed.value.get("token") or 0)
@@ -183,7 +186,7 @@ def _early(
         for reserve, newer in history.reserves:
             if newer <= token or reserve.end_ns >= due_ns:
                 continue
-            if any(k.end_ns > delayed.start_ns and k.start_ns < reserve.end_ns for k in kicked):
+            if any(k.end_ns > delayed.start_ns and k.start_ns < reserve.end_ns for k in retried):
                 continue
             complaints.add(
                 f"job {history.job} was reserved {(due_ns - reserve.end_ns) // 1_000_000} ms before "

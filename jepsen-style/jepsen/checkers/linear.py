@@ -96,7 +96,7 @@ class LinearJobs(_Linear):
         return judge(self.name, models.job(), known, lines, self._budget_s)
 
 
-JOB_VERBS: Final = ("touch", "release", "bury", "delete", "cancel", "read")
+JOB_VERBS: Final = ("touch", "release", "fail", "delete", "cancel", "read")
 
 
 def _of_sessions(

@@ -1,4 +1,4 @@
-"""Jobs that are put with or without a delay, reserved, finished, released, buried and cancelled.
+"""Jobs that are put with or without a delay, reserved, finished, released, given up and cancelled.
 
 Every body is unique, so a job can be identified even if the response to its put was lost. Workers
 fail in two ways: by disconnecting, and by not responding.
@@ -24,14 +24,14 @@ from jepsen.workloads.base import RETRY_S, SETTLE_S, KeptSession, Workload
 
 TTRS_MS: Final = (1_000, 1_500, 3_000)
 SESSION_TTL_MS: Final = 1_500
-STATES: Final = ("ready", "delayed", "reserved", "buried")
+STATES: Final = ("ready", "delayed", "reserved", "retrying", "failed")
 DRAIN_TURNS_MAX: Final = 400
 KEPT: Final = 30
 """Number of recent jobs from which clients select one to cancel or read."""
 
 
 class Jobs(Workload):
-    """Two producers, some workers (half of them with a session), and a client that cancels, kicks
+    """Two producers, some workers (half of them with a session), and a client that cancels, retries
     and reads.
     """
 
@@ -126,7 +126,7 @@ class Jobs(Workload):
         if rng.random() < 0.15:
             await call(client, "job.touch", tube, retry_s=RETRY_S, job=job, token=token)
         end = rng.choices(
-            ("job.delete", "job.release", "job.bury", "later", ""), (60, 12, 8, 8, 12)
+            ("job.delete", "job.release", "job.fail", "later", ""), (60, 12, 8, 8, 12)
         )[0]
         if end == "later":
             # Usually too late: the reservation has timed out, and another worker has the job.
@@ -142,18 +142,20 @@ class Jobs(Workload):
         rng = client.rng
         while await self.pause(client):
             tube = rng.choice(self._tubes(client.arena))
-            what = rng.choices(("cancel", "read", "kick", "kick_tube"), (3, 5, 2, 1))[0]
-            if what == "kick_tube":
-                await call(client, "job.kick_tube", tube, retry_s=RETRY_S, bound=5)
+            what = rng.choices(("cancel", "read", "retry", "retry all"), (3, 5, 2, 1))[0]
+            if what == "retry all":
+                await call(client, "job.retry", tube, retry_s=RETRY_S, state="failed")
             elif self._put:
                 tube, job = rng.choice(self._put[-KEPT:])
                 retry_s = 0.0 if what == "read" else RETRY_S
-                await call(client, f"job.{what}", tube, retry_s=retry_s, job=job)
+                named: dict[str, Any] = {"ids": [job]} if what == "retry" else {"job": job}
+                await call(client, f"job.{what}", tube, retry_s=retry_s, **named)
 
     async def _drain(self, client: Client, tube: str) -> None:
         """End every job, including those whose workers have failed and those with a delay."""
         for _ in range(DRAIN_TURNS_MAX):
-            await call(client, "job.kick_tube", tube, retry_s=SETTLE_S, bound=1_000)
+            for state in ("failed", "retrying", "delayed"):
+                await call(client, "job.retry", tube, retry_s=SETTLE_S, state=state)
             reply = await call(client, "job.reserve", tube, retry_s=SETTLE_S, limit=50, wait_ms=300)
             jobs = reply.body["jobs"] if reply.is_ok else []
             for job in jobs:

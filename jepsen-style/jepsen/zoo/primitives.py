@@ -7,6 +7,7 @@ The workload of the primitive must find them.
 from __future__ import annotations
 
 from contextlib import AbstractContextManager
+from copy import copy
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -22,7 +23,7 @@ from coterie.machine.primitives.fifos.fifos import Fifos
 from coterie.machine.primitives.jobs.finished import FinishedJobs
 from coterie.machine.primitives.jobs.jobs import Jobs
 from coterie.machine.primitives.jobs.store import JobStore
-from coterie.machine.primitives.jobs.tubes import Groups, Hold, Job, Tube
+from coterie.machine.primitives.jobs.tubes import Groups, Job, Reservation, Tube
 from coterie.machine.primitives.locks import locks as locks_module
 from coterie.machine.primitives.locks import records as book_module
 from coterie.machine.primitives.locks.locks import Locks
@@ -254,7 +255,7 @@ def _any_job_token() -> Off:
     def lax(self: Jobs, command: Any) -> Any:
         refusal = strict(self, command)
         job = self.store.jobs.get(command.job)
-        return refusal if job is None or job.hold is None else None
+        return refusal if job is None or job.reservation is None else None
 
     return replaced(Jobs, _check_token=lax)
 
@@ -265,7 +266,7 @@ def _reserved_cancelled() -> Off:
 
     def ruthless(self: Jobs, job_id: int | None) -> Cancelled:
         job = None if job_id is None else self.store.jobs.get(job_id)
-        if job is None or job.hold is None:
+        if job is None or job.reservation is None:
             return cancel(self, job_id)
         self.store.remove(job, "cancelled")
         return Cancelled(job.id, True, "gone", None)
@@ -277,8 +278,8 @@ def _delays_cut() -> Off:
     """A delayed job is available after nine tenths of its delay."""
     make_ready = JobStore.make_ready
 
-    def hasty(self: JobStore, job: Job, delay_ms: int = 0, at_ms: int | None = None) -> None:
-        make_ready(self, job, delay_ms - delay_ms // 10, at_ms)
+    def hasty(self: JobStore, job: Job, delay_ms: int = 0, *others: Any) -> None:
+        make_ready(self, job, delay_ms - delay_ms // 10, *others)
 
     return replaced(JobStore, make_ready=hasty)
 
@@ -287,7 +288,7 @@ def _delays_ignored() -> Off:
     """A delayed job is available immediately."""
     make_ready = JobStore.make_ready
 
-    def hasty(self: JobStore, job: Job, delay_ms: int = 0, at_ms: int | None = None) -> None:
+    def hasty(self: JobStore, job: Job, delay_ms: int = 0, *others: Any) -> None:
         make_ready(self, job)
 
     return replaced(JobStore, make_ready=hasty)
@@ -295,24 +296,23 @@ def _delays_ignored() -> Off:
 
 def _reservations_cut() -> Off:
     """A reservation ends after half of the TTR."""
-    arm_hold = JobStore.arm_hold
+    arm_reservation = JobStore.arm_reservation
 
-    def hasty(self: JobStore, hold: Hold) -> None:
-        hold.deadline_ms -= (hold.deadline_ms - hold.since_ms) // 2
-        arm_hold(self, hold)
+    def hasty(self: JobStore, reservation: Reservation) -> None:
+        reservation.deadline_ms -= (reservation.deadline_ms - reservation.since_ms) // 2
+        arm_reservation(self, reservation)
 
-    return replaced(JobStore, arm_hold=hasty)
+    return replaced(JobStore, arm_reservation=hasty)
 
 
 def _failed_dropped() -> Off:
-    """A job that has failed too often is deleted instead of being moved."""
+    """A job that has failed too often is deleted."""
     give_up = JobStore.give_up
 
-    def careless(self: JobStore, job: Job, hold: Hold | None, *, may_move: bool = True) -> None:
-        give_up(self, job, hold, may_move=may_move)
-        if job.is_dead:
-            self.dequeue(job)
-            del self.jobs[job.id]
+    def careless(self: JobStore, job: Job, reservation: Reservation | None) -> None:
+        give_up(self, job, reservation)
+        self.dequeue(job)
+        del self.jobs[job.id]
 
     return replaced(JobStore, give_up=careless)
 
@@ -321,10 +321,10 @@ def _timed_out_dropped() -> Off:
     """A job whose reservation timed out is deleted."""
     on_ttr = JobStore._on_ttr
 
-    def careless(self: JobStore, hold: Hold) -> None:
-        job = self.jobs[hold.job]
-        on_ttr(self, hold)
-        if job.id in self.jobs and job.hold is None:
+    def careless(self: JobStore, reservation: Reservation) -> None:
+        job = self.jobs[reservation.job]
+        on_ttr(self, reservation)
+        if job.id in self.jobs and job.reservation is None:
             self.remove(job, "deleted")
 
     timers = JobStore.__init__
@@ -345,17 +345,21 @@ def _keys_of_jobs_ignored() -> Off:
 def _group_limit_exceeded() -> Off:
     """A group can have one more reserved job than its limit."""
     first = Groups.first
-    return replaced(
-        Groups, first=lambda self, limit, budget: first(self, limit and limit + 1, budget)
-    )
+
+    def generous(self: Groups, tube: Tube, *others: Any) -> Any:
+        tube = copy(tube)
+        tube.group_limit = tube.group_limit and tube.group_limit + 1
+        return first(self, tube, *others)
+
+    return replaced(Groups, first=generous)
 
 
 def _retries_overtaken() -> Off:
     """A group that runs in order continues while a job waits for its retry."""
     first_of = Groups._first_of
 
-    def careless(self: Groups, jobs: Any, name: str) -> Job | None:
-        return None if jobs is self._started else first_of(self, jobs, name)
+    def careless(self: Groups, jobs: Any, name: str, *start: int) -> Job | None:
+        return None if jobs is self._started else first_of(self, jobs, name, *start)
 
     return replaced(Groups, _first_of=careless)
 
@@ -382,9 +386,15 @@ def _results_dropped() -> Off:
     return replaced(FinishedJobs, keep=lambda self, job, state, *_: keep(self, job, state))
 
 
-def _revived_jobs_dropped() -> Off:
-    """A dead job that is retried is deleted."""
-    return replaced(JobStore, revive=lambda self, job, tube: self.remove(job, "deleted"))
+def _retried_jobs_dropped() -> Off:
+    """A job that is retried is deleted."""
+    retry = JobStore.retry
+
+    def careless(self: JobStore, job: Job) -> None:
+        retry(self, job)
+        self.remove(job, "deleted")
+
+    return replaced(JobStore, retry=careless)
 
 
 def _two_jobs_per_slot() -> Off:
@@ -791,9 +801,9 @@ PLANTS: Final = (
     ),
     Plant(
         "jobs-retry",
-        "a dead job is deleted instead of retried",
+        "a failed job is deleted instead of retried",
         "jobs",
-        _revived_jobs_dropped,
+        _retried_jobs_dropped,
         Simulated(frozenset({"jobs"}), "mixed", "jobs", seconds=_SECONDS),
     ),
     Plant(

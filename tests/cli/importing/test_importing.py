@@ -57,7 +57,7 @@ class Place:
         return ended.exit_code, ended.stdout, ended.stderr
 
     def jobs(self, tube: str, state: str) -> list[JobView]:
-        return self.node.machine.jobs.views.jobs(tube, state, self.node.now_ms(), limit=100)
+        return self.node.machine.jobs.views.jobs(tube, [state], self.node.now_ms(), limit=100)
 
 
 @pytest.fixture
@@ -146,7 +146,7 @@ async def test_jobs_of_beanstalkd(place: Place) -> None:
     assert [job.body[:1] for job in place.jobs("big", "ready")] == [
         bytes([97 + number]) for number in range(4, 10)
     ]
-    (buried,) = place.jobs("mails", "buried")
+    (buried,) = place.jobs("mails", "failed")
     assert (buried.body, buried.priority, buried.ttr_ms) == (b"buried", 7, 30_000)
     assert [job.body for job in place.jobs("mails", "delayed")] == [b"\x00\xff\r\n"]
 

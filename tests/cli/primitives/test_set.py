@@ -106,3 +106,13 @@ def test_a_size_has_a_unit(shell: Shell) -> None:
     command = "coterie roles set x 'read *' -o json --memory-limit"
     assert json.loads(shell.line(f"{command} 200MiB").out)["memory_limit"] == 200 << 20
     assert shell.line(f"{command} much").code == 2
+
+
+def test_a_boolean_setting_stays_unless_it_is_named(shell: Shell) -> None:
+    for words, blocks in (
+        ("--no-failed-blocks-group", False),
+        ("--keep 1h", False),
+        ("--failed-blocks-group", True),
+    ):
+        tube = json.loads(shell.line(f"coterie jobs set x {words} -o json").out)
+        assert tube["failed_blocks_group"] is blocks

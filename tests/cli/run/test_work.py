@@ -28,8 +28,9 @@ def run(*words: str) -> tuple[int, str, str]:
 
 
 def counts(shell: Shell) -> list[str]:
-    """Return the numbers of ready, delayed, reserved and buried jobs of "mail"."""
-    return shell.line("coterie jobs tubes").out.split("\t")[1:5]
+    """Return the numbers of ready, retrying, reserved and failed jobs of "mail"."""
+    row = shell.line("coterie jobs tubes").out.split("\t")
+    return [row[at] for at in (1, 4, 3, 5) if at < len(row)]
 
 
 def without_jitter(text: str) -> str:
@@ -80,15 +81,15 @@ def test_payloads_can_be_given_as_json(shell: Shell) -> None:
             assert claim.data == [1]
 
 
-def test_after_a_failure_a_job_is_released_or_buried(shell: Shell) -> None:
+def test_after_a_failure_a_job_is_released_or_given_up(shell: Shell) -> None:
     """With a delay before the next attempt."""
     shell.run("jobs", "put", "mail", "one", "--retry-delay", "1h")
     code, _, err = run(*work(shell, "--count", "1", "--", "sh", "-c", "exit 3"))
     what = "job 1 of mail failed at attempt 1; retried in TIME"
     assert (code, without_jitter(err)) == (0, f"{what}: the command ended with exit code 3\n")
     assert counts(shell) == ["0", "1", "0", "0"]
-    shell.run("jobs", "kick", "1")
-    failing = ("--count", "1", "--on-error", "bury", "--", "false")
+    shell.run("jobs", "retry", "mail")
+    failing = ("--count", "1", "--on-error", "fail", "--", "false")
     assert (run(*work(shell, *failing)))[0] == 0
     assert counts(shell) == ["0", "0", "0", "1"]
 
@@ -269,7 +270,7 @@ def test_a_command_that_completes_after_ctrl_c_is_done(shell: Shell) -> None:
 def test_an_attempt_fails_if_its_background_processes_are_stopped(shell: Shell) -> None:
     """Although the exit code of the command is 0."""
     shell.run("jobs", "put", "mail", "one", "--ttr", "3s")
-    words = ("--count", "1", "--on-error", "bury", "--", "sh", "-c", "sleep 600 &")
+    words = ("--count", "1", "--on-error", "fail", "--", "sh", "-c", "sleep 600 &")
     _, _, err = run(*work(shell, *words))
     assert counts(shell) == ["0", "0", "0", "1"]
     assert 'end the script with "wait"' in err

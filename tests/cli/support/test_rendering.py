@@ -10,3 +10,10 @@ def test_lines_for_pipes_are_not_shortened() -> None:
     token = f"ct_0a748483_{'f' * 64}"
     text = rendering.detail({"token": token, "more": [{"note": token}]}, "lines")
     assert text == f"token\t{token}\nmore\tnote={token}"
+
+
+def test_points_in_time_are_not_durations() -> None:
+    for name in ("started_at_ms", "opens_at_ms", "last_error.at_ms", "since_ms", "next_slot_ms"):
+        assert rendering.cell_of(name, 60_000) == "1970-01-01 00:01:00Z"
+    for name in ("since_ms_ago", "expires_in_ms"):
+        assert rendering.cell_of(name, 5_000) == "5s"

@@ -180,7 +180,7 @@ class TestForms:
             120
         )
         shown = shell.line("coterie semaphores list --limit 2 -o table").out
-        assert shown.splitlines()[-1] == "… more after s001"
+        assert shown.splitlines()[-1] == "… there are more; raise --limit"
 
     def test_a_limit_can_need_several_pages(
         self, shell: Shell, monkeypatch: pytest.MonkeyPatch
@@ -336,10 +336,10 @@ class TestRequests:
         assert shell.line("coterie jobs put mail a b --job-key k").code == 2
 
     def test_results_before_an_error_are_shown(self, shell: Shell) -> None:
-        """The kicked jobs, and then the error."""
+        """The cancelled jobs, and then the error."""
         shell.line("coterie jobs put mail one two --delay 1h")
-        ran = shell.line("coterie jobs kick 1 99 2 -o name")
-        assert (ran.code, ran.out) == (3, "1\n")
+        ran = shell.line("coterie jobs cancel 1 0 2 -o name")
+        assert (ran.code, ran.out) == (2, "1\n")
 
     def test_lock_with_a_verb_is_locks(self, shell: Shell) -> None:
         """Unless a command follows."""

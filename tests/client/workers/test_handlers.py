@@ -45,9 +45,7 @@ async def put(client: AsyncClient, kind: str, *names: str, limit: int | None = N
         await client.pool("x").put([{"id": name, "max_failures": limit or 0} for name in names])
         return
     for name in names:
-        await client.tube("x").put(
-            name, dead_letter={"tube": "dead", "after": limit} if limit else None
-        )
+        await client.tube("x").put(name, max_failures=limit)
 
 
 def name_of(held: Any) -> str:
@@ -55,25 +53,21 @@ def name_of(held: Any) -> str:
     return str(getattr(held, "body", held.id))
 
 
-async def crash(served: ServedNode, client: AsyncClient, kind: str) -> None:
-    """Take all jobs or tasks like a worker that then dies."""
-    if kind == "worker":
-        await client.call(operations.reserve_from_tubes(tubes=["x"], limit=99))
-    else:
-        opened = await client.open_session(ttl_ms=1_000)
-        await client.call(operations.take_tasks("x", session=opened.session, limit=99))
+async def crash(served: ServedNode, client: AsyncClient) -> None:
+    """Take all tasks like a runner that then dies."""
+    opened = await client.open_session(ttl_ms=1_000)
+    await client.call(operations.take_tasks("x", session=opened.session, limit=99))
     served.node.advance(61_000)
 
 
-@pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(("limit", "concurrency"), [(2, 4), (3, 4), (3, 16)])
-async def test_after_crashes_each_runs_alone(
-    served: ServedNode, client: AsyncClient, kind: str, limit: int, concurrency: int
+async def test_after_crashes_each_task_runs_alone(
+    served: ServedNode, client: AsyncClient, limit: int, concurrency: int
 ) -> None:
     """No other one is even held, because it would fail too. Afterwards, they run together again."""
-    await put(client, kind, *"abcd", limit=limit)
+    await put(client, "runner", *"abcd", limit=limit)
     for _ in range(limit - 1):
-        await crash(served, client, kind)
+        await crash(served, client)
     held_counts: list[int] = []
     together = asyncio.Barrier(3)
 
@@ -82,16 +76,15 @@ async def test_after_crashes_each_runs_alone(
             await together.wait()
             return
         for _ in range(3):
-            if kind == "worker":
-                held_counts.append((await client.tube("x").show()).reserved)
-            else:
-                shown = await client.pool("x").show()
-                held_counts.append(shown.task_count - shown.free_count)
+            shown = await client.pool("x").show()
+            held_counts.append(shown.task_count - shown.free_count)
 
-    running = asyncio.create_task(service_of(client, kind, handle, concurrency=concurrency).run())
+    running = asyncio.create_task(
+        service_of(client, "runner", handle, concurrency=concurrency).run()
+    )
     await until(lambda: len(held_counts) == 12)
     assert set(held_counts) == {1}
-    await put(client, kind, "e", "f")
+    await put(client, "runner", "e", "f")
     await together.wait()
     await client.close()
     await running
@@ -103,7 +96,7 @@ async def test_tasks_of_a_lost_runner_start_together(
     """They may run forever, so only the last attempt runs alone."""
     await put(client, "runner", "a", "b")
     for _ in range(3):
-        await crash(served, client, "runner")
+        await crash(served, client)
     together = asyncio.Barrier(2)
 
     async def handle(_: object) -> None:
@@ -121,7 +114,7 @@ async def test_a_suspect_does_not_wait_for_tasks_that_run_forever(
     monkeypatch.setattr(retries, "SUSPECT_WAIT_S", 0.01)
     monkeypatch.setattr(retries, "SUSPECT_ALONE_S", 3_600)
     await put(client, "runner", "suspect", limit=2)
-    await crash(served, client, "runner")
+    await crash(served, client)
     await put(client, "runner", "other")
     started = []
 
@@ -142,7 +135,7 @@ async def test_a_task_that_is_given_up_keeps_its_error(
 ) -> None:
     """The function is not called again."""
     await put(client, "runner", "a")
-    await crash(served, client, "runner")
+    await crash(served, client)
     runner = service_of(client, "runner", print, max_failures=1, on_error=lambda *_: runner.stop())
     await runner.run()
     shown = await client.pool("x").task("a")
@@ -295,7 +288,7 @@ async def test_close_lets_functions_finish(
     assert (await client.tube("results").show()).ready == 1
     if kind == "worker":
         shown = await client.tube("x").show()
-        assert shown.ready + shown.reserved + shown.delayed == 0
+        assert shown.ready + shown.reserved + shown.delayed + shown.retrying == 0
     else:
         assert (await client.pool("x").show()).task_count == 0
 

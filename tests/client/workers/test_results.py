@@ -1,4 +1,4 @@
-"""Results and tracebacks of jobs, waiting for a job, and retries in bulk."""
+"""Results and tracebacks of jobs, and waiting for a job."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from coterie.api import limits
 from coterie.client.aio import AsyncClient
 from coterie.client.jobs import AsyncJob
 from coterie.client.rpc import operations, polls
@@ -26,7 +25,7 @@ async def client(served: ServedNode) -> AsyncIterator[AsyncClient]:
 async def processed(client: AsyncClient, handle: Any, **options: Any) -> JobView:
     """Put a job, and return it when a worker has ended it."""
     put = await client.tube("t").put(b"\xff", **options)
-    worker = client.worker("t", handle=handle, on_error="bury")
+    worker = client.worker("t", handle=handle, on_error="fail")
     running = asyncio.create_task(worker.run())
     try:
         return await client.tube("t").job(put.job, wait="1m")
@@ -83,28 +82,38 @@ async def test_a_traceback_starts_at_the_handler(client: AsyncClient) -> None:
     assert lines[-1].startswith("ValueError: xxx")
 
 
+async def test_a_long_traceback_has_the_lines_that_raised(client: AsyncClient) -> None:
+    def library(depth: int, error: Exception) -> None:
+        if not depth:
+            raise error
+        # Python would shorten a recursion of one line itself.
+        if depth % 2:
+            library(depth - 1, error)
+        library(depth - 1, error)
+
+    def send_mail(_: AsyncJob) -> None:
+        try:
+            library(60, KeyError("x" * 10_000))
+        except KeyError:
+            library(60, ValueError("y\n" * 10_000))
+
+    text = (await processed(client, send_mail)).traceback or ""
+    assert text.count("in send_mail\n") == text.count("raise error\n") == 2
+    assert text.index("\nKeyError: 'x") < text.index("\nValueError: y")
+
+
 async def test_a_wait_has_several_polls(
     client: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After the last one, the job is returned as it is."""
     monkeypatch.setattr(polls, "POLL_MS_MAX", 10)
     put = await client.tube("t").put("x", keep="1h")
+    [job] = await client.tube("t").reserve()
+    await job.release(error=ValueError(), delay="1h")
     waiting = asyncio.create_task(client.tube("t").job(put.job, wait="1m"))
-    assert (await client.tube("t").job(put.job, wait="50ms")).state == "ready"
+    assert (await client.tube("t").job(put.job, wait="50ms")).state == "retrying"
     await client.tube("t").cancel(put.job)
     assert (await waiting).state == "cancelled"
-
-
-async def test_retry_all_dead_jobs(client: AsyncClient, monkeypatch: pytest.MonkeyPatch) -> None:
-    tube = client.tube("t")
-    await tube.configure(group_limit=5)
-    await tube.put_many(["x"] * 5, group="g", dead_letter={"tube": "failed", "after": 1})
-    for job in await tube.reserve(limit=5):
-        await job.release(error=ValueError())
-    with monkeypatch.context() as patch:
-        patch.setattr(limits, "STEPS_PER_REQUEST", 1)
-        assert (await tube.retry(), await tube.retry(dead_letter="failed")) == (0, 5)
-    assert [job.group for job in await tube.reserve(limit=9)] == ["g"] * 5
 
 
 async def test_none_removes_a_setting_and_the_others_stay(client: AsyncClient) -> None:

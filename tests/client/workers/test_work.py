@@ -184,18 +184,18 @@ class TestWorker:
                 session._lease.renewer.lose("as the test says")
                 assert lock.token
 
-        def on_error(job: AsyncJob, error: Exception) -> Literal["bury"]:
+        def on_error(job: AsyncJob, error: Exception) -> Literal["fail"]:
             assert isinstance(error, LockLost)
             judged.append(error.kind)
             worker.stop()
-            return "bury"
+            return "fail"
 
         worker = client.worker(
             "t", handle=handle, on_error=on_error, on_lost=lambda job: lost.append(job.id)
         )
         await worker.run()
         assert (judged, lost) == (["lock"], [])
-        assert (await tube.show()).buried == 1
+        assert (await tube.show()).failed == 1
 
     async def test_a_handler_may_end_its_job_itself(self, client: AsyncClient) -> None:
         """The worker does not end it again."""
@@ -203,12 +203,12 @@ class TestWorker:
         await tube.put("x")
 
         async def handle(job: AsyncJob) -> None:
-            await job.bury()
+            await job.fail()
             worker.stop()
 
         worker = client.worker("t", handle=handle)
         await worker.run()
-        assert (await tube.show()).buried == 1
+        assert (await tube.show()).failed == 1
 
     @pytest.mark.parametrize("handle", [exits, awaits_cancelled, raises_strange])
     async def test_a_handler_that_exits_or_cancels_has_failed(
@@ -219,15 +219,15 @@ class TestWorker:
         await tube.put("x")
         notified: list[Exception] = []
 
-        def on_error(job: AsyncJob, error: Exception) -> Literal["bury"]:
+        def on_error(job: AsyncJob, error: Exception) -> Literal["fail"]:
             notified.append(error)
             worker.stop()
-            return "bury"
+            return "fail"
 
         worker = client.worker("t", handle=handle, on_error=on_error)
         await worker.run()
         assert [type(error) for error in notified] == [RuntimeError]
-        assert (await tube.show()).buried == 1
+        assert (await tube.show()).failed == 1
 
     @pytest.mark.parametrize("is_async", [True, False])
     async def test_a_handler_that_hangs_has_failed(
@@ -244,16 +244,16 @@ class TestWorker:
             while True:
                 job.ensure_held()
 
-        def on_error(job: AsyncJob, error: Exception) -> Literal["bury"]:
+        def on_error(job: AsyncJob, error: Exception) -> Literal["fail"]:
             worker.stop()
-            return "bury"
+            return "fail"
 
         worker = client.worker(
             "t", handle=hang if is_async else ask, max_run_time="20ms", on_error=on_error
         )
         await worker.run()
         assert [str(error) for error in logged(caplog)] == ["not finished after 20ms"]
-        assert (await tube.show()).buried == 1
+        assert (await tube.show()).failed == 1
 
     async def test_a_hanging_thread_counts_towards_the_concurrency(
         self, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
@@ -301,13 +301,12 @@ class TestWorker:
         await worker.run()
         assert done == ["ann"]
 
-    async def test_a_job_that_always_fails_is_buried(
+    async def test_a_job_that_always_fails_is_given_up(
         self, client: AsyncClient, caplog: pytest.LogCaptureFixture
     ) -> None:
-        """With its last error, unless it has a dead letter."""
+        """With its last error."""
         tube = client.tube("t")
         put = await tube.put("x")
-        await tube.put("y", dead_letter={"tube": "failed", "after": 4})
 
         def handle(job: AsyncJob) -> None:
             raise ValueError(job.body)
@@ -317,8 +316,7 @@ class TestWorker:
         working = asyncio.create_task(worker.run())
 
         async def is_over() -> bool:
-            shown = await client.tube("failed").show()
-            return bool(shown.ready and (await tube.show()).buried)
+            return bool((await tube.show()).failed)
 
         await until(is_over)
         worker.stop()
@@ -326,7 +324,7 @@ class TestWorker:
         shown = (await client.call(Request("GET", f"/v1/jobs/{put.job}"))).body
         assert (shown["failures"], shown["last_error"]["type"]) == (3, "ValueError")
         reported = {record.getMessage().rpartition("; ")[2] for record in caplog.records}
-        assert {"given up, and buried", "given up, and moved to failed"} <= reported
+        assert "given up" in reported
 
     async def test_a_handler_that_returns_after_a_loss_lets_the_token_decide(
         self, client: AsyncClient
@@ -973,7 +971,7 @@ async def test_an_exception_in_on_error_is_logged(
     worker = client.worker("t", handle=handle, on_error=on_error)
     await worker.run()
     assert [str(error) for error in logged(caplog)] == ["from the callback", "from the handler"]
-    assert (await tube.show()).delayed == 1
+    assert (await tube.show()).retrying == 1
 
 
 async def test_a_worker_can_have_more_slots_than_one_reserve_has_jobs(client: AsyncClient) -> None:

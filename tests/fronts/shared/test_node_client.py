@@ -123,7 +123,7 @@ async def test_a_grant_without_a_receiver_is_undone() -> None:
     asked.cancel()
     with pytest.raises(asyncio.CancelledError):
         await asked
-    await _until(lambda: node.machine.jobs.views.jobs("t", "ready", 0))
+    await _until(lambda: node.machine.jobs.views.jobs("t", ["ready"], 0))
     assert isinstance(node.taken[-1], ReturnJob)
 
 

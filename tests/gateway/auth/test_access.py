@@ -251,8 +251,6 @@ async def test_a_job_needs_the_right_for_its_tube(make_api: MakeApi) -> None:
     assert (await ann.call("POST /v1/tubes/ann/jobs", {"body": "x"})).body["job"] == 2
     assert (await ann.call("DELETE /v1/jobs/2")).status == 200
     assert (await ann.call("DELETE /v1/jobs/2")).status == 200
-    dead_letter = {"body": "x", "dead_letter": {"tube": "bob", "after": 1}}
-    assert (await ann.call("POST /v1/tubes/ann/jobs", dead_letter)).status == 403
     # The name of a worker is not the name of a tube.
     assert (await ann.call("POST /v1/tubes/ann/reserve", {"worker": "web-1"})).status == 200
     assert (await ann.call("POST /v1/tubes/bob/reserve", {"worker": "ann"})).status == 403

@@ -94,35 +94,34 @@ FIELDS = {
         "DeleteRoom": "@room",
     },
     "use jobs": {
-        "PutJob": "@tube body is_text priority delay_ms ttr_ms key @dead_letter.tube "
-        "dead_letter.after by_due overdue_ms is_id at_ms counts_downtime group keep_ms replace "
+        "PutJob": "@tube body is_text priority delay_ms ttr_ms key "
+        "by_due overdue_ms is_id at_ms counts_downtime group keep_ms replace "
         "name retry.max_failures retry.delay_ms retry.delay_max_ms",
         "ReserveJobs": "@tubes $session limit wait_ms hold_ms worker is_front",
         "ReserveJob": "@job $session is_front",
         "DeleteJob": "@job token result is_text",
         "ReleaseJob": "@job token priority delay_ms error at_ms counts_downtime traceback",
-        "BuryJob": "@job token priority error traceback !force",
+        "FailJob": "@job token priority error traceback !force",
         "TouchJob": "@job token",
         "KickJob": "@job",
         "KickTube": "@tube bound",
-        "RetryJobs": "@tube @dead_letter only",
-        "CancelJob": "@job",
+        "RetryJobs": "@tube state ids",
+        "CancelJob": "@job tube",
         "CancelKey": "@tube key",
         "ReturnJob": "@job token",
         "KeepTubes": "$session @keep @drop",
     },
     "admin jobs": {
         "PauseTube": "@tube for_ms",
-        "PurgeTube": "@tube state",
-        "SetTube": "@tube group_limit rate.limit rate.per_ms keep_ms named "
+        "PurgeTube": "@tube state ids",
+        "SetTube": "@tube group_limit rate.limit rate.per_ms keep_ms named failed_blocks_group "
         "retry.max_failures retry.delay_ms retry.delay_max_ms",
     },
     "use tasks": {
         "PutTasks": "@pool tasks.id tasks.data tasks.is_text !tasks.paused tasks.max_failures !replace "
         "!cap !give_back @jobs.tube jobs.priority jobs.ttr_ms jobs.key jobs.group jobs.keep_ms "
         "jobs.name jobs.retry.max_failures jobs.retry.delay_ms jobs.retry.delay_max_ms "
-        "@jobs.dead_letter.tube jobs.dead_letter.after tasks.named "
-        + re.sub(r"(\w+)", r"tasks.schedule.\1", _SCHEDULE),
+        "tasks.named " + re.sub(r"(\w+)", r"tasks.schedule.\1", _SCHEDULE),
         "Work": "$session @pool limit wait_ms only revoked stops_at_once",
         "FinishTasks": "$session @pool tasks",
         "ReleaseTasks": "$session @pool tasks delay_ms error final",

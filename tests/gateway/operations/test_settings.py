@@ -57,7 +57,6 @@ JOB = {
     "key": ("a", "b"),
     "group": ("a", "b"),
     "keep": ("1s", "2s"),
-    "dead_letter": ({"tube": "b", "after": 1}, {"tube": "c", "after": 2}),
     "name": ("a", "b"),
     "retry": ({"delay": "1s"}, {"delay_max": "2s"}),
 }
@@ -67,6 +66,7 @@ CASES = [
         "/v1/tubes/x",
         {
             "group_limit": (1, 2),
+            "failed_blocks_group": (False, True),
             "rate": {"limit": (5, 6), "per": ("1m", "2m")},
             "keep": ("1h", "2h"),
             "retry": {"max_failures": (1, 2), "delay": ("1s", "2s"), "delay_max": ("3s", "4s")},
@@ -112,7 +112,6 @@ CASES = [
 NOT_SETTINGS = {
     (TASKS, ("replace",)),
     # Parts of values that are replaced as a whole.
-    (TASKS, ("tasks", "job", "dead_letter", "after")),
     *((TASKS, ("tasks", "job", "retry", one)) for one in ("max_failures", "delay", "delay_max")),
     ("PUT /v1/semaphores/{name}", ("only_new",)),
     # A token is a new credential, which must not inherit the expiry of an old one.
@@ -221,11 +220,6 @@ async def test_a_change_of_one_setting_keeps_the_others(
             "tasks[0].schedule.timezone",
         ),
         (TASKS, [task(schedule="1h", job={"tube": "a"}), task(schedule=None)], "tasks[0].job"),
-        (
-            TASKS,
-            [task(schedule="1h", job=body_of(JOB)), task(job={"tube": "b"})],
-            "tasks[0].job.dead_letter.tube",
-        ),
     ],
 )
 async def test_the_result_is_validated(api: Api, call: str, bodies: list[Any], field: str) -> None:

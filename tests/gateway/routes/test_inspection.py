@@ -237,20 +237,11 @@ async def test_errors_name_the_parameter(api: Api, query: str) -> None:
     assert got.body["detail"].startswith(query.partition("?")[2].partition("=")[0])
 
 
-async def test_dead_letters_and_the_oldest_job(api: Api) -> None:
+async def test_the_oldest_job_need_not_be_the_first(api: Api) -> None:
     await api.post("/v1/tubes/mail/jobs", {"body": "old", "priority": 9})
     await api.advance(5_000)
-    rule = {"tube": "dead", "after": 1}
-    await api.post("/v1/tubes/mail/jobs", {"body": "new", "priority": -1, "dead_letter": rule})
-    await api.post("/v1/tubes/dead/jobs", {"body": "not dead"})
+    await api.post("/v1/tubes/mail/jobs", {"body": "new", "priority": -1})
     assert (await api.get("/v1/tubes/mail")).body["oldest_ready_ms"] == 5_000
-    await api.post("/v1/tubes/mail/reserve", {})
-    await api.advance(61_000)
-    assert (await api.get("/v1/tubes/dead")).body["dead"] == 1
-    _reload(api)
-    assert (await api.get("/v1/tubes/dead")).body["dead"] == 1
-    await api.delete("/v1/jobs/2")
-    assert (await api.get("/v1/tubes/dead")).body["dead"] == 0
 
 
 async def test_the_last_run_of_a_schedule(api: Api) -> None:

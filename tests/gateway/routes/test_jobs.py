@@ -73,7 +73,6 @@ async def test_put_reserve_and_delete_a_job(any_api: Api) -> None:
         "attempt": 1,
         "key": None,
         "failures": 0,
-        "dead_letter": None,
         "group": None,
         "keep_ms": 0,
         "name": None,
@@ -135,13 +134,13 @@ async def test_a_reservation_expires(any_api: Api) -> None:
     """The old token is then invalid."""
     job, token = await reserved(any_api, ttr="1s")
     await any_api.advance(1_000)
-    for what in ("delete", "release", "bury", "touch"):
+    for what in ("delete", "release", "fail", "touch"):
         got = await act(any_api, job, what, token=token)
         assert (got.status, got.code) == (409, "not_reserved")
         assert (got.body["job"], got.body["token"], got.body["state"]) == (job, token, "ready")
     (again,) = await reserve(any_api)
     assert (again["job"], again["attempt"]) == (job, 2)
-    for what in ("delete", "release", "bury", "touch"):
+    for what in ("delete", "release", "fail", "touch"):
         got = await act(any_api, job, what, token=token)
         assert (got.status, got.code) == (409, "stale_token")
         assert again["token"] > token
@@ -157,30 +156,17 @@ async def test_a_touch_extends_the_reservation(any_api: Api) -> None:
     assert await state(any_api, job) == "reserved"
 
 
-async def test_a_kick_ignores_the_token(any_api: Api) -> None:
-    """Only jobs without a reservation can be kicked."""
-    job, token = await reserved(any_api)
-    assert (await act(any_api, job, "kick", token=token)).code == "job_reserved"
-    await act(any_api, job, "bury", token=token)
-    assert (await act(any_api, job, "kick", token=token)).body["kicked"] is True
-    assert (await act(any_api, job, "kick", token=None)).body["kicked"] is False
-
-
-async def test_release_bury_and_kick_a_job(any_api: Api) -> None:
+async def test_release_fail_and_retry_a_job(any_api: Api) -> None:
     """The responses have the new state."""
     job, token = await reserved(any_api)
     got = await act(any_api, job, "release", token=token, priority=3, delay="1m")
     assert got.body == {"job": job, "tube": "mail", "state": "delayed", "ready_in_ms": ANY}
-    got = await act(any_api, job, "kick")
-    assert got.body == {"job": job, "tube": "mail", "state": "ready", "kicked": True}
-    assert (await act(any_api, job, "kick")).body["kicked"] is False
+    await any_api.advance(60_000)
     (taken,) = await reserve(any_api)
     assert taken["priority"] == 3
-    assert (await act(any_api, job, "kick")).code == "job_reserved"
-    got = await act(any_api, job, "bury", token=taken["token"])
-    assert got.body["state"] == "buried"
-    got = await any_api.post("/v1/tubes/mail/kick", {"bound": 10})
-    assert got.body == {"tube": "mail", "kicked": 1, "left": 0}
+    assert (await act(any_api, job, "fail", token=taken["token"])).body["state"] == "failed"
+    got = await any_api.post("/v1/tubes/mail/retry", {})
+    assert got.body == {"tube": "mail", "retried": 1, "left": 0}
     assert await state(any_api, job) == "ready"
 
 
@@ -253,24 +239,19 @@ async def test_keys_are_unique(any_api: Api) -> None:
     assert (got.status, got.body["field"]) == (400, "key")
 
 
-async def test_a_job_moves_to_its_dead_letter_tube(any_api: Api) -> None:
-    """With its history. The response to the release has the new tube."""
-    letter = {"tube": "dead", "after": 2}
-    job, token = await reserved(any_api, dead_letter=letter, ttr="1s")
-    seen = (await any_api.get(f"/v1/jobs/{job}")).body
-    assert seen["dead_letter"] == letter
+async def test_a_job_that_fails_too_often_stays_in_its_tube(any_api: Api) -> None:
+    job, token = await reserved(any_api, retry={"max_failures": 2}, ttr="1s")
     await any_api.advance(1_000)
     (again,) = await reserve(any_api)
-    assert (again["attempt"], again["failures"], again["dead_letter"]) == (2, 1, letter)
+    assert (again["attempt"], again["failures"]) == (2, 1)
     # A release without an error is not a failed attempt.
     got = await act(any_api, job, "release", token=again["token"])
     assert got.body == {"job": job, "tube": "mail", "state": "ready", "ready_in_ms": 0}
     (last,) = await reserve(any_api)
     error = {"type": "ValueError", "message": "no such address", "worker": "pod 7"}
     got = await act(any_api, job, "release", token=last["token"], delay="1h", error=error)
-    assert got.body == {"job": job, "tube": "dead", "state": "ready", "ready_in_ms": 0}
+    assert got.body == {"job": job, "tube": "mail", "state": "failed", "ready_in_ms": 0}
     seen = (await any_api.get(f"/v1/jobs/{job}")).body
-    assert (seen["came_from"], seen["dead_letter"]) == ("mail", None)
     assert (seen["attempts"], seen["failures"]) == (3, 2)
     assert (seen["timeouts"], seen["releases"]) == (1, 2)
     at_ms = seen["last_error"].pop("at_ms")
@@ -315,7 +296,7 @@ async def test_purge_a_tube(any_api: Api) -> None:
     got = await any_api.post("/v1/tubes/mail/purge")
     assert got.body == {"tube": "mail", "purged": 2, "left": 0}
     assert (await act(any_api, job, "touch", token=token)).code == "job_not_found"
-    got = await any_api.post("/v1/tubes/mail/purge", {"state": "done"})
+    got = await any_api.post("/v1/tubes/mail/purge", {"state": "gone"})
     assert (got.status, got.body["field"]) == (400, "state")
 
 
@@ -323,11 +304,11 @@ async def test_long_errors_are_truncated(any_api: Api) -> None:
     """A traceback must not prevent a release."""
     job, token = await reserved(any_api)
     error = {"type": "é" * 300, "message": "é" * 3_000, "worker": "é" * 300}
-    got = await act(any_api, job, "bury", token=token, error=error)
+    got = await act(any_api, job, "fail", token=token, error=error)
     assert got.status == 200
     last = (await any_api.get(f"/v1/jobs/{job}")).body["last_error"]
     assert [len(last[name]) for name in error] == [200, 1_000, 200]
-    got = await act(any_api, job, "bury", token=token, error={"message": "no"})
+    got = await act(any_api, job, "fail", token=token, error={"message": "no"})
     assert (got.status, got.body["field"]) == (400, "error.type")
 
 
@@ -372,10 +353,8 @@ async def test_show_a_job(any_api: Api) -> None:
         "last_error": None,
         "timeouts": 0,
         "releases": 0,
-        "buries": 0,
-        "kicks": 0,
-        "came_from": None,
-        "dead_letter": None,
+        "manual_retries": 0,
+        "suspect": False,
         "session": session,
         "reserved_for_ms": 500,
         "started_at_ms": ANY,
@@ -391,7 +370,9 @@ async def test_show_and_list_tubes(any_api: Api) -> None:
     seen = (await any_api.get("/v1/tubes/b")).body
     assert seen == {
         "tube": "b",
-        "dead": 0,
+        **dict.fromkeys(("retrying", "done", "cancelled", "suspects"), 0),
+        "failing": False,
+        "failed_blocks_group": True,
         "oldest_ready_ms": 0,
         "group_limit": None,
         "rate": None,
@@ -402,7 +383,7 @@ async def test_show_and_list_tubes(any_api: Api) -> None:
         "ready": 1,
         "delayed": 1,
         "reserved": 0,
-        "buried": 0,
+        "failed": 0,
         "urgent": 1,
         "waiting": 0,
         "total_jobs": 2,
@@ -427,7 +408,7 @@ async def test_peek_and_list_jobs(any_api: Api) -> None:
     """In order, in pages. The jobs are not reserved."""
     jobs = [await put(any_api, priority=priority) for priority in (5, -5, 0, -5)]
     assert (await any_api.get("/v1/tubes/mail/peek")).body["job"]["job"] == jobs[1]
-    assert (await any_api.get("/v1/tubes/mail/peek?state=buried")).body == {"job": None}
+    assert (await any_api.get("/v1/tubes/mail/peek?state=failed")).body == {"job": None}
     seen: list[int] = []
     path = "/v1/tubes/mail/jobs?limit=3"
     while True:
@@ -475,12 +456,6 @@ async def test_a_repeated_put_returns_the_same_job(any_api: Api) -> None:
         ("POST", "/v1/tubes/t/jobs", {"body": "x", "ttr": "10ms"}, "ttr"),
         ("POST", "/v1/tubes/t/jobs", {"body": "x", "delay": "soon"}, "delay"),
         ("POST", "/v1/tubes/t/jobs", {"body": "x", "key": "\n"}, "key"),
-        (
-            "POST",
-            "/v1/tubes/t/jobs",
-            {"body": "x", "dead_letter": {"tube": "t", "after": 1}},
-            "dead_letter.tube",
-        ),
         ("POST", "/v1/tubes/%00/jobs", {"body": "x"}, "tube"),
         ("POST", "/v1/tubes/t/reserve", {"limit": 0}, "limit"),
         ("POST", "/v1/tubes/t/reserve", {"wait": "2h"}, "wait"),
@@ -490,7 +465,11 @@ async def test_a_repeated_put_returns_the_same_job(any_api: Api) -> None:
         ("POST", "/v1/jobs/007/delete", {"token": 1}, "job"),
         ("POST", "/v1/jobs/0/delete", {"token": 1}, "job"),
         ("POST", "/v1/jobs/1/release", {}, "token"),
-        ("POST", "/v1/tubes/t/kick", {"bound": 0}, "bound"),
+        ("POST", "/v1/tubes/t/retry", {"state": "ready"}, "state"),
+        ("POST", "/v1/tubes/t/purge", {"ids": [1] * 501}, "ids"),
+        ("POST", "/v1/tubes/t/purge", {"name": "send"}, "name"),
+        ("GET", "/v1/tubes/t/ids?id=", None, "id"),
+        ("GET", "/v1/tubes/t/ids?state=failed,buried", None, "state"),
         ("PUT", "/v1/tubes/t/pause", {}, "for"),
         ("PUT", "/v1/tubes/t/pause", {"for": -1}, "for"),
         ("GET", "/v1/tubes/t/peek?state=gone", None, "state"),
@@ -525,18 +504,18 @@ async def waiting_for(api: Api, job: int) -> asyncio.Task[ApiResponse]:
     [
         ("delete", {"result": {"sum": 3}}, {"state": "done", "result": {"sum": 3}}),
         ("delete", {"result": {"base64": "/w=="}}, {"result": {"base64": "/w=="}}),
-        ("bury", {}, {"tube": "failed", "result": None}),
-        ("bury", {"token": None, "force": True}, {"state": "buried"}),
+        ("fail", {}, {"state": "failed", "result": None}),
+        ("fail", {"token": None, "force": True}, {"state": "failed"}),
         (
             "release",
             {"error": {"type": "E"}, "traceback": "first" + "x" * 4_000},
-            {"tube": "failed", "came_from": "mail", "traceback": "x" * 4_000},
+            {"state": "failed", "traceback": "x" * 4_000},
         ),
     ],
 )
 async def test_wait_for_a_job(any_api: Api, what: str, fields: Any, shown: Any) -> None:
     """The wait is not in the log, and other changes of the job do not end it."""
-    job = await put(any_api, keep="1h", dead_letter={"tube": "failed", "after": 1})
+    job = await put(any_api, keep="1h", retry={"max_failures": 1})
     index = any_api.node.machine.index
     waiting = await waiting_for(any_api, job)
     assert any_api.node.machine.index == index
@@ -562,6 +541,7 @@ async def test_settings_of_a_tube(api: Api) -> None:
         "rate": {"limit": 5, "per_ms": 60_000},
         "keep_ms": 1_000,
         "retry": None,
+        "failed_blocks_group": True,
     }
     assert (await api.call("PUT", "/v1/tubes/mail", body=body)).body == {"tube": "mail", **settings}
     (tube,) = (await api.get("/v1/tubes")).body["tubes"]
@@ -576,7 +556,7 @@ async def test_settings_of_a_tube(api: Api) -> None:
         ("POST /v1/tubes/t/jobs", {"body": "x", "replace": True}, "replace"),
         ("POST /v1/tubes/t/jobs", {"body": "x", "group": "a\n"}, "group"),
         ("POST /v1/jobs/1/delete", {"result": 1}, "result"),
-        ("POST /v1/jobs/1/bury", {"token": 1, "traceback": "x"}, "traceback"),
+        ("POST /v1/jobs/1/fail", {"token": 1, "traceback": "x"}, "traceback"),
         ("PUT /v1/tubes/t", {"rate": {"limit": 1, "per": "0s"}}, "rate.per"),
         ("PUT /v1/pools/p/tasks", {"tasks": [{"id": "a", "job": {"tube": "t"}}]}, "tasks[0].job"),
     ],
@@ -620,9 +600,9 @@ async def test_force_takes_a_job_from_its_worker(any_api: Api) -> None:
     path = f"/v1/jobs/{job}"
     token = {"token": (await any_api.post(f"{path}/reserve", {})).body["token"]}
     for body in ({}, token | {"force": True}):
-        assert (await any_api.post(f"{path}/bury", body)).body["field"] == "token"
+        assert (await any_api.post(f"{path}/fail", body)).body["field"] == "token"
     for _ in range(2):
-        assert (await any_api.post(f"{path}/bury", {"force": True})).body["state"] == "buried"
+        assert (await any_api.post(f"{path}/fail", {"force": True})).body["state"] == "failed"
     assert (await any_api.post(f"{path}/touch", token)).code == "not_reserved"
     assert (await any_api.post("/v1/tubes/t/reserve", {})).body["jobs"] == []
 
@@ -641,17 +621,11 @@ async def test_retry_is_changed_member_by_member(api: Api) -> None:
     assert await change(None) is None
 
 
-async def test_a_job_has_one_limit_of_failures(api: Api) -> None:
-    body = {"body": "x", "dead_letter": {"tube": "dead", "after": 2}, "retry": {"max_failures": 3}}
-    got = await api.post("/v1/tubes/mail/jobs", body)
-    assert (got.status, got.body["field"]) == (400, "dead_letter.after")
-
-
 @pytest.mark.parametrize("wanted", ["ready", "done", "cancelled"])
 async def test_jobs_are_listed_by_name(
     api: Api, wanted: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coterie.machine.primitives.jobs.views.EXAMINED_MAX", 4)
+    monkeypatch.setattr("coterie.gateway.operations.paging.STEPS_MAX", 4)
     jobs = [await put(api, name=name, keep="1h") for name in "aaabbbbbbbbba"]
     for job in await reserve(api, limit=99) if wanted == "done" else ():
         await act(api, job["job"], "delete", token=job["token"])

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from coterie.api.failures import Failure
-from coterie.api.jobs import BuryJob, DeadLetter, DeleteJob, PutJob, ReleaseJob, ReserveJobs
+from coterie.api.jobs import DeleteJob, FailJob, PutJob, ReleaseJob, ReserveJobs
 from coterie.api.locks import AcquireLock
 from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.tasks import LastRun, NewTask, PutTasks
@@ -187,7 +187,7 @@ async def test_nothing_shows_the_work_of_other_tenants(make_api: MakeApi) -> Non
         sampled.finish(count, tube)
         for _ in range(2):
             api.node.carry_out(PutJob(tube, b""))
-        api.node.carry_out(BuryJob(*reserve(api.node, tube)))
+        api.node.carry_out(FailJob(*reserve(api.node, tube)))
         reserve(api.node, tube)
     await root.call("PUT /v1/pools/ann-1/tasks", {"tasks": [{"id": "a"}]})
     sampled.sample()
@@ -217,18 +217,23 @@ async def test_warnings(make_api: MakeApi) -> None:
     await api.call("PUT", "/v1/pools/late/tasks", {"tasks": [{"id": "a", "schedule": "5m"}]})
     assert await _warnings(api) == {}
 
-    node.carry_out(PutJob("mail", b"", dead_letter=DeadLetter("dead", 1)))
-    node.carry_out(ReleaseJob(*reserve(node), error=Failure("Error", "no")))
+    for _ in range(8):
+        node.carry_out(PutJob("mail", b""))
+        node.carry_out(ReleaseJob(*reserve(node), delay_ms=HOUR_MS, error=Failure("Error", "no")))
+    await api.post("/v1/pools/late/tasks/a/run", {})
+    for _ in range(3):
+        await _run(api, holder, "late", error={"type": "Error", "message": "no"})
     node.carry_out(PutJob("mail", b""))
-    node.carry_out(BuryJob(*reserve(node)))
+    node.carry_out(FailJob(*reserve(node)))
     await api.call("PUT", "/v1/pools/broken/tasks", {"tasks": [{"id": "a"}]})
     await _run(api, holder, "broken", error={"type": "Error", "message": "no"}, final=True)
     await api.advance(600_000)
     found = await _warnings(api)
     assert list(found.pop("schedule_late")) == ["late"]
     assert found == {
-        "jobs_dead": {"dead": 1},
-        "jobs_buried": {"mail": 1},
+        "tube_failing": {"mail": 8},
+        "schedule_failing": {"late": 1},
+        "jobs_failed": {"mail": 1},
         "runs_failed": {"broken": 1},
         "tube_behind": {"slow": 600_000},
         "lock_wait": {"orders": 600_000},
@@ -244,14 +249,27 @@ async def test_a_backlog_of_other_tasks_does_not_hide_a_late_run(make_api: MakeA
     assert scrape(api.node)["pool_late_seconds p"] > 0
 
 
+async def test_suspects_are_reported_until_they_are_retried(api: Api) -> None:
+    for _ in range(2):
+        api.node.carry_out(PutJob("mail", b""))
+    for worker in ("first", "second"):
+        await api.advance(30_000)
+        assert await _warnings(api) == {}
+        api.node.carry_out(ReserveJobs(("mail",), limit=2, worker=worker))
+        await api.advance(60_000)
+    assert await _warnings(api) == {"workers_dying": {"mail": 2}}
+    await api.post("/v1/tubes/mail/retry", {})
+    assert await _warnings(api) == {}
+
+
 async def test_many_objects(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     for number in range(9):
         for _ in range(number + 2):
             api.node.carry_out(PutJob(f"t{number}", b""))
         jobs = api.node.carry_out(ReserveJobs((f"t{number}",), limit=100)).jobs
         for job in jobs[1:]:
-            api.node.carry_out(BuryJob(job.job, job.token))
-    assert list((await _warnings(api))["jobs_buried"]) == ["t8", "t7", "t6", "t5", "t4"]
+            api.node.carry_out(FailJob(job.job, job.token))
+    assert list((await _warnings(api))["jobs_failed"]) == ["t8", "t7", "t6", "t5", "t4"]
     for limit, incomplete in ((9, []), (8, ["tubes"])):
         monkeypatch.setattr(overview, "STEPS_MAX", limit)
         assert (await api.get("/v1/warnings")).body["incomplete"] == incomplete

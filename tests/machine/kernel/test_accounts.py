@@ -19,7 +19,6 @@ from coterie.api.failures import Failure, LastError
 from coterie.api.fifos import CreateFifo, DeleteFifo, JoinFifo
 from coterie.api.jobs import (
     CancelJob,
-    DeadLetter,
     DeleteJob,
     DuplicateKey,
     JobPut,
@@ -483,18 +482,14 @@ def test_a_principal_that_is_full_of_jobs_can_work_on_them(drive: Drive) -> None
 
 
 def test_objects_do_not_multiply_while_their_principal_is_full(drive: Drive) -> None:
-    """Runs of tasks overlap no further, and failed jobs create no further tubes."""
+    """Runs of tasks overlap no further."""
     ann = Client(drive, "ann")
     ann.send(PutTasks("p", (NewTask("t", schedule=EVERY_HOUR),)))
-    for number in range(100):
-        ann.send(PutJob("failing", b"", ttr_ms=1_000, dead_letter=DeadLetter(f"dead-{number}", 1)))
-    ann.send(ReserveJobs(("failing",), limit=100))
     ann.fill(lambda _: PutJob("t", b"x" * 2_000))
     for _ in range(100):
         ann.send(RunTask("p", "t"))
     drive.at(1_000)
     assert len(drive.machine.tasks.pools["p"].runs) < 50
-    assert len(drive.machine.jobs.names) < 20
 
 
 def test_data_counts_for_the_principal_that_replaces_it(drive: Drive) -> None:

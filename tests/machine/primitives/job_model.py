@@ -9,13 +9,14 @@ from zlib import crc32
 from coterie.api import limits
 from coterie.api.failures import MESSAGES, Failure, LastError, with_message
 from coterie.api.jobs import (
-    BuryJob,
+    LISTED_STATES,
+    STATES,
     CancelJob,
     CancelKey,
     Cancelled,
-    DeadLetter,
     DeleteJob,
     DuplicateKey,
+    FailJob,
     JobDeleted,
     JobKicked,
     JobMoved,
@@ -56,11 +57,12 @@ from tests.machine.naive import NaiveSession, NaiveWait, PrimitiveModel
 
 NOBODY = ""
 WORKER = "worker "
+TIMED = ("delayed", "retrying")
 
 
 @dataclass
 class ModelJob:
-    """A job. `at` is its due time, or the number of its burial."""
+    """A job. `at` is its due time, or its number among the failed jobs."""
 
     id: int
     tube: str
@@ -72,7 +74,6 @@ class ModelJob:
     ttr_ms: int
     put_ms: int
     due_ms: int | None
-    letter: DeadLetter | None
     state: str = "ready"
     at: int = 0
     ready_ms: int = 0
@@ -87,24 +88,23 @@ class ModelJob:
     timeouts: int = 0
     releases: int = 0
     buries: int = 0
-    kicks: int = 0
-    came_from: str | None = None
+    manual_retries: int = 0
     date_ms: int | None = None
     group: str | None = None
     keep_ms: int = 0
     traceback: str | None = None
-    former_letter: DeadLetter | None = None
     result: bytes | None = None
     name: str | None = None
     retry: Retry | None = None
     started_ms: int | None = None
     deaths: int = 0
-    deferred_for: str | None = None
-    has_waited: bool = False
     # Of its reservation.
     is_front: bool = False
-    is_suspect: bool = False
     is_shared: bool = False
+
+    @property
+    def is_suspect(self) -> bool:
+        return self.deaths >= 2
 
     @property
     def rank(self) -> tuple[int, int, int]:
@@ -132,6 +132,8 @@ class ModelTube:
     starts: list[int] = field(default_factory=list)
     opens_ms: int | None = None
     served: int = 0
+    # Whether each attempt has failed.
+    attempts: list[bool] = field(default_factory=list)
 
 
 @dataclass
@@ -144,11 +146,9 @@ class JobTables(PrimitiveModel):
     last_id: int = 0
     skipped: int = 0
     made: int = 0
-    burials: int = 0
+    given_up: int = 0
     timeouts: int = 0
     is_expiring: bool = False
-    # Workers that may get jobs again, each as `WORKER` and its session.
-    unblocked_workers: list[str] = field(default_factory=list)
     wall_ms: int = 0  # For the next entry.
 
     def job(self, job_id: int) -> ModelJob | None:
@@ -158,32 +158,47 @@ class JobTables(PrimitiveModel):
     def job_of(self, tube: str, key: str) -> ModelJob | None:
         """Return the job of a tube that uses this key."""
         return next(
-            (j for j in self.jobs if (j.tube, j.key) == (tube, key) and j.came_from is None), None
+            (j for j in self.jobs if (j.tube, j.key) == (tube, key) and j.state != "failed"), None
         )
 
-    def ordered(self, tube: str, state: str) -> list[ModelJob]:
-        """Return the jobs of a tube in one state, in order."""
-        found = [job for job in self.jobs if (job.tube, job.state) == (tube, state)]
-        return sorted(found, key=lambda job: (state == "ready" and bool(job.group), job.rank))
+    def ordered(self, tube: str, *states: str) -> list[ModelJob]:
+        """Return the jobs of a tube in one state, or in both TIMED ones, in order."""
+        found = [
+            job for job in self.jobs + self.finished if job.tube == tube and job.state in states
+        ]
+        if states == ("ready",):
+            return sorted(found, key=lambda job: (job.is_suspect, bool(job.group), job.rank))
+        return sorted(found, key=lambda job: job.rank)
 
-    def offer(self, name: str, group: str | None) -> ModelJob | None:
+    def started(self, jobs: list[ModelJob]) -> list[ModelJob]:
+        """Return the jobs of an ordered group that the others wait for."""
+        return [
+            job
+            for job in jobs
+            if job.attempts
+            and (job.state != "failed" or self.tubes[job.tube].settings.failed_blocks_group)
+        ]
+
+    def offer(self, name: str, group: str | None, with_suspects: bool) -> ModelJob | None:
         """Return the job of a group that may run now."""
         limit = self.tubes[name].settings.group_limit if group else None
         mine = [job for job in self.jobs if (job.tube, job.group) == (name, group)]
         if limit and sum(job.state == "reserved" for job in mine) >= limit:
             return None
         if limit == 1:
-            mine = [job for job in mine if job.attempts][:1] or mine
-        return min(
-            (job for job in mine if job.state == "ready"), key=lambda j: j.rank, default=None
-        )
+            mine = self.started(mine)[:1] or mine
+        ready = [
+            job for job in mine if job.state == "ready" and (with_suspects or not job.is_suspect)
+        ]
+        return min(ready, key=lambda job: job.rank, default=None)
 
-    def next_job(self, name: str) -> ModelJob | None:
-        """Return the job that a worker of this tube gets."""
+    def next_job(self, name: str, session: str, is_front: bool) -> ModelJob | None:
+        """Return the job of this tube that a worker gets."""
         tube = self.tubes.get(name)
         if tube is None or tube.resumes_ms is not None or tube.opens_ms is not None:
             return None
-        offers = filter(None, (self.offer(name, group) for group in tube.turns))
+        with_suspects = is_front or not any(job.is_suspect for job in self.jobs_of(session))
+        offers = filter(None, (self.offer(name, group, with_suspects) for group in tube.turns))
         return min(offers, key=lambda job: (job.priority, tube.turns[job.group]), default=None)
 
     def setting(self, job: ModelJob, name: str, default: int) -> int:
@@ -195,50 +210,34 @@ class JobTables(PrimitiveModel):
 
     def limit(self, job: ModelJob, *, is_front: bool = False) -> int:
         """Return the failures after which a job is given up."""
-        if job.letter and job.letter.after:
-            return job.letter.after
         if is_front:
             return (job.retry and job.retry.max_failures) or 0
         return self.setting(job, "max_failures", 25)
-
-    def suspect(self, job: ModelJob) -> bool:
-        """Return whether a job may have killed its workers."""
-        return job.deaths >= (1 if 0 < self.limit(job) <= job.recent_failures + 1 else 2)
 
     def jobs_of(self, session: str) -> list[ModelJob]:
         """Return the native reservations of a worker. The walks name their workers only by sessions."""
         return [job for job in self.jobs if job.session == session and not job.is_front]
 
-    def is_blocked(self, session: str) -> bool:
-        """Return whether a worker runs a suspect, or has to become idle for one."""
-        is_awaited = any(job.deferred_for == session for job in self.jobs)
-        return any(is_awaited or job.is_suspect for job in self.jobs_of(session))
-
-    def deferred_in(self, name: str) -> ModelJob | None:
-        """Return the oldest deferred suspect of a tube, if it may run now."""
-        job = next((one for one in self.jobs if one.tube == name and one.deferred_for), None)
-        if job is None or (tube := self.tubes[name]).resumes_ms or tube.opens_ms:
-            return None
-        limit = tube.settings.group_limit if job.group else None
-        mine = [one for one in self.jobs if (one.tube, one.group) == (name, job.group)]
-        if limit and sum(one.state == "reserved" for one in mine) >= limit:
-            return None
-        return job if limit != 1 or next(one for one in mine if one.attempts) is job else None
-
     def next_waiter(self, tube: str) -> NaiveWait | None:
-        """Return the waiter that is offered the next job of a tube."""
-        job = self.next_job(tube)
-        idle = [
-            w
-            for w in self.queue(tube)
-            if w.session and not w.wants[3] and not self.jobs_of(w.session)
+        """Return the first waiter that can get a job of a tube."""
+        return next(
+            (w for w in self.queue(tube) if self.next_job(tube, w.session, w.wants[3])), None
+        )
+
+    def suspects(self, tube: str) -> int:
+        """Return the number of ready suspects."""
+        return sum(job.is_suspect for job in self.ordered(tube, "ready"))
+
+    def is_failing(self, tube: str) -> bool:
+        """Return whether a tube causes a warning."""
+        recent = self.tubes[tube].attempts[-32:]
+        counts = [
+            j.recent_failures + j.deaths
+            for j in self.jobs
+            if j.tube == tube and j.state != "failed"
         ]
-        if idle and self.deferred_in(tube):
-            return idle[0]
-        free = [w for w in self.queue(tube) if w.wants[3] or not self.is_blocked(w.session)]
-        if job is not None and self.suspect(job) and not self.deferred_in(tube):
-            free = [w for w in free if w.wants[3] or not self.jobs_of(w.session)] or free
-        return free[0] if job is not None and free else None
+        mostly = sum(recent) >= 8 and sum(recent) > len(recent) / 2 and sum(map(bool, counts)) > 1
+        return mostly or sum(count >= 5 for count in counts) >= 10
 
     def blocker(self, job: ModelJob) -> int | None:
         """Return the job that a ready job waits for."""
@@ -249,23 +248,17 @@ class JobTables(PrimitiveModel):
         reserved = [one.id for one in mine if one.state == "reserved"]
         if 0 < limit <= len(reserved):
             return reserved[0]
-        head = next((one for one in mine if one.attempts), job)
+        head = next(iter(self.started(mine)), job)
         return head.id if limit == 1 and head.state != "ready" else None
 
     def unblocked(self, job: ModelJob) -> list[str]:
         """Return the worker and the tube that may continue if this job changes."""
-        freed = self.leave_worker(job)
-        if job.state == "reserved" and job.session and not job.is_front:
-            is_last = self.jobs_of(job.session) == [job] and any(j.deferred_for for j in self.jobs)
-            freed += [WORKER + job.session] if job.is_suspect or is_last else []
+        freed = []
+        if job.session and not job.is_front and job.is_suspect:
+            freed.append(WORKER + job.session)
         if job.group and job.state != "ready" and self.queue(job.tube):
             freed.append(job.tube)
         return freed
-
-    def leave_worker(self, job: ModelJob) -> list[str]:
-        """Return the worker that a suspect has waited for, and end this wait."""
-        session, job.deferred_for = job.deferred_for, None
-        return [WORKER + session] if session else []
 
     def queue(self, tube: str) -> list[NaiveWait]:
         """Return the waiters of a tube, in order."""
@@ -291,17 +284,16 @@ class JobTables(PrimitiveModel):
         ready = self.ordered(name, "ready")
         # Within a rank, no job can have waited longer than one that was ready when it was put.
         times: list[int] = []
-        for _, jobs in groupby(ready, key=lambda job: (bool(job.group), job.rank[:-1])):
+        for _, jobs in groupby(
+            ready, key=lambda job: (job.is_suspect, bool(job.group), job.rank[:-1])
+        ):
             for job in jobs:
                 times.append(job.ready_ms or job.put_ms + job.delay_ms)
                 if times[-1] == job.put_ms:
                     break
         return TubeView(
             tube=name,
-            ready=len(ready),
-            delayed=len(self.ordered(name, "delayed")),
-            reserved=len(self.ordered(name, "reserved")),
-            buried=len(self.ordered(name, "buried")),
+            **{state: len(self.ordered(name, state)) for state in LISTED_STATES},
             urgent=sum(job.priority < 1024 for job in ready),
             waiting=len(queue),
             total_jobs=tube.total,
@@ -310,7 +302,9 @@ class JobTables(PrimitiveModel):
             paused_for_ms=0 if tube.resumes_ms is None else tube.paused_for_ms,
             resumes_in_ms=0 if tube.resumes_ms is None else tube.resumes_ms - self.time_ms,
             oldest_wait_ms=self.time_ms - queue[0].since_ms if queue else None,
-            dead=sum(job.tube == name and job.came_from is not None for job in self.jobs),
+            failing=self.is_failing(name),
+            suspects=self.suspects(name),
+            failed_blocks_group=tube.settings.failed_blocks_group,
             oldest_ready_ms=max(0, self.time_ms - min(times[:16])) if times else None,
             group_limit=tube.settings.group_limit,
             rate=tube.settings.rate,
@@ -327,7 +321,7 @@ class JobTables(PrimitiveModel):
             job.until_ms
             if is_held
             else self.time_ms
-            if job.state in {"ready", "buried"}
+            if job.state in {"ready", "failed"}
             else job.at
         )
         return JobView(
@@ -348,9 +342,8 @@ class JobTables(PrimitiveModel):
             timeouts=job.timeouts,
             releases=job.releases,
             buries=job.buries,
-            kicks=job.kicks,
-            came_from=job.came_from,
-            dead_letter=job.letter,
+            suspect=job.is_suspect and job.state in STATES,
+            manual_retries=job.manual_retries,
             token=job.token if is_held else None,
             session=job.session if is_held else None,
             reserved_for_ms=self.time_ms - job.since_ms if is_held else None,
@@ -410,7 +403,7 @@ class JobModel(JobTables):
 
     def heads(self) -> list[ModelJob]:
         """Return the first delayed job of each tube."""
-        lines = [self.ordered(name, "delayed") for name in self.tubes]
+        lines = [self.ordered(name, *TIMED) for name in self.tubes]
         return [line[0] for line in lines if line]
 
     def due(self) -> list[tuple[int, int, int]]:
@@ -443,20 +436,14 @@ class JobModel(JobTables):
             self.resolve(wait, Reserved(()))
         elif kind == 7:
             (job,) = (j for j in self.jobs if j.id == number)
-            job.has_waited |= bool(job.deferred_for)
             self.enqueue(job, 0)
             self.hand_out([job.tube])
         elif kind == 8:
             (job,) = (j for j in self.jobs if j.state == "reserved" and j.token == number)
             job.timeouts += 1
             self.timeouts += 1
-            self.fail(
-                job,
-                Failure("time_to_run_exceeded"),
-                is_death=True,
-            )
             freed = self.unblocked(job)
-            self.back(job, has_failed=True)
+            self.die(job, Failure("time_to_run_exceeded"))
             self.hand_out([*freed, job.tube])
         else:
             ((name, tube),) = ((n, t) for n, t in self.tubes.items() if t.number == number)
@@ -498,14 +485,6 @@ class JobModel(JobTables):
             for group in dict.fromkeys(groups)
         }
 
-    def move(self, job: ModelJob, name: str) -> None:
-        """Move a job to another tube."""
-        source, job.tube, job.recent_failures, job.deaths = job.tube, "", 0, 0
-        self.regroup(source)
-        job.tube = name
-        self.tube(name).total += 1
-        self.regroup(name)
-
     def throttle(self, tube: ModelTube) -> None:
         """Compute when the rate allows the next reservation."""
         rate, tube.opens_ms = tube.settings.rate, None
@@ -535,7 +514,6 @@ class JobModel(JobTables):
     def enqueue(self, job: ModelJob, delay_ms: int, date_ms: int | None = None) -> None:
         """Make a job ready or delayed."""
         job.date_ms = date_ms if delay_ms > 0 else None
-        self.unblocked_workers += self.leave_worker(job)
         job.session, job.token = None, 0
         job.state = "delayed" if delay_ms > 0 else "ready"
         job.at = self.time_ms + delay_ms
@@ -543,60 +521,69 @@ class JobModel(JobTables):
 
     def note_ready(self, job: ModelJob) -> None:
         """Store when a job with a history became ready."""
-        if job.state == "ready" and (job.until_ms or job.kicks or job.buries):
+        if job.state == "ready" and (job.until_ms or job.manual_retries or job.buries):
             job.ready_ms = self.time_ms
 
-    def fail(
-        self, job: ModelJob, why: Failure, traceback: str | None = None, *, is_death: bool = False
-    ) -> None:
-        """Count a failed attempt of a reserved job."""
+    def fail(self, job: ModelJob, why: Failure, traceback: str | None = None) -> None:
+        """Count a failed attempt."""
         session = None if job.session is None else self.find(job.session)
         worker = why.worker or (None if session is None else session.id)
         job.failures += 1
         job.recent_failures += 1
-        job.deaths = (job.deaths + 1) * is_death
         job.traceback = traceback
         job.error = LastError(why.type, why.message, worker, self.wall_ms)
+        self.tubes[job.tube].attempts.append(True)
 
-    def counted(self, job: ModelJob) -> int:
-        """Return the failures that count towards a limit."""
-        return job.recent_failures
+    def die(self, job: ModelJob, why: Failure) -> None:
+        """End the reservation of a worker that has reported nothing."""
+        self.fail(job, why)
+        delay_ms = 0
+        if job.is_shared or (job.is_suspect and not job.is_front):
+            job.recent_failures -= job.is_shared
+            job.deaths += 1
+            unit_ms, draw = min(job.ttr_ms, 60_000), crc32(f"{job.id} {job.attempts}".encode())
+            if job.deaths == 1:
+                ran_ms = max(0, self.time_ms - job.since_ms - job.ttr_ms)
+                delay_ms = 1 + min(ran_ms, unit_ms // 3) + draw % (unit_ms // 6)
+            else:
+                delay_ms = unit_ms * 2 ** min(job.deaths - 2, 5)
+                delay_ms += draw % delay_ms
+        self.after_failure(job, delay_ms)
 
-    def back(
-        self, job: ModelJob, delay_ms: int = 0, date_ms: int | None = None, *, has_failed: bool
-    ) -> None:
-        """End a reservation, without deleting the job."""
-        may_be_innocent = job.deaths and job.is_shared
-        is_over = 0 < self.limit(job, is_front=job.is_front) <= self.counted(job)
-        if has_failed and is_over and not may_be_innocent:
-            self.give_up(job, job.letter)
+    def after_failure(self, job: ModelJob, delay_ms: int, date_ms: int | None = None) -> None:
+        """Give a job up, or start its backoff."""
+        limit = self.limit(job, is_front=job.is_front)
+        if limit and (job.recent_failures >= limit or job.deaths >= 6):
+            self.give_up(job)
         else:
             self.enqueue(job, delay_ms, date_ms)
+            job.state = "retrying" if delay_ms else "ready"
 
-    def give_up(self, job: ModelJob, letter: DeadLetter | None) -> None:
-        """Move a job to a dead letter tube, or bury it."""
-        if letter and (letter.tube in self.tubes or len(self.tubes) < limits.TUBES_MAX):
-            job.came_from, job.letter, job.former_letter = job.tube, None, letter
-            self.move(job, letter.tube)
-            self.enqueue(job, 0)
-        else:
-            job.buries += 1
-            self.burials += 1
-            self.enqueue(job, 0)
-            job.state, job.at = "buried", self.burials
+    def give_up(self, job: ModelJob) -> None:
+        """Make a job failed."""
+        job.buries += 1
+        self.given_up += 1
+        self.enqueue(job, 0)
+        job.state, job.at = "failed", self.given_up
+
+    def regain_key(self, job: ModelJob) -> None:
+        """Let a job that is about to run again lose its key if another job has it."""
+        if job.key and job.state == "failed" and self.job_of(job.tube, job.key):
+            job.key = None
+
+    def retry(self, job: ModelJob) -> None:
+        """Make a job ready by hand."""
+        self.regain_key(job)
+        job.manual_retries, job.recent_failures, job.deaths = job.manual_retries + 1, 0, 0
+        self.enqueue(job, 0)
 
     def reserve(
         self, job: ModelJob, session: str, hold_ms: int | None, is_front: bool
     ) -> Reservation:
         """Reserve a job."""
-        self.unblocked_workers += self.leave_worker(job)
         others = [] if is_front else self.jobs_of(session)
-        job.is_front, job.is_suspect, job.is_shared = (
-            is_front,
-            self.suspect(job) and not job.has_waited,
-            False,
-        )
-        job.started_ms, job.has_waited = self.wall_ms, False
+        self.regain_key(job)
+        job.is_front, job.is_shared, job.started_ms = is_front, False, self.wall_ms
         for one in [*others, job] if others else ():
             one.is_shared = True
         lasts_ms = hold_ms or job.ttr_ms
@@ -623,8 +610,7 @@ class JobModel(JobTables):
             job.priority,
             job.attempts,
             job.key,
-            self.counted(job),
-            job.letter,
+            job.recent_failures,
             job.group,
             job.keep_ms,
             job.name,
@@ -638,29 +624,12 @@ class JobModel(JobTables):
         if session:
             limit = min(limit, max(1, limits.OWNED_PER_SESSION_MAX - self.session_size(session)))
         taken: list[Reservation] = []
-        is_known = bool(session) and not is_front
-        if is_known and not self.jobs_of(session):
-            for suspect in filter(None, map(self.deferred_in, tubes)):
-                freed = self.unblocked(suspect)
-                self.unblocked_workers += freed
-                return (self.reserve(suspect, session, hold_ms, is_front),)
-        if is_known and self.is_blocked(session):
-            return ()
         while len(taken) < limit:
-            if is_known and any(job.is_suspect for job in self.jobs_of(session)):
-                break
-            ready = [job for name in tubes if (job := self.next_job(name))]
+            ready = [job for name in tubes if (job := self.next_job(name, session, is_front))]
             if not ready:
                 break
             turns = {job.id: 0 if is_front else self.tubes[job.tube].served for job in ready}
             best = min(ready, key=lambda job: (job.priority, turns[job.id], job.rank))
-            if is_known and not self.jobs_of(session):
-                best.has_waited = False
-            if is_known and self.suspect(best) and self.jobs_of(session) and not best.has_waited:
-                if not taken:
-                    self.enqueue(best, 15_000 * 2 ** min(best.deaths, 8))
-                    best.deferred_for = session
-                break
             size = sum(len(one.body) for one in taken) + len(best.body)
             if taken and size > limits.RESERVED_BYTES_MAX:
                 break
@@ -678,19 +647,16 @@ class JobModel(JobTables):
         for job in mine:
             freed += self.unblocked(job)
             if self.is_expiring:
-                self.fail(
-                    job,
-                    Failure("session_expired", "", session),
-                    is_death=True,
-                )
-            self.back(job, has_failed=self.is_expiring)
+                self.die(job, Failure("session_expired", "", session))
+            else:
+                self.enqueue(job, 0)
             freed.append(job.tube)
         for tube in self.tubes.values():
             tube.keepers = [keeper for keeper in tube.keepers if keeper != session]
         return freed
 
     def hand_out(self, names: list[str]) -> None:
-        names, self.unblocked_workers = [*self.unblocked_workers, *names], []
+        names = [*names]
         for name in names:
             if name.startswith(WORKER):
                 names += self.unblock(name.removeprefix(WORKER))
@@ -705,17 +671,13 @@ class JobModel(JobTables):
                         continue
                 if taken := self.take(tubes, limit, wait.session, hold_ms, is_front):
                     self.resolve(wait, Reserved(taken))
-                    names += self.unblocked_workers
-                    self.unblocked_workers = []
-                    names += [
-                        one for one in tubes if self.queue(one) and self.ordered(one, "ready")
-                    ]
+                    names += [one for one in tubes if self.queue(one) and self.suspects(one)]
 
     def unblock(self, session: str) -> list[str]:
         """Return the tubes that a worker waits for, and that may have a job for it."""
         waits = [wait for wait in self.waits if wait.session == session and not wait.wants[3]]
         names = [name for wait in sorted(waits, key=lambda w: w.arrival) for name in wait.wants[0]]
-        return [name for name in names if self.ordered(name, "ready") or self.deferred_in(name)]
+        return [name for name in names if self.suspects(name)]
 
     def position(self, wait: NaiveWait) -> int:
         return 1 + [w.order for w in self.queue(wait.name)].index(wait.order)
@@ -727,7 +689,7 @@ class JobModel(JobTables):
         self.regroup(job.tube)
         if end and job.keep_ms:
             job.state, job.at = end, self.time_ms + job.keep_ms
-            job.letter = job.retry = job.date_ms = job.due_ms = None
+            job.retry = job.date_ms = job.due_ms = None
             self.finished.append(job)
 
     # Commands.
@@ -739,28 +701,22 @@ class JobModel(JobTables):
             return self.reserve_some(seq, command)
         if isinstance(command, SetTube):
             return self.configure(command, freed)
-        if isinstance(command, RetryJobs):
-            return self.retry(command, freed)
+        if isinstance(command, RetryJobs | PurgeTube):
+            return self.retry_or_purge(command, freed)
         if isinstance(command, KickTube):
             name = command.tube
-            line = self.ordered(name, "buried") or self.ordered(name, "delayed")
+            line = self.ordered(name, "failed") or self.ordered(name, *TIMED)
             kicked = line[: command.bound]
             for job in kicked:
-                job.kicks, job.recent_failures, job.deaths = job.kicks + 1, 0, 0
-                self.enqueue(job, 0)
+                self.retry(job)
             freed.append(name)
             return TubeKicked(name, len(kicked), len(line) - len(kicked))
-        if isinstance(command, PurgeTube):
-            states = ("ready", "delayed", "reserved", "buried")
-            found = [job for state in states for job in self.ordered(command.tube, state)]
-            found = [job for job in found if command.state in {None, job.state}]
-            purged = found
-            for job in purged:
-                self.remove(job, freed)
-            return TubePurged(command.tube, len(purged), len(found) - len(purged))
         if isinstance(command, CancelKey):
             found = self.job_of(command.tube, command.key)
-            return self.cancel(None if found is None else found.id, freed)
+            failed = [
+                job.id for job in self.ordered(command.tube, "failed") if job.key == command.key
+            ]
+            return self.cancel(found.id if found else max(failed, default=None), freed)
         if isinstance(command, CancelJob):
             return self.cancel(command.job, freed)
         if isinstance(command, PauseTube):
@@ -769,7 +725,7 @@ class JobModel(JobTables):
             return self.keep(command)
         if isinstance(command, (ReserveJob, KickJob)):
             return self.one(command, freed)
-        assert isinstance(command, (DeleteJob, ReleaseJob, BuryJob, TouchJob, ReturnJob))
+        assert isinstance(command, (DeleteJob, ReleaseJob, FailJob, TouchJob, ReturnJob))
         return self.held(command, freed)
 
     def put(self, command: PutJob, freed: list[str]) -> Outcome:
@@ -787,6 +743,9 @@ class JobModel(JobTables):
             return QueueFull("jobs", limits.JOBS_MAX)
         if sum(map(self.size, self.jobs)) + len(command.body) > limits.JOB_BYTES_MAX:
             return QueueFull("bytes of jobs", limits.JOB_BYTES_MAX)
+        if command.replace and command.key and not old:
+            failed = [job for job in self.ordered(command.tube, "failed") if job.key == command.key]
+            old = max(failed, key=lambda job: job.id, default=None)
         if old and old.state == "reserved":
             old.key = None
         elif old:
@@ -807,7 +766,6 @@ class JobModel(JobTables):
             max(command.ttr_ms, limits.JOB_TTR_MS_MIN),
             self.time_ms,
             self.time_ms + delay_ms - command.overdue_ms if command.by_due else None,
-            command.dead_letter,
             name=command.name,
             retry=command.retry,
         )
@@ -889,20 +847,19 @@ class JobModel(JobTables):
             return OneReserved(self.reserve(job, session, None, command.is_front))
         was_ready = job.state == "ready"
         if not was_ready:
-            job.kicks, job.recent_failures, job.deaths = job.kicks + 1, 0, 0
-            self.enqueue(job, 0)
+            self.retry(job)
             freed.append(job.tube)
         return JobKicked(job.id, job.tube, not was_ready)
 
     def held(
-        self, command: DeleteJob | ReleaseJob | BuryJob | TouchJob | ReturnJob, freed: list[str]
+        self, command: DeleteJob | ReleaseJob | FailJob | TouchJob | ReturnJob, freed: list[str]
     ) -> Outcome:
         """Run a command with a token."""
         job = self.job(command.job)
         if job is None:
             return JobNotFound(command.job)
-        if isinstance(command, BuryJob) and command.force:
-            if job.state == "buried":
+        if isinstance(command, FailJob) and command.force:
+            if job.state == "failed":
                 return JobMoved(job.id, job.tube, job.state)
         elif command.token is None:
             if job.state == "reserved":
@@ -913,6 +870,7 @@ class JobModel(JobTables):
             return StaleToken(str(job.id), command.token, 0, "job")
         if isinstance(command, DeleteJob):
             self.tube(job.tube).deletes += 1
+            self.tube(job.tube).attempts += [False] * (job.state == "reserved")
             job.result = command.result
             self.remove(job, freed, "cancelled" if command.token is None else "done")
             return JobDeleted(job.id, job.tube)
@@ -920,9 +878,9 @@ class JobModel(JobTables):
             job.until_ms = max(job.until_ms, self.time_ms + job.ttr_ms)
             return Touched(job.id, job.tube, self.promised_ms(job))
         freed += self.unblocked(job)
-        if isinstance(command, (ReleaseJob, BuryJob)) and command.priority is not None:
+        if isinstance(command, (ReleaseJob, FailJob)) and command.priority is not None:
             job.priority = command.priority
-        if isinstance(command, (ReleaseJob, BuryJob)) and command.error is not None:
+        if isinstance(command, (ReleaseJob, FailJob)) and command.error is not None:
             self.fail(job, command.error, command.traceback)
         if isinstance(command, ReleaseJob):
             job.releases, job.deaths = job.releases + 1, 0
@@ -931,14 +889,14 @@ class JobModel(JobTables):
                 job.delay_ms = self.backoff_ms(job)
             if job.due_ms is not None and job.delay_ms > 0:
                 job.due_ms = self.time_ms + job.delay_ms
-            self.back(job, job.delay_ms, date_ms, has_failed=command.error is not None)
-        elif isinstance(command, BuryJob):
-            self.give_up(job, None if command.force or job.is_front else job.letter)
+            (self.after_failure if command.error else self.enqueue)(job, job.delay_ms, date_ms)
+        elif isinstance(command, FailJob):
+            self.give_up(job)
         else:
             job.attempts -= 1
             self.enqueue(job, 0)
         freed.append(job.tube)
-        ready_in_ms = job.at - self.time_ms if job.state == "delayed" else 0
+        ready_in_ms = job.at - self.time_ms if job.state in TIMED else 0
         return JobMoved(job.id, job.tube, job.state, ready_in_ms)
 
     def backoff_ms(self, job: ModelJob) -> int:
@@ -987,29 +945,48 @@ class JobModel(JobTables):
             self.tube(name).settings = command
             self.throttle(self.tubes[name])
             freed.append(name)
-        return TubeSet(name, command.group_limit, command.rate, command.keep_ms, command.retry)
+        return TubeSet(
+            name,
+            command.group_limit,
+            command.rate,
+            command.keep_ms,
+            command.retry,
+            command.failed_blocks_group,
+        )
 
-    def retry(self, command: RetryJobs, freed: list[str]) -> Outcome:
-        """Retry buried or dead jobs. In the walks, they have the same budget as kicks."""
-        name, found = command.tube, self.ordered(command.tube, "buried")
-        if command.dead_letter is not None:
-            dead = [j for j in self.jobs if (j.came_from, j.tube) == (name, command.dead_letter)]
-            found = [job for job in dead if job.state != "reserved"]
-        found = [job for job in found if command.only in {None, job.id}]
-        retried = found
-        if retried and name not in self.tubes and len(self.tubes) >= limits.TUBES_MAX:
-            return QueueFull("tubes", limits.TUBES_MAX)
-        for job in retried:
-            freed += self.unblocked(job)
-            if command.dead_letter is not None:
-                if job.key is not None and self.job_of(name, job.key):
-                    job.key = None
-                job.came_from, job.letter = None, job.former_letter
-                self.move(job, name)
-            job.kicks, job.recent_failures, job.deaths = job.kicks + 1, 0, 0
-            self.enqueue(job, 0)
-            freed.append(name)
-        return JobsRetried(name, len(retried), len(found) - len(retried))
+    def retry_or_purge(self, command: RetryJobs | PurgeTube, freed: list[str]) -> Outcome:
+        """Change the selected jobs. In the walks, one request covers all of them."""
+        name, is_retry = command.tube, isinstance(command, RetryJobs)
+        if command.ids is None:
+            states = (
+                [command.state] if command.state else ["failed", "retrying"] if is_retry else STATES
+            )
+            found = [job for state in states for job in self.ordered(name, state)]
+        else:
+            known = {job.id: job for job in self.ordered(name, *LISTED_STATES)}
+            if not command.state and (unknown := [id for id in command.ids if id not in known]):
+                return JobNotFound(unknown[0], name)
+            states = (
+                [command.state]
+                if command.state
+                else ["failed", *TIMED]
+                if is_retry
+                else LISTED_STATES
+            )
+            found = [
+                known[id]
+                for id in dict.fromkeys(command.ids)
+                if id in known and known[id].state in states
+            ]
+        for job in found:
+            if is_retry:
+                self.retry(job)
+                freed.append(name)
+            elif job in self.finished:
+                self.finished.remove(job)
+            else:
+                self.remove(job, freed)
+        return (JobsRetried if is_retry else TubePurged)(name, len(found), 0)
 
     def pause(self, command: PauseTube, freed: list[str]) -> Outcome:
         """Pause or resume a tube."""

@@ -1,4 +1,4 @@
-"""Jobs: order, reservations, keys, pauses, dead letters, limits."""
+"""Jobs: order, reservations, keys, pauses, failures, limits."""
 
 from __future__ import annotations
 
@@ -12,13 +12,11 @@ from coterie.api import limits
 from coterie.api.batch import Batch, Batched, BatchRefused
 from coterie.api.failures import Failure, LastError
 from coterie.api.jobs import (
-    BuryJob,
     CancelJob,
-    CancelKey,
     Cancelled,
-    DeadLetter,
     DeleteJob,
     DuplicateKey,
+    FailJob,
     JobDeleted,
     JobKicked,
     JobMoved,
@@ -39,6 +37,7 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJob,
     ReserveJobs,
+    Retry,
     ReturnJob,
     Touched,
     TouchJob,
@@ -272,7 +271,7 @@ class TestReservation:
         """No token is needed."""
         drive = Drive()
         job, token = held(drive)
-        drive.ask(BuryJob(job, token), put(delay_ms=10), put())
+        drive.ask(FailJob(job, token), put(delay_ms=10), put())
         for number in (1, 2, 3):
             assert drive.one(DeleteJob(number)) == JobDeleted(number, "mail")
 
@@ -294,7 +293,7 @@ class TestReservation:
         drive.ask(put(delay_ms=1000), PauseTube("mail", 10_000), now_ms=0)
         outcome = drive.one(ReserveJob(1))
         assert isinstance(outcome, OneReserved)
-        drive.one(BuryJob(1, outcome.reservation.token))
+        drive.one(FailJob(1, outcome.reservation.token))
         assert isinstance(drive.one(ReserveJob(1)), OneReserved)
         assert drive.one(ReserveJob(2)) == JobNotFound(2)
         drive.at(1000)
@@ -324,7 +323,7 @@ def held_commands(job: int, token: int) -> list[Command]:
     return [
         DeleteJob(job, token),
         ReleaseJob(job, token),
-        BuryJob(job, token),
+        FailJob(job, token),
         TouchJob(job, token),
         ReturnJob(job, token),
     ]
@@ -336,10 +335,10 @@ class TestBuried:
         drive = Drive()
         drive.ask(put(), put(), put(delay_ms=900), put(delay_ms=800), now_ms=0)
         first, second = taken(drive, limit=2)
-        drive.ask(BuryJob(second.job, second.token, 3), BuryJob(first.job, first.token))
+        drive.ask(FailJob(second.job, second.token, 3), FailJob(first.job, first.token))
         assert seen(drive, 2).priority == 3
         assert drive.one(KickTube("mail", 1)) == TubeKicked("mail", 1, 1)
-        assert (seen(drive, 2).state, seen(drive, 1).state) == ("ready", "buried")
+        assert (seen(drive, 2).state, seen(drive, 1).state) == ("ready", "failed")
         assert drive.one(KickTube("mail", 9)) == TubeKicked("mail", 1, 0)
         assert drive.one(KickTube("mail", 1)) == TubeKicked("mail", 1, 1)
         assert (seen(drive, 4).state, seen(drive, 3).state) == ("ready", "delayed")
@@ -352,7 +351,7 @@ class TestBuried:
         assert drive.one(KickJob(1)) == JobKicked(1, "mail", True)
         assert drive.one(KickJob(1)) == JobKicked(1, "mail", False)
         assert drive.one(KickJob(2)) == JobNotFound(2)
-        assert seen(drive, 1).kicks == 1
+        assert seen(drive, 1).manual_retries == 1
         assert drive.machine.next_deadline_ms() is None
 
     def test_kick_is_limited(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -409,43 +408,6 @@ class TestCancel:
 
 
 class TestDeadLetter:
-    def test_a_failed_job_moves_to_its_dead_letter_tube(self) -> None:
-        """With its history, but without its key."""
-        drive = Drive()
-        letter = DeadLetter("dead", 2)
-        drive.one(put(ttr_ms=1000, key="k", dead_letter=letter, delay_ms=0), now_ms=0)
-        for _ in range(2):
-            taken(drive)
-            drive.at(drive.machine.now_ms + 1000)
-        info = seen(drive, 1)
-        assert (info.tube, info.state, info.came_from) == ("dead", "ready", "mail")
-        assert (info.timeouts, info.key, info.dead_letter) == (2, "k", None)
-        assert event_types(drive) == ["timed_out", "dead_lettered"]
-        assert drive.machine.jobs.views.tube("mail", 0) is None
-        assert drive.ask(put(key="k"), CancelKey("dead", "k")) == [
-            JobPut(2, "mail", "ready"),
-            Cancelled(None, False, "gone", None),
-        ]
-        drive.at(drive.machine.now_ms)
-        (again,) = taken(drive, "dead")
-        assert again.attempt == 3
-
-    def test_a_job_is_buried_if_its_dead_letter_tube_is_full(
-        self, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        """After a kick, it moves at its next failure."""
-        monkeypatch.setattr(limits, "TUBES_MAX", 2)
-        drive = Drive()
-        job, _ = held(drive, dead_letter=DeadLetter("dead", 1), ttr_ms=1000)
-        drive.one(put("other"))
-        drive.at(1000)
-        assert (seen(drive, job).tube, seen(drive, job).state) == ("mail", "buried")
-        drive.one(KickJob(job))
-        taken(drive)
-        drive.one(DeleteJob(2))
-        drive.at(2000)
-        assert (seen(drive, job).tube, seen(drive, job).came_from) == ("dead", "mail")
-
     def test_only_failed_attempts_count(self) -> None:
         """For all ways in which a reservation can end."""
         drive = Drive()
@@ -458,19 +420,19 @@ class TestDeadLetter:
             ("expired", lambda *_: None),
         ):
             (session,) = drive.open(500)
-            drive.one(put(dead_letter=DeadLetter("dead", 1)))
+            drive.one(put(retry=Retry(1)))
             (job,) = taken(drive, session=session)
             drive.one(ends(job.job, job.token, session) or put("other"))
             drive.at(drive.machine.now_ms + 500)
             info = seen(drive, job.job)
-            ended[name] = (info.tube, info.attempts, info.failures)
+            ended[name] = (info.state, info.attempts, info.failures)
             drive.one(CancelJob(job.job))
         assert ended == {
-            "released": ("mail", 1, 0),
-            "failed": ("dead", 1, 1),
-            "returned": ("mail", 0, 0),
-            "closed": ("mail", 1, 0),
-            "expired": ("dead", 1, 1),
+            "released": ("ready", 1, 0),
+            "failed": ("failed", 1, 1),
+            "returned": ("ready", 0, 0),
+            "closed": ("ready", 1, 0),
+            "expired": ("failed", 1, 1),
         }
 
 
@@ -510,35 +472,36 @@ class TestFailures:
         taken(drive, session=session)
         drive.at(2_500)
         assert late == LastError(
-            "time_to_run_exceeded", "not finished within its time-to-run", None, 0
+            "time_to_run_exceeded",
+            "not finished within its time-to-run; its worker may have died",
+            None,
+            0,
         )
         assert seen(drive, 1).last_error == LastError(
             "session_expired", "the session of its worker expired", session, 0
         )
         assert seen(drive, 1).failures == 2
 
-    def test_failures_count_from_the_last_kick_or_move(self) -> None:
+    def test_failures_count_from_the_last_manual_retry(self) -> None:
         """The job still shows all of them, and its last error."""
         drive = Drive()
-        job, token = held(drive, dead_letter=DeadLetter("dead", 2))
-        drive.one(BuryJob(job, token, error=FAILURE, force=True))
+        job, token = held(drive, retry=Retry(2))
+        drive.one(FailJob(job, token, error=FAILURE, force=True))
         drive.one(KickJob(job))
         for failures in (0, 1):
             (again,) = taken(drive)
             assert again.failures == failures
             drive.one(ReleaseJob(job, again.token, delay_ms=0, error=FAILURE))
-        dead = drive.one(ReserveJob(job))
-        assert isinstance(dead, OneReserved)
-        assert (dead.reservation.tube, dead.reservation.failures) == ("dead", 0)
+        assert seen(drive, job).state == "failed"
         info = seen(drive, job)
         assert (info.failures, info.last_error) == (3, LastError(*astuple(FAILURE), 0))
 
     def test_a_buried_job_keeps_its_error(self) -> None:
         drive = Drive()
         job, token = held(drive)
-        drive.one(BuryJob(job, token, error=FAILURE))
+        drive.one(FailJob(job, token, error=FAILURE))
         info = seen(drive, job)
-        assert (info.tube, info.state, info.failures) == ("mail", "buried", 1)
+        assert (info.tube, info.state, info.failures) == ("mail", "failed", 1)
         assert info.last_error == LastError(*astuple(FAILURE), 0)
 
     def test_an_error_counts_for_the_size_of_its_job(self) -> None:
@@ -766,7 +729,6 @@ class TestLimits:
         [
             ReserveJobs(("mail", "a\nb")),
             ReserveJobs(("ä" * 101,)),
-            put(dead_letter=DeadLetter("\x7f", 1)),
             put("a\x00"),
         ],
     )
@@ -853,22 +815,22 @@ def test_blockers_are_earlier_waiters() -> None:
 
 
 def busy() -> Drive:
-    """Return a state machine with jobs in all states, waiters, a pause, and a dead letter."""
+    """Return a state machine with jobs in all states, waiters, and a pause."""
     drive = Drive()
     (session,) = drive.open(10_000, now_ms=0)
     drive.ask(
         put(key="k", priority=-3),
         put(delay_ms=500, by_due=True),
-        put("pics", dead_letter=DeadLetter("dead", 1)),
+        put("pics", retry=Retry(1)),
         put("pics"),
         put("pics"),
-        put("pics", key="moved", dead_letter=DeadLetter("dead", 1)),
+        put("pics", key="again"),
         PauseTube("mail", 700),
     )
     jobs = taken(drive, "pics", limit=4)
     drive.ask(
-        BuryJob(jobs[1].job, jobs[1].token),
-        BuryJob(jobs[2].job, jobs[2].token),
+        FailJob(jobs[1].job, jobs[1].token),
+        FailJob(jobs[2].job, jobs[2].token),
         ReleaseJob(jobs[3].job, jobs[3].token, error=FAILURE),
         ReserveJob(2, session),
         put(delay_ms=900),
@@ -889,7 +851,6 @@ def test_a_loaded_machine_has_the_same_jobs() -> None:
     assert loaded.next_deadline_ms() == drive.machine.next_deadline_ms()
     for views in (loaded.jobs.views, drive.machine.jobs.views):
         assert [info.tube for info in listed(views, 20)] == [
-            "dead",
             "idle",
             "mail",
             "pics",
@@ -927,17 +888,17 @@ def test_a_snapshot_while_many_jobs_are_due(
         ("tubes", 0, 0, "zzz"),
         ("tubes", 0, 1, 0),
         ("tubes", 0, 1, 2),
-        ("tubes", 2, 5, None),
-        ("tubes", 2, 6, None),
-        ("tubes", 2, 6, -5),
-        ("tubes", 3, 0, "other"),
+        ("tubes", 1, 5, None),
+        ("tubes", 1, 6, None),
+        ("tubes", 1, 6, -5),
+        ("tubes", 2, 0, "other"),
         ("jobs", 0, 0, 2),
         ("jobs", 0, 0, 0),
         ("jobs", 0, 1, "none"),
         ("jobs", 0, 2, "text"),
         ("jobs", 0, 7, 10),
         ("jobs", 0, 9, -(10**15)),
-        ("jobs", 0, 10, 4),
+        ("jobs", 0, 10, 5),
         ("jobs", 0, 10, 2),
         ("jobs", 0, 11, 5),
         ("jobs", 1, 10, 0),
@@ -955,7 +916,7 @@ def test_a_snapshot_while_many_jobs_are_due(
         ("tube places", 0, 0, []),
         ("tube places", 0, 0, ["none"]),
         ("tube places", 0, 0, ["idle", "idle"]),
-        ("tube places", 0, 0, ["dead"]),
+        ("tube places", 0, 0, ["zero"]),
         ("tube places", 0, 2, 0),
         ("tube places", 0, 3, 10**6),
         ("tube places", 0, 5, 0),
@@ -982,7 +943,7 @@ def test_missing_and_repeated_records_are_refused() -> None:
         if row[0] not in kinds:
             continue
         for number in range(len(row[1])):
-            if row[0] == "jobs" and number in {0, 3, 4, 6}:
+            if row[0] == "jobs" and number in {0, 3, 4, 5, 6}:
                 continue  # Some missing jobs cannot be detected, because no other record refers to them.
             less, more = copy.deepcopy(rows), copy.deepcopy(rows)
             del less[entry][1][number]

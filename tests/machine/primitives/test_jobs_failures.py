@@ -1,40 +1,51 @@
-"""Jobs: backoff, the limit of failures, suspects, turns of tubes, and the runs of schedules."""
+"""Jobs: backoff, the limit of failures, failed jobs, turns of tubes, and the runs of schedules."""
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 import pytest
 from msgspec.structs import replace
 
-from coterie.api.batch import Batch, Batched
+from coterie.api import limits
+from coterie.api.batch import Batch, Batched, BatchUnfit
 from coterie.api.jobs import (
-    BuryJob,
     CancelJob,
-    DeadLetter,
+    CancelKey,
     DeleteJob,
+    DuplicateKey,
+    FailJob,
     JobMoved,
     JobPut,
     KickJob,
-    PauseTube,
     PurgeTube,
     ReleaseJob,
     Reservation,
+    ReserveJob,
     ReserveJobs,
     Retry,
     RetryJobs,
     SetTube,
 )
-from coterie.api.tasks import ALLOW, BUFFER, SKIP, JobTemplate, RemoveTask, RunTask, TaskRan
+from coterie.api.tasks import (
+    ALLOW,
+    BUFFER,
+    SKIP,
+    JobTemplate,
+    PauseTask,
+    ReleaseTasks,
+    RemoveTask,
+    RunTask,
+    TaskRan,
+    Work,
+)
 from coterie.gateway.object_metrics import late_ms
+from coterie.machine import invariants
 from coterie.machine.machine import Machine
 from tests.machine.drive import Drive
 from tests.machine.primitives.test_jobs import FAILURE, MAIL, held, ids, put, reserved, seen, taken
 from tests.machine.primitives.test_tasks import WallDrive, every
 from tests.machine.snapshots import reloaded
-
-FAILED = DeadLetter("failed")
 
 
 @pytest.fixture
@@ -64,22 +75,22 @@ class TestRetries:
         for number, moved in enumerate(retried):
             least_ms = min(1_000 << number, 3_600_000)
             assert least_ms <= moved.ready_in_ms <= min(least_ms * 1.25, 3_600_000)
-        assert last.state == "buried"
+        assert last.state == "failed"
 
     def test_a_job_overrides_single_settings_of_its_tube(self, drive: Drive) -> None:
         drive.ask(SetTube("mail", retry=Retry(2, 500, 500)), put(retry=Retry(3)))
         moves = [fail(drive) for _ in range(3)]
         assert [(one.state, one.ready_in_ms) for one in moves] == [
-            ("delayed", 500),
-            ("delayed", 500),
-            ("buried", 0),
+            ("retrying", 500),
+            ("retrying", 500),
+            ("failed", 0),
         ]
 
     def test_a_new_limit_applies_to_jobs_that_exist(self, drive: Drive) -> None:
-        drive.one(put(dead_letter=FAILED))
+        drive.one(put())
         fail(drive)
         drive.one(SetTube("mail", retry=Retry(2)))
-        assert fail(drive) == JobMoved(1, "failed", "ready")
+        assert fail(drive) == JobMoved(1, "mail", "failed")
 
     def test_a_worker_can_choose_the_delay_and_later_is_no_failure(self, drive: Drive) -> None:
         job, token = held(drive, retry=Retry(2))
@@ -90,115 +101,100 @@ class TestRetries:
             assert drive.one(ReleaseJob(job, again.token, delay_ms=70)).ready_in_ms == 70
             after(drive, 70)
 
-    def test_a_job_that_fails_for_good_is_a_dead_letter_and_frees_its_group(
-        self, drive: Drive
-    ) -> None:
-        drive.one(SetTube("mail", 1))
-        job, token = held(drive, group="ann", dead_letter=DeadLetter("failed", 5))
-        drive.one(put(group="ann"))
-        assert drive.one(BuryJob(job, token, error=FAILURE)) == JobMoved(job, "failed", "ready")
-        assert ids(taken(drive)) == [2]
-
-    def test_the_workers_of_the_fronts_have_no_limit_and_bury_in_place(self, drive: Drive) -> None:
-        drive.ask(SetTube("mail", retry=Retry(2)), put(dead_letter=FAILED, ttr_ms=1_000))
+    def test_the_workers_of_the_fronts_have_no_limit(self, drive: Drive) -> None:
+        drive.ask(SetTube("mail", retry=Retry(2)), put(ttr_ms=1_000))
         for _ in range(30):
             assert ids(taken(drive, is_front=True)) == [1]
             after(drive, 1_000)
         (job,) = taken(drive, is_front=True)
-        assert drive.one(BuryJob(1, job.token, error=FAILURE)) == JobMoved(1, "mail", "buried")
+        assert drive.one(FailJob(1, job.token, error=FAILURE)) == JobMoved(1, "mail", "failed")
 
 
-class TestSuspects:
-    @pytest.mark.parametrize("limit", [1, 2, 3, 5])
-    @pytest.mark.parametrize("killers", [{1}, {8}, {2, 7, 13}, set(range(1, 19, 2))])
-    @pytest.mark.parametrize("concurrency", [4, 18])
-    def test_only_the_jobs_that_kill_their_workers_are_given_up(
-        self, drive: Drive, limit: int, killers: set[int], concurrency: int
-    ) -> None:
-        drive.ask(SetTube("mail", retry=Retry(limit)), *[put(ttr_ms=5_000)] * 18)
-        done: list[int] = []
-        for start in range(100):
-            worker = {"limit": concurrency, "worker": f"w{start}"}
-            while (jobs := taken(drive, **worker)) and killers.isdisjoint(ids(jobs)):
-                drive.ask(*(DeleteJob(job.job, job.token) for job in jobs))
-                done += ids(jobs)
-            drive.at(drive.machine.now_ms + 2_000)
-        assert set(done) == set(range(1, 19)) - killers
-        for job in map(partial(seen, drive), killers):
-            assert (job.state, job.attempts in {limit, limit + 1}) == ("buried", True)
-
-    def test_one_death_does_not_slow_the_next_worker(self, drive: Drive) -> None:
-        drive.ask(*[put(ttr_ms=1_000)] * 8)
-        taken(drive, limit=8, worker="first")
-        after(drive, 1_000)
-        assert len(taken(drive, limit=8, worker="second")) == 8
-
-    def suspect(self, drive: Drive) -> Reservation:
-        """Make job 2 a suspect, while the worker "busy" has job 1 and waits for more."""
-        drive.ask(put(), put(ttr_ms=1_000, retry=Retry(2)))
-        (own,) = taken(drive, worker="busy")
-        taken(drive, worker="dead")
-        drive.one(ReserveJobs(("mail", "other"), limit=9, wait_ms=60_000, worker="busy"))
-        return own
-
-    def test_a_busy_worker_becomes_idle_for_a_suspect_and_others_continue(
-        self, drive: Drive
-    ) -> None:
-        own = self.suspect(drive)
-        drive.one(put("third"))
-        taken(drive, "third", worker="third")
-        after(drive, 1_000)
-        assert len(drive.ask(put(), put("other"))) == 2
-        assert ids(taken(drive, worker="third")) == [4]
-        after(drive, 1)
-        (alone,) = reserved(drive.ask(DeleteJob(1, own.token))[-1])
-        drive.one(ReserveJobs(("other",), wait_ms=60_000, worker="busy"))
-        after(drive, 1)
-        assert (alone.job, ids(list(reserved(drive.ask(DeleteJob(2, alone.token))[-1])))) == (
-            2,
-            [5],
+class TestFailedJobs:
+    def test_the_tube_decides_whether_a_failed_job_blocks_its_group(self, drive: Drive) -> None:
+        drive.one(SetTube("mail", 1))
+        job, token = held(drive, group="ann")
+        drive.ask(
+            put(group="ann"),
+            put(group="ann"),
+            FailJob(job, token),
+            ReserveJobs(MAIL, wait_ms=9_000),
         )
+        after(drive, 1)
+        assert seen(drive, 2).blocked_by == job
+        (second,) = reserved(drive.ask(SetTube("mail", 1, failed_blocks_group=False))[-1])
+        drive.one(RetryJobs("mail"))
+        assert (second.job, taken(drive)) == (2, [])
+        drive.one(DeleteJob(2, second.token))
+        assert ids(taken(drive, limit=9)) == [job]
 
-    def test_an_idle_worker_gets_a_suspect_before_a_busy_one(self, drive: Drive) -> None:
-        self.suspect(drive)
-        drive.one(ReserveJobs(MAIL, wait_ms=60_000, worker="idle"))
-        after(drive, 1_000)
-        assert seen(drive, 2).worker == "idle"
-
-    def test_any_worker_that_becomes_idle_gets_a_deferred_suspect_first(self, drive: Drive) -> None:
-        self.suspect(drive)
-        after(drive, 1_000)
-        drive.one(put(priority=-1))
-        assert ids(taken(drive, limit=9, worker="new")) == [2]
-        assert seen(drive, 3).worker == "busy"
-
-    def test_a_worker_that_never_becomes_idle_is_blocked_for_a_limited_time(
-        self, drive: Drive
+    @pytest.mark.parametrize("again", [RetryJobs("mail"), KickJob(1), ReserveJob(1)])
+    @pytest.mark.parametrize("is_taken", [False, True])
+    def test_it_frees_its_key_and_gets_it_back_unless_another_job_has_it(
+        self, drive: Drive, again: Any, is_taken: bool
     ) -> None:
-        """Its job may be waiting for one of another tube."""
-        self.suspect(drive)
-        after(drive, 1_000)
-        drive.one(put("other"))
-        after(drive, 30_000)
-        assert [seen(drive, id).worker for id in (1, 2, 3)] == ["busy"] * 3
+        drive.one(FailJob(*held(drive, key="k")))
+        after(drive, 1)
+        assert drive.one(put(key="k" if is_taken else "other")) == JobPut(2, "mail", "ready")
+        drive.one(again)
+        refusal = drive.one(put(key="k"))
+        assert isinstance(refusal, DuplicateKey)
+        assert (seen(drive, 1).key, refusal.job) == ((None, 2) if is_taken else ("k", 1))
 
-    def test_an_idle_worker_continues_while_its_suspect_cannot_run(self, drive: Drive) -> None:
-        own = self.suspect(drive)
-        after(drive, 1_000)
-        drive.ask(PauseTube("mail", 20_000), put("other"), put("other"))
-        assert ids(list(reserved(drive.ask(DeleteJob(1, own.token))[-1]))) == [3, 4]
+    def test_a_replacement_ends_it_and_frees_its_group(self, drive: Drive) -> None:
+        drive.ask(SetTube("mail", 1), FailJob(*held(drive, key="k", group="ann")))
+        fixed = put(key="k", group="ann", replace=True)
+        for other in put(key="k"), CancelJob(1):
+            assert isinstance(drive.one(Batch((fixed, other), atomic=True)), BatchUnfit)
+        drive.one(fixed)
+        assert ids(taken(drive)) == [*drive.machine.jobs.store.jobs] == [2]
 
-    def test_a_clean_attempt_ends_the_suspicion(self, drive: Drive) -> None:
-        self.suspect(drive)
-        after(drive, 1_000)
-        (job,) = taken(drive, worker="new")
-        assert ids(list(reserved(drive.ask(ReleaseJob(job.job, job.token))[-1]))) == [2]
+    def test_a_key_finds_the_live_job_or_else_the_newest_one(self, drive: Drive) -> None:
+        for id, end in enumerate((FailJob, DeleteJob, FailJob), 1):
+            drive.one(end(*held(drive, key="k", keep_ms=1_000)))
+            after(drive, 1)
+            assert drive.machine.jobs.views.id_of("mail", "k") == id
+        drive.one(RetryJobs("mail", ids=(1,)))
+        assert drive.machine.jobs.views.id_of("mail", "k") == 1
+        assert [drive.one(CancelKey("mail", "k")).job for _ in range(3)] == [1, 3, None]
 
-    def test_a_worker_continues_if_its_suspect_is_cancelled(self, drive: Drive) -> None:
-        self.suspect(drive)
-        after(drive, 1_000)
-        drive.one(put("other"))
-        assert ids(list(reserved(drive.ask(CancelJob(2))[-1]))) == [3]
+
+class TestHealth:
+    def attempts(self, drive: Drive, rounds: int, failing: int, succeeding: int = 0) -> bool:
+        """Let the same jobs fail in each round, an hour apart, and others succeed. Return `failing` of the tube."""
+        drive.ask(*[put()] * failing)
+        for _ in range(rounds):
+            after(drive, 3_600_000)
+            drive.ask(
+                *(ReleaseJob(job.job, job.token, error=FAILURE) for job in taken(drive, limit=99))
+            )
+            for _ in range(succeeding):
+                drive.one(DeleteJob(*held(drive)))
+        after(drive, 0)
+        return drive.machine.jobs.views.view("mail", 0).failing
+
+    @pytest.mark.parametrize(
+        ("rounds", "failing", "succeeding", "expected"),
+        [
+            pytest.param(6, 50, 0, True, id="a bad deployment"),
+            pytest.param(1, 10, 5, True, id="most first attempts"),
+            pytest.param(5, 10, 40, True, id="one kind of job among many"),
+            pytest.param(20, 1, 0, False, id="a single job"),
+            pytest.param(2, 3, 0, False, id="a short hiccup"),
+            pytest.param(2, 10, 40, False, id="a flaky service"),
+        ],
+    )
+    def test_a_tube_is_failing(
+        self, drive: Drive, rounds: int, failing: int, succeeding: int, expected: bool
+    ) -> None:
+        assert self.attempts(drive, rounds, failing, succeeding) is expected
+
+    def test_it_ends_when_the_jobs_are_done(self, drive: Drive) -> None:
+        drive.one(put(delay_ms=10**9))
+        assert self.attempts(drive, 6, 5)
+        after(drive, 3_600_000)
+        drive.ask(*(DeleteJob(job.job, job.token) for job in taken(drive, limit=9)))
+        assert not drive.machine.jobs.views.view("mail", 0).failing
 
 
 class TestTurns:
@@ -206,6 +202,14 @@ class TestTurns:
         drive.ask(*[put("big")] * 4, put("small"), put("small"), put("big", priority=-1))
         order = [job.job for _ in range(7) for job in taken(drive, "big", "small")]
         assert order == [7, 5, 1, 6, 2, 3, 4]
+
+    def test_many_due_jobs_do_not_delay_the_timers_of_other_tubes(self, drive: Drive) -> None:
+        for _ in range(30):
+            drive.ask(*[put("big", delay_ms=1_000)] * 100)
+        other = drive.one(put("small", delay_ms=1_005)).job
+        after(drive, 1_000)
+        after(drive, 10)
+        assert (seen(drive, other).state, seen(drive, other - 1_000).state) == ("ready", "delayed")
 
     def test_the_fronts_get_the_oldest_job(self, drive: Drive) -> None:
         drive.ask(put("big"), put("big"), put("small"))
@@ -229,7 +233,7 @@ class TestTurns:
         job, token = held(drive, group="ann")
         drive.ask(put(group="ann"), put(group="bob"))
         assert [seen(drive, id).blocked_by for id in (1, 2, 3)] == [None, job, None]
-        drive.one(BuryJob(job, token))
+        drive.one(FailJob(job, token))
         assert seen(drive, 2).blocked_by == job
         drive.one(CancelJob(job))
         assert seen(drive, 2).blocked_by is None
@@ -262,14 +266,13 @@ class TestSchedules:
         assert last_run is not None
         assert (last_run.result, last_run.worker) == ("finished", "w")
 
-    @pytest.mark.parametrize("letter", [None, FAILED])
     def test_a_job_that_is_given_up_is_a_failed_run_and_blocks_no_later_one(
-        self, drive: WallDrive, letter: DeadLetter | None
+        self, drive: WallDrive
     ) -> None:
         drive.one(SetTube("mail", 1))
-        self.schedule(drive, key="k", group="g", dead_letter=letter)
+        self.schedule(drive, key="k", group="g")
         (job,) = self.slots(drive)
-        drive.one(BuryJob(job.job, job.token, error=FAILURE))
+        drive.one(FailJob(job.job, job.token, error=FAILURE))
         task = drive.task()
         assert (task.state, task.failures, drive.machine.tasks.runs.failed) == ("failed", 1, 1)
         assert task.last_error is not None
@@ -285,31 +288,27 @@ class TestSchedules:
         drive.one(replace(command, tasks=(replace(command.tasks[0], max_failures=2),)))
         (job,) = self.slots(drive)
         drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
-        assert (self.slots(drive), drive.task().state) == ([], "delayed")
+        assert drive.task().state == "delayed"
         assert drive.one(RunTask("p", "a")) == TaskRan("p", "a", "started")
-        assert fail(drive).state == "buried"
+        assert fail(drive).state == "failed"
         # Neither creates a run for the runners of the pool.
         drive.ask(command, RunTask("p", "a"))
         assert [run.job for run in drive.task().runs] == [2]
 
-    @pytest.mark.parametrize("letter", [None, FAILED])
-    def test_a_job_that_an_operator_retries_is_a_run_again(
-        self, drive: WallDrive, letter: DeadLetter | None
-    ) -> None:
-        self.schedule(drive, dead_letter=letter)
+    def test_a_job_that_an_operator_retries_is_a_run_again(self, drive: WallDrive) -> None:
+        self.schedule(drive)
         (job,) = self.slots(drive)
-        drive.one(BuryJob(job.job, job.token, error=FAILURE))
-        drive.one(RetryJobs("mail", "failed") if letter else KickJob(job.job))
+        drive.one(FailJob(job.job, job.token, error=FAILURE))
+        drive.one(RetryJobs("mail"))
         (again,) = self.slots(drive)
         assert (again.job, drive.task().skipped) == (job.job, 1)
 
-    @pytest.mark.parametrize("letter", [None, FAILED])
-    def test_retried_runs_do_not_overlap(self, drive: WallDrive, letter: DeadLetter | None) -> None:
-        self.schedule(drive, dead_letter=letter)
+    def test_retried_runs_do_not_overlap(self, drive: WallDrive) -> None:
+        self.schedule(drive)
         for _ in range(4):
             (job,) = self.slots(drive)
-            drive.one(BuryJob(job.job, job.token, error=FAILURE))
-        drive.one(RetryJobs("mail", letter and letter.tube))
+            drive.one(FailJob(job.job, job.token, error=FAILURE))
+        drive.one(RetryJobs("mail"))
         for id in range(1, 5):
             (job,) = self.slots(drive)
             assert job.job == id
@@ -320,22 +319,85 @@ class TestSchedules:
         drive.one(SetTube("mail", 1))
         self.schedule(drive, group="g")
         (job,) = self.slots(drive)
-        drive.ask(BuryJob(job.job, job.token), RunTask("p", "a"), KickJob(job.job))
+        drive.ask(FailJob(job.job, job.token), RunTask("p", "a"), KickJob(job.job))
         (current,) = taken(drive, limit=9)
         drive.one(DeleteJob(current.job, current.token))
         assert (current.job, ids(taken(drive))) == (2, [1])
 
-    def test_a_run_whose_job_is_refused_has_failed(self, drive: WallDrive) -> None:
+    def test_a_run_whose_job_is_refused_has_failed(
+        self, drive: WallDrive, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        monkeypatch.setattr(limits, "JOBS_MAX", 1)
         job, token = held(drive, key="k")
         self.schedule(drive, key="k")
         assert (self.slots(drive), drive.task().state) == ([], "scheduled")
-        drive.one(BuryJob(job, token))
+        drive.one(FailJob(job, token))
         assert (self.slots(drive, 2), drive.task().state) == ([], "failed")
         error = drive.task().last_error
-        assert (error.type, "has the same key" in error.message) == ("duplicate_key", True)
-        assert "same key" not in str([*drive.machine.dump()]), "a stored text could never change"
+        assert (error.type, "limit of jobs" in error.message) == ("queue_full", True)
+        assert "limit of" not in str([*drive.machine.dump()]), "a stored text could never change"
         drive.one(CancelJob(job))
         assert (ids(self.slots(drive)), drive.machine.tasks.runs.failed) == ([2], 0)
+
+    @pytest.mark.parametrize(("overlap", "expected"), [(SKIP, [1]), (BUFFER, [1]), (ALLOW, [1, 2])])
+    def test_a_slot_ends_the_backoff_and_then_follows_overlap(
+        self, drive: WallDrive, overlap: int, expected: list[int]
+    ) -> None:
+        self.schedule(drive, overlap, retry=Retry(delay_ms=3_600_000))
+        (job,) = self.slots(drive)
+        drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
+        assert ids(self.slots(drive)) == expected
+        assert (drive.task().buffered_slot_ms is not None) == (overlap == BUFFER)
+
+    def test_a_slot_does_not_end_a_delay_without_an_error(self, drive: WallDrive) -> None:
+        self.schedule(drive)
+        for error in FAILURE, None:
+            (job,) = self.slots(drive)
+            drive.one(ReleaseJob(job.job, job.token, delay_ms=3_600_000, error=error))
+        assert self.slots(drive) == []
+
+    def test_a_slot_ends_the_backoff_of_a_runner_but_no_other_delay(self, drive: WallDrive) -> None:
+        (session,) = drive.open(10**9)
+        drive.one(every())
+        for error in FAILURE, FAILURE, FAILURE, None:
+            self.slots(drive)
+            (run,) = drive.one(Work(session, "p")).tasks
+            drive.one(ReleaseTasks(session, "p", (("a", run.token),), 3_600_000, error))
+        self.slots(drive)
+        assert (drive.task().state, [*drive.machine.tasks.pools["p"].failing]) == ("delayed", ["a"])
+
+    @pytest.mark.parametrize("end", [None, PauseTask("p", "a", True), RemoveTask("p", "a")])
+    def test_a_schedule_is_failing_from_the_third_failure_in_a_row(
+        self, drive: WallDrive, end: Any
+    ) -> None:
+        self.schedule(drive, retry=Retry(2))
+        for _ in range(3):
+            assert not drive.machine.tasks.pools["p"].failing
+            (job,) = self.slots(drive)
+            drive.one(ReleaseJob(job.job, job.token, error=FAILURE))
+        (job,) = self.slots(drive)
+        pool = drive.machine.tasks.pools["p"]
+        assert [*pool.failing] == ["a"]
+        drive.one(end or DeleteJob(job.job, job.token))
+        assert not pool.failing
+
+    def test_a_schedule_keeps_its_newest_ten_failed_jobs(self, drive: WallDrive) -> None:
+        drive.ask(SetTube("mail", 1), FailJob(*held(drive)))
+        self.schedule(drive, key="k", group="g")
+        for _ in range(13):
+            (job,) = self.slots(drive)
+            drive.one(FailJob(job.job, job.token, error=FAILURE))
+        assert [*drive.machine.jobs.store.jobs] == [1, *range(5, 15)]
+        (job,) = self.slots(drive)
+        batched = drive.one(Batch((FailJob(job.job, job.token), CancelJob(5)), atomic=True))
+        assert batched.outcomes[1].cancelled
+
+    def test_a_job_can_be_given_up_with_an_error_before_its_first_attempt(
+        self, drive: WallDrive
+    ) -> None:
+        self.schedule(drive)
+        drive.ask(RunTask("p", "a"), FailJob(1, 0, error=FAILURE, force=True))
+        assert (drive.task().state, invariants.summary(drive.machine)) == ("failed", [])
 
     @pytest.mark.parametrize("end", [CancelJob(1), DeleteJob(1), PurgeTube("mail")])
     def test_a_job_that_is_removed_ends_its_run(self, drive: WallDrive, end: Any) -> None:

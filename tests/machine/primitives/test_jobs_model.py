@@ -6,6 +6,7 @@ A failing walk prints its number; `--seed N` shifts all walks to other ones.
 from __future__ import annotations
 
 import random
+from collections import Counter
 from typing import Any
 
 import pytest
@@ -14,13 +15,13 @@ from msgspec.structs import replace
 from coterie.api import limits
 from coterie.api.failures import Failure
 from coterie.api.jobs import (
+    LISTED_STATES,
     STATES,
-    BuryJob,
     CancelJob,
     CancelKey,
     Cancelled,
-    DeadLetter,
     DeleteJob,
+    FailJob,
     JobDeleted,
     JobPut,
     KeepTubes,
@@ -57,7 +58,7 @@ from tests.walks import mostly_long, scaled, walk_rng
 
 WALKS = range(scaled(12))
 ENTRIES = 100
-TUBES = ("mail", "pics", "dead")
+TUBES = ("mail", "pics", "logs")
 KEYS = ("k1", "k2", "3", "9", "10", "12")
 PRIORITIES = (0, 0, 0, -3, 5, 2000)
 DELAYS_MS = (0, 0, 0, 3, 20, 80)
@@ -105,16 +106,27 @@ class Walk:
         if (draw := rng.random()) < 0.06:
             rate = Rate(rng.choice((1, 2, 3)), rng.choice((10, 30))) if rng.random() < 0.4 else None
             limit, keep_ms = rng.choice((None, 1, 1, 2)), rng.choice((0, 0, 50))
-            return SetTube(rng.choice(TUBES), limit, rate, keep_ms, retry=self.retry())
+            return SetTube(
+                rng.choice(TUBES),
+                limit,
+                rate,
+                keep_ms,
+                retry=self.retry(),
+                failed_blocks_group=rng.random() < 0.6,
+            )
         if draw < 0.1:
-            only = rng.choice((None, rng.choice(self.jobs[-8:])))
-            return RetryJobs(rng.choice(TUBES), rng.choice((None, "dead", "dead")), only)
+            ids = rng.choice((None, tuple(rng.choices(self.jobs[-8:], k=rng.randrange(4)))))
+            if rng.random() < 0.3:
+                return PurgeTube(rng.choice(TUBES), rng.choice((None, None, *LISTED_STATES)), ids)
+            return RetryJobs(
+                rng.choice(TUBES), rng.choice((None, None, "failed", "retrying", "delayed")), ids
+            )
         match command:
             case PutJob():
                 group, keep_ms = rng.choice((None, "a", "a", "b")), rng.choice((None, 0, 20, 300))
                 command = replace(command, name=rng.choice((None, "send")), retry=self.retry())
-                if rng.random() < 0.1:
-                    command = replace(command, dead_letter=DeadLetter("dead"))
+                # Only clients of goyaad order by due time, and they have no groups.
+                command = replace(command, by_due=command.by_due and not group)
                 return replace(command, group=group, keep_ms=keep_ms, replace=rng.random() < 0.5)
             case ReserveJobs() | ReserveJob():
                 return replace(command, is_front=rng.random() < 0.2)
@@ -122,9 +134,9 @@ class Walk:
                 return replace(command, delay_ms=None, counts_downtime=False)
             case DeleteJob():
                 return replace(command, result=rng.choice((None, b"ok")), is_text=True)
-            case BuryJob() if rng.random() < 0.5:
+            case FailJob() if rng.random() < 0.5:
                 return replace(command, job=rng.choice(self.jobs[-8:]), token=0, force=True)
-            case ReleaseJob() | BuryJob():
+            case ReleaseJob() | FailJob():
                 return replace(command, traceback=rng.choice((None, "line 7")))
         return command
 
@@ -165,7 +177,7 @@ class Walk:
                     job, max(0, token), priority, rng.choice(DELAYS_MS), error, **self.date()
                 ),
                 ReleaseJob(job, max(0, token)),
-                BuryJob(job, max(0, token), priority, error),
+                FailJob(job, max(0, token), priority, error),
                 TouchJob(job, max(0, token)),
                 ReturnJob(job, max(0, token)),
                 KickJob(some),
@@ -195,7 +207,6 @@ class Walk:
 
     def put(self) -> PutJob:
         rng = self.rng
-        letter = DeadLetter("dead", rng.choice((1, 2)))
         return PutJob(
             rng.choice(TUBES),
             b"x" * rng.choice((0, 1, 10, 70)),
@@ -204,7 +215,6 @@ class Walk:
             rng.choice(DELAYS_MS),
             rng.choice(TTRS_MS),
             rng.choice((None, None, None, *KEYS)),
-            letter if rng.random() < 0.3 else None,
             rng.random() < 0.2,
             rng.choice((0, 0, 5, 10_000)),
             rng.random() < 0.5,
@@ -289,12 +299,16 @@ def look_the_same(machine: Machine, model: JobModel) -> None:
     seen = 0
     for name in names:
         for state in STATES:
-            found = views.jobs(name, state, now_ms, limit=100)
+            found = views.jobs(name, [state], now_ms, limit=100)
             line = model.ordered(name, state)
             assert found == [
                 model.job_info(job, info.entry) for job, info in zip(line, found, strict=True)
             ]
             seen += len(found)
+        failing = model.ordered(name, "failed", "retrying")
+        assert {
+            (one.name, one.error): one.count for one in views.failures(name, 100).failures
+        } == Counter((job.name or "", job.error.type if job.error else "") for job in failing)
     assert seen == len(machine.jobs) == len(model.jobs)
     finished = [views.finished(id, now_ms) for id in machine.jobs.store.finished.by_id]
     assert finished == [model.job_info(job, -job.id) for job in model.finished]
@@ -404,7 +418,7 @@ class Invariants:
                 self.live[one.job] = 0
             if isinstance(command, (ReleaseJob, KickJob)) and hasattr(outcome, "state"):
                 delay_ms = _least_ms(command) if isinstance(command, ReleaseJob) else 0
-                if outcome.state == "delayed":
+                if outcome.state in {"delayed", "retrying"}:
                     self.live[command.job] = now_ms + delay_ms
             if type(outcome).__name__ in {"JobKicked", "TubeKicked"}:
                 # A kick ends the delay.
@@ -414,7 +428,7 @@ class Invariants:
             info.job
             for tube in listed(machine.jobs.views, now_ms)
             for state in STATES
-            for info in machine.jobs.views.jobs(tube.tube, state, now_ms, limit=1000)
+            for info in machine.jobs.views.jobs(tube.tube, [state], now_ms, limit=1000)
         ]
         assert len(found) == len(self.live) - purged
         self.live = {job: self.live[job] for job in sorted(found)}

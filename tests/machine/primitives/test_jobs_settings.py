@@ -10,13 +10,11 @@ from msgspec.structs import replace
 from coterie.api.access import SetRole, SetToken
 from coterie.api.batch import Batch, Batched, BatchUnfit
 from coterie.api.jobs import (
-    BuryJob,
     CancelJob,
-    DeadLetter,
     DeleteJob,
+    FailJob,
     JobNotFound,
     JobPut,
-    JobsRetried,
     KickJob,
     PutJob,
     Rate,
@@ -63,16 +61,10 @@ class TestGroups:
         assert taken(drive) == []
         drive.at(500)
         (again,) = taken(drive, limit=9)
-        drive.one(BuryJob(again.job, again.token))
+        drive.one(FailJob(again.job, again.token))
         assert (again.job, taken(drive)) == (job, [])
         drive.one(ReserveJobs(MAIL, wait_ms=100))
         assert reserved(drive.ask(CancelJob(job))[-1])[0].job == 2
-
-    def test_a_dead_job_does_not_block_its_group(self, drive: Drive) -> None:
-        drive.one(SetTube("mail", 1))
-        job, token = held(drive, group="a", dead_letter=DeadLetter("failed", 1))
-        drive.ask(put(group="a"), ReleaseJob(job, token, error=FAILURE))
-        assert ids(taken(drive)) == [2]
 
     def test_a_reserve_looks_at_no_other_jobs_or_groups(self, drive: Drive) -> None:
         """Those of a large group, and blocked groups, are removed here: using one would raise an error."""
@@ -123,7 +115,7 @@ class TestReplace:
     def test_a_reserved_job_continues_and_the_new_one_stays(self, drive: Drive) -> None:
         job, token = held(drive, key="k")
         drive.ask(put(key="k", replace=True), DeleteJob(job, token))
-        assert drive.machine.jobs.views.job_of("mail", "k", 0) == seen(drive, 2)
+        assert drive.machine.jobs.views.id_of("mail", "k") == 2
 
     def test_an_atomic_batch_cannot_also_change_the_old_job(self, drive: Drive) -> None:
         drive.one(put(key="k"))
@@ -163,35 +155,13 @@ class TestFinishedJobs:
         assert drive.machine.core.accounts.total == drive.machine.jobs.store.finished.bytes
 
 
-def test_a_dead_job_returns_with_its_id_its_key_and_its_rule(drive: Drive) -> None:
-    letter = DeadLetter("failed", 1)
-    job, token = held(drive, key="k", dead_letter=letter)
-    drive.ask(ReleaseJob(job, token, error=FAILURE), put("failed"))
-    assert drive.one(RetryJobs("other", "failed")) == JobsRetried("other", 0, 0)
-    assert drive.one(RetryJobs("mail", "failed")) == JobsRetried("mail", 1, 0)
-    (again,) = taken(drive, limit=9)
-    assert (again.job, again.key, again.dead_letter, again.failures) == (job, "k", letter, 0)
-
-
-@pytest.mark.parametrize("letter", [None, DeadLetter("failed", 1)])
-def test_only_one_job_is_retried(drive: Drive, letter: DeadLetter | None) -> None:
-    jobs = [held(drive, dead_letter=letter) for _ in range(3)]
-    for job, token in jobs:
-        drive.one((ReleaseJob if letter else BuryJob)(job, token, error=FAILURE))
-    source, second = letter and letter.tube, jobs[1][0]
-    assert drive.one(RetryJobs("other", source, second)) == JobsRetried("other", 0, 0)
-    for count in (1, 0):
-        assert drive.one(RetryJobs("mail", source, second)) == JobsRetried("mail", count, 0)
-    assert [one.job for one in taken(drive, limit=9)] == [second]
-
-
 def test_earlier_attempts_and_delays_are_not_a_backlog(drive: Drive) -> None:
     def behind_ms() -> int | None:
         view = drive.machine.jobs.views.tube("mail", drive.machine.now_ms)
         return view and view.oldest_ready_ms
 
     job, token = held(drive)
-    drive.ask(BuryJob(job, token), PutJob("mail", b"", delay_ms=500))
+    drive.ask(FailJob(job, token), PutJob("mail", b"", delay_ms=500))
     drive.at(drive.machine.now_ms + 700)
     assert behind_ms() == 200
     # The retry has the smallest id, and must not hide the job that has waited longer.
@@ -211,7 +181,7 @@ class TestSchedules:
         )
         drive.principal = "bob"
         used = drive.machine.core.accounts.of("ann").total
-        drive.one(SetRole("reader", (), memory_limit=used + 2_700))  # A tube and one job.
+        drive.one(SetRole("reader", (), memory_limit=used + 3_150))  # A tube and one job.
         outcomes = drive.ask(RunTask("p", "a"), RunTask("p", "a"))
         assert outcomes == [TaskRan("p", "a", "started"), TaskRan("p", "a", "skipped")]
         assert drive.machine.core.accounts.of("ann").numbers["jobs"] == 1

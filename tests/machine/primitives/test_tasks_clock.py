@@ -8,13 +8,16 @@ from coterie.api.tasks import (
     BUFFER,
     SKIP,
     FinishTasks,
+    NewTask,
     PauseTask,
+    PutTasks,
     RunTask,
     SlotSet,
     SlotVoid,
     TaskRan,
 )
 from coterie.node import schedules
+from tests.machine.drive import set_steps
 from tests.machine.primitives.test_tasks import WallDrive, every, scheduled
 
 NOW = 1_767_225_600_000
@@ -66,6 +69,23 @@ class TestWrongClocks:
         assert cluster.task().fired == 2
         cluster.pass_time(at_ms + 3_000, 60)
         assert cluster.task().fired == 3
+
+    def test_a_slot_can_arrive_before_its_schedule_has_followed_the_clock(
+        self, monkeypatch: pytest.MonkeyPatch
+    ) -> None:
+        """One entry does not have the steps for all schedules."""
+        cluster = Cluster()
+        cluster.wall_ms, schedule = (
+            NOW + HOUR,
+            every(SKIP, 60_000, every_ms=60_000).tasks[0].schedule,
+        )
+        cluster.one(PutTasks("p", tuple(NewTask(id, schedule=schedule) for id in "abcdefgh")))
+        cluster.wall_ms = NOW
+        with monkeypatch.context() as patch:
+            set_steps(patch, 1)
+            cluster.ask(schedules.answer(cluster.machine.tasks.slot_requests()[0], NOW))
+        cluster.pass_time(NOW, 150)
+        assert cluster.task().fired == 2
 
     def test_schedules_continue_after_a_late_correction_of_the_clock(self) -> None:
         """It was an hour ahead all the time."""

@@ -29,7 +29,7 @@ export interface Job<Body = unknown> extends Held {
   readonly group: string | null;
   /** Counts from 1. */
   readonly attempt: number;
-  /** The number of earlier attempts that have failed. */
+  /** The number of earlier attempts that have failed, and count towards `maxFailures`. */
   readonly failures: number;
   /** The job is given up after this many failures; 0 means no limit. */
   readonly maxFailures: number;
@@ -97,7 +97,11 @@ export async function work<Body>(
         maxFailures,
       });
       const outcome = await attempts.run(loop, hold, handler, job);
-      if (outcome.is === "failed") connection.report(`${subject} has failed`, outcome.error);
+      if (outcome.is === "failed") {
+        const isLast =
+          outcome.error instanceof PermanentError || (maxFailures > 0 && failures + 1 >= maxFailures);
+        connection.report(`${subject} ${isLast ? "has failed" : "is retrying"}`, outcome.error);
+      }
       end = endOf(reservation, outcome);
       detailed = detailedEndOf(reservation, outcome);
     }
@@ -134,7 +138,7 @@ export async function work<Body>(
     if (outcome.is === "done") return operation("deleteJob", { job, token });
     if (outcome.is === "postponed") return operation("releaseJob", { job, token, delay: outcome.delay });
     const request = { job, token, error: attemptError(outcome.error, worker), traceback };
-    return operation(outcome.error instanceof PermanentError ? "buryJob" : "releaseJob", request);
+    return operation(outcome.error instanceof PermanentError ? "failJob" : "releaseJob", request);
   }
 
   /** Return the end with the result of a kept job, or with the traceback of a failure. */

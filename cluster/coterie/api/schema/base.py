@@ -296,8 +296,7 @@ _SETTING_PROBLEMS = {
     "needs_cron": "requires cron; an interval has no time zone",
     "needs_every": "requires every; a cron expression has no start",
     "new_job": "is missing; a task that has no job yet requires it",
-    "same_tube": "is the tube of the job; use another one",
-    "job_of_other_principal": "was set by another principal; name its tube, and its dead_letter if it has one",
+    "job_of_other_principal": "was set by another principal; name its tube",
 }
 """The texts of `InvalidSetting.problem`. Outcomes are replicated, so they contain only the code."""
 

@@ -263,7 +263,7 @@ class Bench:
                 "tubes"
             ]
             for tube in tubes:
-                listing = operations.list_jobs(tube["tube"], limit=1_000)
+                listing = operations.list_jobs(tube["tube"], state="ready", limit=1_000)
                 while jobs := (await client.call(listing)).body["jobs"]:
                     for job in jobs:
                         await client.call(operations.cancel_job(job["job"]))

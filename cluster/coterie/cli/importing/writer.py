@@ -177,4 +177,4 @@ class Importer:
 
     async def _bury(self, job: str) -> None:
         token = (await self._call(operations.reserve_job(job))).body["token"]
-        await self._call(operations.bury_job(job, token=token))
+        await self._call(operations.fail_job(job, token=token))

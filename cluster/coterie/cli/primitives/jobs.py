@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
-from msgspec.structs import replace
 
-from coterie.api.jobs import FINISHED_STATES, OPERATIONS, STATES
+from coterie.api.jobs import OPERATIONS, STATES
+from coterie.cli.primitives.job_selection import FAILURES, LIST, PURGE, RETRY
 from coterie.cli.support.completion import NameSource
 from coterie.cli.support.derived import derived
-from coterie.cli.support.progress import progress_bar
-from coterie.cli.support.session_names import name_or_id
 from coterie.cli.support.verbs import (
     SESSION_IF_ANY,
     CliParameter,
@@ -26,10 +24,6 @@ from coterie.cli.support.verbs import (
     with_json_data,
 )
 from coterie.client.rpc import operations
-from coterie.client.rpc.requests import SLOT, Request
-
-if TYPE_CHECKING:
-    from coterie.client.rpc.blocking import BlockingClient
 
 TUBES = NameSource(operations.list_tubes.path, "tubes", "tube")
 _JOBS = part("job", is_many=True)
@@ -82,26 +76,14 @@ def with_bodies(values: dict[str, Any]) -> dict[str, Any]:
         raise click.UsageError("--lines needs standard input")
     if values["key"] is not None and len(bodies) > 1:
         raise click.UsageError("--job-key is unique; use it with one body")
-    tube, after = values["dead_letter"], values.pop("after")
-    if tube is None and after is not None:
-        raise click.UsageError("--after needs --dead-letter; see also --max-failures")
-    rule = None if tube is None else {"tube": tube, "after": after}
     parsed = map(parse_json, bodies) if values.pop("json") else bodies
-    return with_retry(values) | {"body": tuple(parsed), "dead_letter": rule}
+    return with_retry(values) | {"body": tuple(parsed)}
 
 
 def with_error(values: dict[str, Any]) -> dict[str, Any]:
     """Make `--error TEXT` the error of the API."""
     error = values["error"]
     return values if error is None else values | {"error": {"type": "Error", "message": error}}
-
-
-def with_workers(response: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the jobs; a worker without a name is shown by its session."""
-    return [
-        job | {"worker": job.get("worker") or name_or_id(job, "session")}
-        for job in response["jobs"]
-    ]
 
 
 def with_rate(values: dict[str, Any]) -> dict[str, Any]:
@@ -113,28 +95,6 @@ def with_rate(values: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-def for_all(member: str, client: BlockingClient, request: Request) -> dict[str, Any]:
-    """Repeat a request until it has covered all jobs that exist now.
-
-    Args:
-        member: the field of the response, with the number of jobs that one request has changed.
-    """
-
-    def some() -> dict[str, Any]:
-        return client.call(replace(request, key=SLOT)).body
-
-    response = some()
-    count, there = response[member], response[member] + response["left"]
-    # Jobs that are put meanwhile may stay.
-    with progress_bar(request.path.rpartition("/")[2]) as progress:
-        while response["left"] and count < there:
-            progress(count, there)
-            response = some()
-            count += response[member]
-            progress(min(count, there), there)
-    return {"tube": response["tube"], member: count}
-
-
 _RESERVE = "set -- $(coterie jobs reserve mail --wait 5s)"
 
 GROUP = PrimitiveCommand(
@@ -142,7 +102,9 @@ GROUP = PrimitiveCommand(
     summary="Put jobs into tubes, reserve and delete them.",
     details="A worker that reserves a job has to delete it within its time-to-run; otherwise, another "
     "worker gets it. With --session, the job also returns when the session ends. In a pipe, reserve "
-    "prints the id of the job, its token and its body, separated by tabs.",
+    "prints the id of the job, its token and its body, separated by tabs.\n\n"
+    "After an error, a job is retrying until its next attempt, and failed when it is given up. To find "
+    "and retry such jobs, use failures, list --search, show and retry.",
     verbs=derived(
         OPERATIONS,
         Verb(
@@ -165,8 +127,6 @@ GROUP = PrimitiveCommand(
                     flag="--job-key",
                     help="Unique key: refused while the tube has a job with the same key.",
                 ),
-                option("dead_letter", "Tube for the job if it is given up; default: bury it."),
-                option("after", "With --dead-letter, the same as --max-failures.", kind="number"),
                 *_RETRY,
             ),
             prepare=with_bodies,
@@ -180,7 +140,7 @@ GROUP = PrimitiveCommand(
                 'JOB=$(coterie jobs put mail "welcome ann" --job-key ann -o name)',
                 'coterie jobs put mail "welcome bob" "welcome eve" --delay 1h',
                 "coterie jobs put mail report --at 2038-01-19T03:14:07Z",
-                "seq 3 | coterie jobs put numbers --lines --dead-letter failed --max-failures 5",
+                "seq 3 | coterie jobs put numbers --lines --max-failures 5",
             ),
         ),
         Verb(
@@ -229,56 +189,27 @@ GROUP = PrimitiveCommand(
             examples=('coterie jobs release $1 --token $2 --error "no such address"',),
         ),
         Verb(
-            name="bury",
-            operation=operations.bury_job,
+            name="fail",
+            operation=operations.fail_job,
             parameters=(ERROR,),
             prepare=with_error,
             columns=_COLUMNS,
             id_field="job",
-            examples=(_RESERVE, "coterie jobs bury $1 --token $2", "coterie jobs bury $1 --force"),
+            examples=(_RESERVE, "coterie jobs fail $1 --token $2", "coterie jobs fail $1 --force"),
         ),
-        Verb(
-            name="kick",
-            summary="Make buried or delayed jobs ready.",
-            operation=operations.kick_job,
-            parameters=(_JOBS,),
-            make_body=dict,  # Leaves out --token, which the API ignores.
-            one_request_per="job",
-            columns=_COLUMNS,
-            id_field="job",
-            examples=("coterie jobs kick $1",),
-        ),
-        Verb(
-            name="kick-tube",
-            operation=operations.kick_tube,
-            columns=("tube", "kicked", "left"),
-            examples=("coterie jobs kick-tube mail --bound 10",),
-        ),
-        Verb(
-            name="retry",
-            summary="Make all buried jobs of a tube ready again, or all its dead jobs.",
-            operation=operations.retry_jobs,
-            run=partial(for_all, "retried"),
-            is_repeatable=True,
-            columns=("tube", "retried"),
-            examples=("coterie jobs retry mail", "coterie jobs retry numbers --dead-letter failed"),
-        ),
-        Verb(
-            name="purge",
-            summary="Delete the jobs of a tube, including reserved ones: their workers lose them.",
-            operation=operations.purge_tube,
-            run=partial(for_all, "purged"),
-            is_repeatable=True,
-            columns=("tube", "purged"),
-            examples=("coterie jobs purge mail --state buried",),
-        ),
+        FAILURES,
+        LIST,
+        RETRY,
+        PURGE,
         Verb(
             name="show",
+            summary="Show a job: its state, its body, its traceback, its result.",
+            details="JOB is the id of the job, or the result id of a Django task.",
             operation=operations.get_job,
             parameters=(
                 option(
                     "wait",
-                    "Wait at most this long until the job is done, cancelled, buried or dead.",
+                    "Wait at most this long until the job is done, cancelled or failed.",
                     kind="time",
                     location="query",
                 ),
@@ -287,50 +218,12 @@ GROUP = PrimitiveCommand(
             examples=("coterie jobs show $JOB",),
         ),
         Verb(
-            name="list",
-            summary="List the jobs of a tube in one state, in order.",
-            operation=operations.list_jobs,
-            parameters=(
-                option(
-                    "state",
-                    "State of the jobs.",
-                    location="query",
-                    kind=(*STATES, *FINISHED_STATES),
-                    default="ready",
-                ),
-                option("name", "Only jobs with this name.", location="query"),
-                CliParameter(
-                    name="key",
-                    flag="--job-key",
-                    help="Only the job with this key.",
-                    location="query",
-                ),
-            ),
-            items="jobs",
-            view=with_workers,
-            id_field="job",
-            columns=(
-                "job",
-                "name",
-                "state",
-                "priority",
-                "age_ms",
-                "time_left_ms",
-                "failures",
-                "last_error.type",
-                "body",
-                "worker",
-                "blocked_by",
-            ),
-            examples=("coterie jobs list mail --state ready --limit 20",),
-        ),
-        Verb(
             name="tubes",
             summary="List the tubes in use, with their jobs by state.",
             operation=operations.list_tubes,
             items="tubes",
             id_field="tube",
-            columns=("tube", "ready", "delayed", "reserved", "buried", "waiting", "paused"),
+            columns=("tube", *STATES, "waiting", "paused"),
             examples=("coterie jobs tubes",),
         ),
         Verb(
@@ -345,6 +238,12 @@ GROUP = PrimitiveCommand(
             parameters=(
                 option("rate", "Maximum number of reservations per period.", kind="number"),
                 option("per", "The period of --rate; 1s for a new rate.", kind="time"),
+                CliParameter(
+                    name="failed_blocks_group",
+                    flag="--failed-blocks-group/--no-failed-blocks-group",
+                    help="Whether a failed job stops its group, with --group-limit 1; by default, it does.",
+                    kind="boolean",
+                ),
                 *_RETRY,
             ),
             prepare=with_rate,
@@ -355,6 +254,7 @@ GROUP = PrimitiveCommand(
                 "rate.per_ms",
                 "keep_ms",
                 "retry.max_failures",
+                "failed_blocks_group",
             ),
             id_field="tube",
             examples=(

@@ -56,12 +56,11 @@ _SCHEDULE = (
     ),
     option("jitter", "Spread the runs over this time.", kind="time"),
 )
-_JOB_FIELDS = ("key", "group", "keep", "ttr", "name", "dead_letter")
+_JOB_FIELDS = ("key", "group", "keep", "ttr", "name")
 _JOB = (
     option("tube", "Each run is a job in this tube; its body is --data, or else TASK."),
     option("job_key", "Key of that job: a run is skipped while another job has it."),
     option("job_name", "Name of that job; default: TASK."),
-    option("job_dead_letter", "Tube for that job if it is given up; default: bury it."),
     option("job_group", "Group of that job."),
     option("job_keep", "How long that job stays after it is done.", kind="time"),
     option("job_ttr", "How long a reservation of that job lasts; default: 60s.", kind="time"),
@@ -110,8 +109,6 @@ def with_schedule(body: dict[str, Any]) -> dict[str, Any]:
     task: dict[str, Any] = {"id": body.pop("task")}
     task |= {name: body.pop(name) for name in ("data", "max_failures") if name in body}
     job = {name: body.pop(f"job_{name}") for name in _JOB_FIELDS if f"job_{name}" in body}
-    if job.get("dead_letter"):
-        job["dead_letter"] = {"tube": job["dead_letter"]}
     if body.get("tube") is not None:
         job["tube"] = body.pop("tube")
     if "tube" in body:
@@ -127,7 +124,7 @@ def with_schedule(body: dict[str, Any]) -> dict[str, Any]:
     return {"tasks": [task | {"schedule": body}]}
 
 
-def next_runs(client: BlockingClient, values: dict[str, Any]) -> str:
+def next_runs(client: BlockingClient, values: dict[str, Any], _: object) -> str:
     """Return the next runs of a task in its time zone; nothing if they cannot be read."""
     from coterie.node.schedules import following
 

@@ -63,7 +63,7 @@ EPILOG = f"""
 \b
 Examples:
   coterie jobs work mail -- ./send-mail
-  coterie jobs work thumbnails --concurrency 4 --on-error bury -- convert - -resize 200 out.png
+  coterie jobs work thumbnails --concurrency 4 --on-error fail -- convert - -resize 200 out.png
   coterie jobs work mail --count 1 -- sh -c 'echo "$COTERIE_JOB of $COTERIE_TUBE"; cat'
 
 The command gets the job's body as standard input, and the environment variables COTERIE_JOB,
@@ -122,11 +122,11 @@ working_options = stacked(
 @working_options
 @setting(
     "--on-error",
-    click.Choice(["release", "bury"]),
+    click.Choice(["release", "fail"]),
     "release",
     "If the command fails: retry the job as its tube is set, or give it up.",
 )
-def command(tube: str, on_error: Literal["release", "bury"], **common: Any) -> None:
+def command(tube: str, on_error: Literal["release", "fail"], **common: Any) -> None:
     """Run COMMAND for each job of TUBE until SIGTERM or Ctrl-C."""
 
     def make_worker(client: AsyncClient, commands: CommandRunner, **limits: Any) -> AsyncWorker:

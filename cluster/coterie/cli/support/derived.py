@@ -27,8 +27,8 @@ from coterie.cli.support.verbs import (
 )
 
 _QUERY = {"prefix": PREFIX, "search": SEARCH, "limit": LIMIT}
-# Only the process that has opened a session can number its holds.
-_FOR_LIBRARIES = {"hold", "poll", "revoked"}
+# Only the process that has opened a session can number its holds. The `ids` of jobs come from a search.
+_FOR_LIBRARIES = {"hold", "poll", "revoked", "ids"}
 # Fields in bytes, whose options accept a unit.
 _SIZES = {"memory_limit"}
 

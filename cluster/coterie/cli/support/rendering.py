@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import sys
 import textwrap
@@ -13,26 +14,16 @@ from typing import Any
 
 import click
 
+from coterie.api.limits import ERROR_MESSAGE_LENGTH_MAX
 from coterie.api.schema.durations import roughly
 from coterie.cli.support import exact_json
 
 FORMATS = ("table", "json", "yaml", "name")
-TIMESTAMP_FIELDS = frozenset(
-    [
-        "at_ms",
-        "buffered_slot_ms",
-        "ended_at_ms",
-        "expires_ms",
-        "granted_at_ms",
-        "next_due_ms",
-        "next_slot_ms",
-        "slot_ms",
-        "start_ms",
-    ]
-)
+TIMESTAMP_FIELDS = re.compile(r"((\w+_)?(at|slot)|expires|next_due|since|start)_ms")
 """Fields that are milliseconds since 1970; all others that end in `_ms` are durations."""
 PAYLOAD_FIELDS = frozenset(["body", "data", "meta"])
 CELL_WIDTH_MAX = 60
+FIELD_WIDTH_MAX = ERROR_MESSAGE_LENGTH_MAX
 WORD_WIDTH_MAX = 36
 """Words up to this length, such as the id of a session, are never split."""
 
@@ -136,7 +127,10 @@ def rows(items: Iterable[Mapping[str, Any]], columns: Sequence[str], output: str
 
 
 def detail(item: Mapping[str, Any], output: str) -> str:
-    """Return all fields of one item; lists of objects are tables below the other fields."""
+    """Return all fields of one item; lists of objects and a traceback are below the other fields."""
+    item = dict(item)
+    text = item.pop("traceback", None) or ""
+    traceback = [cell(line.expandtabs(4), sys.maxsize) for line in text.splitlines()]
     lists = {key: value for key, value in item.items() if _is_list_of_objects(value)}
     fields = list(_flat({key: value for key, value in item.items() if key not in lists}))
     if output == "lines":
@@ -145,13 +139,19 @@ def detail(item: Mapping[str, Any], output: str) -> str:
             for each in objects:
                 members = (f"{name}={cell(value, sys.maxsize)}" for name, value in _flat(each))
                 lines.append("\t".join((key, *members)))
-        return "\n".join(lines)
-    parts = [_fields([(_without_unit(key), cell_of(key, value, 200)) for key, value in fields])]
+        return "\n".join(lines + [f"traceback\t{line}" for line in traceback])
+    parts = [
+        _fields(
+            [(_without_unit(key), cell_of(key, value, FIELD_WIDTH_MAX)) for key, value in fields]
+        )
+    ]
     for key, objects in lists.items():
         flat = [field for each in objects for field in _flat(each)]
         used = {name for name, value in flat if value not in (None, [], {})}
         columns = [name for name in dict(flat) if name in used]
         parts.append(f"{styled(f'{key}:', bold=True)}\n{rows(objects, columns, output)}")
+    if traceback:
+        parts.append("\n".join([styled("traceback:", bold=True), *traceback]))
     return "\n\n".join(part for part in parts if part)
 
 
@@ -172,7 +172,7 @@ def heading_of(column: str) -> str:
 def cell_of(column: str, value: object, width: int = CELL_WIDTH_MAX) -> str:
     """Return a field as text for people: `29m` instead of milliseconds."""
     if isinstance(value, int) and _without_unit(column) != column:
-        if column.rpartition(".")[2] in TIMESTAMP_FIELDS:
+        if TIMESTAMP_FIELDS.fullmatch(column.rpartition(".")[2]):
             return f"{datetime.fromtimestamp(value // 1_000, UTC):%Y-%m-%d %H:%M:%SZ}"
         return roughly(value)
     return cell(value, width)

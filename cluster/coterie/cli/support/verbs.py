@@ -53,7 +53,8 @@ if TYPE_CHECKING:
 
 FieldValues: TypeAlias = dict[str, Any]
 Kind: TypeAlias = (
-    Literal["text", "number", "size", "time", "switch", "payload", "label"] | tuple[str, ...]
+    Literal["text", "number", "size", "time", "switch", "boolean", "payload", "label", "job"]
+    | tuple[str, ...]
 )
 
 SILENCE_S = 2.0
@@ -71,6 +72,7 @@ class CliParameter:
         flag: such as `--session`; empty for an argument.
         location: part of the request; `bearer` is the header Authorization.
         kind: type of the value. A `payload` is text, or bytes as base64; a `time` is in milliseconds.
+            A `switch` can only be turned on; a `boolean` has two flags, such as `--x/--no-x`.
         completion: source of names for shell completion.
     """
 
@@ -93,13 +95,14 @@ class Verb:
 
     Attributes:
         columns: the columns of the table of items; without columns, all fields of each item are shown.
+        table_columns: the columns in a terminal, if they differ from those in a pipe.
         items: field of the response that contains the items; None: the response is the only item.
         id_field: field of each item that `-o name` prints.
         done_text: output if the response is empty.
         render: returns the output for people, instead of a table.
         view: returns the items of a response, instead of `items`.
         brief: returns the part of an item that a table shows.
-        footer: returns a text for standard error after a success, from the values of the parameters.
+        footer: returns a text for standard error after a success, from the parameters and the last response.
         success: returns whether the exit code is 0 instead of 1; or a field that must be true.
         one_request_per: parameter with several values; a request is sent for each value.
         is_batched: several such requests are sent in atomic batches.
@@ -119,13 +122,14 @@ class Verb:
     summary: str = ""
     parameters: tuple[CliParameter, ...] = ()
     columns: tuple[str, ...] = ()
+    table_columns: tuple[str, ...] = ()
     items: str | None = None
     id_field: str = ""
     done_text: str = ""
     render: Callable[[FieldValues], str] | None = None
     view: Callable[[FieldValues], list[FieldValues]] | None = None
     brief: Callable[[FieldValues], FieldValues] | None = None
-    footer: Callable[[BlockingClient, FieldValues], str] | None = None
+    footer: Callable[[BlockingClient, FieldValues, FieldValues], str] | None = None
     success: str | Callable[[FieldValues], bool] | None = None
     one_request_per: str | None = None
     is_batched: bool = False
@@ -176,7 +180,12 @@ class PrimitiveCommand:
 def part(name: str, completion: NameSource | None = None, *, is_many: bool = False) -> CliParameter:
     """Return an argument that is part of the path."""
     return CliParameter(
-        name=name, location="path", is_required=True, completion=completion, is_many=is_many
+        name=name,
+        location="path",
+        kind="job" if name == "job" else "text",
+        is_required=True,
+        completion=completion,
+        is_many=is_many,
     )
 
 
@@ -294,6 +303,8 @@ def _parameter(parameter: CliParameter) -> click.Parameter:
         )
     if parameter.kind == "switch":
         return click.Option([parameter.flag, parameter.name], is_flag=True, help=parameter.help)
+    if parameter.kind == "boolean":
+        return click.Option([parameter.flag, parameter.name], default=None, help=parameter.help)
     if parameter.default is not None:
         # An explicit default of None would hide that a required option is missing.
         settings["default"] = parameter.default
@@ -315,9 +326,18 @@ def _type_of(kind: Kind) -> Any:
         return click.INT
     if kind == "size":
         return Size()
+    if kind == "job":
+        return _job_id
     if kind == "label":
         return Label()
     return Duration() if kind == "time" else click.STRING
+
+
+def _job_id(text: str) -> int:
+    """Return the id of a job, also from the result id of a Django task."""
+    if found := re.fullmatch("([0-9]{1,19})(-[0-9a-f]{32})?", text):
+        return int(found[1])
+    raise click.BadParameter(f'invalid job id "{text}"; expected a positive integer such as 17')
 
 
 def _execute(
@@ -354,7 +374,7 @@ def _execute(
         if verb.is_read:
             check_one_cluster(endpoints)
         with progress_bar(verb.name) as progress:
-            for response in _responses(client, requests, verb, values, endpoints):
+            for response in _responses(client, requests, verb, values, endpoints, reminder.cancel):
                 responses.append(response)
                 reminder.cancel()
                 if len(requests) > QUICK_REQUESTS_MAX:
@@ -375,7 +395,11 @@ def _execute(
             raise
         verb.undo(client, responses[0])
         exit_with(exits.REFUSED, f"{command}: cannot print the result: {error.strerror}")
-    if is_text and verb.footer is not None and (footer := verb.footer(client, values)):
+    if (
+        is_text
+        and verb.footer is not None
+        and (footer := verb.footer(client, values, responses[-1]))
+    ):
         echo_err(footer)
     exit_with(exits.DONE if all(map(verb.is_success, responses)) else exits.REFUSED)
 
@@ -448,6 +472,7 @@ def _responses(
     verb: Verb,
     values: FieldValues,
     endpoints: tuple[str, ...],
+    on_page: Callable[[], None],
 ) -> Iterator[FieldValues]:
     """Send the requests, and yield the response to each."""
     if verb.is_batched and len(requests) > 1:
@@ -457,7 +482,7 @@ def _responses(
         # A verb with `run` prints its own messages.
         is_silent = request.wait_ms and verb.run is None
         with showing_wait(endpoints, values) if is_silent else nullcontext():
-            response = send(client, request, verb, values)
+            response = send(client, request, verb, values, on_page)
         yield response
 
 
@@ -481,8 +506,17 @@ def _send_batches(client: BlockingClient, requests: Sequence[Request]) -> Iterat
         sent += len(commands)
 
 
-def send(client: BlockingClient, request: Request, verb: Verb, values: FieldValues) -> FieldValues:
+def send(
+    client: BlockingClient,
+    request: Request,
+    verb: Verb,
+    values: FieldValues,
+    on_page: Callable[[], None],
+) -> FieldValues:
     """Send a request, and those for further pages; return the complete response.
+
+    Args:
+        on_page: called when the first page of a list has arrived.
 
     Raises:
         CoterieError: the request failed.
@@ -495,6 +529,7 @@ def send(client: BlockingClient, request: Request, verb: Verb, values: FieldValu
     response = _exact(answer)
     if not verb.has_pages or verb.items is None:
         return response
+    on_page()
     # A page can end before the limit, and those of a search can be empty.
     items, limit = response[verb.items], values.get("limit")
     while (limit is None or len(items) < limit) and (
@@ -538,7 +573,8 @@ def show(verb: Verb, responses: Sequence[FieldValues], form: str) -> None:
     elif verb.render is not None:
         text = "\n\n".join(map(verb.render, responses))
     elif verb.columns:
-        text = rendering.rows(items, verb.columns, form) if items or form == "table" else ""
+        columns = (form == "table" and verb.table_columns) or verb.columns
+        text = rendering.rows(items, columns, form) if items or form == "table" else ""
         text += _rest(verb, responses, form)
     else:
         text = "\n\n".join(rendering.detail(item, form) for item in items if item)
@@ -563,9 +599,9 @@ def items_of(verb: Verb, response: FieldValues) -> Sequence[Mapping[str, Any]]:
 
 
 def _rest(verb: Verb, responses: Sequence[FieldValues], form: str) -> str:
-    """Return a line that says where the next page starts, if there is one."""
+    """Return a line that says that a list is incomplete, if it is."""
     following = responses[-1].get("next") if verb.has_pages else None
-    return f"\n… more after {following}" if following is not None and form == "table" else ""
+    return "\n… there are more; raise --limit" if following is not None and form == "table" else ""
 
 
 def _exact(answer: Response) -> dict[str, Any]:

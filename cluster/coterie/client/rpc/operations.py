@@ -151,21 +151,23 @@ delete_job = Operation("deleteJob", "POST /v1/jobs/{job}/delete", Result, "write
 release_job = Operation(
     "releaseJob", "POST /v1/jobs/{job}/release", responses.JobMoved, "write", is_urgent=True
 )
-bury_job = Operation(
-    "buryJob", "POST /v1/jobs/{job}/bury", responses.JobMoved, "write", is_urgent=True
+fail_job = Operation(
+    "failJob", "POST /v1/jobs/{job}/fail", responses.JobMoved, "write", is_urgent=True
 )
 touch_job = Operation(
     "touchJob", "POST /v1/jobs/{job}/touch", responses.Touched, "renewal", is_urgent=True
 )
-kick_job = Operation("kickJob", "POST /v1/jobs/{job}/kick", Result, "write")
 cancel_job = Operation("cancelJob", "DELETE /v1/jobs/{job}", responses.Cancelled, "write")
 get_job = Operation("getJob", "GET /v1/jobs/{job}", responses.JobView, "read")
 cancel_job_by_key = Operation(
     "cancelJobByKey", "DELETE /v1/tubes/{tube}/jobs", responses.Cancelled, "write"
 )
-list_jobs = Operation("listJobs", "GET /v1/tubes/{tube}/jobs", Result, "read")
+list_jobs = Operation("listJobs", "GET /v1/tubes/{tube}/jobs", responses.JobPage, "read")
+list_job_ids = Operation("listJobIds", "GET /v1/tubes/{tube}/ids", responses.JobIdPage, "read")
+list_failures = Operation(
+    "listFailures", "GET /v1/tubes/{tube}/failures", responses.TubeFailures, "read"
+)
 peek_job = Operation("peekJob", "GET /v1/tubes/{tube}/peek", Result, "read")
-kick_tube = Operation("kickTube", "POST /v1/tubes/{tube}/kick", responses.TubeKicked, "write")
 purge_tube = Operation("purgeTube", "POST /v1/tubes/{tube}/purge", responses.TubePurged, "write")
 retry_jobs = Operation("retryJobs", "POST /v1/tubes/{tube}/retry", responses.JobsRetried, "write")
 set_tube = Operation("setTube", "PUT /v1/tubes/{tube}", Result, "write")

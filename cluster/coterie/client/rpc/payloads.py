@@ -11,6 +11,7 @@ import os
 import socket
 import traceback
 from collections.abc import Callable, Mapping
+from itertools import groupby
 from typing import Any, TypeAlias
 
 import msgspec
@@ -24,6 +25,7 @@ Default: TypeAlias = Callable[[Any], Any]
 """Returns a JSON value for an object that JSON does not support, as `default` of `json.dumps`."""
 
 _MESSAGE_LENGTH_MAX = 1_000
+_GAP = "  ...\n"
 _OWN_PACKAGES = ("coterie.", "asyncio.", "concurrent.")
 
 
@@ -119,7 +121,7 @@ def failure_of(error: BaseException | None) -> dict[str, str] | None:
 
 
 def traceback_of(error: BaseException | None) -> str | None:
-    """Return the end of the traceback of an error, without the frames that have called the handler."""
+    """Return the traceback of an error, without the frames that have called the handler."""
     frames = None if error is None else error.__traceback__
     while frames and str(frames.tb_frame.f_globals.get("__name__")).startswith(_OWN_PACKAGES):
         frames = frames.tb_next
@@ -127,5 +129,24 @@ def traceback_of(error: BaseException | None) -> str | None:
         return None
     # A long message must not displace the frames.
     parts = traceback.format_exception(None, error, frames)
-    text = "".join(part[:_MESSAGE_LENGTH_MAX].rstrip("\n") + "\n" for part in parts)
-    return text[-TRACEBACK_LENGTH_MAX:].encode(errors="replace").decode()
+    text = _shortened([part[:_MESSAGE_LENGTH_MAX].rstrip("\n") + "\n" for part in parts])
+    return text.encode(errors="replace").decode()
+
+
+def _shortened(parts: list[str]) -> str:
+    """Join as many parts of a traceback as the cluster stores.
+
+    The middle of each stack is left out first. Its ends have the line of the handler and the line that raised, also
+    for the cause of an exception.
+    """
+    distances: list[int] = []
+    for _, run in groupby(parts, lambda part: part.lstrip(" |").startswith('File "')):
+        length = len([*run])
+        distances += [min(at, length - 1 - at) for at in range(length)]
+    kept, room = set(), TRACEBACK_LENGTH_MAX - len(_GAP)
+    for at in sorted(range(len(parts)), key=lambda at: (distances[at], -at)):
+        if (length := len(parts[at]) + len(_GAP)) <= room:
+            kept.add(at)
+            room -= length
+    runs = groupby(range(len(parts)), kept.__contains__)
+    return "".join("".join(parts[at] for at in run) if is_kept else _GAP for is_kept, run in runs)

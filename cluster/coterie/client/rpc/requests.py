@@ -26,8 +26,8 @@ from coterie.errors import Indefinite
 SLOT = "~"
 # The last poll of a hold outlasts its wait by this much, so that it gets the refusal.
 LAST_POLL_EXTRA_MS = 250
-# Requests name sessions and grants in these members, or after these parts of their path.
-_BOUND_MEMBERS = ("session", "sessions", "token", "commands")
+# Requests name sessions, grants and jobs in these members, or after these parts of their path.
+_BOUND_MEMBERS = ("session", "sessions", "token", "commands", "ids")
 _BOUND_PATHS = ("/v1/sessions/", "/v1/jobs/", "/tickets/")
 _PLAIN = re.compile(r"[A-Za-z0-9_.~/-]*")
 

@@ -5,7 +5,7 @@ Members that a newer node adds are ignored. Those that an older node does not se
 """
 
 # ruff: noqa: RUF012 - msgspec copies empty defaults
-from typing import Any, NotRequired, TypedDict
+from typing import Any
 
 from coterie.client.rpc.requests import Result
 
@@ -577,18 +577,11 @@ class JobPut(Result, frozen=True, kw_only=True):
     state: str
 
 
-class DeadLetter(TypedDict):
-    """The tube that the job is moved to when it is given up; with `after`, after this many failed attempts."""
-
-    tube: str
-    after: NotRequired[int | None]
-
-
 class Reservation(Result, frozen=True, kw_only=True):
     """A reserved job: one worker has it under `token` for `ttr_ms`, or longer if it is touched.
 
-    `attempt` counts the reservations of the job, including this one. `failures` counts its failed
-    attempts since it was put, kicked, or moved to its dead letter tube. `keep_ms`: how long the job
+    `attempt` counts the reservations of the job, including this one. `failures`: its failed
+    attempts that count towards `max_failures`. `keep_ms`: how long the job
     stays with its result after it is done. With a session, `ttr_ms` is at most the time until it expires.
     The job is given up after `max_failures` failures; 0: no limit.
     """
@@ -602,7 +595,6 @@ class Reservation(Result, frozen=True, kw_only=True):
     attempt: int
     key: str | None = None
     failures: int
-    dead_letter: DeadLetter | None = None
     group: str | None = None
     keep_ms: int
     name: str | None = None
@@ -616,10 +608,7 @@ class Reserved(Result, frozen=True, kw_only=True):
 
 
 class JobMoved(Result, frozen=True, kw_only=True):
-    """The job's tube and state. A delayed job is ready after `ready_in_ms`.
-
-    If the job was given up, it is buried, or the tube is its dead letter tube.
-    """
+    """The job's tube and state. A delayed or retrying job is ready after `ready_in_ms`."""
 
     job: int
     tube: str
@@ -685,13 +674,14 @@ class ScheduledBy(Result, frozen=True, kw_only=True):
 class JobView(Result, frozen=True, kw_only=True):
     """One job.
 
-    `time_left_ms`: until a delayed job is ready, a reservation ends, or a finished job is removed; else
+    `time_left_ms`: until a delayed or retrying job is ready, a reservation ends, or a finished job is removed; else
     0. `attempts` counts the reservations, `failures` those that failed, the last one with `last_error`
-    and `traceback`. `came_from`: tube before the job was moved to its dead letter tube.
+    and `traceback`. `manual_retries` counts the requests that have retried the job.
     `session`, `worker` and `reserved_for_ms` are those of the reservation. `at_ms`: time at which a
     delayed job is ready at the latest, in milliseconds since 1970. A job stays for `keep_ms` after it is
     `done`, with its `result`, or `cancelled`. `started_at_ms`: start of the last attempt, in milliseconds
-    since 1970. `blocked_by`: the job of its group that a ready job waits for.
+    since 1970. `blocked_by`: the job of its group that a ready job waits for. `suspect`: its workers keep
+    dying, so it waits for a worker that has no other suspect.
     """
 
     job: int
@@ -710,10 +700,7 @@ class JobView(Result, frozen=True, kw_only=True):
     last_error: LastError | None = None
     timeouts: int
     releases: int
-    buries: int
-    kicks: int
-    came_from: str | None = None
-    dead_letter: DeadLetter | None = None
+    manual_retries: int
     session: str | None = None
     reserved_for_ms: int | None = None
     worker: str | None = None
@@ -726,19 +713,63 @@ class JobView(Result, frozen=True, kw_only=True):
     started_at_ms: int | None = None
     blocked_by: int | None = None
     schedule: ScheduledBy | None = None
+    suspect: bool
     principal: str | None = None
 
 
-class TubeKicked(Result, frozen=True, kw_only=True):
-    """`kicked` jobs were made ready; `left` others are still buried, or delayed if none was buried."""
+class JobPage(Result, frozen=True, kw_only=True):
+    """Selected jobs of a tube; pass `next` as `after` to get the next page.
 
-    tube: str
-    kicked: int
-    left: int
+    Failed jobs come first, then retrying, reserved, ready and delayed ones, each in the order of their queue. Done
+    and cancelled jobs are newest first. A page of a search can be short or empty, and have a `next`.
+    """
+
+    jobs: list[JobView]
+    next: str | None = None
+
+
+class JobSelection(Result, frozen=True, kw_only=True):
+    """Up to 500 jobs in the same state. This is also the body of a request that retries or purges them."""
+
+    state: str
+    ids: list[int]
+
+
+class JobIdPage(Result, frozen=True, kw_only=True):
+    """The ids of selected jobs; pass `next` as `after` to get the next page, also after an empty one.
+
+    A job that changes its state between two pages can be in both, or in neither.
+    """
+
+    selections: list[JobSelection]
+    next: str | None = None
+
+
+class FailureGroup(Result, frozen=True, kw_only=True):
+    """The `count` jobs with the same `name` and the same type of last `error` that are `failed` or `retrying`.
+
+    `name` and `error` are empty for jobs without one, as in a selector. `example` is the id of one of the jobs, and
+    `message` is that of its error.
+    """
+
+    name: str
+    error: str
+    count: int
+    failed: int
+    retrying: int
+    example: int
+    message: str
+
+
+class TubeFailures(Result, frozen=True, kw_only=True):
+    """The groups of failures, largest first. `complete` is false if there are more; at most 1,000 are examined."""
+
+    failures: list[FailureGroup]
+    complete: bool
 
 
 class TubePurged(Result, frozen=True, kw_only=True):
-    """`purged` jobs were deleted; repeat the request if some are `left`."""
+    """`purged` jobs were deleted. If some are `left`, repeat the request, with the last `left` ids if it had any."""
 
     tube: str
     purged: int
@@ -746,7 +777,7 @@ class TubePurged(Result, frozen=True, kw_only=True):
 
 
 class JobsRetried(Result, frozen=True, kw_only=True):
-    """`retried` jobs are ready again; repeat the request if some are `left`."""
+    """`retried` jobs are ready again. If some are `left`, repeat the request, with the last `left` ids if it had any."""
 
     tube: str
     retried: int
@@ -765,16 +796,20 @@ class TubeView(Result, frozen=True, kw_only=True):
 
     `urgent`: ready jobs with a priority below 1024. `waiting`: waiting workers, the first one for
     `oldest_wait_ms`. `total_jobs`, `deletes` and `pauses` count since the tube was created.
-    `dead`: jobs in any state that were moved here as dead letters. `oldest_ready_ms`: the longest
+    `done` and `cancelled` count the jobs that are kept. `oldest_ready_ms`: the longest
     time for which a job has been ready, among up to 16 of the first jobs. `groups`: those that have jobs.
-    `throttled_for_ms`: time until the `rate` allows the next reservation.
+    `throttled_for_ms`: time until the `rate` allows the next reservation. `failing`: most of its recent attempts have
+    failed, or many of its jobs keep failing. `suspects`: ready jobs of which a worker gets only one at a time.
     """
 
     tube: str
     ready: int
     delayed: int
     reserved: int
-    buried: int
+    retrying: int
+    failed: int
+    done: int
+    cancelled: int
     urgent: int
     waiting: int
     total_jobs: int
@@ -783,7 +818,6 @@ class TubeView(Result, frozen=True, kw_only=True):
     paused_for_ms: int
     resumes_in_ms: int
     oldest_wait_ms: int | None = None
-    dead: int
     oldest_ready_ms: int | None = None
     group_limit: int | None = None
     rate: Rate | None = None
@@ -791,6 +825,9 @@ class TubeView(Result, frozen=True, kw_only=True):
     groups: int
     throttled_for_ms: int
     retry: Retry | None = None
+    failed_blocks_group: bool
+    failing: bool
+    suspects: int
     paused: bool
     principal: str | None = None
 
@@ -927,7 +964,6 @@ class JobTemplate(Result, frozen=True, kw_only=True):
     key: str | None = None
     group: str | None = None
     keep_ms: int | None = None
-    dead_letter: DeadLetter | None = None
     name: str | None = None
     retry: Retry | None = None
 
@@ -977,7 +1013,10 @@ class PoolSession(Result, frozen=True, kw_only=True):
 
 
 class PoolView(Result, frozen=True, kw_only=True):
-    """One pool with its sessions, in order of joining, and a page of its tasks, by id."""
+    """One pool with its sessions, in order of joining, and a page of its tasks, by id.
+
+    `failing`: the ids of the first 20 schedules, of all pages, whose last three attempts have failed.
+    """
 
     pool: str
     cap: int | None = None
@@ -990,6 +1029,7 @@ class PoolView(Result, frozen=True, kw_only=True):
     share: int
     sessions: list[PoolSession]
     tasks: list[TaskView]
+    failing: list[str]
     next: str | None = None
     principal: str | None = None
 

@@ -26,13 +26,14 @@ from coterie.client.objects import Moment
 from coterie.client.rooms import AsyncPlace, AsyncRoom
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.events import WatchItem
+from coterie.client.rpc.job_selection import ANY
 from coterie.client.rpc.payloads import Default, Payload
 from coterie.client.rpc.requests import Request, Response
 from coterie.client.rpc.responses import (
     BatchResult,
     ClusterView,
-    DeadLetter,
     Explained,
+    FailureGroup,
     FifoCreated,
     FifoTicketView,
     FifoView,
@@ -1023,7 +1024,7 @@ class Client(ClientMixin):
                 A kept job stores the return value. When it raises an exception, `on_error` applies.
             concurrency: number of functions at the same time. The worker reserves jobs only for these, and
                 holds at most as many finished jobs until they are deleted.
-            on_error: "release" (retry as the tube is configured) or "bury" (give the job up), or a
+            on_error: "release" (retry as the tube is configured) or "fail" (give the job up), or a
                 function that returns one of them.
             max_run_time: time limit of one attempt. An attempt that takes longer has failed.
             on_lost: called with a job whose reservation was lost while it was handled.
@@ -1886,7 +1887,6 @@ class Tube(TubeMixin):
         delay: Length = 0,
         ttr: Length | None = None,
         key: str | None = None,
-        dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
         group: str | None = None,
         keep: Length | None = None,
@@ -1905,14 +1905,13 @@ class Tube(TubeMixin):
             delay: time until the job is ready; a negative one is 0. Time without a leader does not
                 count.
             ttr: length of a reservation without renewals; by default, a minute.
-            key: a unique key. The tube accepts no other job with this key while the job exists.
-            dead_letter: where to move the job if it is given up, such as `{"tube": "failed"}`. Without
-                this, it is buried. A member `after` means the same as `max_failures`.
+            key: a unique key. The tube accepts no other job with this key until the job is finished or
+                failed.
             at: the time when the job is ready, instead of `delay`.
             group: such as a tenant or an account. The groups of a tube take turns; see `configure`.
             keep: how long the job stays after it is done or cancelled, for `job`; by default, as
                 set for the tube.
-            replace: cancel the job that has the same `key`. If that job is reserved, it continues
+            replace: cancel the job that has the same `key`, also a failed one. If that job is reserved, it continues
                 without the key.
             name: what the job does, such as a function. Lists show it, and filter by it.
             max_failures: overrides this setting of the tube; see `configure`.
@@ -1935,7 +1934,6 @@ class Tube(TubeMixin):
                 delay=delay,
                 ttr=ttr,
                 key=key,
-                dead_letter=dead_letter,
                 at=at,
                 group=group,
                 keep=keep,
@@ -1956,7 +1954,6 @@ class Tube(TubeMixin):
         delay: Length = 0,
         ttr: Length | None = None,
         keys: Sequence[str | None] | None = None,
-        dead_letter: DeadLetter | None = None,
         at: Moment | None = None,
         group: str | None = None,
         keep: Length | None = None,
@@ -1991,7 +1988,6 @@ class Tube(TubeMixin):
                 delay=delay,
                 ttr=ttr,
                 keys=keys,
-                dead_letter=dead_letter,
                 at=at,
                 group=group,
                 keep=keep,
@@ -2003,16 +1999,17 @@ class Tube(TubeMixin):
             )
         )
 
-    def job(self, job: int, *, wait: Length = 0) -> JobView:
-        """Return a job by its id, with its `state` and its `result`; also after a move to another tube.
+    def job(self, job: int | None = None, *, key: str | None = None, wait: Length = 0) -> JobView:
+        """Return a job of this tube by its id or its key, with its `state` and its `result`.
 
         Args:
             job: the id that `put` has returned.
-            wait: wait at most this long until the job is done, cancelled, buried or dead. After this
-                time, the job is returned in its current state.
+            key: its key instead. If no job has it now, the newest failed or kept job that had it.
+            wait: wait at most this long until the job is done, cancelled or failed. After this time, the
+                job is returned in its current state.
 
         Raises:
-            JobNotFound: it does not exist, or it has finished and is not kept.
+            JobNotFound: the tube has no such job, or it has finished and is not kept.
 
         Examples:
             >>> put = client.tube("sums").put([1, 2], keep="1h")
@@ -2021,20 +2018,72 @@ class Tube(TubeMixin):
             >>> (client.tube("sums").job(put.job, wait="30s")).result
             3
         """
-        return self._portal.run(self._inner.job(job, wait=wait))
+        return self._portal.run(self._inner.job(job, key=key, wait=wait))
 
-    def cancel(self, job: int | str) -> bool:
-        """Cancel a job by its id or its key.
+    def jobs(
+        self,
+        *,
+        ids: Iterable[int] = ANY,
+        key: str = ANY,
+        state: str | Iterable[str] = ANY,
+        name: str = ANY,
+        error: str = ANY,
+        search: str = ANY,
+        limit: int | None = None,
+    ) -> list[JobView]:
+        """Return the jobs that match all given arguments. `retry` and `purge` select jobs in the same way.
+
+        Args:
+            ids: the jobs with these ids. An empty list selects no job.
+            key: the job with this key, or else the newest failed or kept job that had it.
+            state: one or several of "ready", "delayed", "reserved", "retrying", "failed", "done" and
+                "cancelled". By default, the last two are selected only by `ids` or `key`.
+            name: jobs with this name; "", together with `error`: without a name.
+            error: jobs whose last error has this type, such as "TimeoutError"; "": failed jobs without an error.
+            search: jobs with this text, or this whole number, in their name, key, body or error; ignores case.
+            limit: maximum number of jobs; by default, all.
+
+        Raises:
+            JobNotFound: one of the `ids` is not a job of this tube.
+
+        Examples:
+            >>> puts = client.tube("mail").put_many([{"order": 4711}, {"order": 4712}])
+            >>> [job.body for job in client.tube("mail").jobs(search="4711")]
+            [{'order': 4711}]
+        """
+        return self._portal.run(
+            self._inner.jobs(
+                ids=ids, key=key, state=state, name=name, error=error, search=search, limit=limit
+            )
+        )
+
+    def failures(self) -> list[FailureGroup]:
+        """Count the failed and retrying jobs by name and error type; return up to 1,000 groups, largest first.
+
+        Examples:
+            >>> put = client.tube("mail").put("ann", name="welcome")
+            >>> [job] = client.tube("mail").reserve()
+            >>> moved = job.fail(error=TimeoutError("mail server"))
+            >>> client.tube("mail").failures()
+            [FailureGroup(name='welcome', error='TimeoutError', count=1, ...)]
+        """
+        return self._portal.run(self._inner.failures())
+
+    def cancel(self, job: int | None = None, *, key: str | None = None) -> bool:
+        """Cancel a job of this tube by its id or its key.
 
         Returns:
-            True if no worker will get the job; False if one has it, or had it.
+            True if no worker will get the job; False if one has it, or it does not exist any more.
+
+        Raises:
+            JobNotFound: the job with this id belongs to another tube.
 
         Examples:
             >>> put = client.tube("mail").put("reminder", delay="1h", key="order/7")
-            >>> client.tube("mail").cancel("order/7")
+            >>> client.tube("mail").cancel(key="order/7")
             True
         """
-        return self._portal.run(self._inner.cancel(job))
+        return self._portal.run(self._inner.cancel(job, key=key))
 
     def reserve(
         self, *, wait: Length = 0, limit: int = 1, on_state: OnState | None = None
@@ -2072,6 +2121,7 @@ class Tube(TubeMixin):
         max_failures: int | None = KEEP,
         retry_delay: Length | None = KEEP,
         retry_delay_max: Length | None = KEEP,
+        failed_blocks_group: bool | None = KEEP,
     ) -> None:
         """Change the given settings of the tube. None removes one.
 
@@ -2083,6 +2133,8 @@ class Tube(TubeMixin):
             max_failures: failed attempts after which a job is given up; 0: no limit. By default, 25.
             retry_delay: backoff after the first error; it doubles with each one. By default, a second.
             retry_delay_max: longest backoff, unless `retry_delay` is longer. By default, an hour.
+            failed_blocks_group: with a `group_limit` of 1, whether a failed job stops its group until it is
+                retried or deleted. By default, it does.
 
         Examples:
             >>> client.tube("mail").configure(group_limit=1, rate=100, per="1m", keep="1h")
@@ -2096,6 +2148,7 @@ class Tube(TubeMixin):
                 max_failures=max_failures,
                 retry_delay=retry_delay,
                 retry_delay_max=retry_delay_max,
+                failed_blocks_group=failed_blocks_group,
             )
         )
 
@@ -2110,46 +2163,61 @@ class Tube(TubeMixin):
         """
         self._portal.run(self._inner.pause(length))
 
-    def purge(self, state: str | None = None) -> int:
-        """Delete the jobs of the tube, and return how many.
+    def purge(
+        self,
+        *,
+        ids: Iterable[int] = ANY,
+        key: str = ANY,
+        state: str | Iterable[str] = ANY,
+        name: str = ANY,
+        error: str = ANY,
+        search: str = ANY,
+    ) -> int:
+        """Delete the jobs that `jobs` returns for these arguments, and return how many.
 
-        Workers lose their reservations. Jobs that are put in the meantime may remain.
+        Without arguments, these are all unfinished jobs. Workers lose their reservations. Jobs that are put
+        or change their state in the meantime may remain.
 
-        Args:
-            state: delete only jobs that are "ready", "delayed", "reserved" or "buried".
+        Raises:
+            JobNotFound: one of the `ids` is not a job of this tube. No job was deleted.
 
         Examples:
             >>> put = client.tube("mail").put("welcome")
-            >>> client.tube("mail").purge("ready")
+            >>> client.tube("mail").purge(state="ready")
             1
         """
-        return self._portal.run(self._inner.purge(state))
+        return self._portal.run(
+            self._inner.purge(ids=ids, key=key, state=state, name=name, error=error, search=search)
+        )
 
-    def retry(self, *, dead_letter: str | None = None, only: int | None = None) -> int:
-        """Make all buried jobs ready again, and return how many.
+    def retry(
+        self,
+        *,
+        ids: Iterable[int] = ANY,
+        key: str = ANY,
+        state: str | Iterable[str] = ANY,
+        name: str = ANY,
+        error: str = ANY,
+        search: str = ANY,
+    ) -> int:
+        """Make failed and retrying jobs ready now, and return how many. The arguments are those of `jobs`.
 
-        Args:
-            dead_letter: instead, bring back the jobs that were moved from this tube to that one.
-            only: retry only the job with this id, if it is among them.
+        A delayed job is included only if `ids` or `state` names it. Jobs that change their state in the
+        meantime are skipped.
+
+        Raises:
+            JobNotFound: one of the `ids` is not a job of this tube. No job was retried.
 
         Examples:
             >>> put = client.tube("mail").put("welcome")
             >>> [job] = client.tube("mail").reserve()
-            >>> moved = job.bury()
-            >>> client.tube("mail").retry()
+            >>> moved = job.fail(error=TimeoutError("mail server"))
+            >>> client.tube("mail").retry(error="TimeoutError")
             1
         """
-        return self._portal.run(self._inner.retry(dead_letter=dead_letter, only=only))
-
-    def kick(self, most: int = 1) -> int:
-        """Make up to `most` buried jobs ready, or delayed ones if none is buried; return how many.
-
-        Examples:
-            >>> put = client.tube("mail").put("reminder", delay="1h")
-            >>> client.tube("mail").kick(100)
-            1
-        """
-        return self._portal.run(self._inner.kick(most))
+        return self._portal.run(
+            self._inner.retry(ids=ids, key=key, state=state, name=name, error=error, search=search)
+        )
 
 
 class Job(JobMixin, SyncAttempt):
@@ -2201,11 +2269,6 @@ class Job(JobMixin, SyncAttempt):
     def max_failures(self) -> int:
         """It is given up after this many failed attempts; 0: no limit."""
         return self._inner.max_failures
-
-    @property
-    def dead_letter(self) -> DeadLetter | None:
-        """Where the job is moved if it is given up, or None."""
-        return self._inner.dead_letter
 
     @property
     def group(self) -> str | None:
@@ -2275,14 +2338,14 @@ class Job(JobMixin, SyncAttempt):
             >>> put = client.tube("mail").put("welcome")
             >>> [job] = client.tube("mail").reserve()
             >>> job.release(delay="5m", error=TimeoutError("mail server"))
-            JobMoved(job=..., tube='mail', state='delayed', ready_in_ms=300000)
+            JobMoved(job=..., tube='mail', state='retrying', ready_in_ms=300000)
         """
         return self._portal.run(
             self._inner.release(delay=delay, priority=priority, error=error, at=at)
         )
 
-    def bury(self, *, priority: int | None = None, error: BaseException | None = None) -> JobMoved:
-        """Give the job up, and return its state: it moves to its dead letter tube, or is buried until a kick.
+    def fail(self, *, priority: int | None = None, error: BaseException | None = None) -> JobMoved:
+        """Give the job up, and return its state. It stays in its tube as `failed` until it is retried or deleted.
 
         Args:
             priority: new priority.
@@ -2294,10 +2357,10 @@ class Job(JobMixin, SyncAttempt):
         Examples:
             >>> put = client.tube("mail").put("welcome")
             >>> [job] = client.tube("mail").reserve()
-            >>> job.bury(error=ValueError("invalid address"))
-            JobMoved(job=..., tube='mail', state='buried', ready_in_ms=0)
+            >>> job.fail(error=ValueError("invalid address"))
+            JobMoved(job=..., tube='mail', state='failed', ready_in_ms=0)
         """
-        return self._portal.run(self._inner.bury(priority=priority, error=error))
+        return self._portal.run(self._inner.fail(priority=priority, error=error))
 
 
 class SyncService(ServiceMixin):

@@ -36,7 +36,7 @@ PAUSE_MS = 500
 # How long a busy worker waits for the jobs that it has just started, before it reserves for other slots.
 SHORT_JOB_S = 0.001
 
-Verdict: TypeAlias = Literal["release", "bury"]
+Verdict: TypeAlias = Literal["release", "fail"]
 OnError: TypeAlias = Verdict | Callable[[AsyncJob, Exception], Verdict]
 
 
@@ -64,8 +64,8 @@ class AsyncWorker(AttemptService):
         on_lost: Callable[[AsyncJob], object] | None,
     ):
         check_callbacks(on_error=on_error, on_lost=on_lost)
-        if not callable(on_error) and on_error not in {"release", "bury"}:
-            raise ValueError(f'on_error: {on_error!r}; use "release", "bury" or a function')
+        if not callable(on_error) and on_error not in {"release", "fail"}:
+            raise ValueError(f'on_error: {on_error!r}; use "release", "fail" or a function')
         if not tubes:
             raise ValueError("name at least one tube")
         super().__init__(connection, f"worker of {', '.join(tubes)}", concurrency, max_run_time)
@@ -182,16 +182,14 @@ class AsyncWorker(AttemptService):
             call_safely(loop, f"on_lost of {held}", self._on_lost, held)
 
     async def _failed(self, held: AsyncJob, error: Exception) -> None:
-        end = held.bury if self._verdict(held, error) == "bury" else held.release
+        end = held.fail if self._verdict(held, error) == "fail" else held.release
         result = "its handler had ended the job"
         try:
             if held.state != "free":
                 result = "this could not be reported"
                 moved = await end(error=error)
-                if moved.tube != held.tube:
-                    result = f"given up, and moved to {moved.tube}"
-                elif moved.state == "buried":
-                    result = "given up, and buried"
+                if moved.state == "failed":
+                    result = "given up"
                 else:
                     result = f"retried in {roughly(moved.ready_in_ms)}"
         finally:

@@ -3,8 +3,19 @@
 import { button, field } from "../actions.js";
 import { PAGE_SIZE, Problem } from "../api.js";
 import { client } from "../clients.js";
-import { count, duration, number, payload, sentence, shorten } from "../format.js";
+import { count, duration, number, payload, sentence, shorten, time } from "../format.js";
 import { changed, current, href } from "../route.js";
+import { findJobs, forgetSearch } from "../search.js";
+import {
+  FAILURE_STATES,
+  RETRIED_STATES,
+  conditionsOf,
+  describe,
+  jobId,
+  purgeAll,
+  retryAll,
+  selectorOf,
+} from "../selector.js";
 import { trendsOf } from "../trends.js";
 import {
   amount,
@@ -14,10 +25,12 @@ import {
   facts,
   filter,
   heading,
+  hint,
   html,
   lastError,
   link,
   nothing,
+  notice,
   pager,
   section,
   small,
@@ -26,14 +39,29 @@ import {
 } from "../ui.js";
 
 /** @import { Send } from "../actions.js" */
+/** @import { Reader } from "../api.js" */
 /** @import { Page } from "../route.js" */
 
-const STATES = /** @type {const} */ (["ready", "delayed", "reserved", "buried"]);
+const GROUPS_SHOWN = 5;
+const GROUPS_MAX = 1_000;
+const SUSPECTS =
+  "The workers of a suspect have died several times, so a worker gets only one suspect at a time.";
+
+const STATES = /** @type {const} */ ([
+  "failed",
+  "retrying",
+  "reserved",
+  "ready",
+  "delayed",
+  "done",
+  "cancelled",
+]);
 const TONES = /** @type {const} */ ({
   ready: "info",
   delayed: "plain",
   reserved: "good",
-  buried: "bad",
+  retrying: "warning",
+  failed: "bad",
   done: "good",
   cancelled: "plain",
 });
@@ -46,7 +74,7 @@ export async function tubes(reader, { prefix, after }) {
   return [
     heading(
       "Jobs",
-      "Job queues (tubes) by name. Failed jobs are delayed for a retry, buried, or dead.",
+      "Job queues (tubes) by name. A job is retrying between its attempts, and failed when it was given up.",
       filter("prefix", "Tube starts with"),
     ),
     totals &&
@@ -54,21 +82,23 @@ export async function tubes(reader, { prefix, after }) {
         Ready: number(totals.ready),
         Delayed: number(totals.delayed),
         Reserved: number(totals.reserved),
-        Buried: number(totals.buried),
+        Retrying: number(totals.retrying),
+        Failed: number(totals.failed),
         "Waiting workers": number(totals.waiting),
       }),
     table(tubes, (row) => row.tube, {
       Tube: (row) => [
         link(row.tube, "tube", { name: row.tube }),
         " ",
+        row.failing && badge("failing", "bad"),
         row.paused && badge("paused", "warning"),
         !!row.throttled_for_ms && badge("at its rate", "info"),
       ],
       Ready: jobsIn("ready"),
       Delayed: jobsIn("delayed"),
       Reserved: jobsIn("reserved"),
-      Buried: jobsIn("buried"),
-      Dead: (row) => (row.dead ? link(amount(row.dead, "bad"), "tube", { name: row.tube }) : amount(0)),
+      Retrying: jobsIn("retrying"),
+      Failed: jobsIn("failed"),
       "Oldest ready": (row) => duration(row.oldest_ready_ms),
       "Waiting workers": (row) => amount(row.waiting),
     }) ?? nothing("tubes", "coterie jobs put mail hello"),
@@ -77,40 +107,48 @@ export async function tubes(reader, { prefix, after }) {
 }
 
 /** @type {Page} */
-export async function tube(reader, { name = "", state, key, named, after }) {
+export async function tube(reader, query) {
+  const selector = selectorOf(query);
+  const { tube: name, state } = selector;
   const view = await reader.get("/v1/tubes/{tube}", { tube: name });
-  if (!state) {
-    // Start with the jobs that need attention, and stay there when the numbers change.
-    state = view.buried ? "buried" : (STATES.find((one) => view[one]) ?? "ready");
-    history.replaceState(null, "", changed({ state }));
-  }
-  const { jobs, next } = await reader.get("/v1/tubes/{tube}/jobs", {
-    tube: name,
-    state,
-    key,
-    name: named,
-    after,
-    limit: 20,
-  });
+  const isFiltered = Boolean(conditionsOf(selector));
+  const showsFailures = !isFiltered && !query.after && (!state || /failed|retrying/.test(state));
   return [
     heading(
       name,
       view.paused
         ? `Tube, paused for another ${duration(view.resumes_in_ms)}.`
         : `Tube with ${count(view.waiting ?? 0, "waiting worker")}.`,
-      [
-        filter("key", "Find a job by its key"),
-        filter("named", "Filter by name"),
-        view.buried ? retryBuried(name) : null,
-        [...new Set(jobs.flatMap((job) => job.came_from ?? []))].map((origin) => retryDead(name, origin)),
-        view.paused ? resume(name) : pause(name),
-        purge(name, state),
-      ],
+      view.paused ? resume(name) : pause(name),
     ),
+    view.failing && notice("bad", "Most recent attempts have failed, or many jobs keep failing."),
+    !!view.suspects && notice("warning", `${count(view.suspects, "ready suspect")}. ${SUSPECTS}`),
+    html`
+      <div class="filters" role="search">
+        ${filter("search", "Search arguments, names, keys and errors")}
+        ${filter("id", "Job id")}${filter("key", "Key")}${filter("named", "Exact name")}${filter("error", "Error type")}
+      </div>`,
+    showsFailures && (await failures(reader, name, query.groups ? GROUPS_MAX : GROUPS_SHOWN)),
+    tabs(
+      [null, ...STATES].map((one) => [
+        // The numbers are those of the whole tube, and would not match a filtered list.
+        one && !isFiltered ? `${one} (${number(view[one] ?? 0)})` : (one ?? "unfinished"),
+        changed({ state: one }),
+        state ? state.split(",").includes(one ?? "") : !one,
+      ]),
+    ),
+    await list(reader, selector, query.after).catch((error) => {
+      // The fields must stay, so that the user can correct an id.
+      if (![400, 404].includes(error.status)) throw error;
+      return empty(sentence(error.message));
+    }),
     view.group_limit || view.groups || view.rate || view.keep_ms || view.retry
       ? facts({
           Groups: number(view.groups ?? 0),
-          "Limit per group": view.group_limit,
+          "Limit per group": view.group_limit && [
+            view.group_limit,
+            small(view.group_limit === 1 && view.failed_blocks_group && "a failed job blocks its group"),
+          ],
           Rate: view.rate && [
             `${number(view.rate.limit)} per ${duration(view.rate.per_ms)}`,
             small(view.throttled_for_ms && `next job in ${duration(view.throttled_for_ms)}`),
@@ -121,14 +159,58 @@ export async function tube(reader, { name = "", state, key, named, after }) {
         })
       : null,
     await trendsOf(reader, "tube", name),
-    tabs(
-      /** @type {const} */ ([...STATES, "done", "cancelled"]).map((one) => [
-        one === "done" || one === "cancelled" ? one : `${one} (${number(view[one] ?? 0)})`,
-        changed({ state: one, key: null }),
-        !key && one === state,
-      ]),
-    ),
-    jobs.some(canChange) && selection(name, jobs),
+  ];
+}
+
+/**
+ * Return the section with the largest groups of failed and retrying jobs, if there are any.
+ * @param {Reader} reader
+ * @param {string} tube
+ * @param {number} limit
+ */
+async function failures(reader, tube, limit) {
+  const { failures, complete } = await reader.get("/v1/tubes/{tube}/failures", { tube, limit });
+  const rows = table(failures, ({ name, error }) => `${name}\n${error}`, {
+    "Error and name": (group) => [listGroup(group.error || "no error", tube, group), small(group.name)],
+    Failed: (group) => amount(group.failed, TONES.failed),
+    Retrying: (group) => amount(group.retrying, TONES.retrying),
+    Example: ({ example, message }) => [
+      link(`#${example}`, "job", { id: example }),
+      small(shorten(message, 120)),
+    ],
+    Actions: ({ name, error, count: jobs }) => retryAll({ tube, name, error }, `Retry ${count(jobs, "job")}`),
+  });
+  const more = limit < GROUPS_MAX && html`<a href=${changed({ groups: "all" })}>Show them</a>`;
+  return rows && section("Failures", rows, !complete && hint("There are more kinds of failure. ", more));
+}
+
+/**
+ * Return the link to the failed and retrying jobs with a name and an error type.
+ * @param {string} text
+ * @param {string} tube
+ * @param {{name: string, error: string}} group
+ */
+const listGroup = (text, tube, { name, error }) =>
+  link(text, "tube", { name: tube, state: FAILURE_STATES, named: name, error });
+
+/**
+ * Return the selected jobs, with the buttons that change them.
+ * @param {Reader} reader
+ * @param {import("../selector.js").Selector} selector
+ * @param {string} [after]
+ */
+async function list(reader, selector, after) {
+  const { jobs, next, search } = await findJobs(reader, selector, after);
+  const { tube } = selector;
+  const clear = conditionsOf(selector) && link("Clear filters", "tube", { name: tube });
+  return [
+    html`
+      <div class="heading listed">
+        <p>${sentence(describe(selector))} ${clear}</p>
+        <div class="tools">${retryAll(selector)}${purgeAll(selector)}</div>
+      </div>`,
+    search && progressOf(search),
+    jobs.some(canChange) && selection(tube, jobs),
     table(jobs, (job) => job.job, {
       Job: (job) => [
         canChange(job) &&
@@ -138,33 +220,67 @@ export async function tube(reader, { name = "", state, key, named, after }) {
         small(job.group && `group ${shorten(job.group, 40)}`),
       ],
       State: stateOf,
-      Body: (job) =>
-        job.name
-          ? [shorten(job.name, 60), small(shorten(payload(job.body), 36))]
-          : code(shorten(payload(job.body), 36)),
+      Arguments: (job) => [
+        job.name && html`<div>${shorten(job.name, 60)}</div>`,
+        argumentsOf(job, selector.search),
+      ],
       Age: (job) => duration(job.age_ms),
       Attempts: (job) => amount(job.attempts),
       "Last error": ({ last_error }) =>
         last_error && [last_error.type, small(shorten(last_error.message, 120))],
       Actions: actionsOf,
-    }) ?? empty(key ? "No job has this key." : `No ${state} jobs.`),
-    pager(next),
+    }) ??
+      (!next && empty(`No ${after ? "more " : ""}${describe(selector)}.`)),
+    !search?.isRunning && pager(next),
+  ];
+}
+
+/** @param {import("../search.js").Search} search */
+function progressOf({ isRunning, error, startedAt }) {
+  if (isRunning) return notice("info", "Still searching…");
+  const restart = () => {
+    forgetSearch();
+    dispatchEvent(new Event("refresh"));
+  };
+  const again = html`<button onClick=${restart}>Search again</button>`;
+  return error
+    ? notice("bad", `The search is incomplete: ${error.message}. `, again)
+    : hint(`Searched at ${time(startedAt)}. Newer matches are not listed. `, again);
+}
+
+/**
+ * Return the start of a job's body; for a task of Django, its arguments. Add the searched text if it is elsewhere.
+ * @param {Api.JobView} job
+ */
+function argumentsOf({ name, body }, search = "") {
+  const { task, args, kwargs } = Object(body);
+  const parts = name && task === name && (args || kwargs) ? [args, kwargs].filter(Boolean) : [body];
+  const shown = shorten(parts.map((part) => payload(part)).join(" "), 160);
+  const find = (/** @type {string} */ text) => text.toLowerCase().indexOf(search.toLowerCase());
+  const at = find(`${name} ${shown}`) < 0 ? find(payload(body)) : -1;
+  return [
+    code(shown),
+    at >= 0 && small(`found in …${payload(body).slice(Math.max(0, at - 40), at + search.length + 5)}…`),
   ];
 }
 
 /** @type {Page} */
-export async function job(reader, { id }) {
-  const job = await reader.get("/v1/jobs/{job}", { job: id });
-  const { last_error: error, dead_letter: rule } = job;
+export async function job(reader, { id = "" }) {
+  const job = await reader.get("/v1/jobs/{job}", { job: jobId(id) });
+  const { last_error: error, tube } = job;
+  const group = { name: job.name ?? "", error: error?.type ?? "" };
+  const hasFailed = FAILURE_STATES.split(",").includes(job.state);
   return [
     heading(
-      `Job #${id}`,
+      `Job #${job.job}`,
       [
-        "In tube ",
-        link(job.tube, "tube", { name: job.tube, state: STATES.find((one) => one === job.state) }),
+        job.name ? [code(job.name), " in tube "] : "In tube ",
+        link(tube, "tube", { name: tube }),
+        hasFailed && [" · ", listGroup("Jobs with the same name and error", tube, group)],
       ],
-      actionsOf(job),
+      [actionsOf(job), hasFailed && retryAll({ tube, ...group }, "Retry all of this kind")],
     ),
+    job.suspect && notice("warning", `This job is a suspect. ${SUSPECTS}`),
     facts({
       State: stateOf(job),
       Attempts: [job.attempts, small(`${job.failures} failed, ${job.timeouts} timed out`)],
@@ -172,10 +288,8 @@ export async function job(reader, { id }) {
       ...(job.principal && { Principal: job.principal }),
       Priority: job.priority,
       "Time to run": duration(job.ttr_ms),
-      Name: job.name,
       Key: job.key,
       Group: job.group,
-      "Dead letter tube": rule && [rule.tube, small(afterFailures(rule.after))],
       Schedule:
         job.schedule && link(job.schedule.task, "task", { pool: job.schedule.pool, id: job.schedule.task }),
     }),
@@ -189,11 +303,11 @@ export async function job(reader, { id }) {
 const afterFailures = (limit) => (limit ? `after ${count(limit, "failure")}` : null);
 
 /** @param {Api.JobView} job */
-const stateOf = ({ state, came_from, session, worker, time_left_ms, blocked_by }) => [
-  came_from && state === "ready" ? badge("dead", "bad") : badge(state, TONES[state]),
-  small(came_from && `from ${came_from}`),
+const stateOf = ({ state, suspect, session, worker, time_left_ms, blocked_by }) => [
+  badge(state, TONES[state]),
+  suspect && [" ", badge("suspect", "warning")],
   small(session ? ["by ", client(session)] : worker && `by ${worker}`),
-  small(blocked_by && ["waits for ", link(`#${blocked_by}`, "job", { id: blocked_by })]),
+  small(blocked_by && ["blocked by ", link(`#${blocked_by}`, "job", { id: blocked_by }), " of its group"]),
   small(time_left_ms && `${duration(time_left_ms)} left`),
 ];
 
@@ -204,47 +318,46 @@ const stateOf = ({ state, came_from, session, worker, time_left_ms, blocked_by }
 const canChange = (job) => !["reserved", "done", "cancelled"].includes(job.state);
 
 /** @param {Api.JobView} job */
-const canRetry = (job) => canChange(job) && (job.state !== "ready" || Boolean(job.came_from));
+const canRetry = (job) => RETRIED_STATES.includes(job.state);
 
 /** @param {Api.JobView} job */
 function actionsOf(job) {
-  if (job.state === "reserved") return bury(job);
+  if (job.state === "reserved") return fail(job);
   return canChange(job) ? [canRetry(job) && retry(job), cancel(job)] : "";
 }
 
 /** @param {Api.JobView} job */
-const bury = ({ job, tube }) =>
+const fail = ({ job, tube }) =>
   button({
-    label: "Bury",
+    label: "Fail job",
     question: `Take job #${job} from its worker?`,
-    effect: "The worker continues until its next touch. The job stays buried until you kick or cancel it.",
+    effect: "The worker continues until its next touch. The job stays failed until you retry or cancel it.",
     needs: [`admin jobs/${tube}`],
     isDangerous: true,
     async run(send) {
-      await send("POST /v1/jobs/{job}/bury", { job }, { force: true });
-      return `Job #${job} is buried.`;
+      await send("POST /v1/jobs/{job}/fail", { job }, { force: true });
+      return `Job #${job} has failed.`;
     },
   });
 
 /**
- * Return the command of a batch that makes a job ready, a dead one in its former tube.
+ * Return the command of a batch that makes a job ready, unless its state has changed.
  * @param {Api.JobView} job
  */
-const retrying = ({ job, tube, came_from }) =>
-  came_from ? { call: "retryJobs", tube: came_from, dead_letter: tube, only: job } : { call: "kickJob", job };
+const retrying = ({ job, tube, state }) => ({ call: "retryJobs", tube, state, ids: [job] });
 
 /** @param {Api.JobView} job */
 function retry(job) {
-  const [label, target] = [job.failures ? "Retry" : "Kick", job.came_from ?? job.tube];
+  const isDelayed = job.state === "delayed";
   return button({
-    label,
-    question: `${label} job #${job.job}?`,
-    effect: `It becomes ready now, and the next worker of “${target}” can reserve it.`,
-    needs: [`use jobs/${job.tube}`, `use jobs/${target}`],
+    label: isDelayed ? "Run now" : "Retry",
+    question: `${isDelayed ? "Run" : "Retry"} job #${job.job} now?`,
+    effect: `It becomes ready, and the next worker of “${job.tube}” can reserve it.`,
+    needs: [`use jobs/${job.tube}`],
     async run(send) {
       const [failure] = await failuresOf(send, [job], retrying);
       if (failure) throw new Problem(409, failure);
-      return `Job #${job.job} is ready in “${target}”.`;
+      return `Job #${job.job} was retried.`;
     },
   });
 }
@@ -256,83 +369,13 @@ function retry(job) {
  * @param {(job: Api.JobView) => object} commandFor
  */
 async function failuresOf(send, jobs, commandFor) {
-  /** @type {{answers: {body: {detail?: string, cancelled?: boolean, kicked?: boolean, retried?: number, state?: string}}[]}} */
+  /** @type {{answers: {body: {detail?: string, cancelled?: boolean, retried?: number, state?: string}}[]}} */
   const { answers } = await send("POST /v1/batch", {}, { commands: jobs.map(commandFor) });
   return answers.flatMap(({ body }, at) => {
     if (body.detail) return body.detail;
-    const hadEffect = body.cancelled ?? body.kicked ?? body.retried;
+    const hadEffect = body.cancelled ?? body.retried;
     return hadEffect ? [] : `job ${jobs[at].job} is already ${body.state ?? "reserved, retried or deleted"}`;
   });
-}
-
-/** @param {string} tube */
-const retryBuried = (tube) =>
-  button({
-    label: "Retry all buried",
-    question: `Retry all buried jobs of “${tube}”?`,
-    effect: "They become ready now, also those that are not on this page.",
-    needs: [`use jobs/${tube}`],
-    run: (send) => repeat("retried", () => send("POST /v1/tubes/{tube}/retry", { tube }, {})),
-  });
-
-/**
- * @param {string} tube The dead letter tube.
- * @param {string} origin
- */
-const retryDead = (tube, origin) =>
-  button({
-    label: `Retry all from ${shorten(origin, 20)}`,
-    question: `Retry all dead jobs from “${origin}”?`,
-    effect: `They move from “${tube}” back to “${origin}” and become ready, also those that are not on this page. Reserved jobs stay.`,
-    needs: [`use jobs/${tube}`, `use jobs/${origin}`],
-    run: (send) =>
-      repeat("retried", () => send("POST /v1/tubes/{tube}/retry", { tube: origin }, { dead_letter: tube })),
-  });
-
-/**
- * @param {string} tube
- * @param {string} shown The state of the listed jobs.
- */
-const purge = (tube, shown) =>
-  button({
-    label: "Purge",
-    question: `Purge “${tube}”?`,
-    effect:
-      "The jobs are deleted, also those that are not on this page. A worker loses its reserved job. This cannot be undone.",
-    fields: html`
-      <label class="field">Jobs to delete
-        <select name="state">
-          ${STATES.map((state) => html`<option value=${state} selected=${state === shown}>all ${state} jobs</option>`)}
-          <option value="">all jobs</option>
-        </select>
-      </label>`,
-    needs: [`admin jobs/${tube}`],
-    isDangerous: true,
-    run: (send, fields) =>
-      repeat("purged", () =>
-        send("POST /v1/tubes/{tube}/purge", { tube }, { state: fields.get("state") || null }),
-      ),
-  });
-
-/**
- * Repeat a request that covers a limited number of jobs, and return the message for the user.
- * The first response sets the goal, so a steady flow of new jobs cannot keep it running.
- * @param {"retried" | "purged"} verb The field of the response that counts the jobs.
- * @param {() => ReturnType<Send>} request
- */
-async function repeat(verb, request) {
-  let [done, left, goal] = [0, 0, 0];
-  const progress = () => `${verb} ${count(done, "job")}${left ? `, with ${number(left)} left` : ""}`;
-  do {
-    const response = await request().catch((error) => {
-      if (done) error.message = `${progress()}; then: ${error.message}`;
-      throw error;
-    });
-    done += response[verb];
-    left = response.left;
-    goal ||= done + left;
-  } while (left && done < goal);
-  return sentence(progress());
 }
 
 /** @param {string} tube */
@@ -405,11 +448,13 @@ function selection(tube, jobs) {
 
 const SELECTED = {
   Retry: {
+    appliesTo: canRetry,
     commandFor: retrying,
     done: "retried",
-    effect: "They become ready now; dead jobs in their former tubes.",
+    effect: "They become ready now, including delayed ones.",
   },
   Cancel: {
+    appliesTo: canChange,
     commandFor: (/** @type {Api.JobView} */ { job }) => ({ call: "cancelJob", job }),
     done: "cancelled",
     effect: "They are deleted and will not run. This cannot be undone.",
@@ -423,7 +468,7 @@ const SELECTED = {
  * @param {keyof typeof SELECTED} verb
  */
 function onSelected(tube, jobs, verb) {
-  const { commandFor, done, effect } = SELECTED[verb];
+  const { appliesTo, commandFor, done, effect } = SELECTED[verb];
   /** @type {Api.JobView[]} */
   let selected = [];
   return button({
@@ -431,7 +476,8 @@ function onSelected(tube, jobs, verb) {
     question: `${verb} the selected jobs?`,
     async effect() {
       const ids = checkboxes().flatMap((box) => (box.checked ? box.value : []));
-      selected = jobs.filter(({ job }) => ids.includes(String(job)));
+      selected = jobs.filter((job) => ids.includes(String(job.job)) && appliesTo(job));
+      if (!selected.length) throw new Problem(409, `none of the selected jobs can be ${done}`);
       const list = selected.map(({ job }) => `#${job}`).join(", ");
       return html`<p><strong>${count(selected.length, "job")}:</strong> ${list}</p><p>${effect}</p>`;
     },

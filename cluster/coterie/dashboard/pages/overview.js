@@ -20,8 +20,10 @@ const LIST = new Intl.ListFormat("en");
  * @type {Record<Api.WarningGroup["reason"], [string, Tone, string, {state?: string}, (value: number) => string]>}
  */
 const REASONS = {
-  jobs_dead: ["Dead jobs", "bad", "tube", {}, (n) => `has ${count(n, "dead job")}`],
-  jobs_buried: ["Buried jobs", "bad", "tube", { state: "buried" }, (n) => `has ${count(n, "buried job")}`],
+  tube_failing: ["Failing tube", "bad", "tube", {}, (n) => `keeps failing, with ${count(n, "job")} to retry`],
+  jobs_failed: ["Failed jobs", "bad", "tube", { state: "failed" }, (n) => `has ${count(n, "failed job")}`],
+  workers_dying: ["Workers die", "warning", "tube", {}, (n) => `has ${count(n, "job")} whose workers died`],
+  schedule_failing: ["Failing schedule", "bad", "pool", {}, (n) => `has ${count(n, "failing schedule")}`],
   runs_failed: ["Failed runs", "bad", "pool", {}, (n) => `has given up ${count(n, "run")}`],
   schedule_late: ["Late run", "warning", "pool", {}, (ms) => `has a run that is ${duration(ms)} late`],
   tube_behind: ["Behind", "warning", "tube", { state: "ready" }, (ms) => `is ${duration(ms)} behind`],
@@ -53,7 +55,7 @@ export async function overview(reader) {
   /** @type {Line} */
   const calm = unchecked.length
     ? ["Partly checked", "plain", "No problem was found in the part that could be checked."]
-    : ["All clear", "good", "No deadlocks, long lock waits, late runs, job backlogs, or work given up."];
+    : ["All clear", "good", "No deadlocks, long lock waits, late runs, job backlogs, or failing work."];
   const lines = [...(problems.length ? problems : [calm]), ...(cluster?.ready ? [tolerance(cluster)] : [])];
   return [
     heading("Overview", "What needs attention now, and the work of the cluster over time."),

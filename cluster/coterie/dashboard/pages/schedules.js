@@ -16,6 +16,7 @@ import {
   link,
   moment,
   nothing,
+  notice,
   pager,
   section,
   small,
@@ -49,6 +50,7 @@ export async function schedules(reader, { prefix, after }) {
   const sections = views.map((view) =>
     section(
       [link(view.pool, "pool", { name: view.pool }), small(summary(view))],
+      failingSchedules(view),
       tasks(view),
       view.next && hint(link(`Show all ${number(view.task_count)} tasks`, "pool", { name: view.pool })),
     ),
@@ -65,6 +67,7 @@ export async function pool(reader, { name = "", after }) {
   const view = await reader.get("/v1/pools/{pool}", { pool: name, after, limit: PAGE_SIZE });
   return [
     heading(name, `Pool: ${summary(view)}.`),
+    failingSchedules(view),
     await trendsOf(reader, "pool", name),
     tasks(view),
     pager(view.next),
@@ -84,8 +87,17 @@ export async function pool(reader, { name = "", after }) {
 const summary = ({ task_count, failed_count, sessions }) =>
   `${count(task_count, "task")}, ${number(failed_count)} failed, ${count(sessions.length, "worker")}`;
 
-/** @param {Pick<Api.PoolView, "pool" | "tasks">} view */
-export const tasks = ({ pool, tasks }) =>
+/** @param {Api.PoolView} view */
+const failingSchedules = ({ pool, failing }) =>
+  failing.length > 0 &&
+  notice(
+    "bad",
+    "These schedules keep failing: ",
+    failing.map((id, at) => [at > 0 && ", ", link(id, "task", { pool, id })]),
+  );
+
+/** @param {Pick<Api.PoolView, "pool" | "tasks" | "failing">} view */
+export const tasks = ({ pool, tasks, failing }) =>
   table(tasks, (task) => task.id, {
     Task: ({ id, schedule, job, principal }) => [
       link(id, "task", { pool, id }),
@@ -99,8 +111,9 @@ export const tasks = ({ pool, tasks }) =>
       small(job && ["puts a job into ", link(job.tube, "tube", { name: job.tube })]),
       small(principal && `put by ${principal}`),
     ],
-    State: ({ state, holder, held_for_ms, worker_count, job, runs }) => [
+    State: ({ id, state, holder, held_for_ms, worker_count, job, runs }) => [
       badge(...STATES[state]),
+      failing.includes(id) && [" ", badge("failing", "bad")],
       runs.map((run) => small(run.job && link(`job #${run.job}`, "job", { id: run.job }))),
       small(
         holder

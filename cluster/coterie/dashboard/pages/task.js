@@ -17,7 +17,7 @@ export async function task(reader, { pool = "", id = "" }) {
       link(pool, "pool", { name: pool }),
       `, with ${count(view.worker_count, "worker")}.`,
     ]),
-    tasks({ pool, tasks: [view] }),
+    tasks({ pool, tasks: [view], failing: [] }),
     view.schedule &&
       section(
         "Last runs",

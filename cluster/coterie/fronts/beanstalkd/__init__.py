@@ -15,8 +15,8 @@ same ids, which count from 1 in the whole cluster.
 A connection opens a session for its first reservation. When the connection ends, its jobs are ready
 again immediately; when its node fails, after ten seconds.
 
-Clients cannot report an error, so releasing or burying a job counts as a failure, after which a job
-can move to its dead letter tube. Closing the connection does not count. Delays continue while the
+Clients cannot report an error, so releasing or burying a job counts as a failure. In the native API, the job
+is then `retrying` during a delay, or `failed`. Closing the connection does not count. Delays continue while the
 cluster has no leader, as they do while the original is stopped.
 
 Statistics: these are the same on all nodes: jobs, `current-jobs-*`, `total-jobs`, `job-timeouts`,

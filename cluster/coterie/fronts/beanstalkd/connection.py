@@ -15,8 +15,8 @@ from coterie.api import limits
 from coterie.api.batch import Batch, Batched
 from coterie.api.failures import Failure
 from coterie.api.jobs import (
-    BuryJob,
     DeleteJob,
+    FailJob,
     JobDeleted,
     JobKicked,
     JobMoved,
@@ -365,10 +365,10 @@ class BeanstalkdConnection:
         jobs, soonest_ms = self._node.machine.jobs.store.jobs, None
         for job_id, token in tuple(self._tokens.items()):
             job = jobs.get(job_id)
-            if job is None or job.hold is None or job.hold.token != token:
+            if job is None or job.reservation is None or job.reservation.token != token:
                 del self._tokens[job_id]
-            elif soonest_ms is None or job.hold.deadline_ms < soonest_ms:
-                soonest_ms = job.hold.deadline_ms
+            elif soonest_ms is None or job.reservation.deadline_ms < soonest_ms:
+                soonest_ms = job.reservation.deadline_ms
         return None if soonest_ms is None else soonest_ms - SAFETY_MARGIN_MS
 
     async def _execute_waiting(self, command: Command) -> Outcome | None:
@@ -414,7 +414,7 @@ class BeanstalkdConnection:
         token = self._tokens.get(job)
         if token is None:
             return replies.NOT_FOUND
-        command: Command = BuryJob(job, token, request.priority, _BURIED)
+        command: Command = FailJob(job, token, request.priority, _BURIED)
         if request.op == "release":
             command = ReleaseJob(
                 job, token, request.priority, delay_ms, error=_RELEASED, counts_downtime=True
@@ -460,7 +460,7 @@ class BeanstalkdConnection:
 
     async def _peek_first(self, request: BeanstalkdRequest) -> bytes:
         machine, state = await self._client.read(), request.op.removeprefix("peek-")
-        first = machine.jobs.views.jobs(self._used, state, self._node.now_ms())
+        first = machine.jobs.views.jobs(self._used, stats.NATIVE_STATES[state], self._node.now_ms())
         return _found_reply(first[0] if first else None)
 
     async def _stats_job(self, request: BeanstalkdRequest) -> bytes:

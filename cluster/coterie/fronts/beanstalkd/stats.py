@@ -5,14 +5,22 @@ from __future__ import annotations
 import os
 import resource
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from coterie.api.jobs import JobView, TubeView
+from coterie.api.jobs import JobState, JobView, TubeView
 from coterie.fronts.beanstalkd.replies import quoted
 from coterie.fronts.beanstalkd.tubes import DEFAULT, TubesInUse
 from coterie.machine.machine import Machine
+
+NATIVE_STATES: Final[Mapping[str, tuple[JobState, ...]]] = {
+    "ready": ("ready",),
+    "delayed": ("delayed", "retrying"),
+    "reserved": ("reserved",),
+    "buried": ("failed",),
+}
+"""The states of a job for each state of beanstalkd."""
 
 # As in the original, without `reserve-job` and `kick-job`.
 _OPS: Final = (
@@ -73,8 +81,8 @@ class BeanstalkdStats:
         yield "current-jobs-urgent", totals.urgent
         yield "current-jobs-ready", totals.ready
         yield "current-jobs-reserved", totals.reserved
-        yield "current-jobs-delayed", totals.delayed
-        yield "current-jobs-buried", totals.buried
+        yield "current-jobs-delayed", totals.delayed + totals.retrying
+        yield "current-jobs-buried", totals.failed
         for op in _OPS:
             yield f"cmd-{op}", self.ops[op]
         yield "job-timeouts", totals.timeouts
@@ -108,7 +116,7 @@ def of_job(job: JobView) -> Iterator[tuple[str, object]]:
     """Yield the figures of `stats-job`; times are rounded down to seconds."""
     yield "id", job.job
     yield "tube", quoted(job.tube)
-    yield "state", job.state
+    yield "state", next(name for name, states in NATIVE_STATES.items() if job.state in states)
     yield "pri", max(0, job.priority)
     yield "age", job.age_ms // 1000
     yield "delay", job.delay_ms // 1000
@@ -119,7 +127,7 @@ def of_job(job: JobView) -> Iterator[tuple[str, object]]:
     yield "timeouts", job.timeouts
     yield "releases", job.releases
     yield "buries", job.buries
-    yield "kicks", job.kicks
+    yield "kicks", job.manual_retries
 
 
 def of_tube(tube: TubeView, in_use: TubesInUse) -> Iterator[tuple[str, object]]:
@@ -128,8 +136,8 @@ def of_tube(tube: TubeView, in_use: TubesInUse) -> Iterator[tuple[str, object]]:
     yield "current-jobs-urgent", tube.urgent
     yield "current-jobs-ready", tube.ready
     yield "current-jobs-reserved", tube.reserved
-    yield "current-jobs-delayed", tube.delayed
-    yield "current-jobs-buried", tube.buried
+    yield "current-jobs-delayed", tube.delayed + tube.retrying
+    yield "current-jobs-buried", tube.failed
     yield "total-jobs", tube.total_jobs
     yield "current-using", in_use.using[tube.tube]
     yield "current-watching", in_use.watching[tube.tube]

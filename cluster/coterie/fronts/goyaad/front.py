@@ -401,14 +401,14 @@ class _GoyaadConnection:
         found: list[dict[str, Any]] = []
         # Both states come from one read. Between two, a job could become ready, and be in neither.
         views = (await self._client.read(TUBE)).jobs.views
-        for state in ("ready", "delayed"):
+        for states in (("ready",), ("delayed", "retrying")):
             after: int | None = None
             while left > 0 and size < INSPECT_BYTES_MAX:
                 if after is not None:
                     # Other requests run between the pages of a long list.
                     views = (await self._client.read(TUBE)).jobs.views
                 now_ms, count = self._node.now_ms(), min(left, _INSPECT_PAGE)
-                page = views.jobs(TUBE, state, now_ms, after=after, limit=count)
+                page = views.jobs(TUBE, states, now_ms, after=after, limit=count)
                 for job in page:
                     size += len(job.body)
                     if found and size > INSPECT_BYTES_MAX:

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 from coterie.api.batch import Batch
 from coterie.api.contract import COMMANDS
 from coterie.api.fifos import LeaveFifo
-from coterie.api.jobs import BuryJob, JobNotFound, ReserveJob
+from coterie.api.jobs import FailJob, JobNotFound, ReserveJob
 from coterie.api.locks import ReleaseLock, ReleaseLocks
 from coterie.api.overview import RIGHTS
 from coterie.api.schema.base import Command
 from coterie.api.semaphores import ReleaseSemaphore
-from coterie.api.tasks import TASK_SETTINGS, JobTemplate, LeavePool, PutTasks, RunTask, tubes_of
+from coterie.api.tasks import TASK_SETTINGS, JobTemplate, LeavePool, PutTasks, RunTask
 from coterie.api.tickets import DrainTicket, ReleaseTicket, RemoveTicket
 from coterie.gateway.credentials.principals import KIND_OF, KINDS, NotYetKnown, Principal
 from coterie.gateway.operations.parsing import ParsedRequest, check_id
@@ -142,7 +142,7 @@ def _needs_of(machine: Machine, command: Command, principal: Principal) -> list[
         return [need for need in needs if principal.may(*need) or not _holds(session, need)]
     if kind != "tasks":
         return needs
-    tubes = (tube for job in _scheduled_jobs(machine, command) for tube in tubes_of(job) if tube)
+    tubes = (job.tube for job in _scheduled_jobs(machine, command) if job.tube)
     return needs + [Need("use", "jobs", tube) for tube in dict.fromkeys(tubes)]
 
 
@@ -175,7 +175,7 @@ def _holds(session: Session | None, need: Need) -> bool:
 
 def _administers(machine: Machine, command: Command) -> bool:
     """Return whether a command for users removes tasks, configures an object, or overrides a holder, pause or limit."""
-    if type(command) is BuryJob or type(command) is LeaveFifo:
+    if type(command) is FailJob or type(command) is LeaveFifo:
         return command.force
     if type(command) is PutTasks:
         if command.replace or command.cap is not None or command.give_back is not None:

@@ -34,6 +34,8 @@ _IRREGULAR: Final = {
     "DELETE /v1/jobs/{job}": "cancelJob",
     "DELETE /v1/tubes/{tube}/jobs": "cancelJobByKey",
     "GET /v1/tubes/{tube}/peek": "peekJob",
+    "GET /v1/tubes/{tube}/ids": "listJobIds",
+    "GET /v1/tubes/{tube}/failures": "listFailures",
     "POST /v1/tubes/{tube}/retry": "retryJobs",
     "PUT /v1/pools/{pool}/tasks": "putTasks",
     "POST /v1/pools/{pool}/work": "takeTasks",

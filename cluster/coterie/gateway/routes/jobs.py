@@ -8,15 +8,14 @@ from coterie.api import limits
 from coterie.api.jobs import (
     HTTP_BODY_BYTES_MAX,
     OPERATIONS,
-    BuryJob,
-    BuryJobBody,
+    CancelJob,
     CancelKey,
-    DeadLetter,
     DeleteJob,
     DeleteJobBody,
+    FailJob,
+    FailJobBody,
     FirstJob,
     JobNotFound,
-    JobPage,
     JobView,
     PutJob,
     PutJobBody,
@@ -27,6 +26,7 @@ from coterie.api.jobs import (
     Retry,
     RetryRule,
     SetTube,
+    TubeFailures,
     TubePage,
     TubeRetryRule,
 )
@@ -49,9 +49,10 @@ from coterie.gateway.operations.payloads import to_bytes
 from coterie.gateway.operations.route import ReadContext
 from coterie.gateway.operations.views import name_in, one
 from coterie.gateway.replies.derived import problem_of
+from coterie.gateway.routes.job_search import show_ids, show_jobs
 from coterie.machine.kernel.events import path_of
 from coterie.machine.machine import Machine
-from coterie.machine.primitives.jobs.tubes import BURIED, KIND
+from coterie.machine.primitives.jobs.tubes import FAILED, KIND
 
 
 def put(request: ParsedRequest) -> PutJob:
@@ -69,29 +70,23 @@ def put(request: ParsedRequest) -> PutJob:
         delay_ms=delay_ms or 0,
         at_ms=at_ms,
         replace=body.replace or None,
-        **job_options(body, tube),
+        **job_options(body),
     )
 
 
-def job_options(body: PutJobBody | TaskJob, tube: str, at: str = "") -> dict[str, Any]:
+def job_options(body: PutJobBody | TaskJob, at: str = "") -> dict[str, Any]:
     """Return the fields that a put and the job of a schedule have in common.
 
     Args:
         at: comes before the name of a field in error messages.
     """
-    rule, keep = body.dead_letter, body.keep
-    if rule is not None and check_name(rule.tube, f"{at}dead_letter.tube") == tube:
-        raise bad_request(f"{at}dead_letter.tube", "is the tube of the job; use another one")
-    retry = _retry(body.retry, f"{at}retry")
-    if rule and rule.after and retry and retry.max_failures not in {None, rule.after}:
-        raise bad_request(f"{at}dead_letter.after", "differs from retry.max_failures; use only one")
+    keep, retry = body.keep, _retry(body.retry, f"{at}retry")
     return {
         "priority": body.priority or 0,
         "ttr_ms": _ttr_ms("60s" if body.ttr is None else body.ttr, f"{at}ttr"),
         "key": None if body.key is None else check_name(body.key, f"{at}key"),
         "group": None if body.group is None else check_name(body.group, f"{at}group"),
         "keep_ms": None if keep is None else length_ms(keep, f"{at}keep", 0, limits.LENGTH_MS_MAX),
-        "dead_letter": None if rule is None else DeadLetter(rule.tube, rule.after),
         "name": None if body.name is None else check_name(body.name, f"{at}name"),
         "retry": None if retry == Retry() else retry,
     }
@@ -120,7 +115,8 @@ def set_tube(request: ParsedRequest) -> SetTube:
         rate = Rate(body.rate.limit or 1, length_ms(per, "rate.per", 1, limits.LENGTH_MS_MAX))
     keep_ms = 0 if body.keep is None else length_ms(body.keep, "keep", 0, limits.LENGTH_MS_MAX)
     retry = _retry(body.retry, "retry")
-    return SetTube(name_in(request, "tube"), body.group_limit, rate, keep_ms, named, retry)
+    blocks = body.failed_blocks_group is not False
+    return SetTube(name_in(request, "tube"), body.group_limit, rate, keep_ms, named, retry, blocks)
 
 
 def delete(request: ParsedRequest) -> DeleteJob:
@@ -167,24 +163,35 @@ def release(request: ParsedRequest) -> ReleaseJob:
     )
 
 
-def bury(request: ParsedRequest) -> BuryJob:
-    """Return the command that buries a job."""
+def fail(request: ParsedRequest) -> FailJob:
+    """Return the command that gives a job up."""
     job, body = check_id(request.path["job"], "job"), request.body
     error = None if body.error is None else body.error.failure()
     if body.token is None and not body.force:
         raise bad_request("token", "is missing; send that of the reservation, or use force")
     if body.token is not None and body.force:
         raise bad_request("token", "cannot be used together with force")
-    return BuryJob(job, body.token or 0, body.priority, error, _traceback(body), body.force)
+    return FailJob(job, body.token or 0, body.priority, error, _traceback(body), body.force)
 
 
-def _traceback(body: ReleaseJobBody | BuryJobBody) -> str | None:
+def _traceback(body: ReleaseJobBody | FailJobBody) -> str | None:
     """Return the end of the traceback."""
     if body.traceback is not None and body.error is None:
         raise bad_request("traceback", "requires an error")
     if not body.traceback:
         return None
     return body.traceback[-limits.TRACEBACK_LENGTH_MAX :]
+
+
+def cancel(request: ParsedRequest) -> CancelJob:
+    """Return the command that cancels a job."""
+    return CancelJob(*_job_and_tube(request))
+
+
+def _job_and_tube(request: ParsedRequest) -> tuple[int, str | None]:
+    """Return the id of a job, and the tube that it must belong to, if the request names one."""
+    tube = request.query["tube"]
+    return check_id(request.path["job"], "job"), tube and check_name(tube, "tube")
 
 
 def cancel_key(request: ParsedRequest) -> CancelKey:
@@ -217,41 +224,34 @@ def _ttr_ms(value: Any, field: str) -> int:
 def peek(context: ReadContext, request: ParsedRequest) -> FirstJob:
     """Return the first job of a tube in one state."""
     found = context.machine.jobs.views.jobs(
-        name_in(request, "tube"), request.query["state"], context.now_ms
+        name_in(request, "tube"), [request.query["state"]], context.now_ms
     )
     return FirstJob(found[0] if found else None)
 
 
-def show_jobs(context: ReadContext, request: ParsedRequest) -> JobPage:
-    """Return a page of the jobs of a tube, or the job with a key."""
-    views, tube, query = context.machine.jobs.views, name_in(request, "tube"), request.query
-    if query["key"] is not None:
-        job = views.job_of(tube, check_name(query["key"], "key"), context.now_ms)
-        return JobPage([] if job is None else [job])
-    after = None if query["after"] is None else int(query["after"], 16)
-    state, limit = query["state"], query["limit"]
-    name = None if query["name"] is None else check_name(query["name"], "name")
-    jobs, last = views.page(tube, state, context.now_ms, after, limit, name)
-    found, following = page(((f"{job.entry:x}", job) for job in jobs), limit)
-    return JobPage(found, following or (None if last is None else f"{last:x}"))
+def show_failures(context: ReadContext, request: ParsedRequest) -> TubeFailures:
+    """Return the failed and retrying jobs of a tube, counted by name and error type."""
+    return context.machine.jobs.views.failures(name_in(request, "tube"), request.query["limit"])
 
 
 def show(context: ReadContext, request: ParsedRequest) -> JobView:
     """Return one job."""
-    number, views = check_id(request.path["job"], "job"), context.machine.jobs.views
+    (number, tube), views = _job_and_tube(request), context.machine.jobs.views
     job = views.job(number, context.now_ms) or views.finished(number, context.now_ms)
     if job is None:
         raise problem_of(JobNotFound(number))
+    if tube not in {None, job.tube}:
+        raise problem_of(JobNotFound(number, tube))
     return job
 
 
 def unfinished(machine: Machine, request: ParsedRequest) -> Filter | None:
-    """Return the events of a job; None if it is finished, buried or dead, or does not exist."""
-    job = machine.jobs.store.jobs.get(check_id(request.path["job"], "job"))
-    if job is None or job.state == BURIED or job.is_dead:
+    """Return the events of a job; None if it is finished or failed, or does not exist."""
+    number, tube = _job_and_tube(request)
+    job = machine.jobs.store.jobs.get(number)
+    if job is None or job.state == FAILED or tube not in {None, job.tube.name}:
         return None
-    tubes = [job.tube.name] if job.dead_letter is None else [job.tube.name, job.dead_letter.tube]
-    return Filter(tuple(f"{path_of(KIND, tube)}/jobs/{job.id}{END}" for tube in tubes), None)
+    return Filter((f"{path_of(KIND, job.tube.name)}/jobs/{job.id}{END}",), None)
 
 
 def show_tubes(context: ReadContext, request: ParsedRequest) -> TubePage:
@@ -270,6 +270,8 @@ ROUTES = routes(
     views={
         "GET /v1/jobs/{job}": show,
         "GET /v1/tubes/{tube}/jobs": show_jobs,
+        "GET /v1/tubes/{tube}/ids": show_ids,
+        "GET /v1/tubes/{tube}/failures": show_failures,
         "GET /v1/tubes/{tube}/peek": peek,
         "GET /v1/tubes/{tube}": one("jobs.views"),
         "GET /v1/tubes": show_tubes,
@@ -279,7 +281,8 @@ ROUTES = routes(
         "POST /v1/tubes/{tube}/reserve": reserve,
         "POST /v1/reserve": reserve,
         "POST /v1/jobs/{job}/release": release,
-        "POST /v1/jobs/{job}/bury": bury,
+        "POST /v1/jobs/{job}/fail": fail,
+        "DELETE /v1/jobs/{job}": cancel,
         "DELETE /v1/tubes/{tube}/jobs": cancel_key,
         "POST /v1/jobs/{job}/delete": delete,
         "PUT /v1/tubes/{tube}": set_tube,

@@ -30,7 +30,7 @@ from coterie.gateway.operations.parsing import ParsedRequest
 from coterie.gateway.operations.route import ReadContext
 from coterie.host import clock
 from coterie.machine.kernel.names import Sorted, with_prefix
-from coterie.machine.primitives.jobs.tubes import BURIED, RESERVED, Tube
+from coterie.machine.primitives.jobs.tubes import RESERVED, Tube
 from coterie.machine.primitives.tasks.pools import TaskPool
 
 WORST_MAX: Final = 5
@@ -71,11 +71,13 @@ def show_warnings(context: ReadContext, request: ParsedRequest) -> Warnings:
             found[reason][name] = value
 
     for tube in tubes:
-        check("jobs_dead", tube.name, tube.dead)
-        check("jobs_buried", tube.name, len(tube.queues[BURIED]))
-        if len(tube.ready) > tube.dead:
-            check("tube_behind", tube.name, tube.ready_for_ms(now_ms) or 0)
+        if tube.health.is_failing:
+            check("tube_failing", tube.name, tube.health.affected)
+        check("jobs_failed", tube.name, context.machine.jobs.views.count(tube.name, "failed"))
+        check("workers_dying", tube.name, tube.health.suspected)
+        check("tube_behind", tube.name, tube.ready_for_ms(now_ms) or 0)
     for pool in pools:
+        check("schedule_failing", pool.name, len(pool.failing))
         check("runs_failed", pool.name, pool.counts[FAILED])
         check("schedule_late", pool.name, late_ms(context.machine, pool, wall_ms))
     for lock in locks:
@@ -106,11 +108,13 @@ def _activities(tubes: list[Tube], pools: list[TaskPool], now_ms: int) -> Iterat
     """Yield the waiting workers last, so that no busy one looks idle in a list that is cut."""
     for tube in tubes:
         reserved = tube.queues[RESERVED]
-        for job in reserved.after(None, ACTIVITIES_MAX + 1) if reserved else ():
-            hold = job.hold
-            assert hold is not None
-            held_ms = max(0, now_ms - hold.since_ms)
-            yield WorkerActivity(tube.name, None, hold.session, hold.worker, job.id, None, held_ms)
+        for job in reserved.after() if reserved else ():
+            reservation = job.reservation
+            assert reservation is not None
+            held_ms = max(0, now_ms - reservation.since_ms)
+            yield WorkerActivity(
+                tube.name, None, reservation.session, reservation.worker, job.id, None, held_ms
+            )
     for pool in pools:
         for worker in pool.workers.values() if pool.counts[HELD] else ():
             for run in worker.held.values():

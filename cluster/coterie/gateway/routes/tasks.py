@@ -129,7 +129,7 @@ def _new_task(task: TaskToPut, field: str, *, keeps: bool) -> tuple[NewTask, Job
         paused = if_named(task.schedule.paused, False)
     if task.job is not None:
         tube = check_name(task.job.tube, f"{field}.job.tube") if task.job.tube else ""
-        job = JobTemplate(tube, **job_options(task.job, tube, f"{field}.job."))
+        job = JobTemplate(tube, **job_options(task.job, f"{field}.job."))
     # With kept settings, the state machine checks this.
     if not keeps and (conflict := conflict_in(schedule, job)):
         raise bad_request(f"{field}.{conflict.field}", conflict.explanation())

@@ -13,17 +13,17 @@ from msgspec.structs import replace
 
 from coterie.api.failures import Failure
 from coterie.api.jobs import (
-    BuryJob,
     CancelJob,
     CancelKey,
     Cancelled,
-    DeadLetter,
     DeleteJob,
     DuplicateKey,
+    FailJob,
     JobDeleted,
     JobKicked,
     JobMoved,
     JobPut,
+    JobsRetried,
     JobState,
     KeepTubes,
     KickJob,
@@ -59,8 +59,8 @@ from jepsen.simulation.clients import Client, Part, Pause, Script, Session, Work
 from jepsen.simulation.network import MS
 
 TUBES = ("letters", "pictures")
-_PURGED_STATES: tuple[JobState | None, ...] = (None, "ready", "reserved", "buried")
-DEAD = "undeliverable"
+_PURGED_STATES: tuple[JobState | None, ...] = (None, "ready", "reserved", "retrying", "failed")
+_TIMED = ("delayed", "retrying")
 ORDERS = "orders"
 """The tube with groups and settings. Schedules put jobs into it too."""
 
@@ -92,7 +92,7 @@ class Live:
     date_ms: int | None
     held: Held | None = None
     lost: Held | None = None  # It may end at any step of this entry.
-    revived_at: int = 0  # The entry of its last retry, which ends a delay in the dead letter tube.
+    is_scheduled: bool = False
 
 
 @dataclass(slots=True)
@@ -103,7 +103,7 @@ class Order:
     keep_ms: int
     is_reserved: bool = False
     attempts: int = 0
-    is_dead: bool = False
+    is_failed: bool = False
     is_scheduled: bool = False
     is_out_of_turn: bool = False
 
@@ -149,12 +149,15 @@ class OrderRules:
                 keep_ms = self.settings.keep_ms if put.keep_ms is None else put.keep_ms
                 self.orders[id] = Order(put.group, keep_ms, is_scheduled=put.group == "cron")
             elif (order := self.orders.get(id)) is not None:
-                if event.what == "reserved" and not order.is_dead:
+                if event.what == "reserved":
                     if event.token not in by_id:
                         self._check_limits(entry, id, order)
                     self.starts += [entry.now_ms] if self.settings.rate else []
-                order.is_reserved, order.is_dead = event.what == "reserved", event.name != ORDERS
-                order.is_out_of_turn |= order.is_scheduled and event.what == "buried"
+                order.is_reserved, order.is_failed = (
+                    event.what == "reserved",
+                    event.what == "failed",
+                )
+                order.is_out_of_turn |= order.is_scheduled and event.what == "failed"
                 order.attempts += order.is_reserved - (event.what == "returned")
                 if event.what in {"deleted", "cancelled", "purged"}:
                     del self.orders[id]
@@ -175,7 +178,8 @@ class OrderRules:
             group = {
                 n: one
                 for n, one in self.orders.items()
-                if one.group == order.group and not one.is_dead
+                if one.group == order.group
+                and (self.settings.failed_blocks_group or not one.is_failed)
             }
             if sum(one.is_reserved for one in group.values()) >= limit:
                 complain("the limit of a group", f"{where}: {group}")
@@ -240,16 +244,18 @@ class JobChecker(Checker):
                 job.held, job.lost = None, job.held
         self._rules.applied(entry)
         self._scheduled(entry)
+        retried = [dict(event.more)["job"] for event in entry.events if event.what == "retried"]
         for event in entry.events:
-            more = dict(event.more)
-            if event.kind == "tube" and "came_from" in more:
-                job = self._live[more["job"]]
-                job.tube, job.key = event.name, None
-                if event.what != "dead_lettered":
-                    job.due_ms, job.revived_at = 0, entry.index
-                self.count("dead-lettered" if event.what == "dead_lettered" else "revived")
+            if event.what == "failed" and (
+                failed := self._live.get(dict(event.more).get("job", 0))
+            ):
+                failed.key = None
         for _, command, outcome in entry.fresh:
             self._inspect(entry, command, outcome)
+            for _ in range(_retried_by(outcome)):
+                self._live[retried.pop(0)].due_ms = 0
+                self.count("retried")
+        self._follow_keys(entry)
         self._purged(entry)
         for number, job in self._live.items():
             if job.held is not None and entry.has_lost(job.held.session, job.held.token):
@@ -261,6 +267,19 @@ class JobChecker(Checker):
         for session in entry.ending:
             self._kept.pop(session, None)
         self._compare(entry.index, entry.machine)
+
+    def _follow_keys(self, entry: Entry) -> None:
+        """Give retried jobs their keys back, and check that no other job has them."""
+        for event in entry.events:
+            id = dict(event.more).get("job", 0)
+            if event.what == "retried" and (view := entry.machine.jobs.views.job(id, 0)):
+                key = self._live[id].key = None if view.state == "failed" else view.key
+                others = (entry.machine.jobs.views.job(n, 0) for n in self._live if key and n != id)
+                if any(
+                    one and (one.tube, one.key) == (view.tube, key) and one.state != "failed"
+                    for one in others
+                ):
+                    self.complain("one job per key", f"{event} at {entry.index}")
 
     def _scheduled(self, entry: Entry) -> None:
         """Check that a slot of a schedule with a job puts exactly one, and that nothing else does."""
@@ -275,7 +294,7 @@ class JobChecker(Checker):
             )
             if is_put:
                 assert id is not None
-                self._live[id] = Live(before.name, None, 60_000, 0, None)
+                self._live[id] = Live(before.name, None, 60_000, 0, None, is_scheduled=True)
                 self.count("scheduled")
             pool = entry.machine.tasks.pools.get(event.name) if is_fired else None
             task = None if pool is None else pool.tasks.get(dict(event.more)["task"])
@@ -299,12 +318,6 @@ class JobChecker(Checker):
             self.count("duplicate")
         elif isinstance(outcome, Cancelled):
             self._cancelled(entry, outcome)
-        elif isinstance(outcome, TubeKicked) and outcome.kicked:
-            for job in self._live.values():
-                if job.tube == outcome.tube:
-                    job.due_ms = 0
-        elif isinstance(outcome, JobKicked) and outcome.kicked:
-            self._live[outcome.job].due_ms = 0
         elif isinstance(outcome, (JobDeleted, JobMoved, Touched)):
             self._done(entry, command, outcome)
         elif isinstance(outcome, TubesKept) and isinstance(command, KeepTubes):
@@ -395,7 +408,7 @@ class JobChecker(Checker):
         self, entry: Entry, command: Command | None, outcome: JobDeleted | JobMoved | Touched
     ) -> None:
         """Check a command with a token, or the deletion of a job without a reservation."""
-        assert isinstance(command, (DeleteJob, ReleaseJob, BuryJob, TouchJob, ReturnJob))
+        assert isinstance(command, (DeleteJob, ReleaseJob, FailJob, TouchJob, ReturnJob))
         job = self._live.get(outcome.job)
         where = f"{outcome} for {command} at {entry.index}"
         if job is None:
@@ -422,19 +435,26 @@ class JobChecker(Checker):
             is_delayed = isinstance(command, ReleaseJob) and command.delay_ms and not command.error
             if is_delayed and outcome.state != "delayed":
                 self.complain("no job early", where)
-            is_revived = job.revived_at == entry.index
-            if isinstance(command, ReleaseJob) and outcome.state == "delayed" and not is_revived:
+            if isinstance(command, ReleaseJob) and outcome.state in _TIMED:
                 job.due_ms, job.date_ms = _times(entry, command)
                 if command.delay_ms is None and command.at_ms is None:
                     job.due_ms = entry.now_ms + outcome.ready_in_ms
                     self.count("backed off")
+                if job.is_scheduled and command.error:
+                    job.due_ms = 0  # The next slot ends its backoff.
             self.count(type(command).__name__.removesuffix("Job").lower())
 
     def _purged(self, entry: Entry) -> None:
         """Check that the purged jobs existed, and that their number is correct."""
         answers = [outcome for _, _, outcome in entry.fresh if isinstance(outcome, TubePurged)]
         events = [event for event in entry.events if event.what == "purged"]
-        if len(events) != sum(answer.purged for answer in answers):
+        # A schedule also deletes its old failed jobs.
+        scheduled = sum(
+            self._live[id].is_scheduled
+            for event in events
+            if (id := dict(event.more)["job"]) in self._live
+        )
+        if not 0 <= len(events) - sum(answer.purged for answer in answers) <= scheduled:
             self.complain("exactly one end of a job", f"{answers} at {entry.index}: {events}")
         for event in events:
             number = dict(event.more)["job"]
@@ -479,7 +499,7 @@ class JobChecker(Checker):
             ):
                 self.complain("jobs", f"job {number}: found {found}; expected {job}")
             elif (
-                found.state == "delayed"
+                found.state in _TIMED
                 and not machine.is_behind
                 and (
                     found.time_left_ms <= 0
@@ -487,6 +507,8 @@ class JobChecker(Checker):
                 )
             ):
                 self.complain("no job late", f"job {number}: found {found}; expected {job}")
+        if len(workers := _workers_of_suspects(machine)) > len(set(workers)):
+            self.complain("one suspect per worker", f"the workers of suspects are {workers}")
         for tube in views_of(views, machine.now_ms):
             is_limited = tube.throttled_for_ms or (tube.group_limit and tube.groups)
             is_limited = is_limited or machine.is_behind or waiters_are_blocked(machine, tube.tube)
@@ -494,17 +516,27 @@ class JobChecker(Checker):
                 self.complain("no stuck waiter", f"{tube}")
 
 
-def waiters_are_blocked(machine: Machine, tube: str) -> bool:
-    """Return whether each waiter of a tube has a suspect, or is busy while one waits for it."""
-    jobs, busy, blocked = machine.jobs.store.jobs.values(), set(), set()
-    for hold in (job.hold for job in jobs if job.hold and not job.hold.is_front):
-        busy.add(hold.worker or hold.session)
-        blocked |= {hold.worker or hold.session} if hold.is_suspect else set()
-    for job in jobs:
-        if job.history is not None and job.history.deferred_for is not None:
-            blocked |= busy & {job.history.deferred_for.partition("\n")[2]}
-    waiters = machine.jobs.store.tubes[tube].waiters
-    return all((one.worker or one.session or "") in blocked for one in waiters)
+def _retried_by(outcome: Outcome) -> int:
+    """Return the number of jobs that a request has made ready."""
+    if isinstance(outcome, TubeKicked | JobKicked):
+        return outcome.kicked
+    return outcome.retried if isinstance(outcome, JobsRetried) else 0
+
+
+def _workers_of_suspects(machine: Machine) -> list[str | None]:
+    """Return the worker of each reserved suspect, unless the rule for suspects does not apply to it."""
+    held = (job.reservation for job in machine.jobs.store.jobs.values() if job.is_suspect)
+    return [
+        name for one in held if one and not one.is_front and (name := one.worker or one.session)
+    ]
+
+
+def waiters_are_blocked(machine: Machine, name: str) -> bool:
+    """Return whether only suspects are ready in a tube, and each of its waiters has one already."""
+    tube, busy = machine.jobs.store.tubes[name], _workers_of_suspects(machine)
+    return all(job.is_suspect for job in tube.ready.after()) and all(
+        (one.worker or one.session) in busy for one in tube.waiters
+    )
 
 
 def _times(entry: Entry, command: PutJob | ReleaseJob) -> tuple[int, int | None]:
@@ -558,9 +590,13 @@ def _do(client: Client, session: Session | None, put: list[int]) -> Part:
     if rng.random() < 0.06:
         rate = Rate(rng.choice((2, 5)), PERIOD_MS) if rng.random() < 0.5 else None
         settings = SetTube(ORDERS, rng.choice((None, 1, 1, 2)), rate, rng.choice((0, 900)))
-        settings = replace(settings, retry=rng.choice((None, Retry(2, 100), Retry(1))))
+        settings = replace(
+            settings,
+            retry=rng.choice((None, Retry(2, 100), Retry(1))),
+            failed_blocks_group=rng.random() < 0.5,
+        )
         yield from client.call(
-            rng.choice((settings, settings, RetryJobs(ORDERS), RetryJobs(ORDERS, DEAD)))
+            rng.choice((settings, settings, RetryJobs(ORDERS), RetryJobs(ORDERS, "failed")))
         )
     elif draw < 0.40:
         yield from _put(client, put)
@@ -575,11 +611,11 @@ def _do(client: Client, session: Session | None, put: list[int]) -> Part:
         yield from client.call(KickTube(rng.choice(TUBES), rng.choice((1, 3, 100))))
     elif draw < 0.98:
         state = rng.choice(_PURGED_STATES)
-        yield from client.call(PurgeTube(rng.choice((*TUBES, DEAD)), state))
+        yield from client.call(PurgeTube(rng.choice(TUBES), state))
     elif draw < 0.99 or session is None:
         yield from client.call(PauseTube(rng.choice(TUBES), rng.choice((0, 100, 400))))
     else:
-        tubes = (TUBES[:1], TUBES[1:], (DEAD, "empty"), ())
+        tubes = (TUBES[:1], TUBES[1:], ("idle", "empty"), ())
         yield from client.call(KeepTubes(session.id, rng.choice(tubes), rng.choice(tubes)))
 
 
@@ -592,7 +628,7 @@ def _put(client: Client, put: list[int]) -> Part:
         priority=rng.choice((0, 0, 0, 9, -9)),
         ttr_ms=rng.choice((1_000, 1_000, 3_000)),
         key=f"k{rng.randrange(4)}" if rng.random() < 0.2 else None,
-        dead_letter=DeadLetter(DEAD, 2) if rng.random() < 0.2 else None,
+        retry=Retry(2) if rng.random() < 0.2 else None,
         by_due=rng.random() < 0.2,
         **_when(client),
     )
@@ -604,7 +640,7 @@ def _put(client: Client, put: list[int]) -> Part:
             keep_ms=rng.choice((None, 0, 2_000)),
             key=rng.choice((None, "k0", "k0")),
             replace=True,
-            dead_letter=rng.choice((None, DeadLetter(DEAD, 1))),
+            retry=rng.choice((None, Retry(1))),
         )
     outcome = yield from client.call(command)
     if isinstance(outcome, JobPut):
@@ -615,7 +651,7 @@ def _put(client: Client, put: list[int]) -> Part:
 def _work(client: Client, session: Session | None) -> Part:
     """Reserve jobs, work on them, perhaps for too long, and finish or forget them."""
     rng = client.rng
-    tubes = rng.choice((TUBES[:1], TUBES[1:], TUBES, (*TUBES, DEAD), (ORDERS,), (ORDERS, *TUBES)))
+    tubes = rng.choice((TUBES[:1], TUBES[1:], TUBES, (*TUBES, "idle"), (ORDERS,), (ORDERS, *TUBES)))
     wait_ms = 0 if rng.random() < 0.3 else rng.randrange(50, 2_000)
     give_up_us = rng.randrange(10 * MS, 800 * MS) if rng.random() < 0.15 else None
     session_id = None if session is None or rng.random() < 0.2 else session.id
@@ -639,22 +675,22 @@ def _finish(client: Client, one: Reservation) -> Part:
     job, token, draw = one.job, one.token, rng.random()
     if rng.random() < 0.05:
         # An operator cancels the job. Its worker does not know, and continues.
-        yield from client.call(rng.choice((DeleteJob, ReleaseJob, BuryJob))(job, token))
+        yield from client.call(rng.choice((DeleteJob, ReleaseJob, FailJob))(job, token))
     if draw < 0.1:
         return  # Forget the job: its reservation expires.
     if draw < 0.2:
         yield from client.call(TouchJob(job, token))
         yield Pause(rng.randrange(200 * MS))
-    if draw < 0.25 or (one.dead_letter is not None and draw > 0.7):
+    if draw < 0.25 or (one.max_failures in {1, 2} and draw > 0.7):
         error = rng.choice(
             (None, Failure("ValueError", "no"), Failure("E", "é" * 900, client.name))
         )
         when = _when(client) if rng.random() < 0.7 else {}
         yield from client.call(ReleaseJob(job, token, rng.choice((None, 4)), error=error, **when))
-        if one.dead_letter is not None and rng.random() < 0.7:
-            yield from client.call(RetryJobs(one.tube, DEAD, job if job % 2 else None))
+        if one.max_failures in {1, 2} and rng.random() < 0.7:
+            yield from client.call(RetryJobs(one.tube, ids=(job,) if job % 2 else None))
     elif draw < 0.32:
-        yield from client.call(BuryJob(job, token))
+        yield from client.call(FailJob(job, token))
         if rng.random() < 0.7:
             yield from client.call(rng.choice((KickJob, ReserveJob, CancelJob))(job))
     else:

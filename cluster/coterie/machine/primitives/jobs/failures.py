@@ -1,17 +1,33 @@
 """What happens to a job after a failed attempt: the backoff, the limit, and the rule for suspects.
 
-If a process dies, all its reservations time out, and the cluster cannot know which job was the cause.
-So a death gives a job up only if it was the only job of its worker. A job whose workers keep dying is a
-*suspect*, and runs alone (`workers.py`). A job that kills its process is therefore given up, and the jobs
-that ran beside it are not.
+If a process dies, all its reservations time out, and the cluster cannot know which job was the cause. So a death counts
+towards `max_failures` only if the job was the only one of its worker. Otherwise:
+
+1. The jobs return after different delays, so that few of them meet again.
+2. A job whose workers keep dying is a *suspect*. A worker gets one suspect at a time, beside other jobs (`workers.py`).
+3. A suspect is given up after a few more deaths, with or without neighbours.
+
+A job that kills its process soon is a suspect, and then cannot kill another suspect. So it is given up, and its
+neighbours are not. There are two prices. The suspects of a worker finish one after another. And if new killers keep
+arriving, or workers keep dying for other reasons, a healthy suspect can be given up.
 """
 
 from __future__ import annotations
 
+from typing import Final
 from zlib import crc32
 
 from coterie.api.jobs import DEFAULT_RETRY
-from coterie.machine.primitives.jobs.tubes import Hold, Job
+from coterie.machine.primitives.jobs.tubes import SUSPECT_DEATHS, Job, Reservation
+
+DEATHS_MAX: Final = SUSPECT_DEATHS + 4
+"""A killer can cost a healthy suspect SUSPECT_DEATHS further deaths. The rest leaves room for a deployment."""
+
+DEATH_DELAY_UNIT_MS_MAX: Final = 60_000
+"""The unit of the delays after a death is the TTR of the job, up to this."""
+
+DOUBLINGS_MAX: Final = 5
+"""The delay of a suspect grows to about an hour, for jobs without a limit of failures."""
 
 
 def max_failures(job: Job, *, is_front: bool = False) -> int:
@@ -20,8 +36,6 @@ def max_failures(job: Job, *, is_front: bool = False) -> int:
     Args:
         is_front: the attempt is for a worker of beanstalkd or goyaad. These have no limit, unless the job has its own.
     """
-    if job.dead_letter is not None and job.dead_letter.after:
-        return job.dead_letter.after
     if is_front:
         return (job.retry and job.retry.max_failures) or 0
     return _setting(job, "max_failures")
@@ -33,9 +47,29 @@ def backoff_ms(job: Job) -> int:
     Jitter adds up to a quarter, so that jobs that have failed together do not return together.
     """
     first_ms, most_ms = _setting(job, "delay_ms"), _setting(job, "delay_max_ms")
-    delay_ms = first_ms << min(job.counters.recent_failures - 1, 42)
-    jitter = crc32(b"%d %d" % (job.id, job.counters.attempts)) % 250
-    return min(delay_ms + delay_ms * jitter // 1_000, max(most_ms, first_ms))
+    delay_ms = first_ms << min(job.counters.counted_failures - 1, 42)
+    return min(delay_ms + delay_ms * _jitter(job, 250) // 1_000, max(most_ms, first_ms))
+
+
+def delay_after_death_ms(job: Job, reserved_for_ms: int) -> int:
+    """Return the delay of a job whose death was just counted. The times here are for the default TTR.
+
+    After the first death, it is up to 30 s, and jobs that had only just started return first. Most killers are
+    among these, and then die again before their older neighbours are back. So few neighbours become suspects.
+
+    A suspect waits for 1 to 2 minutes, and twice as long each time, so that its last neighbours can finish first.
+    """
+    unit_ms = min(job.ttr_ms, DEATH_DELAY_UNIT_MS_MAX)
+    if job.is_suspect:
+        least_ms = unit_ms << min(job.counters.deaths - SUSPECT_DEATHS, DOUBLINGS_MAX)
+        return least_ms + _jitter(job, least_ms)
+    ran_ms = max(0, reserved_for_ms - job.ttr_ms)  # Until its last touch.
+    return 1 + min(ran_ms, unit_ms // 3) + _jitter(job, unit_ms // 6)
+
+
+def _jitter(job: Job, below: int) -> int:
+    """Return a number that differs between jobs and attempts, but not between nodes."""
+    return crc32(b"%d %d" % (job.id, job.counters.attempts)) % below
 
 
 def _setting(job: Job, name: str) -> int:
@@ -46,17 +80,7 @@ def _setting(job: Job, name: str) -> int:
     return int(getattr(DEFAULT_RETRY, name) if value is None else value)
 
 
-def is_suspect(job: Job) -> bool:
-    """Return whether a job may have killed its last workers.
-
-    Most workers die for other reasons, so one death is not enough, unless the next attempt is the last.
-    """
-    deaths = 0 if job.history is None else job.history.deaths
-    return deaths > 1 or (deaths == 1 and 0 < max_failures(job) <= job.counters.recent_failures + 1)
-
-
-def is_exhausted(job: Job, hold: Hold) -> bool:
+def is_exhausted(job: Job, reservation: Reservation) -> bool:
     """Return whether a job is given up, after the failure of this reservation was counted."""
-    if job.counters.deaths and hold.is_shared:
-        return False
-    return 0 < max_failures(job, is_front=hold.is_front) <= job.counters.recent_failures
+    limit, past = max_failures(job, is_front=reservation.is_front), job.counters
+    return limit > 0 and (past.counted_failures >= limit or past.deaths >= DEATHS_MAX)

@@ -23,7 +23,8 @@ from coterie.machine.kernel.deadlines import FINISHED_JOBS_EXPIRE
 from coterie.machine.kernel.primitive import Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring
 from coterie.machine.kernel.sizes import text_bytes
-from coterie.machine.primitives.jobs.tubes import ID_BITS, ID_MASK, Job, JobCounters
+from coterie.machine.primitives.jobs.indexes import FormerKeys
+from coterie.machine.primitives.jobs.tubes import ID_BITS, ID_MASK, KEY_BYTES, Job, JobCounters
 
 _TRIM = "finished jobs"
 """The kind of the clean-up that removes the oldest jobs."""
@@ -61,6 +62,8 @@ class FinishedJob(Record, gc=False):
     def data_bytes(self) -> int:
         size = len(self.body) + len(self.result or b"")
         size += text_bytes(self.tube, self.key, self.group, self.name)
+        if self.key is not None:
+            size += KEY_BYTES
         return size if self.history is None else size + self.history.data_bytes
 
     @property
@@ -90,12 +93,14 @@ class FinishedJobs:
     Attributes:
         by_id: the jobs, in the order in which they have finished.
         bytes: their memory.
+        keys: the keys that they had.
     """
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self.by_id: dict[int, FinishedJob] = {}
         self.bytes = 0
+        self.keys = FormerKeys()
         # By principal: the ids of its jobs, oldest first, and their memory.
         self._ids: dict[str, OrderedDict[int, None]] = {}
         self._bytes_of: dict[str, int] = {}
@@ -145,6 +150,15 @@ class FinishedJobs:
         start = (tube, state) if entry is None else (tube, state, entry)
         found = self._listed.irange(start, (tube, state, 0), (False, False))
         return (self.by_id[-entry] for _, _, entry in found)
+
+    def count(self, tube: str, state: str) -> int:
+        """Return the number of jobs of a tube in a state."""
+        return int(self._listed.bisect((tube, state, 0)) - self._listed.bisect((tube, state)))
+
+    def purge(self, id: int) -> None:
+        """Remove a job before its time."""
+        self._remove(id)
+        self._arm()
 
     def _trim(self, principal: str) -> None:
         """Remove jobs while those of this principal, or all together, need too much memory."""
@@ -196,6 +210,7 @@ class FinishedJobs:
         self._core.accounts.add(job, sign)
         self._core.budget.spend(ACTION)
         self.bytes += change
+        self.keys.count(job.tube, job.key, job.id, sign)
         before = self._bytes_of.pop(principal, 0)
         self._by_size.discard((before, principal))
         if after := before + change:

@@ -1,14 +1,15 @@
-"""Jobs: put into tubes, reserved by workers for a limited time, deleted, released, buried or cancelled.
+"""Jobs: put into tubes, reserved by workers for a limited time, deleted, released, given up or cancelled.
 
-A job is ready, delayed, reserved or buried, and belongs to one tube. Ready jobs are reserved in order of
+A job is ready, delayed, reserved, retrying or failed, and never leaves its tube. Ready jobs are reserved in order of
 priority, then of id. At the same priority, the tubes that a worker names take turns. If there is none, workers wait
 in order of arrival. A reservation has a token and lasts for the TTR of the job unless it is touched.
 Commands about a reserved job require the token. If a reservation ends before the job is deleted, the job
 is ready again: delivery is at least once. A cancelled job was not reserved, and never will be.
 
 An attempt fails if its worker reports an error, exceeds the TTR, or lets its session expire. The job
-counts these failures and keeps the last error. After too many (`failures.py`), or when its worker buries it,
-it is given up: moved to its dead letter tube, or else buried. A release without an error, or a closed session, is not a failure.
+counts these failures and keeps the last error. It is *retrying* during its backoff. After too many failures
+(`failures.py`), or on request, it is given up: it is *failed* until it is retried by hand or deleted.
+A release without an error, or a closed session, is not a failure.
 
 Among jobs of the same priority, the groups of a tube take turns (`tubes.Groups`). A tube can limit the
 reserved jobs of each group, and its rate (`rates.py`). A job can stay after its end (`finished.py`).
@@ -16,26 +17,28 @@ reserved jobs of each group, and its rate (`rates.py`). A job can stay after its
 Ids are never reused. A tube exists while it has jobs, waiters or settings, is paused, or is kept by a
 session. Its counters are lost with it.
 
-Source: beanstalkd's protocol.txt; goyaad for cancelling and keys.
+Source: beanstalkd's protocol.txt; goyaad for cancelling and keys; Oban and River for the states.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
+from typing import get_args
 
 from msgspec.structs import replace
 
 from coterie.api import limits
-from coterie.api.failures import SESSION_EXPIRED, Failure
+from coterie.api.failures import SESSION_EXPIRED
 from coterie.api.jobs import (
+    LISTED_STATES,
     STATES,
-    BuryJob,
     CancelJob,
     CancelKey,
     Cancelled,
     DeleteJob,
     DuplicateKey,
+    FailJob,
     FinishedState,
     JobDeleted,
     JobKicked,
@@ -56,6 +59,7 @@ from coterie.api.jobs import (
     Reserved,
     ReserveJob,
     ReserveJobs,
+    RetriedState,
     Retry,
     RetryJobs,
     ReturnJob,
@@ -82,18 +86,19 @@ from coterie.machine.primitives.jobs import compat, failures
 from coterie.machine.primitives.jobs import records as job_records
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import (
-    BURIED,
-    DELAYED,
+    FAILED,
     GROUPS_BYTES,
     KIND,
     RATE_BYTES,
     READY,
+    TIMED,
     Job,
     Taker,
     TubeQueueEntry,
     content_bytes,
 )
-from coterie.machine.primitives.jobs.views import JobViews
+from coterie.machine.primitives.jobs.views import JobViews, state_of
+from coterie.machine.primitives.jobs.workers import key_of
 
 _NOTHING = Reserved(())
 
@@ -119,7 +124,7 @@ class Jobs(WallTimePrimitive):
             ReserveJob: self.reserve_one,
             DeleteJob: self.delete,
             ReleaseJob: self.release,
-            BuryJob: self.bury,
+            FailJob: self.fail,
             TouchJob: self.touch,
             KickJob: self.kick,
             KickTube: self.kick_tube,
@@ -138,9 +143,9 @@ class Jobs(WallTimePrimitive):
             PutJob: Check(self._put_target, self._refuse_put, self._steps_to_put),
             DeleteJob: Check(_job_target, self._refuse_delete, self._steps),
             ReleaseJob: Check(_job_target, self._check_token, self._steps),
-            BuryJob: Check(_job_target, self._refuse_bury, self._steps),
+            FailJob: Check(_job_target, self._refuse_fail, self._steps),
             TouchJob: Check(_job_target, self._check_touch),
-            CancelJob: Check(_job_target, self._missing_or_reserved, self._steps),
+            CancelJob: Check(_job_target, self._refuse_cancel, self._steps),
         }
         self.growths = {PutJob: self._growth}
         self.savings = {PutJob: self._replaced, DeleteJob: self._deleted, CancelJob: self._deleted}
@@ -160,8 +165,8 @@ class Jobs(WallTimePrimitive):
             return refusal
         store = self.store
         tube = store.tube(name, core.principal)
-        if command.replace and (replaced := self._with_key(command)) is not None:
-            if replaced.hold is None:
+        if command.replace and (replaced := store.by_key(name, command.key)) is not None:
+            if replaced.reservation is None:
                 store.cancel(replaced)
             else:
                 store.take_key(replaced)
@@ -176,7 +181,6 @@ class Jobs(WallTimePrimitive):
             delay_ms,
             max(command.ttr_ms, limits.JOB_TTR_MS_MIN),
             core.now_ms,
-            command.dead_letter,
             core.principal,
             group=command.group,
             keep_ms=tube.keep_ms if command.keep_ms is None else command.keep_ms,
@@ -254,8 +258,9 @@ class Jobs(WallTimePrimitive):
             return refusal
         job = self.store.jobs[command.job]
         job.tube.deletes += 1
-        if job.hold is not None:
+        if job.reservation is not None:
             self._core.tallies.count(KIND, job.tube.name, "finished")
+            job.tube.health.count_attempt(has_failed=False)
         self.store.remove(job, "deleted")
         self.store.remove_if_unused(job.tube)
         if job.keep_ms:
@@ -269,49 +274,49 @@ class Jobs(WallTimePrimitive):
             return refusal
         store = self.store
         job = store.jobs[command.job]
-        hold = store.end_hold(job)
+        reservation = store.end_reservation(job)
         if command.priority is not None:
             job.priority = command.priority
         job.counters.releases += 1
-        store.emit("released", job, hold)
+        job.counters.deaths = 0
+        store.emit("released", job, reservation)
         delay_ms, at_ms = store.delay_of(command)
         if command.error is not None:
-            store.fail(job, command.error, store.session_of(hold), command.traceback)
+            store.count_failure(
+                job, command.error, store.session_of(reservation), command.traceback
+            )
             if command.delay_ms is None and at_ms is None:
                 delay_ms = failures.backoff_ms(job)
         job.delay_ms = delay_ms
         if delay_ms > 0:
             compat.set_due(job, self._core.now_ms + delay_ms)
         if command.error is None:
-            job.counters.deaths = 0
-            store.report(job, hold, "released")
+            store.report(job, reservation, "released")
             store.make_ready(job, delay_ms, at_ms)
         else:
-            store.after_failure(job, hold, delay_ms, at_ms)
+            store.after_failure(job, reservation, delay_ms, at_ms)
         return self._moved(job)
 
-    def bury(self, command: BuryJob, _: RequestId) -> JobMoved | Refusal:
-        """Give up a reserved job. With `force`, bury any job, because an operator cannot know its state."""
-        if (refusal := self._refuse_bury(command)) is not None:
+    def fail(self, command: FailJob, _: RequestId) -> JobMoved | Refusal:
+        """Give up a reserved job. With `force`, give up any job, because an operator cannot know its state."""
+        if (refusal := self._refuse_fail(command)) is not None:
             return refusal
         store = self.store
         job = store.jobs[command.job]
-        if job.state == BURIED:
+        if job.state == FAILED:
             return self._moved(job)
-        hold, session = job.hold, None
-        if hold is None:
+        reservation, session = job.reservation, None
+        if reservation is None:
             store.dequeue(job)
         else:
-            session = store.session_of(store.end_hold(job))
+            session = store.session_of(store.end_reservation(job))
         if command.priority is not None:
             job.priority = command.priority
         if command.error is not None:
-            store.fail(job, command.error, session, command.traceback)
-        if hold is not None:
-            store.report(job, hold, "buried" if command.error is None else "failed")
-        # In beanstalkd, a job that a worker buries stays in its tube.
-        stays = command.force or (hold is not None and hold.is_front)
-        store.give_up(job, hold, may_move=not stays)
+            store.count_failure(job, command.error, session, command.traceback)
+        if reservation is not None:
+            store.report(job, reservation, "given_up" if command.error is None else "failed")
+        store.give_up(job, reservation)
         return self._moved(job)
 
     def touch(self, command: TouchJob, _: RequestId) -> Touched | Refusal:
@@ -322,93 +327,108 @@ class Jobs(WallTimePrimitive):
         if (refusal := self._check_touch(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
-        hold, now_ms = job.hold, self._core.now_ms
-        assert hold is not None
-        hold.deadline_ms = max(hold.deadline_ms, now_ms + job.ttr_ms)
-        return Touched(job.id, job.tube.name, self.store.promised_ms(hold))
+        reservation, now_ms = job.reservation, self._core.now_ms
+        assert reservation is not None
+        reservation.deadline_ms = max(reservation.deadline_ms, now_ms + job.ttr_ms)
+        return Touched(job.id, job.tube.name, self.store.promised_ms(reservation))
 
     def give_back(self, command: ReturnJob, _: RequestId) -> JobMoved | Refusal:
         """Undo a reservation whose response was not delivered."""
         if (refusal := self._check_token(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
-        hold = self.store.end_hold(job)
+        reservation = self.store.end_reservation(job)
         job.counters.attempts -= 1
-        self.store.emit("returned", job, hold)
+        self.store.emit("returned", job, reservation)
         self.store.make_ready(job)
         return self._moved(job)
 
     def kick(self, command: KickJob, _: RequestId) -> JobKicked | Refusal:
-        """Make a buried or delayed job ready."""
+        """Make a failed, retrying or delayed job ready."""
         if (refusal := self._missing_or_reserved(command)) is not None:
             return refusal
         job = self.store.jobs[command.job]
         kicked = job.state != READY
         if kicked:
-            self.store.kick(job)
+            self.store.retry(job)
         return JobKicked(job.id, job.tube.name, kicked)
 
     def kick_tube(self, command: KickTube, _: RequestId) -> TubeKicked:
-        """Make buried jobs ready, or delayed ones if none is buried."""
+        """Make failed jobs ready; without any, delayed and retrying ones."""
         name = command.tube
         tube = self.store.tubes.get(name)
         if tube is None:
             return TubeKicked(name, 0)
-        buried = tube.queues[BURIED]
-        queue = buried or tube.delayed
-        kicked = self._change_some(islice(queue.firsts(), command.bound), self.store.kick)
-        return TubeKicked(name, kicked, len(queue))
+        if failed := tube.queues[FAILED]:
+            total, jobs = len(failed), failed.firsts()
+        else:
+            total, jobs = (
+                sum(len(tube.queues[state]) for state in TIMED),
+                iter(tube.first_due, None),
+            )
+        kicked = 0
+        for job in self._core.budget.some(islice(jobs, command.bound)):
+            self.store.retry(job)
+            kicked += 1
+        return TubeKicked(name, kicked, total - kicked)
 
     def retry(self, command: RetryJobs, _: RequestId) -> JobsRetried | Refusal:
-        """Make the buried jobs of a tube ready, or bring its jobs back from a dead letter tube."""
-        core, store, name = self._core, self.store, command.tube
-        only = command.only
-        jobs: Iterable[Job]
-        if command.dead_letter is None:
-            if only is None and (tube := store.tubes.get(name)) is not None:
-                total, jobs = len(tube.queues[BURIED]), tube.queues[BURIED].firsts()
-            else:
-                one = store.jobs.get(only or 0)
-                jobs = [one] if one and (one.tube.name, one.state) == (name, BURIED) else []
-                total = len(jobs)
-            retried = self._change_some(jobs, store.kick)
-        else:
-            start = name, command.dead_letter, only - 1 if only else 0
-            end = name, command.dead_letter, only or store.last_id
-            total = store.dead.bisect(end) - store.dead.bisect(start)
-            if total and (refusal := self._refuse_tube(name)) is not None:
-                return refusal
-            ids = (next(store.dead.irange(start, end, (False, True)))[2] for _ in range(total))
-            retried = self._change_some(
-                (store.jobs[id] for id in ids),
-                lambda job: store.revive(job, store.tube(name, core.principal)),
+        """Make jobs of a tube ready now."""
+        states = ("failed", "retrying") if command.ids is None else get_args(RetriedState)
+        store = self.store
+        return self._unknown_id(command) or JobsRetried(
+            command.tube,
+            *self._change_some(command, states, lambda id: store.retry(store.jobs[id])),
+        )
+
+    def purge(self, command: PurgeTube, _: RequestId) -> TubePurged | Refusal:
+        """Delete jobs of a tube, including reserved ones, whose tokens become stale."""
+        states = STATES if command.ids is None else LISTED_STATES
+        return self._unknown_id(command) or TubePurged(
+            command.tube, *self._change_some(command, states, self.store.purge)
+        )
+
+    def _change_some(
+        self, command: RetryJobs | PurgeTube, states: Sequence[str], change: Callable[[int], None]
+    ) -> tuple[int, int]:
+        """Change as many jobs as one request may. Return their number, and the number of jobs or ids that are left.
+
+        Args:
+            states: the states of the jobs to change, unless the command names one.
+            change: takes the job with an id out of its state.
+        """
+        views, tube = self.views, command.tube
+        states = states if command.state is None else (command.state,)
+        if command.ids is None:
+            left, ids = (
+                sum(views.count(tube, state) for state in states),
+                self._first_ids(tube, states),
             )
-        return JobsRetried(name, retried, total - retried)
+        else:
+            left, ids = len(command.ids), iter(command.ids)
+        changed = 0
+        for id in self._core.budget.some(ids):
+            self._core.budget.spend(2)
+            left -= 1
+            if (job := views.find(id, tube)) is not None and state_of(job) in states:
+                change(id)
+                changed += 1
+        return changed, left
 
-    def purge(self, command: PurgeTube, _: RequestId) -> TubePurged:
-        """Delete the first jobs of a tube, including reserved ones, whose tokens become stale."""
-        name, state = command.tube, command.state
-        tube = self.store.tubes.get(name)
-        if tube is None:
-            return TubePurged(name, 0, 0)
-        queues = tube.queues if state is None else (tube.queues[STATES.index(state)],)
-        jobs = (job for queue in queues for job in queue.firsts())
-        purged = self._change_some(jobs, lambda job: self.store.remove(job, "purged"))
-        self.store.remove_if_unused(tube)
-        return TubePurged(name, purged, sum(map(len, queues)))
+    def _first_ids(self, tube: str, states: Sequence[str]) -> Iterator[int]:
+        """Yield the id of the first job in these states until there is none. The caller removes each."""
+        for state in states:
+            while (job := next(self.views.in_state(tube, state), None)) is not None:
+                yield job.id
 
-    def _change_some(self, jobs: Iterable[Job], change: Callable[[Job], object]) -> int:
-        """Change as many jobs as one request may, and return their number."""
-        return len([change(job) for job in self._core.budget.some(jobs)])
-
-    def cancel(self, command: CancelJob, _: RequestId) -> Cancelled:
+    def cancel(self, command: CancelJob, _: RequestId) -> Cancelled | Refusal:
         """Delete a job unless it is reserved."""
-        return self._cancel(command.job)
+        return self._in_other_tube(command) or self._cancel(command.job)
 
     def cancel_key(self, command: CancelKey, _: RequestId) -> Cancelled:
         """Delete the job with a key unless it is reserved."""
-        tube = self.store.tubes.get(command.tube)
-        return self._cancel(None if tube is None else tube.job_of(command.key))
+        job = self.store.by_key(command.tube, command.key)
+        return self._cancel(None if job is None else job.id)
 
     def pause(self, command: PauseTube, _: RequestId) -> TubePaused | Refusal:
         """Pause a tube, or resume it. A new pause replaces the old one."""
@@ -448,7 +468,14 @@ class Jobs(WallTimePrimitive):
                 return refusal
             self.store.configure(self.store.tube(name, core.principal), command)
             core.events.append(Event("configured", KIND, name))
-        return TubeSet(name, command.group_limit, command.rate, command.keep_ms, command.retry)
+        return TubeSet(
+            name,
+            command.group_limit,
+            command.rate,
+            command.keep_ms,
+            command.retry,
+            command.failed_blocks_group,
+        )
 
     # Interface of a primitive.
 
@@ -477,14 +504,13 @@ class Jobs(WallTimePrimitive):
             self.store.kept.drop(owned_key[1], session.id)
             return
         job = self.store.jobs[int(owned_key[2])]
-        hold = self.store.end_hold(job)
-        assert hold.token == token
-        self.store.emit("lost", job, hold)
+        reservation = self.store.end_reservation(job)
+        assert reservation.token == token
+        self.store.emit("lost", job, reservation)
         if session.has_expired:
-            self.store.fail(job, Failure(SESSION_EXPIRED), session, is_death=True)
-            self.store.after_failure(job, hold, session=session)
+            self.store.after_death(job, reservation, SESSION_EXPIRED, session)
         else:
-            self.store.report(job, hold, "lost", session)
+            self.store.report(job, reservation, "lost", session)
             self.store.make_ready(job)
 
     def leave(self, entry: TubeQueueEntry) -> None:
@@ -525,7 +551,9 @@ class Jobs(WallTimePrimitive):
         worker, tube = self._worker(session), self.store.tubes.get(name)
         if isinstance(worker, Refusal):
             return worker
-        return None if tube is not None and tube.is_available else _NOTHING
+        assert worker is not None
+        with_suspects = self.store.workers.takes_suspect(key_of(worker.principal, session))
+        return None if tube and tube.next_job(with_suspects=with_suspects) else _NOTHING
 
     def blockers(self, name: str, session: str, entry: QueueEntry | None) -> Iterator[Blocker]:
         """Yield the waiters ahead. Holders of jobs do not block others."""
@@ -541,8 +569,8 @@ class Jobs(WallTimePrimitive):
         job = None if job_id is None else self.store.jobs.get(job_id)
         if job is None:
             return Cancelled(job_id, False, "gone", None)
-        if job.hold is not None:
-            left_ms = max(0, job.hold.deadline_ms - self._core.now_ms)
+        if job.reservation is not None:
+            left_ms = max(0, job.reservation.deadline_ms - self._core.now_ms)
             return Cancelled(job.id, False, "reserved", left_ms)
         self.store.cancel(job)
         self.store.remove_if_unused(job.tube)
@@ -553,11 +581,11 @@ class Jobs(WallTimePrimitive):
         core, jobs = self._core, []
         for one in reserved.jobs:
             job = self.store.jobs.get(one.job)
-            hold = None if job is None else job.hold
-            if job is None or hold is None or hold.token != one.token:
+            reservation = None if job is None else job.reservation
+            if job is None or reservation is None or reservation.token != one.token:
                 continue
-            if hold.session is None or core.sessions.get(hold.session) is not None:
-                jobs.append(replace(one, body=job.body, ttr_ms=self.store.promised_ms(hold)))
+            if reservation.session is None or core.sessions.get(reservation.session) is not None:
+                jobs.append(replace(one, body=job.body, ttr_ms=self.store.promised_ms(reservation)))
         return Reserved(tuple(jobs)) if jobs else None
 
     def _refresh_one(self, reserved: OneReserved) -> OneReserved | None:
@@ -565,7 +593,7 @@ class Jobs(WallTimePrimitive):
         return None if current is None else OneReserved(current.jobs[0])
 
     def _moved(self, job: Job) -> JobMoved:
-        ready_in_ms = job.rank - self._core.now_ms if job.state == DELAYED else 0
+        ready_in_ms = job.rank - self._core.now_ms if job.state in TIMED else 0
         return JobMoved(job.id, job.tube.name, STATES[job.state], ready_in_ms)
 
     # Refusals.
@@ -590,21 +618,22 @@ class Jobs(WallTimePrimitive):
     def _steps_to_put(self, command: PutJob) -> int:
         return ACTION * (1 + (command.group is not None) + 3 * bool(command.replace))
 
-    def _steps(self, command: DeleteJob | ReleaseJob | BuryJob | CancelJob) -> int:
+    def _steps(self, command: DeleteJob | ReleaseJob | FailJob | CancelJob) -> int:
         job = self.store.jobs[command.job]
         extras = (
             job.group,
             job.keep_ms,
             job.schedule,
-            job.dead_letter,
             getattr(command, "error", None),
         )
         return ACTION * (1 + 2 * sum(map(bool, extras)))
 
     def _put_target(self, command: PutJob) -> tuple[str, ...]:
         """Return the object that a put changes: the job that it replaces, or its key, or nothing."""
-        if command.replace and (replaced := self._with_key(command)) is not None:
-            return KIND, "job", str(replaced.id)
+        old = self.store.by_key(command.tube, command.key)
+        # Two puts with the key of a failed job must have the same target, even if only one replaces it.
+        if old is not None and (command.replace or old.state == FAILED):
+            return KIND, "job", str(old.id)
         return () if command.key is None else (KIND, command.tube, "key", command.key)
 
     def _refuse_tube(self, name: str) -> Refusal | None:
@@ -636,8 +665,8 @@ class Jobs(WallTimePrimitive):
         )
 
     def _replaced(self, commands: Sequence[PutJob], principal: str) -> int:
-        jobs = [self._with_key(one) for one in commands if one.replace]
-        return own_bytes(principal, *(job for job in jobs if job and job.hold is None))
+        jobs = [self.store.by_key(one.tube, one.key) for one in commands if one.replace]
+        return own_bytes(principal, *(job for job in jobs if job and job.reservation is None))
 
     def _deleted(self, commands: Sequence[DeleteJob | CancelJob], principal: str) -> int:
         # Also for jobs that are kept: finished jobs have their own limits.
@@ -662,12 +691,12 @@ class Jobs(WallTimePrimitive):
     def _check_touch(self, command: TouchJob) -> Refusal | None:
         if (refusal := self._check_token(command)) is not None:
             return refusal
-        hold = self.store.jobs[command.job].hold
-        assert hold is not None
-        worker = self._worker(hold.session)
+        reservation = self.store.jobs[command.job].reservation
+        assert reservation is not None
+        worker = self._worker(reservation.session)
         return worker if isinstance(worker, Revoked) else None
 
-    def _refuse_bury(self, command: BuryJob) -> Refusal | None:
+    def _refuse_fail(self, command: FailJob) -> Refusal | None:
         if command.force and command.job in self.store.jobs:
             return None
         return self._check_token(command)
@@ -677,6 +706,21 @@ class Jobs(WallTimePrimitive):
             return self._check_token(command)
         return self._missing_or_reserved(command)
 
+    def _unknown_id(self, command: RetryJobs | PurgeTube) -> Refusal | None:
+        """Return the refusal of an id that the tube does not have. With a state, the ids are from an earlier list."""
+        if command.state is None and command.ids:
+            self._core.budget.spend(len(command.ids))
+            return self.views.unknown_id(command.tube, command.ids)
+        return None
+
+    def _refuse_cancel(self, command: CancelJob) -> Refusal | None:
+        return self._in_other_tube(command) or self._missing_or_reserved(command)
+
+    def _in_other_tube(self, command: CancelJob) -> Refusal | None:
+        if command.tube is None or self.views.tube_of(command.job) in {None, command.tube}:
+            return None
+        return JobNotFound(command.job, command.tube)
+
     def _missing_or_reserved(
         self, command: ReserveJob | KickJob | DeleteJob | CancelJob
     ) -> Refusal | None:
@@ -684,29 +728,29 @@ class Jobs(WallTimePrimitive):
         job, now_ms = self.store.jobs.get(command.job), self._core.now_ms
         if job is None:
             return JobNotFound(command.job)
-        hold = job.hold
-        if hold is None:
+        reservation = job.reservation
+        if reservation is None:
             return None
-        left_ms = max(0, hold.deadline_ms - now_ms)
-        return JobReserved(job.id, hold.session, now_ms - hold.since_ms, left_ms)
+        left_ms = max(0, reservation.deadline_ms - now_ms)
+        return JobReserved(job.id, reservation.session, now_ms - reservation.since_ms, left_ms)
 
     def _check_token(
-        self, command: DeleteJob | ReleaseJob | BuryJob | TouchJob | ReturnJob
+        self, command: DeleteJob | ReleaseJob | FailJob | TouchJob | ReturnJob
     ) -> Refusal | None:
         """Return the refusal if the token is not that of the current reservation."""
         job, token = self.store.jobs.get(command.job), command.token
         assert token is not None
         if job is None:
             return JobNotFound(command.job)
-        hold = job.hold
-        if hold is None:
+        reservation = job.reservation
+        if reservation is None:
             return NotReserved(job.id, token, STATES[job.state])
-        if hold.token != token:
+        if reservation.token != token:
             return StaleToken(str(job.id), token, 0, "job")
         return None
 
 
 def _job_target(
-    command: DeleteJob | ReleaseJob | BuryJob | TouchJob | CancelJob,
+    command: DeleteJob | ReleaseJob | FailJob | TouchJob | CancelJob,
 ) -> tuple[str, ...]:
     return KIND, "job", str(command.job)

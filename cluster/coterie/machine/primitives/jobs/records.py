@@ -14,21 +14,22 @@ from typing import Annotated
 from msgspec import Meta
 from msgspec.structs import asdict, astuple
 
-from coterie.api.jobs import DeadLetter, GroupLimit, Rate, Retry, ScheduledBy
+from coterie.api.jobs import GroupLimit, Rate, Retry, ScheduledBy
 from coterie.machine.kernel.primitive import Layout, Record, Table, WeightedRows, weight_of
 from coterie.machine.kernel.restoring import Restoring, check_reference
 from coterie.machine.primitives.jobs import compat, rates
+from coterie.machine.primitives.jobs.health import Health
 from coterie.machine.primitives.jobs.store import JobStore
 from coterie.machine.primitives.jobs.tubes import (
-    BURIED,
-    DELAYED,
+    FAILED,
     KIND,
     READY,
     RESERVED,
+    TIMED,
     Group,
-    Hold,
     Job,
     JobCounters,
+    Reservation,
     Tube,
     TubeQueueEntry,
 )
@@ -40,7 +41,7 @@ NOT_BY_DUE = -(2**62)
 class _CountersRecord(Record):
     last_id: int
     tubes_made: int
-    burials: int
+    given_up: int
     timeouts: int
     skipped: int
 
@@ -62,6 +63,9 @@ class _TubeRecord(Record):
     throttled_ms: int | None = None
     retry: Retry | None = None
     served: int = 0
+    failed_blocks_group: bool = True
+    yields_until_ms: int = 0
+    health: int = 1
 
 
 class _GroupRecord(Record):
@@ -71,7 +75,7 @@ class _GroupRecord(Record):
 
 
 class _JobRecord(Record):
-    """`rank`: due time of a delayed job, burial number of a buried one, else 0."""
+    """`rank`: due time of a delayed or retrying job, number of a failed one, else 0."""
 
     id: int
     tube: str
@@ -83,9 +87,8 @@ class _JobRecord(Record):
     ttr_ms: int
     created_ms: int
     due_ms: int
-    state: Annotated[int, Meta(ge=READY, le=BURIED)]
+    state: Annotated[int, Meta(ge=READY, le=FAILED)]
     rank: int
-    dead_letter: DeadLetter | None
     at_ms: int | None
     history: JobCounters | None
     principal: str = ""
@@ -96,7 +99,7 @@ class _JobRecord(Record):
     schedule: ScheduledBy | None = None
 
 
-class _HoldRecord(Record):
+class _ReservationRecord(Record):
     token: int
     job: int
     session: str | None
@@ -105,7 +108,6 @@ class _HoldRecord(Record):
     worker: str | None = None
     principal: str = ""
     is_front: bool = False
-    is_suspect: bool = False
     is_shared: bool = False
 
 
@@ -125,7 +127,7 @@ _TUBE = Layout(
     Tube,
     derived=(
         "urgent",
-        "dead",
+        "suspects",
         "waiters",
         "keys",
         "keepers",
@@ -135,12 +137,11 @@ _TUBE = Layout(
         "throttle",
         "queues",
         "ready",
-        "delayed",
     ),
 )
-_JOB = Layout(_JobRecord, Job, derived=("entry", "hold"))
-_DUE_JOB = Layout(_JobRecord, compat.DueJob, derived=("entry", "hold"))
-_HOLD = Layout(_HoldRecord, Hold)
+_JOB = Layout(_JobRecord, Job, derived=("entry", "reservation"))
+_DUE_JOB = Layout(_JobRecord, compat.DueJob, derived=("entry", "reservation"))
+_RESERVATION = Layout(_ReservationRecord, Reservation)
 _ENTRY = Layout(_EntryRecord, TubeQueueEntry, derived=("name", "parked"))
 
 
@@ -152,7 +153,9 @@ def tables(store: JobStore) -> tuple[Table, ...]:
         Table("tubes", _TubeRecord, records.dump_tubes, records.load_tubes),
         Table("job groups", _GroupRecord, records.dump_groups, records.load_groups),
         Table("jobs", _JobRecord, records.dump_jobs, records.load_jobs),
-        Table("reservations", _HoldRecord, records.dump_holds, records.load_holds),
+        Table(
+            "reservations", _ReservationRecord, records.dump_reservations, records.load_reservations
+        ),
         store.kept.table,
         store.finished.table,
         Table("tube places", _EntryRecord, records.dump_entries, records.load_entries),
@@ -178,13 +181,21 @@ class _Rows:
             until_ms = tube.throttle and tube.throttle.deadline_ms
             yield (
                 1,
-                _TUBE.dump(tube, throttled_ms=until_ms, paused_for_ms=for_ms, resumes_ms=ends_ms),
+                _TUBE.dump(
+                    tube,
+                    throttled_ms=until_ms,
+                    paused_for_ms=for_ms,
+                    resumes_ms=ends_ms,
+                    health=tube.health.outcomes,
+                ),
             )
 
     def load_tubes(self, records: Iterable[_TubeRecord], _: Restoring) -> None:
         store = self._store
         for record in records:
-            tube = store.tubes[record.name] = _TUBE.load(record, jobs=store.jobs)
+            tube = store.tubes[record.name] = _TUBE.load(
+                record, jobs=store.jobs, health=Health(record.health)
+            )
             store.core.accounts.add(tube)
             if record.throttled_ms is not None:
                 rates.arm(store.core, tube, record.throttled_ms)
@@ -209,7 +220,7 @@ class _Rows:
                 job,
                 tube=job.tube.name,
                 due_ms=NOT_BY_DUE if job.due_ms is None else job.due_ms,
-                rank=job.rank if job.state in {DELAYED, BURIED} else 0,
+                rank=0 if job.state in {READY, RESERVED} else job.rank,
                 history=None if job.history is None else astuple(job.history),
             )
             yield weight_of(job.size), row
@@ -222,25 +233,27 @@ class _Rows:
             store.add(job)
             if job.state == READY:
                 job.mark_ready()
-            elif job.state == DELAYED:
-                job.mark_delayed(record.rank)
+            elif job.state in TIMED:
+                job.mark_delayed(record.rank, job.state)
                 if record.at_ms is not None:
                     store.set_date(job, record.at_ms)
-            elif job.state == BURIED:
-                job.mark_buried(record.rank)
+            elif job.state == FAILED:
+                job.mark_failed(record.rank)
         unreserved = (job for job in store.jobs.values() if job.state != RESERVED)
         store.enqueue_all(unreserved)
         for tube in store.tubes.values():
             store.arm(tube)
 
-    def dump_holds(self) -> WeightedRows:
+    def dump_reservations(self) -> WeightedRows:
         tubes = self._store.tubes.values()
-        reserved = [job for tube in tubes for job in tube.queues[RESERVED].after(None, None)]
+        reserved = [job for tube in tubes for job in tube.queues[RESERVED].after()]
         for job in sorted(reserved, key=attrgetter("rank")):
-            assert job.hold is not None
-            yield 1, _HOLD.dump(job.hold)
+            assert job.reservation is not None
+            yield 1, _RESERVATION.dump(job.reservation)
 
-    def load_holds(self, records: Iterable[_HoldRecord], restoring: Restoring) -> None:
+    def load_reservations(
+        self, records: Iterable[_ReservationRecord], restoring: Restoring
+    ) -> None:
         store = self._store
         reserved: list[Job] = []
         for record in records:
@@ -248,9 +261,9 @@ class _Rows:
             if record.session is not None:
                 owned_key = (KIND, job.tube.name, str(job.id))
                 restoring.own(record.session, owned_key, record.token)
-            hold = _HOLD.load(record)
-            job.mark_reserved(hold)
-            store.arm_hold(hold)
+            reservation = _RESERVATION.load(record)
+            job.mark_reserved(reservation)
+            store.arm_reservation(reservation)
             reserved.append(job)
         store.enqueue_all(reserved)
 

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from heapq import heapify, heappop, heappush
-from typing import Any
+from typing import Any, TypeAlias
 
 from sortedcontainers import SortedDict, SortedList
 
 from coterie.api import limits
 from coterie.api.failures import TIME_TO_RUN_EXCEEDED, Failure, LastError
-from coterie.api.jobs import DeadLetter, PutJob, ReleaseJob, Reservation, SetTube
+from coterie.api.jobs import STATES, PutJob, ReleaseJob, SetTube
+from coterie.api.jobs import Reservation as ReservedJob
 from coterie.api.tasks import LastRun
 from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP
 from coterie.machine.kernel.core import Core
@@ -28,30 +29,41 @@ from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.primitives.jobs import compat, failures, rates
 from coterie.machine.primitives.jobs.finished import FinishedJobs
+from coterie.machine.primitives.jobs.indexes import FailureIndex, FormerKeys
 from coterie.machine.primitives.jobs.scheduled import ScheduledJobs
 from coterie.machine.primitives.jobs.tubes import (
-    BURIED,
     DELAYED,
+    FAILED,
     ID_BITS,
     ID_MASK,
     KIND,
     READY,
-    RESERVED,
+    RETRYING,
+    TIMED,
     DelayTimer,
     Group,
     Groups,
-    Hold,
     Job,
     PauseTimer,
     RateTimer,
+    Reservation,
     Taker,
     Tube,
     TubeQueueEntry,
 )
-from coterie.machine.primitives.jobs.workers import Workers, deferral_ms, key_of
+from coterie.machine.primitives.jobs.workers import Workers, key_of, worker_of
 
 RUN_WAIT_MS = 30 * 86_400_000
 """How long a retried job of a schedule waits at most for the other runs."""
+
+QUEUE_STEPS, GROUPED_QUEUE_STEPS, INDEX_STEPS = 3, 14, 4
+"""Steps to add a job to its queue or to remove it: without a group, with one, and for each further index."""
+
+YIELD_BELOW_STEPS = limits.STEPS_PER_ENTRY // 6
+"""Half of the steps that an entry has for timers; see `_on_due`."""
+
+_Offer: TypeAlias = tuple[int, int, int, Job]
+"""The next job of a tube, after numbers that order it among tubes. The third is unique."""
 
 
 class JobStore:
@@ -62,17 +74,18 @@ class JobStore:
         tubes: the tubes by name, sorted.
         kept: the tubes that clients of beanstalkd keep.
         finished: jobs that are kept after they were done or cancelled.
-        scheduled: jobs of schedules that are in progress.
+        scheduled: jobs that schedules have put.
         last_id: id of the newest job.
         skipped: ids that were not used because they were keys, or because of a restore.
-        tubes_made, burials: numbers of the last created tube and the last buried job.
+        tubes_made, given_up: numbers of the last created tube and the last job that was given up.
         timeouts: number of reservations that exceeded their TTR.
         bytes: size of all bodies and last errors.
         waiters: number of queue entries.
         counts: jobs by state.
         urgent: ready jobs with a priority below Tube.URGENT_BELOW.
         dates: delayed jobs with a date: (wall time << 64) + id, sorted.
-        dead: dead letters that are not reserved: (former tube, tube, id), sorted.
+        by_failure: the failed and retrying jobs.
+        failed_keys: the keys that failed jobs had.
         timers: handlers of deadlines by kind.
     """
 
@@ -82,19 +95,20 @@ class JobStore:
         self.tubes: SortedDict[str, Tube] = SortedDict()
         self.kept = compat.KeptTubes(core, self.tubes, self.tube, self.remove_if_unused)
         self.finished = FinishedJobs(core)
-        self.scheduled = ScheduledJobs()
-        self.workers = Workers(core, self.jobs)
+        self.scheduled = ScheduledJobs(core, self.purge)
+        self.workers = Workers(core)
         self.last_id = 0
         self.skipped = 0
         self.tubes_made = 0
-        self.burials = 0
+        self.given_up = 0
         self.timeouts = 0
         self.bytes = 0
         self.waiters = 0
-        self.counts = [0, 0, 0, 0]
+        self.counts = [0] * len(STATES)
         self.urgent = 0
         self.dates: SortedList[int] = SortedList()
-        self.dead: SortedList[tuple[str, str, int]] = SortedList()
+        self.by_failure = FailureIndex()
+        self.failed_keys = FormerKeys()
         self.timers: Mapping[int, Callable[[Any], None]] = {
             JOB_DUE: self._on_due,
             JOB_TTR: self._on_ttr,
@@ -140,6 +154,7 @@ class JobStore:
         with self.core.accounts.changing(tube):
             tube.group_limit, tube.rate = settings.group_limit, settings.rate
         tube.keep_ms, tube.retry = settings.keep_ms, settings.retry
+        tube.failed_blocks_group = settings.failed_blocks_group
         if tube.rate is None:
             tube.starts = ()
         rates.throttle(self.core, tube)
@@ -164,8 +179,8 @@ class JobStore:
         self.workers.count_wait(entry, -1)
         for tube in entry.tubes:
             del tube.waiters[tube.rank(entry)]
-            if tube.waiters and tube.ready:
-                # It may have been among too many blocked waiters for `next_waiter`.
+            if tube.suspects:
+                # `next_waiter` examines only the first waiters, and now reaches another one.
                 self._wake(tube)
             self.remove_if_unused(tube)
 
@@ -184,6 +199,17 @@ class JobStore:
 
     # Adding and removing jobs.
 
+    def by_key(self, tube: str, key: str | None) -> Job | None:
+        """Return the job that a cancel or a replacement by key ends.
+
+        This is the job that has the key, or else the newest failed job that had it. A retry would run that job, and
+        it may block its group.
+        """
+        if key is None or tube not in self.tubes:
+            return None
+        id = self.tubes[tube].job_of(key) or self.failed_keys.newest(tube, key)
+        return None if id is None else self.jobs[id]
+
     def next_id(self, tube: Tube, key: str | None) -> int:
         """Return the id of a new job. A job without a key never gets an id that is a key of its tube."""
         self.last_id += 1
@@ -196,10 +222,6 @@ class JobStore:
     def add(self, job: Job) -> None:
         """Add a new job, which is not in a queue yet."""
         self.jobs[job.id] = job
-        self._attach(job)
-
-    def _attach(self, job: Job) -> None:
-        """Count a job in its tube, with its group and its key."""
         self._weigh(job, 1)
         if job.group is not None:
             groups = self.groups_of(job.tube)
@@ -207,13 +229,11 @@ class JobStore:
                 groups[job.group] = Group(self.core.tokens.next())
             groups[job.group].size += 1
         if job.has_live_key:
-            assert job.key is not None
-            if job.tube.keys is None:
-                job.tube.keys = {}
-            job.tube.keys[job.key] = job.id
+            self._claim_key(job)
 
-    def _detach(self, job: Job) -> None:
-        """Undo `_attach`."""
+    def _forget(self, job: Job) -> None:
+        """Undo `add`."""
+        del self.jobs[job.id]
         tube = job.tube
         self._weigh(job, -1)
         if job.group is not None:
@@ -236,15 +256,22 @@ class JobStore:
 
     def remove(self, job: Job, why: str) -> None:
         """Remove a job in any state, but not its tube. `why` is the event."""
-        hold = job.hold
-        if hold is None:
+        reservation = job.reservation
+        if reservation is None:
             self.dequeue(job)
         else:
-            self.report(job, self.end_hold(job), "finished" if why == "deleted" else why)
+            self.report(job, self.end_reservation(job), "finished" if why == "deleted" else why)
         self.core.budget.left -= 3
-        del self.jobs[job.id]
-        self._detach(job)
-        self.emit(why, job, hold)
+        self._forget(job)
+        self.emit(why, job, reservation)
+
+    def purge(self, id: int) -> None:
+        """Remove a job in any state, also a finished one, and its tube if that is no longer needed."""
+        if (job := self.jobs.get(id)) is None:
+            self.finished.purge(id)
+        else:
+            self.remove(job, "purged")
+            self.remove_if_unused(job.tube)
 
     def cancel(self, job: Job) -> None:
         """Cancel a job that is not reserved, but do not remove its tube."""
@@ -262,6 +289,17 @@ class JobStore:
         """Add the size of a job to the totals, or subtract it."""
         self.bytes += sign * job.size
         self.core.accounts.add(job, sign)
+
+    def _claim_key(self, job: Job) -> None:
+        """Give a job its key. If another job has taken it while this one was failed, it continues without."""
+        tube = job.tube
+        if job.key is None:
+            return
+        if tube.keys is None:
+            tube.keys = {}
+        if tube.keys.setdefault(job.key, job.id) != job.id:
+            with self.core.accounts.changing(job):
+                job.key = None
 
     def _forget_key(self, job: Job) -> None:
         tube = job.tube
@@ -292,36 +330,45 @@ class JobStore:
         tube, state = job.tube, job.state
         self._count(job, -1)
         tube.queues[state].remove(job)
-        if state == DELAYED:
+        if state in TIMED:
             self._forget_date(job)
             self.arm(tube)
             if job.history is not None:
-                job.history.deferred_for, job.history.waits_for_run = None, False
+                job.history.waits_for_run = False
         if job.group is not None and state != READY and tube.waiters:
             # The job may have blocked its group.
             self.core.mark_dirty(KIND, tube.name)
 
     def _count(self, job: Job, by: int) -> None:
-        state = job.state
-        self.core.budget.left -= 3 if job.group is None else 14
+        """Update the counters and indexes for a job that enters (1) or leaves (-1) the queue of its state."""
+        state, tube, past, budget = job.state, job.tube, job.history, self.core.budget
+        budget.left -= QUEUE_STEPS if job.group is None else GROUPED_QUEUE_STEPS
         self.counts[state] += by
         if state == READY and job.priority < Tube.URGENT_BELOW:
             self.urgent += by
-            job.tube.urgent += by
-        if job.history is not None and job.history.came_from is not None:
-            self.core.budget.left -= ACTION // 2
-            job.tube.dead += by
-            if state != RESERVED:
-                change = self.dead.add if by > 0 else self.dead.remove
-                change((job.history.came_from, job.tube.name, job.id))
-        elif job.schedule is not None and state != BURIED:
-            self.core.budget.left -= 4
+            tube.urgent += by
+        if past is not None and (past.failures or state == FAILED):
+            self._count_after_failure(job, by)
+        if job.schedule is not None:
+            budget.left -= INDEX_STEPS
             self.scheduled.count(job.schedule, job, by)
-        if state == DELAYED and job.history is not None and job.history.deferred_for:
-            self.workers.count_deferred(job.history.deferred_for, job, by)
         if job.group is not None:
-            assert job.tube.groups is not None
-            job.tube.groups.count(job.group, job, by)
+            assert tube.groups is not None
+            tube.groups.count(job.group, job, by)
+
+    def _count_after_failure(self, job: Job, by: int) -> None:
+        state, tube, past = job.state, job.tube, job.counters
+        self.core.budget.left -= INDEX_STEPS
+        if state in {RETRYING, FAILED}:
+            self.by_failure.count(job, by)
+        elif state == READY and job.is_suspect:
+            tube.suspects += by
+        if state == FAILED:
+            self.failed_keys.count(tube.name, job.key, job.id, by)
+        else:
+            tube.health.count_job(
+                past.counted_failures + past.deaths, by, is_suspect=job.is_suspect
+            )
 
     def delay_of(self, command: PutJob | ReleaseJob) -> tuple[int, int | None]:
         """Return the delay of a job in cluster time, and its date or None."""
@@ -331,8 +378,10 @@ class JobStore:
         delay_ms = command.delay_ms or 0
         return delay_ms, wall_ms + delay_ms if command.counts_downtime else None
 
-    def make_ready(self, job: Job, delay_ms: int = 0, at_ms: int | None = None) -> None:
-        """Make a job ready after a delay or at a date, whichever comes first.
+    def make_ready(
+        self, job: Job, delay_ms: int = 0, at_ms: int | None = None, state: int = DELAYED
+    ) -> None:
+        """Make a job ready after a delay or at a date, whichever comes first. Until then, it is in `state`.
 
         Cluster time stands still without a leader. A job that was put while the wall clock was wrong
         has a wrong delay or a wrong date, but never both.
@@ -345,144 +394,97 @@ class JobStore:
             self.enqueue(job)
             self._wake(tube)
         else:
-            job.mark_delayed(self.core.now_ms + delay_ms)
+            job.mark_delayed(self.core.now_ms + delay_ms, state)
             self.enqueue(job)
             self.arm(tube)
             if at_ms is not None:
                 self.set_date(job, at_ms)
 
     def end_delay(self, job: Job) -> None:
-        """Make a delayed job ready."""
+        """Make a delayed or retrying job ready."""
         self.dequeue(job)
         self.make_ready(job)
         self.emit("due", job)
 
-    def kick(self, job: Job) -> None:
-        """Make a buried or delayed job ready."""
-        was_buried = job.state == BURIED
+    def retry(self, job: Job) -> None:
+        """Make a failed, retrying or delayed job ready, with all its attempts available again."""
         self.dequeue(job)
-        job.counters.kicks += 1
-        self._restart_failures(job)
-        self.emit("kicked", job)
-        self.make_ready(job, self._wait_for_run(job) if was_buried else 0)
-
-    def _wait_for_run(self, job: Job) -> int:
-        """Return the delay of a job that was given up and is retried: it must not overlap another run."""
-        if (
-            job.schedule is None
-            or job.is_dead
-            or not self.scheduled.schedules.is_busy(job.schedule)
-        ):
-            return 0
-        job.counters.waits_for_run = True
-        return RUN_WAIT_MS
-
-    def revive(self, job: Job, tube: Tube) -> None:
-        """Return a dead letter to its former tube. It gets its key back, unless another job has it."""
-        source, counters = job.tube, job.counters
-        self.dequeue(job)
-        self._detach(job)
-        job.dead_letter = DeadLetter(source.name, counters.dead_after or None)
-        if job.key is not None and tube.job_of(job.key) is not None:
-            job.key = None
-        counters.came_from, counters.dead_after = None, 0
-        counters.kicks += 1
-        self._move(job, tube, "kicked")
-
-    def _move(self, job: Job, tube: Tube, what: str) -> None:
-        """Make a detached job ready in another tube."""
-        self.core.budget.spend(ACTION)
-        source, job.tube = job.tube, tube
-        self._attach(job)
-        self._restart_failures(job)
-        tube.total += 1
-        self.emit(what, job, came_from=source.name)
-        self.make_ready(job, self._wait_for_run(job))
-        self.remove_if_unused(source)
+        past = job.counters
+        past.manual_retries += 1
+        past.excused_failures, past.deaths = past.failures, 0
+        if job.state == FAILED:
+            self._claim_key(job)
+            # Its schedule may have started another run, which it must not overlap.
+            past.waits_for_run = bool(
+                job.schedule and self.scheduled.schedules.is_busy(job.schedule)
+            )
+        self.emit("retried", job)
+        self.make_ready(job, RUN_WAIT_MS if past.waits_for_run else 0)
 
     # Reservations.
 
-    def take(self, tubes: Sequence[Tube], limit: int, taker: Taker) -> tuple[Reservation, ...]:
+    def take(self, tubes: Sequence[Tube], limit: int, taker: Taker) -> tuple[ReservedJob, ...]:
         """Reserve the first jobs of these tubes: by priority, then by the turns of the tubes."""
-        budget, session = self.core.budget, taker.session
-        budget.spend(len(tubes))
+        session = taker.session
         name = taker.name or (None if session is None else session.id)
         key = key_of(taker.principal, name, is_front=taker.is_front)
-        if key is not None:
-            if not self.workers.is_busy(key):
-                for suspect in filter(None, map(self.workers.deferred_in, tubes)):
-                    return (self.reserve(suspect, taker),)
-            if self.workers.is_blocked(key):
-                return ()
-        firsts = [first for tube in tubes if (first := self._offer(tube, taker))]
-        if not firsts:
+        with_suspects = self.workers.takes_suspect(key)
+        if not (firsts := self._offers(tubes, taker, with_suspects)):
             return ()
-        heapify(firsts)
         if session is not None:
             # The queue entry of a waiting session is counted until it gets its first job.
             room = limits.OWNED_PER_SESSION_MAX - session.size
             limit = min(limit, max(room, 1))
-        taken: list[Reservation] = []
+        taken: list[ReservedJob] = []
         size = 0
-        for _ in budget.some(range(limit)):
+        for _ in self.core.budget.some(range(limit)):
             best = heappop(firsts)[-1]
-            if best.history is not None and key is not None and failures.is_suspect(best):
-                if not self.workers.is_busy(key):
-                    best.history.has_waited = False
-                    return (self.reserve(best, taker),)
-                if not best.history.has_waited:
-                    if not taken:
-                        self._defer(best, key)
-                    break
             size += len(best.body)
             if taken and size > limits.RESERVED_BYTES_MAX:
                 break
             taken.append(self.reserve(best, taker))
-            if len(taken) < limit and (first := self._offer(best.tube, taker)):
+            if len(taken) == limit:
+                break
+            if key is not None and best.is_suspect:
+                with_suspects = False
+                firsts = self._offers(tubes, taker, with_suspects)
+            elif first := self._offer(best.tube, taker, with_suspects):
                 heappush(firsts, first)
             if not firsts:
                 break
         return tuple(taken)
 
-    def _offer(self, tube: Tube, taker: Taker) -> tuple[int, int, int, Job] | None:
-        """Return the next job of a tube, after numbers that order it among tubes. Entries are unique."""
-        if (first := tube.next_job(self.core.budget)) is None:
-            return None
-        entry, job = first
-        return job.priority, 0 if taker.is_front else tube.served, entry, job
+    def _offers(self, tubes: Sequence[Tube], taker: Taker, with_suspects: bool) -> list[_Offer]:
+        """Return a heap with the next job of each tube."""
+        self.core.budget.spend(len(tubes))
+        offers = [offer for tube in tubes if (offer := self._offer(tube, taker, with_suspects))]
+        heapify(offers)
+        return offers
 
-    def _defer(self, job: Job, key: str) -> None:
-        """Delay a suspect until a worker is idle, and block this one."""
-        self.core.budget.spend(ACTION)
-        self.dequeue(job)
-        job.counters.deferred_for = key
-        self.make_ready(job, deferral_ms(job))
+    def _offer(self, tube: Tube, taker: Taker, with_suspects: bool) -> _Offer | None:
+        if (job := tube.next_job(self.core.budget, with_suspects=with_suspects)) is None:
+            return None
+        return job.priority, 0 if taker.is_front else tube.served, job.order, job
 
     def next_waiter(self, tube: Tube) -> TubeQueueEntry | None:
-        """Return the waiter that is offered the next job of a tube, if there is one; for a suspect, an idle one."""
-        budget, workers = self.core.budget, self.workers
-        first, deferred = tube.next_job(budget), workers.deferred_in(tube)
-        if first is None and deferred is None:
-            return None
-        is_suspect = first is not None and failures.is_suspect(first[1])
-        found = None
-        for entry in budget.some(tube.waiters, 8):
-            key = key_of(entry.principal, entry.worker or entry.session, is_front=entry.is_front)
-            is_busy = workers.is_busy(key)
-            if deferred is not None and key is not None and not is_busy:
-                return entry
-            if first is not None and not workers.is_blocked(key):
-                if deferred is None and not (is_suspect and is_busy):
+        """Return the first waiter that can get a job of a tube. The tube must have waiters."""
+        budget = self.core.budget
+        if tube.next_job(budget, with_suspects=False):
+            return tube.waiters[0]
+        if tube.suspects and tube.next_job(budget, with_suspects=True):
+            for entry in budget.some(tube.waiters, 8):
+                if self.workers.takes_suspect(worker_of(entry)):
                     return entry
-                found = found or entry
-        return found
+        return None
 
-    def reserve(self, job: Job, taker: Taker) -> Reservation:
+    def reserve(self, job: Job, taker: Taker) -> ReservedJob:
         """Reserve a job."""
         core, tube, session = self.core, job.tube, taker.session
         core.budget.spend(4 + len(tube.starts) // 2 + len(job.body) // BYTES_PER_STEP)
         lasts_ms = job.ttr_ms if taker.hold_ms is None else taker.hold_ms
         self.dequeue(job)
+        if job.state == FAILED:
+            self._claim_key(job)
         tube.served = token = core.tokens.next()
         if job.group is not None:
             self.groups_of(tube)[job.group].turn = token
@@ -491,7 +493,7 @@ class JobStore:
         if tube.rate is not None:
             rates.count(core, tube)
         session_id = None if session is None else session.id
-        hold = Hold(
+        reservation = Reservation(
             job.id,
             token,
             session_id,
@@ -500,88 +502,85 @@ class JobStore:
             taker.name,
             taker.principal,
             taker.is_front,
-            job.history is not None and not job.history.has_waited and failures.is_suspect(job),
         )
         counters = job.counters
         counters.attempts += 1
-        counters.started_ms, counters.has_waited = core.wall_ms, False
-        job.mark_reserved(hold)
+        counters.started_ms = core.wall_ms
+        job.mark_reserved(reservation)
         self.enqueue(job)
-        self.arm_hold(hold)
+        self.arm_reservation(reservation)
         if session is not None:
             session.add_grant((KIND, tube.name, str(job.id)), token)
-        self.emit("reserved", job, hold)
-        return Reservation(
+        self.emit("reserved", job, reservation)
+        return ReservedJob(
             job.id,
             tube.name,
             job.body,
             job.is_text,
             token,
-            self.promised_ms(hold),
+            self.promised_ms(reservation),
             job.priority,
             counters.attempts,
             job.key,
-            counters.recent_failures,
-            job.dead_letter,
+            counters.counted_failures,
             job.group,
             job.keep_ms,
             job.name,
             failures.max_failures(job, is_front=taker.is_front),
         )
 
-    def promised_ms(self, hold: Hold) -> int:
+    def promised_ms(self, reservation: Reservation) -> int:
         """Return how long a reservation certainly lasts: it also ends with its session."""
-        deadline_ms = hold.deadline_ms
-        if hold.session is not None:
-            deadline_ms = min(deadline_ms, self.core.holder(hold.session).deadline_ms)
+        deadline_ms = reservation.deadline_ms
+        if reservation.session is not None:
+            deadline_ms = min(deadline_ms, self.core.holder(reservation.session).deadline_ms)
         return max(0, deadline_ms - self.core.now_ms)
 
-    def arm_hold(self, hold: Hold) -> None:
+    def arm_reservation(self, reservation: Reservation) -> None:
         """Set the timer of a reservation, and count it."""
-        self.core.accounts.add(hold)
-        self.workers.add(hold)
-        self.core.bulk_deadlines.arm(JOB_TTR, hold.token, hold)
+        self.core.accounts.add(reservation)
+        self.workers.add(reservation, self.jobs[reservation.job].is_suspect)
+        self.core.bulk_deadlines.arm(JOB_TTR, reservation.token, reservation)
 
-    def end_hold(self, job: Job) -> Hold:
+    def end_reservation(self, job: Job) -> Reservation:
         """End the reservation of a job, which is then in no queue."""
-        core, hold = self.core, job.hold
-        assert hold is not None, "the job is not reserved"
-        core.bulk_deadlines.disarm(hold)
-        core.accounts.remove(hold)
-        self.workers.remove(hold)
+        core, reservation = self.core, job.reservation
+        assert reservation is not None, "the job is not reserved"
+        core.bulk_deadlines.disarm(reservation)
+        core.accounts.remove(reservation)
+        self.workers.remove(reservation, job.is_suspect)
         self.dequeue(job)
-        job.hold = None
-        session = self.session_of(hold)
+        job.reservation = None
+        session = self.session_of(reservation)
         if session is not None:
             session.remove_grant((KIND, job.tube.name, str(job.id)))
-        return hold
+        return reservation
 
-    def report(self, job: Job, hold: Hold, result: str, session: Session | None = None) -> None:
+    def report(
+        self, job: Job, reservation: Reservation, result: str, session: Session | None = None
+    ) -> None:
         """Report the end of an attempt to the schedule of a job, if it has one; see `LastRun`."""
-        if job.schedule is not None and not job.is_dead:
-            core, session = self.core, session or self.session_of(hold)
-            worker = hold.worker or (session and (session.name or session.id)) or ""
-            run = LastRun(result, worker, core.wall_ms, core.now_ms - hold.since_ms)
+        if job.schedule is not None:
+            core, session = self.core, session or self.session_of(reservation)
+            worker = reservation.worker or (session and (session.name or session.id)) or ""
+            run = LastRun(result, worker, core.wall_ms, core.now_ms - reservation.since_ms)
             self.scheduled.schedules.attempt_ended(job.schedule, run, job)
 
-    def session_of(self, hold: Hold) -> Session | None:
+    def session_of(self, reservation: Reservation) -> Session | None:
         """Return the session of a reservation, if it still exists."""
-        return None if hold.session is None else self.core.sessions.owner(hold.session)
+        return (
+            None if reservation.session is None else self.core.sessions.owner(reservation.session)
+        )
 
-    def fail(
-        self,
-        job: Job,
-        failure: Failure,
-        session: Session | None,
-        traceback: str | None = None,
-        *,
-        is_death: bool = False,
+    # Failures. The job is in no queue meanwhile.
+
+    def count_failure(
+        self, job: Job, failure: Failure, session: Session | None, traceback: str | None = None
     ) -> None:
         """Count a failed attempt, and store its error.
 
         Args:
             session: session of the worker, which may have just ended.
-            is_death: the worker has not reported the failure.
         """
         self.core.budget.spend(ACTION)
         if (short := self.core.accounts.storable(job.principal, failure)) is not failure:
@@ -592,61 +591,56 @@ class JobStore:
         counters = job.counters
         self._weigh(job, -1)
         self.core.tallies.count(KIND, job.tube.name, "failed")
+        job.tube.health.count_attempt(has_failed=True)
         counters.failures += 1
-        counters.deaths = counters.deaths + 1 if is_death else 0
         counters.last_error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
         counters.traceback = traceback
         self._weigh(job, 1)
 
-    def _restart_failures(self, job: Job) -> None:
-        job.counters.earlier_failures, job.counters.deaths = job.counters.failures, 0
+    def after_death(
+        self, job: Job, reservation: Reservation, error_type: str, session: Session | None
+    ) -> None:
+        """Handle an attempt whose worker has not reported an outcome; see `failures.py`."""
+        self.count_failure(job, Failure(error_type), session)
+        job.counters.excused_failures += reservation.is_shared
+        # Without neighbours or suspicion, it needs no backoff: it has just waited for the TTR or the session.
+        delay_ms = 0
+        if reservation.is_shared or (job.is_suspect and not reservation.is_front):
+            job.counters.deaths += 1
+            delay_ms = failures.delay_after_death_ms(job, self.core.now_ms - reservation.since_ms)
+        self.after_failure(job, reservation, delay_ms, session=session)
 
     def after_failure(
         self,
         job: Job,
-        hold: Hold,
+        reservation: Reservation,
         delay_ms: int = 0,
         at_ms: int | None = None,
         session: Session | None = None,
     ) -> None:
-        """Give a job up if too many attempts have failed, or else make it ready as `make_ready` does."""
-        self.report(job, hold, "failed", session)
-        if failures.is_exhausted(job, hold):
+        """Give a job up if too many attempts have failed, or else retry it after a delay or at a date."""
+        self.report(job, reservation, "failed", session)
+        if failures.is_exhausted(job, reservation):
             self.give_up(job, None)
         else:
-            self.make_ready(job, delay_ms, at_ms)
+            self.make_ready(job, delay_ms, at_ms, RETRYING)
 
-    def give_up(self, job: Job, hold: Hold | None, *, may_move: bool = True) -> None:
-        """Move a job that is in no queue to its dead letter tube, or else bury it.
-
-        It is also buried if a limit prevents the creation of that tube. A move frees its key. So does
-        the burial of a job of a schedule, because the next runs need the key.
+    def give_up(self, job: Job, reservation: Reservation | None) -> None:
+        """Make a job failed, and free its key.
 
         Args:
-            hold: the reservation that ends with this.
+            reservation: the reservation that ends with this.
         """
-        core, letter, counters = self.core, job.dead_letter, job.counters
-        core.tallies.count_loss(KIND, job.tube.name, "given up", core.wall_ms)
-        if job.schedule is not None and not job.is_dead:
-            self.scheduled.schedules.given_up(job.schedule, job)
-        if letter is not None and may_move and self._has_room_for(letter.tube, job.principal):
-            self._detach(job)
-            counters.came_from, job.dead_letter = job.tube.name, None
-            counters.dead_after = letter.after or 0
-            self._move(job, self.tube(letter.tube, job.principal), "dead_lettered")
-            return
-        if job.schedule is not None and job.has_live_key:
-            self.take_key(job)
-        counters.buries += 1
-        self.emit("buried", job, hold)
-        self.burials += 1
-        job.mark_buried(self.burials)
+        self.core.tallies.count_loss(KIND, job.tube.name, "given up", self.core.wall_ms)
+        if job.schedule is not None:
+            self.scheduled.given_up(job.schedule, job)
+        if job.key is not None:
+            self._forget_key(job)
+        job.counters.buries += 1
+        self.emit("failed", job, reservation)
+        self.given_up += 1
+        job.mark_failed(self.given_up)
         self.enqueue(job)
-
-    def _has_room_for(self, tube: str, principal: str) -> bool:
-        return tube in self.tubes or not self.core.full(
-            "tubes", limits.TUBES_MAX, tube, principal=principal
-        )
 
     # Dates.
 
@@ -681,44 +675,45 @@ class JobStore:
     # Timers.
 
     def arm(self, tube: Tube) -> None:
-        """Set the timer of a tube to its first delayed job."""
-        due, first = tube.due, tube.delayed.first()
+        """Set the timer of a tube to its first delayed or retrying job."""
+        due, first = tube.due, tube.first_due()
         if due is not None:
             if first is not None and due.entry == first.entry:
                 return
             self.core.delays.disarm(due)
             tube.due = None
         if first is not None:
-            tube.due = DelayTimer(tube, first.entry, first.rank)
+            tube.due = DelayTimer(tube, first.entry, max(first.rank, tube.yields_until_ms))
             self.core.delays.arm(JOB_DUE, first.id, tube.due)
 
     def _on_due(self, due: DelayTimer) -> None:
-        """Make the first delayed job of a tube ready."""
+        """Make the first due job of a tube ready.
+
+        A tube can have a million jobs with the same time. So when half of the steps for timers are used, its next
+        job waits for all other timers that are due by now.
+        """
         due.tube.due, job = None, self.jobs[due.entry & ID_MASK]
-        if job.history is not None and job.history.deferred_for:
-            job.history.has_waited = True
+        if self.core.budget.left < YIELD_BELOW_STEPS:
+            due.tube.yields_until_ms = self.core.now_ms
         self.end_delay(job)
 
-    def _on_ttr(self, hold: Hold) -> None:
+    def _on_ttr(self, reservation: Reservation) -> None:
         """End a reservation whose TTR is exceeded."""
-        job = self.jobs[hold.job]
-        self.end_hold(job)
+        job = self.jobs[reservation.job]
+        self.end_reservation(job)
         job.counters.timeouts += 1
         self.timeouts += 1
-        self.fail(job, Failure(TIME_TO_RUN_EXCEEDED), self.session_of(hold), is_death=True)
-        self.emit("timed_out", job, hold)
-        self.after_failure(job, hold)
+        self.emit("timed_out", job, reservation)
+        self.after_death(job, reservation, TIME_TO_RUN_EXCEEDED, self.session_of(reservation))
 
     # Events.
 
-    def emit(
-        self, what: str, job: Job, hold: Hold | None = None, came_from: str | None = None
-    ) -> None:
+    def emit(self, what: str, job: Job, reservation: Reservation | None = None) -> None:
         """Emit an event about a job."""
         more: tuple[tuple[str, Any], ...] = (("job", job.id),)
         if job.key is not None:
             more = (*more, ("key", job.key))
-        if came_from is not None:
-            more = (*more, ("came_from", came_from))
-        session, token = (None, 0) if hold is None else (hold.session, hold.token)
+        session, token = (
+            (None, 0) if reservation is None else (reservation.session, reservation.token)
+        )
         self.core.events.append(Event(what, KIND, job.tube.name, session, token, more))

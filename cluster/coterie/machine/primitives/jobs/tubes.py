@@ -11,21 +11,24 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import InitVar, dataclass, field
-from itertools import islice
 from operator import attrgetter
-from typing import ClassVar
+from typing import ClassVar, TypeAlias
 
 import msgspec
 from sortedcontainers import SortedList
 
 from coterie.api.failures import LastError
-from coterie.api.jobs import STATES, DeadLetter, PutJob, Rate, Retry, ScheduledBy
+from coterie.api.jobs import STATES, PutJob, Rate, Retry, ScheduledBy
 from coterie.machine.kernel.budget import Budget
 from coterie.machine.kernel.sessions import Session
 from coterie.machine.kernel.sizes import error_bytes, text_bytes
 from coterie.machine.kernel.waits import QueueEntry
+from coterie.machine.primitives.jobs.health import Health
 
-READY, DELAYED, RESERVED, BURIED = range(4)
+READY, DELAYED, RESERVED, RETRYING, FAILED = range(5)
+
+TIMED = (DELAYED, RETRYING)
+"""The states in which a job waits for its due time."""
 
 KIND = "tube"
 
@@ -35,26 +38,40 @@ GROUPS_BYTES = 2_500
 RATE_BYTES = 4_500
 """Memory of the recent reservations of a tube with a rate."""
 
+KEY_BYTES = 100
+"""Memory of a job in an index of keys."""
+
+FAILURE_INDEX_BYTES = 100
+"""Memory of a job in `indexes.FailureIndex`."""
+
 ID_BITS = 64
 ID_MASK = (1 << ID_BITS) - 1
 
 GROUPED = 1 << 3 * ID_BITS
 """Added to the entry of a ready job that has a group, so that the first job without one needs no search."""
 
+SUSPECT = 2 * GROUPED
+"""Likewise for a suspect, so that a worker that must not get one needs no search."""
+
+# Priorities can be negative, so the entries of suspects begin below SUSPECT.
+_BEFORE_SUSPECTS = SUSPECT - GROUPED // 2
+
+SUSPECT_DEATHS = 2
+"""Deaths after which a job is a suspect; see `failures.py`. One is not enough: most workers die for other reasons."""
+
 
 class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fields=True):
     """Counters of a job. Created when the first one changes.
 
     Attributes:
-        earlier_failures: the part of `failures` before the last kick or move to a dead letter tube.
+        excused_failures: the part of `failures` that does not count towards the limit: those before the last manual
+            retry, and deaths beside other jobs.
         traceback: the traceback of the last error.
-        dead_after: the limit of the rule that has moved the job, which applies again after a retry; 0 without one.
         ready_ms: cluster time at which the job last became ready; 0 if unknown.
         started_ms: wall time of the last reservation; 0 without one.
-        deaths: the last failures in a row that were a timeout or an expired session.
-        deferred_for: it is a suspect that is delayed, and blocks the worker with this key; see `workers.py`.
-        has_waited: no worker became idle during that delay, so its next attempt need not be alone.
+        deaths: its deaths beside other jobs or as a suspect, since a worker last reported an outcome.
         waits_for_run: it was retried by hand, and is delayed until its schedule has no other run.
+        never_blocks: it does not block its group while it is failed. Only a backup of 0.4.0 has such jobs.
     """
 
     attempts: int = 0
@@ -63,36 +80,35 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     timeouts: int = 0
     releases: int = 0
     buries: int = 0
-    kicks: int = 0
-    came_from: str | None = None
-    earlier_failures: int = 0
+    manual_retries: int = 0
+    excused_failures: int = 0
     traceback: str | None = None
-    dead_after: int = 0
     ready_ms: int = 0
     started_ms: int = 0
     deaths: int = 0
-    deferred_for: str | None = None
     waits_for_run: bool = False
-    has_waited: bool = False
+    never_blocks: bool = False
 
     @property
-    def recent_failures(self) -> int:
+    def counted_failures(self) -> int:
         """The failures that count towards a limit."""
-        return self.failures - self.earlier_failures
+        return self.failures - self.excused_failures
 
     @property
     def data_bytes(self) -> int:
-        return error_bytes(self.last_error) + text_bytes(self.came_from, self.traceback)
+        if self.last_error is None:
+            return 0
+        return FAILURE_INDEX_BYTES + error_bytes(self.last_error) + text_bytes(self.traceback)
 
 
-class Hold(msgspec.Struct, gc=False, eq=False):
+class Reservation(msgspec.Struct, gc=False, eq=False):
     """One reservation.
 
     Attributes:
         job: id of the job. A reference would make a cycle.
         deadline_ms: DISARMED after the reservation has ended.
         is_front: see `ReserveJobs`.
-        is_suspect, is_shared: the job is a suspect; its worker has had another job at the same time.
+        is_shared: its worker has had another job at the same time.
     """
 
     counts_as: ClassVar[str] = "reservations"
@@ -105,7 +121,6 @@ class Hold(msgspec.Struct, gc=False, eq=False):
     worker: str | None
     principal: str = ""
     is_front: bool = False
-    is_suspect: bool = False
     is_shared: bool = False
 
     @property
@@ -127,9 +142,7 @@ def content_bytes(job: Job | PutJob) -> int:
     """Return the memory of the values that a job gets from its put."""
     size = len(job.body)
     if job.key is not None:
-        size += 100 + text_bytes(job.key)
-    if job.dead_letter is not None:
-        size += 100 + text_bytes(job.dead_letter.tube)
+        size += KEY_BYTES + text_bytes(job.key)
     if job.group is not None:
         # As if it were the only job of its group.
         size += 600 + text_bytes(job.group)
@@ -146,7 +159,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
     Attributes:
         created_ms: cluster time at which the job was put.
         entry: its integer in the queue of its state.
-        hold: the current reservation.
+        reservation: the current reservation.
         history: None if all counters are 0.
         at_ms: wall time at which a delayed job is ready at the latest.
         keep_ms: how long it stays after it is done or cancelled.
@@ -164,11 +177,10 @@ class Job(msgspec.Struct, gc=False, eq=False):
     delay_ms: int
     ttr_ms: int
     created_ms: int
-    dead_letter: DeadLetter | None
     principal: str = ""
     state: int = READY
     entry: int = 0
-    hold: Hold | None = None
+    reservation: Reservation | None = None
     history: JobCounters | None = None
     at_ms: int | None = None
     group: str | None = None
@@ -206,18 +218,32 @@ class Job(msgspec.Struct, gc=False, eq=False):
 
     @property
     def has_live_key(self) -> bool:
-        """Whether other jobs of the tube cannot have its key. A dead letter does not reserve its key."""
-        return self.key is not None and not self.is_dead
+        """Whether other jobs of the tube cannot have its key. A failed job only remembers its key."""
+        return self.key is not None and self.state != FAILED
 
     @property
-    def is_out_of_turn(self) -> bool:
-        """Whether it is a run that was given up, and must not block the other runs of its schedule."""
-        return self.schedule is not None and (self.state == BURIED or self.counters.waits_for_run)
+    def blocks_group(self) -> bool:
+        """Whether the rest of its ordered group waits for it. A run that was given up never blocks later runs."""
+        past = self.history
+        if past is None or not past.attempts or past.waits_for_run:
+            return False
+        return self.state != FAILED or (self.schedule is None and not past.never_blocks)
 
     @property
-    def is_dead(self) -> bool:
-        """Whether it was moved to its dead letter tube."""
-        return self.history is not None and self.history.came_from is not None
+    def is_suspect(self) -> bool:
+        """Whether it may have killed its last workers."""
+        return self.history is not None and self.history.deaths >= SUSPECT_DEATHS
+
+    @property
+    def error_type(self) -> str:
+        """The type of its last error; empty without one."""
+        error = None if self.history is None else self.history.last_error
+        return "" if error is None else error.type
+
+    @property
+    def order(self) -> int:
+        """The entry of a ready job without `GROUPED` and `SUSPECT`."""
+        return (self.entry + GROUPED // 2) % GROUPED
 
     @property
     def ready_ms(self) -> int:
@@ -230,26 +256,28 @@ class Job(msgspec.Struct, gc=False, eq=False):
         self.entry = self.priority << 2 * ID_BITS | self.id
         if self.group is not None:
             self.entry += GROUPED
+        if self.history is not None and self.is_suspect:
+            self.entry += SUSPECT
 
-    def mark_delayed(self, due_ms: int) -> None:
-        """Set the entry for the delayed queue: by due time, then by id."""
-        self.state = DELAYED
+    def mark_delayed(self, due_ms: int, state: int) -> None:
+        """Set the entry for the delayed or the retrying queue: by due time, then by id."""
+        self.state = state
         self.entry = due_ms << ID_BITS | self.id
 
-    def mark_reserved(self, hold: Hold) -> None:
+    def mark_reserved(self, reservation: Reservation) -> None:
         """Set the entry for the reserved queue: in order of reservation."""
         self.state = RESERVED
-        self.hold = hold
-        self.entry = hold.token << ID_BITS | self.id
+        self.reservation = reservation
+        self.entry = reservation.token << ID_BITS | self.id
 
-    def mark_buried(self, number: int) -> None:
-        """Set the entry for the buried queue: in order of burial."""
-        self.state = BURIED
+    def mark_failed(self, number: int) -> None:
+        """Set the entry for the failed queue: in the order in which jobs were given up."""
+        self.state = FAILED
         self.entry = number << ID_BITS | self.id
 
     @property
     def rank(self) -> int:
-        """First part of the entry: priority, due time, token or burial number."""
+        """First part of the entry: priority, due time, token, or number among the failed jobs."""
         return self.entry >> ID_BITS
 
 
@@ -299,10 +327,17 @@ class JobQueue:
             entry = next(self._entries.irange(last + 1), None)
         return min(times, default=None)
 
-    def after(self, entry: int | None, limit: int | None) -> list[Job]:
-        """Return at most `limit` jobs after an entry, which need not exist. None: no limit."""
+    def after(self, entry: int | None = None) -> Iterator[Job]:
+        """Yield the jobs after an entry, which need not exist. The queue must not change meanwhile."""
         later = self._entries.irange(entry, inclusive=(False, True))
-        return [self._jobs[entry & ID_MASK] for entry in islice(later, limit)]
+        return (self._jobs[entry & ID_MASK] for entry in later)
+
+
+OfferKey: TypeAlias = tuple[int, bool]
+"""The group limit that an offer is for, and whether its job is a suspect. A limit above 1 includes all larger ones."""
+
+_AFTER_FAILED = 0
+"""In an `OfferKey`: a limit of 1, in a tube whose failed jobs do not block their groups."""
 
 
 class Group(msgspec.Struct, gc=False):
@@ -317,45 +352,50 @@ class Group(msgspec.Struct, gc=False):
     turn: int
     size: int = 0
     reserved: int = 0
-    offers: tuple[tuple[int, int], ...] = ()
+    offers: tuple[tuple[OfferKey, int], ...] = ()
 
 
 class Groups:
     """The groups of one tube, and the job that each of them offers next.
 
-    A group offers its first ready job. With a limit of 1, a job that has been reserved before comes first
-    instead, and the group offers nothing while that job is delayed or buried; but see
-    `Job.is_out_of_turn`. Offers exist for all limits at once, so a new limit changes
-    nothing here.
+    A group offers its first ready suspect, and its first other ready job. With a limit of 1, it offers only one job.
+    A job that has been reserved before then comes first, and the group offers nothing while that job is not ready;
+    see `Job.blocks_group`. Offers exist for all settings of the tube at once, so a new setting changes nothing here.
 
     Attributes:
         by_name: the groups that have jobs.
     """
 
-    __slots__ = ("_jobs", "_offers", "_ready", "_reserved", "_started", "by_name")
+    __slots__ = ("_failed", "_jobs", "_offers", "_ready", "_reserved", "_started", "by_name")
 
     def __init__(self, jobs: dict[int, Job]) -> None:
         """Create an empty table. `jobs` are all jobs by id."""
         self._jobs = jobs
         self.by_name: dict[str, Group] = {}
-        # (group, entry) of ready jobs; (group, id) of jobs that have been reserved, but are not now.
+        # (group, entry) of ready jobs; (group, id) of jobs that block their group, unless reserved or failed.
         self._ready: SortedList[tuple[str, int]] = SortedList()
         self._started: SortedList[tuple[str, int]] = SortedList()
-        # (group, id) of reserved jobs.
+        # (group, id) of reserved jobs, and of failed ones that may block their group.
+        self._failed: SortedList[tuple[str, int]] = SortedList()
         self._reserved: SortedList[tuple[str, int]] = SortedList()
-        # Priority, turn and id in one integer. Key 1 has the offers for a limit of 1; each other key has
-        # those for this limit and all larger ones.
-        self._offers: dict[int, SortedList[int]] = {}
+        # Priority, turn and id in one integer.
+        self._offers: dict[OfferKey, SortedList[int]] = {}
 
-    def first(self, limit: int | None, budget: Budget | None) -> tuple[int, Job] | None:
-        """Return the first job that a limit allows, after the turn of its group."""
+    def first(
+        self, tube: Tube, budget: Budget | None, with_suspects: bool
+    ) -> tuple[int, Job] | None:
+        """Return the first job that the settings of the tube allow, after the turn of its group."""
         if budget is not None:
             budget.spend(1 + len(self._offers) // 2)
-        if limit == 1:
-            offer = self._offers[1][0] if 1 in self._offers else None
-        else:
-            allowed = (one[0] for key, one in self._offers.items() if 1 < key <= (limit or key))
-            offer = min(allowed, default=None)
+        least, most = 2, tube.group_limit
+        if most == 1:
+            least = 1 if tube.failed_blocks_group else _AFTER_FAILED
+        allowed = (
+            offers[0]
+            for (limit, is_suspect), offers in self._offers.items()
+            if least <= limit <= (most or limit) and (with_suspects or not is_suspect)
+        )
+        offer = min(allowed, default=None)
         return None if offer is None else (offer >> ID_BITS & ID_MASK, self._jobs[offer & ID_MASK])
 
     def count(self, name: str, job: Job, by: int) -> None:
@@ -367,52 +407,64 @@ class Groups:
         if job.state == RESERVED:
             group.reserved += by
             change(self._reserved, (name, job.id))
-        elif job.history and job.history.attempts and not job.is_out_of_turn:
-            change(self._started, (name, job.id))
+        elif job.blocks_group:
+            change(self._failed if job.state == FAILED else self._started, (name, job.id))
         for key, offer in group.offers:
             self._offers[key].remove(offer)
             if not self._offers[key]:
                 del self._offers[key]
         group.offers = tuple(
-            (key, (next_job.priority << ID_BITS | group.turn) << ID_BITS | next_job.id)
-            for key, next_job in self._next_jobs(name, group)
+            (
+                (limit, next_job.is_suspect),
+                (next_job.priority << ID_BITS | group.turn) << ID_BITS | next_job.id,
+            )
+            for limit, next_job in self._next_jobs(name, group)
         )
         for key, offer in group.offers:
             if key not in self._offers:
                 self._offers[key] = SortedList()
             self._offers[key].add(offer)
 
-    def allows(self, job: Job, limit: int) -> bool:
-        """Return whether a limit allows the next attempt of a job that has had one."""
-        assert job.group is not None
-        is_next = limit > 1 or self._first_of(self._started, job.group) is job
-        return is_next and self.by_name[job.group].reserved < limit
-
     def blocker_of(self, job: Job, limit: int) -> Job | None:
         """Return a job that keeps the group of a ready job from starting one; None if there is none."""
         assert job.group is not None
         if self.by_name[job.group].reserved >= limit:
             return self._first_of(self._reserved, job.group)
-        head = self._first_of(self._started, job.group) if limit == 1 else None
-        return None if head is None or head.state == READY else head
+        if limit > 1:
+            return None
+        started = self._first_of(self._started, job.group)
+        if job.tube.failed_blocks_group and (failed := self._failed_before(started, job.group)):
+            return failed
+        return None if started is None or started.state == READY else started
 
     def _next_jobs(self, name: str, group: Group) -> Iterator[tuple[int, Job]]:
+        """Yield the jobs that a group offers, each after the limit of its `OfferKey`."""
         if (ready := self._first_of(self._ready, name)) is None:
             return
-        yield max(2, group.reserved + 1), ready
+        limit = max(2, group.reserved + 1)
+        yield limit, ready
+        if ready.tube.suspects:
+            suspect = self._first_of(self._ready, name, _BEFORE_SUSPECTS)
+            if suspect is not None and suspect is not ready:
+                yield limit, suspect
         if not group.reserved:
-            head = self._first_of(self._started, name) or ready
-            if head.state == READY:
-                yield 1, head
+            started = self._first_of(self._started, name)
+            if started is None or started.state == READY:
+                yield _AFTER_FAILED if self._failed_before(started, name) else 1, started or ready
 
-    def _first_of(self, jobs: SortedList[tuple[str, int]], name: str) -> Job | None:
-        group, entry = next(jobs.irange((name,)), (None, 0))
+    def _failed_before(self, started: Job | None, name: str) -> Job | None:
+        """Return the oldest failed job of a group, unless its started job is older."""
+        failed = self._first_of(self._failed, name) if self._failed else None
+        return None if failed and started and started.id < failed.id else failed
+
+    def _first_of(self, jobs: SortedList[tuple[str, int]], name: str, *start: int) -> Job | None:
+        group, entry = next(jobs.irange((name, *start)), (None, 0))
         return self._jobs[entry & ID_MASK] if group == name else None
 
 
 @dataclass(slots=True, eq=False)
 class DelayTimer:
-    """The timer of the first delayed job of a tube.
+    """The timer of the first delayed or retrying job of a tube.
 
     Timers of the same time fire in order of job ids over all tubes. A timer can be set again for the same
     time and job while the old one is still in the heap, which then compares the two: neither is smaller.
@@ -489,17 +541,19 @@ class Tube:
     Attributes:
         number: tubes are numbered in order of creation.
         queues: queues of jobs by state.
-        ready, delayed: two of these queues.
+        ready: one of these queues.
         waiters: the waiting workers, in order of arrival.
         keys: ids of jobs by key; None if empty.
         keepers: tokens by session that keeps the tube; None if empty.
         urgent: number of ready jobs with a priority below URGENT_BELOW.
-        dead: number of jobs that were moved here as dead letters.
-        group_limit, rate, keep_ms, retry: its settings.
+        suspects: number of ready jobs that are suspects.
+        health: its recent failures.
+        group_limit, rate, keep_ms, retry, failed_blocks_group: its settings.
         groups: None if no job has a group.
         turn: the turn of the jobs without a group, which take turns with the groups; see `Group`.
         served: token of its last reservation, or the last token before its creation. Among the tubes of
             a worker, the one with the smallest is next.
+        yields_until_ms: other timers up to this time come before its next due job; see `JobStore._on_due`.
         starts: recent reservations; see `rates.py`.
     """
 
@@ -514,7 +568,7 @@ class Tube:
     deletes: int = 0
     pauses: int = 0
     urgent: int = 0
-    dead: int = 0
+    suspects: int = 0
     waiters: list[TubeQueueEntry] = field(default_factory=list)
     keys: dict[str, int] | None = None
     keepers: dict[str, int] | None = None
@@ -529,13 +583,15 @@ class Tube:
     throttle: RateTimer | None = None
     retry: Retry | None = None
     served: int = 0
+    failed_blocks_group: bool = True
+    yields_until_ms: int = 0
+    health: Health = field(default_factory=Health)
     queues: tuple[JobQueue, ...] = field(init=False)
     ready: JobQueue = field(init=False)
-    delayed: JobQueue = field(init=False)
 
     def __post_init__(self, jobs: dict[int, Job]) -> None:
         self.queues = tuple(JobQueue(jobs) for _ in STATES)
-        self.ready, self.delayed = self.queues[READY], self.queues[DELAYED]
+        self.ready = self.queues[READY]
 
     @property
     def data_bytes(self) -> int:
@@ -544,38 +600,40 @@ class Tube:
             size += GROUPS_BYTES
         return size if self.rate is None else size + RATE_BYTES
 
-    @property
-    def is_available(self) -> bool:
-        """Whether a job can be reserved now."""
-        return self.next_job() is not None
-
-    def allows(self, job: Job) -> bool:
-        """Return whether the pause, the rate and the group limit allow the next attempt of a job."""
-        if self.pause is not None or self.throttle is not None:
-            return False
-        groups, limit = self.groups, self.group_limit
-        return job.group is None or groups is None or not limit or groups.allows(job, limit)
-
-    def next_job(self, budget: Budget | None = None) -> tuple[int, Job] | None:
-        """Return the job that can be reserved now, after its entry without `GROUPED`."""
+    def next_job(self, budget: Budget | None = None, *, with_suspects: bool) -> Job | None:
+        """Return the job that can be reserved now."""
         job = self.ready.first()
         if job is None or self.pause is not None or self.throttle is not None:
             return None
-        if (
-            self.groups is not None
-            and (offer := self.groups.first(self.group_limit, budget)) is not None
-        ):
+        if job.group is not None or job.entry > _BEFORE_SUSPECTS:
+            job = None
+        if self.suspects and with_suspects:
+            suspect = next(self.ready.after(_BEFORE_SUSPECTS))
+            if suspect.group is None and (job is None or suspect.order < job.order):
+                job = suspect
+        if self.groups is not None and (offer := self.groups.first(self, budget, with_suspects)):
             turn, offered = offer
-            if job.group is not None or (offered.priority, turn) < (job.priority, self.turn):
-                return offered.entry - GROUPED, offered
-        return (job.entry, job) if job.group is None else None
+            if job is None or (offered.priority, turn) < (job.priority, self.turn):
+                return offered
+        return job
+
+    def first_due(self) -> Job | None:
+        """Return the delayed or retrying job that is due first."""
+        delayed, retrying = self.queues[DELAYED].first(), self.queues[RETRYING].first()
+        return retrying if not delayed or (retrying and retrying.entry < delayed.entry) else delayed
 
     @property
     def is_needed(self) -> bool:
         """Whether the tube must be kept."""
         if self.waiters or self.pause is not None or self.keepers is not None:
             return True
-        settings = self.group_limit, self.rate, self.keep_ms, self.retry
+        settings = (
+            self.group_limit,
+            self.rate,
+            self.keep_ms,
+            self.retry,
+            not self.failed_blocks_group,
+        )
         return any(map(len, self.queues)) or any(settings)
 
     def job_of(self, key: str) -> int | None:

@@ -2,23 +2,44 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from heapq import merge
 from itertools import islice
+from operator import attrgetter
 from typing import Any
 
 from msgspec import UNSET
 
-from coterie.api.failures import MESSAGES, with_message
-from coterie.api.jobs import FINISHED_STATES, STATES, JobTotals, JobView, TubeView
+from coterie.api.failures import MESSAGES, LastError, with_message
+from coterie.api.jobs import (
+    FINISHED_STATES,
+    STATES,
+    AnyState,
+    FailureGroup,
+    JobNotFound,
+    JobTotals,
+    JobView,
+    TubeFailures,
+    TubeView,
+)
 from coterie.api.schema.fields import payload_of
 from coterie.machine.primitives.jobs.finished import FinishedJob
 from coterie.machine.primitives.jobs.store import JobStore
-from coterie.machine.primitives.jobs.tubes import BURIED, DELAYED, READY, RESERVED, Job, JobCounters
+from coterie.machine.primitives.jobs.tubes import (
+    DELAYED,
+    FAILED,
+    READY,
+    RESERVED,
+    RETRYING,
+    TIMED,
+    Job,
+    JobCounters,
+)
 
 _NO_HISTORY = JobCounters()
 
-EXAMINED_MAX = 10_000
-"""Jobs that one page examines to find those with a name."""
+FAILURE_GROUPS_MAX = 1_000
+"""Groups of failures that one read examines. There can be one for each job."""
 
 
 class JobViews:
@@ -45,50 +66,75 @@ class JobViews:
         finished = self._store.finished.by_id.get(job_id)
         return None if finished is None else finished.tube
 
-    def job_of(self, name: str, key: str, now_ms: int) -> JobView | None:
-        """Return the job of a tube with this key."""
-        tube = self._store.tubes.get(name)
-        job_id = None if tube is None else tube.job_of(key)
-        return None if job_id is None else self.job(job_id, now_ms)
+    def find(self, job_id: int, tube: str | None = None) -> Job | FinishedJob | None:
+        """Return a job, which may be finished; with a tube, only a job of that tube."""
+        if tube is not None and self.tube_of(job_id) != tube:
+            return None
+        return self._store.jobs.get(job_id) or self._store.finished.by_id.get(job_id)
 
-    def jobs(
-        self, name: str, state: str, now_ms: int, *, after: int | None = None, limit: int = 1
-    ) -> list[JobView]:
-        """Return the first jobs of a tube in one state.
+    def unknown_id(self, tube: str, ids: Iterable[int]) -> JobNotFound | None:
+        """Return the refusal of the first id that a tube does not have."""
+        return next((JobNotFound(id, tube) for id in ids if self.tube_of(id) != tube), None)
 
-        Ready jobs are by priority and id, those with a group after the others. Delayed ones are by due
-        time, buried and reserved ones in the order in which that happened.
+    def id_of(self, tube: str, key: str) -> int | None:
+        """Return the id of the job that has a key, or else of the newest failed or finished job that had it."""
+        store = self._store
+        live = store.tubes[tube].job_of(key) if tube in store.tubes else None
+        former = store.failed_keys.newest(tube, key), store.finished.keys.newest(tube, key)
+        return live or max(filter(None, former), default=None)
+
+    def in_state(
+        self, tube: str, state: str, after: int | None = None
+    ) -> Iterator[Job | FinishedJob]:
+        """Yield the jobs of a tube in one state.
+
+        Ready jobs are by priority and id; those with a group come after the others, and suspects last. Delayed and
+        retrying jobs are by due time, failed and reserved ones in the order in which that happened.
 
         Args:
             after: start after this `entry`, which need not exist.
         """
-        tube = self._store.tubes.get(name)
-        if tube is None:
-            return []
-        queue = tube.queues[STATES.index(state)]
-        return [_view(job, now_ms) for job in queue.after(after, limit)]
-
-    def page(
-        self, tube: str, state: str, now_ms: int, after: int | None, limit: int, name: str | None
-    ) -> tuple[list[JobView], int | None]:
-        """Return jobs as `jobs` does, also finished ones, and the entry after which the next page starts.
-
-        Args:
-            name: return only jobs with this name. The page may then be short, although there is a next one.
-        """
-        store, most = self._store, limit + 1 if name is None else EXAMINED_MAX
-        jobs: Sequence[Job | FinishedJob] = []
         if state in FINISHED_STATES:
-            jobs = [*islice(store.finished.after(tube, state, after), most)]
-        elif tube in store.tubes:
-            jobs = store.tubes[tube].queues[STATES.index(state)].after(after, most)
-        found = [*islice((job for job in jobs if name is None or job.name == name), limit + 1)]
-        last = found[limit - 1] if len(found) > limit else jobs[-1] if len(jobs) == most else None
-        views = [
-            _view(job, now_ms) if isinstance(job, Job) else _finished_view(job, now_ms)
-            for job in found[:limit]
-        ]
-        return views, None if last is None else last.entry
+            return self._store.finished.after(tube, state, after)
+        found = self._store.tubes.get(tube)
+        return iter(()) if found is None else found.queues[STATES.index(state)].after(after)
+
+    def count(self, tube: str, state: str) -> int:
+        """Return the number of jobs of a tube in one state."""
+        if state in FINISHED_STATES:
+            return self._store.finished.count(tube, state)
+        found = self._store.tubes.get(tube)
+        return 0 if found is None else len(found.queues[STATES.index(state)])
+
+    def jobs(
+        self,
+        tube: str,
+        states: Sequence[str],
+        now_ms: int,
+        *,
+        after: int | None = None,
+        limit: int = 1,
+    ) -> list[JobView]:
+        """Return the first jobs of a tube in one state, or in both delayed and retrying; see `in_state`."""
+        jobs = merge(
+            *(self.in_state(tube, state, after) for state in states), key=attrgetter("entry")
+        )
+        return [view_of(job, now_ms) for job in islice(jobs, limit)]
+
+    def failures(self, tube: str, limit: int) -> TubeFailures:
+        """Return the largest groups of failed and retrying jobs with the same name and error type."""
+        found = [*islice(self._store.by_failure.groups(tube), FAILURE_GROUPS_MAX + 1)]
+        groups = []
+        for id, failed, retrying in sorted(found, key=lambda group: -sum(group[1:]))[:limit]:
+            job = self._store.jobs[id]
+            error = error_of(job)
+            message = "" if error is None else error.message
+            groups.append(
+                FailureGroup(
+                    job.name or "", job.error_type, failed + retrying, failed, retrying, id, message
+                )
+            )
+        return TubeFailures(groups, len(groups) == len(found))
 
     def tube(self, name: str, now_ms: int) -> TubeView | None:
         """Return one tube, or None."""
@@ -102,7 +148,10 @@ class JobViews:
             ready=len(tube.queues[READY]),
             delayed=len(tube.queues[DELAYED]),
             reserved=len(tube.queues[RESERVED]),
-            buried=len(tube.queues[BURIED]),
+            retrying=len(tube.queues[RETRYING]),
+            failed=len(tube.queues[FAILED]),
+            done=self.count(name, "done"),
+            cancelled=self.count(name, "cancelled"),
             urgent=tube.urgent,
             waiting=len(waiters),
             total_jobs=tube.total,
@@ -111,12 +160,14 @@ class JobViews:
             paused_for_ms=paused_for_ms,
             resumes_in_ms=resumes_in_ms,
             oldest_wait_ms=max(0, now_ms - waiters[0].since_ms) if waiters else None,
-            dead=tube.dead,
+            failing=tube.health.is_failing,
+            suspects=tube.suspects,
             oldest_ready_ms=tube.ready_for_ms(now_ms),
             group_limit=tube.group_limit,
             rate=tube.rate,
             keep_ms=tube.keep_ms,
             retry=tube.retry,
+            failed_blocks_group=tube.failed_blocks_group,
             principal=tube.principal or UNSET,
             groups=0 if tube.groups is None else len(tube.groups.by_name),
             throttled_for_ms=0
@@ -126,7 +177,9 @@ class JobViews:
 
     def view(self, name: str, now_ms: int) -> TubeView:
         """Return one tube; an unused tube is empty, not missing."""
-        return self.tube(name, now_ms) or TubeView(name)
+        return self.tube(name, now_ms) or TubeView(
+            name, done=self.count(name, "done"), cancelled=self.count(name, "cancelled")
+        )
 
     def totals(self) -> JobTotals:
         """Return the sums over all tubes."""
@@ -139,18 +192,34 @@ class JobViews:
             ready=store.counts[READY],
             delayed=store.counts[DELAYED],
             reserved=store.counts[RESERVED],
-            buried=store.counts[BURIED],
+            retrying=store.counts[RETRYING],
+            failed=store.counts[FAILED],
             urgent=store.urgent,
             put=store.last_id - store.skipped,
             timeouts=store.timeouts,
         )
 
 
+def state_of(job: Job | FinishedJob) -> AnyState:
+    """Return the name of the state of a job."""
+    return STATES[job.state] if isinstance(job, Job) else job.state
+
+
+def error_of(job: Job | FinishedJob) -> LastError | None:
+    """Return the last error of a job, with its message."""
+    return None if job.history is None else with_message(job.history.last_error, MESSAGES)
+
+
+def view_of(job: Job | FinishedJob, now_ms: int) -> JobView:
+    """Return a job as clients see it."""
+    return _view(job, now_ms) if isinstance(job, Job) else _finished_view(job, now_ms)
+
+
 def _view(job: Job, now_ms: int) -> JobView:
-    hold, left_ms = job.hold, 0
-    if hold is not None:
-        left_ms = hold.deadline_ms - now_ms
-    elif job.state == DELAYED:
+    reservation, left_ms = job.reservation, 0
+    if reservation is not None:
+        left_ms = reservation.deadline_ms - now_ms
+    elif job.state in TIMED:
         left_ms = job.rank - now_ms
     groups, limit, blocker = job.tube.groups, job.tube.group_limit, None
     if job.state == READY and job.group is not None and groups is not None and limit:
@@ -160,17 +229,17 @@ def _view(job: Job, now_ms: int) -> JobView:
         tube=job.tube.name,
         state=STATES[job.state],
         time_left_ms=max(0, left_ms),
-        dead_letter=job.dead_letter,
-        token=None if hold is None else hold.token,
-        session=None if hold is None else hold.session,
-        reserved_for_ms=None if hold is None else max(0, now_ms - hold.since_ms),
+        token=None if reservation is None else reservation.token,
+        session=None if reservation is None else reservation.session,
+        reserved_for_ms=None if reservation is None else max(0, now_ms - reservation.since_ms),
         due_in_ms=None if job.due_ms is None else job.due_ms - now_ms,
         at_ms=job.at_ms,
         entry=job.entry,
-        worker=None if hold is None else hold.worker,
+        worker=None if reservation is None else reservation.worker,
         retry=job.retry,
         blocked_by=None if blocker is None else blocker.id,
         schedule=job.schedule,
+        suspect=job.is_suspect,
     )
 
 
@@ -182,7 +251,6 @@ def _finished_view(job: FinishedJob, now_ms: int) -> JobView:
         time_left_ms=max(0, job.expires_ms - now_ms),
         result=payload_of(job.result, job.result_is_text),
         at_ms=None,
-        dead_letter=None,
         token=None,
         session=None,
         reserved_for_ms=None,
@@ -209,12 +277,11 @@ def _shared(job: Job | FinishedJob, now_ms: int) -> dict[str, Any]:
         "attempts": past.attempts,
         "started_at_ms": past.started_ms or None,
         "failures": past.failures,
-        "last_error": with_message(past.last_error, MESSAGES),
+        "last_error": error_of(job),
         "traceback": past.traceback,
         "timeouts": past.timeouts,
         "releases": past.releases,
         "buries": past.buries,
-        "kicks": past.kicks,
-        "came_from": past.came_from,
+        "manual_retries": past.manual_retries,
         "principal": job.principal or UNSET,
     }

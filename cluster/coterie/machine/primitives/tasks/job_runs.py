@@ -1,6 +1,11 @@
-"""Runs that are jobs. A schedule with a `job` has a run until that job is done, given up or deleted.
+"""The runs of schedules that put jobs.
 
-The job is the only record of a run in progress. Only a run that was given up is a `Run` of the pool.
+Such a schedule needs no runner: each slot puts a job into a tube, and the workers of that tube process it. The run is
+in progress until its job is done, given up or deleted, and the pool has no `Run` for it. Only if the job is given up, or
+cannot be put, the pool gets a failed `Run`, so that it shows the failure until the next slot.
+
+Two things can wait for the end of a run: a failed job that was retried by hand, and a buffered slot. They start in this
+order, one at a time.
 """
 
 from __future__ import annotations
@@ -15,12 +20,13 @@ from coterie.api.schema.base import Refusal
 from coterie.api.tasks import ALLOW, FAILED, LastRun
 from coterie.machine.kernel.core import Core
 from coterie.machine.primitives.jobs.jobs import Jobs
-from coterie.machine.primitives.jobs.tubes import DELAYED, Job
+from coterie.machine.primitives.jobs.scheduled import pending_name, pool_and_task
+from coterie.machine.primitives.jobs.tubes import RETRYING, TIMED, Job
 from coterie.machine.primitives.tasks.pools import KIND, Task, TaskPool
 from coterie.machine.primitives.tasks.runs import Runs
 
-_BUFFERED = "buffered slot"
-"""The kind of the hand-over that starts a retried job or a buffered slot. Its name is the pool and the task, in two lines."""
+_START_NEXT = "buffered slot"
+"""The kind of pending work that starts the next waiting run of a task; see `Core.mark_dirty`."""
 
 
 class JobRuns:
@@ -44,7 +50,7 @@ class JobRuns:
         self._runs = runs
         self._start_buffered = start_buffered
         jobs.store.scheduled.schedules = self
-        core.settlers[_BUFFERED] = self._settle
+        core.settlers[_START_NEXT] = self._start_next
 
     def count(self, task: Task) -> int:
         """Return the number of jobs of a task that are in progress."""
@@ -52,7 +58,7 @@ class JobRuns:
 
     def has_work(self, task: Task) -> bool:
         """Return whether a task has a job in progress, or the start of its buffered slot is pending."""
-        key = _BUFFERED, f"{task.pool.name}\n{task.id}"
+        key = _START_NEXT, pending_name(task.pool.name, task.id)
         return bool(self.count(task)) or key in self._core.pending
 
     def of(self, task: Task) -> list[Job]:
@@ -61,7 +67,7 @@ class JobRuns:
         return sorted(jobs, key=lambda job: job.id)
 
     def put(self, task: Task, slot_ms: int) -> Refusal | None:
-        """Put the job of a slot, or return the refusal. The run has then failed, unless it only overlaps."""
+        """Put the job of a slot, or return the refusal. The run has then failed, unless another job only has its key."""
         template = task.job
         assert template is not None
         self._core.budget.spend(15)
@@ -73,30 +79,36 @@ class JobRuns:
         command = PutJob(body=body, is_text=is_text, **asdict(template))
         by = ScheduledBy(task.pool.name, task.id, slot_ms)
         refusal = self._jobs.put_for(task.principal, command, by)
-        overlaps = isinstance(refusal, DuplicateKey) and refusal.state != "buried"
-        if refusal is not None and not overlaps:
+        if refusal is not None and not isinstance(refusal, DuplicateKey):
             core = self._core
             with core.accounts.changing(task):
                 task.last_error = LastError(refusal.code, "", None, core.wall_ms)
             core.tallies.count(KIND, by.pool, "failed")
+            task.count_failure()
             self._end_failed(task)
             self._runs.add_failed(task, slot_ms, 1, 1)
         return refusal
 
     def retry_now(self, task: Task) -> bool:
-        """End the backoff of the oldest delayed job of a task. Return False if there is none."""
+        """End the delay of the oldest delayed or retrying job of a task. Return False if there is none."""
         self._core.budget.spend(self.count(task) // 4)
-        job = next((job for job in self.of(task) if job.state == DELAYED), None)
+        job = next((job for job in self.of(task) if job.state in TIMED), None)
         if job is not None:
             self._jobs.store.end_delay(job)
         return job is not None
 
+    def end_backoffs(self, task: Task) -> None:
+        """Make the retrying jobs of a task ready."""
+        for job in self._core.budget.some(self.of(task)):
+            if job.state == RETRYING:
+                self._jobs.store.end_delay(job)
+
     def start_buffered_later(self, pool: str, task: str) -> None:
         """Start a buffered slot after the current action, which may have checked for room or a key."""
-        self._core.mark_dirty(_BUFFERED, f"{pool}\n{task}")
+        self._core.mark_dirty(_START_NEXT, pending_name(pool, task))
 
-    def _settle(self, name: str) -> None:
-        pool, _, id = name.partition("\n")
+    def _start_next(self, name: str) -> None:
+        pool, id = pool_and_task(name)
         store = self._jobs.store
         if store.scheduled.of_task(pool, id):
             return
@@ -123,8 +135,10 @@ class JobRuns:
         if run.result in {"finished", "failed"}:
             core.tallies.count(KIND, by.pool, run.result)
         if run.result == "finished":
+            task.set_failures(0)
             self._end_failed(task)
         elif run.result == "failed":
+            task.count_failure()
             with core.accounts.changing(task):
                 task.last_error = job.counters.last_error
 

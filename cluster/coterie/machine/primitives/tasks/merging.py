@@ -17,7 +17,6 @@ from coterie.api.tasks import (
     PutTasks,
     Schedule,
     conflict_in,
-    tubes_of,
 )
 from coterie.machine.kernel.accounts import OBJECT_BYTES, own_bytes
 from coterie.machine.kernel.sizes import text_bytes
@@ -137,13 +136,13 @@ def merged(command: PutTasks, pool: TaskPool | None, principal: str) -> PutTasks
         schedule, job = after.schedule, after.job
         if conflict := conflict_in(schedule, job):
             return replace(conflict, field=f"tasks[{at}].{conflict.field}")
-        # The node that checked the rights for the tubes may not have known this job yet.
+        # The node that checked the rights for the tube may not have known this job yet.
         if (
             task is not None
             and principal not in {task.principal, ROOT, ""}
             and job
             and takes_over(new, task)
-            and not (given and tubes_of(given) == tubes_of(job))
+            and not (given and given.tube == job.tube)
         ):
             return InvalidSetting(f"tasks[{at}].job", "job_of_other_principal")
         tasks[at] = replace(

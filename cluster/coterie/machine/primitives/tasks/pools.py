@@ -29,7 +29,6 @@ from coterie.api.tasks import (
     RunState,
     Schedule,
     SlotRequest,
-    tubes_of,
 )
 from coterie.machine.kernel.budget import Budget
 from coterie.machine.kernel.deadlines import DISARMED
@@ -38,6 +37,9 @@ from coterie.machine.kernel.sizes import error_bytes, text_bytes
 from coterie.machine.kernel.waits import QueueEntry
 
 KIND = "task"
+
+FAILING_FROM = 3
+"""Failed attempts in a row after which a schedule is reported."""
 
 _STATES: Final = (FREE, HELD, DELAYED, FAILED, BLOCKED)
 ACTIVE: Final = (FREE, HELD)
@@ -83,6 +85,7 @@ class TaskTiming:
         is_over: there are no more slots.
         buffered_ms: a slot that waits for the current run to end.
         fired, skipped, missed: numbers of slots; a manual run counts as a slot.
+        failures: failed attempts since the last success, pause or change of the schedule.
     """
 
     schedule: Schedule
@@ -97,6 +100,7 @@ class TaskTiming:
     fired: int = 0
     skipped: int = 0
     missed: int = 0
+    failures: int = 0
 
     @property
     def needs_slot(self) -> bool:
@@ -117,6 +121,7 @@ class Run:
         since_ms: cluster time of the current grant; else 0.
         deadline_ms: cluster time of the next attempt while delayed; else DISARMED.
         attempts, failures: number of grants, and of those that failed.
+        is_backoff: it is delayed because its last attempt has failed.
     """
 
     counts_as: ClassVar[str] = "runs"
@@ -132,6 +137,7 @@ class Run:
     deadline_ms: int = DISARMED
     attempts: int = 0
     failures: int = 0
+    is_backoff: bool = False
 
     @property
     def principal(self) -> str:
@@ -152,7 +158,7 @@ def settings_bytes(data: bytes | None, job: JobTemplate | None, *, is_scheduled:
     """Return the memory of the settings of a task."""
     size = len(data or b"")
     if job is not None:
-        size += 700 + text_bytes(*tubes_of(job), job.key, job.group, job.name)
+        size += 700 + text_bytes(job.tube, job.key, job.group, job.name)
     return size + 800 if is_scheduled else size
 
 
@@ -206,6 +212,20 @@ class Task:
             timing.after_ms,
             self.principal,
         )
+
+    def count_failure(self) -> None:
+        """Count a failed attempt, if the task has a schedule that is not paused."""
+        if self.timing is not None and not self.timing.paused:
+            self.set_failures(self.timing.failures + 1)
+
+    def set_failures(self, failures: int) -> None:
+        """Set the number of failures in a row of its schedule, if it has one."""
+        if self.timing is not None:
+            self.timing.failures = failures
+            if failures >= FAILING_FROM:
+                self.pool.failing[self.id] = None
+            else:
+                self.pool.failing.pop(self.id, None)
 
     def assignment(self, run: Run) -> AssignedTask:
         """Return a run as its worker gets it."""
@@ -304,6 +324,7 @@ class TaskPool:
         queue: (arrival, entry) of waiting workers, sorted. None of them can do a free run.
         entries: queue entries by session.
         awaited: (arrival, entry) by task that the worker can do; None: all.
+        failing: ids of the schedules whose runs keep failing, in no defined order.
         fresh: numbers of runs that became free since waiting workers were served, sorted.
         removal: None unless a replacement or the deletion is in progress.
     """
@@ -331,6 +352,7 @@ class TaskPool:
     queue: list[tuple[int, WorkerQueueEntry]] = field(default_factory=list)
     entries: dict[str, WorkerQueueEntry] = field(default_factory=dict)
     awaited: dict[str | None, list[tuple[int, WorkerQueueEntry]]] = field(default_factory=dict)
+    failing: dict[str, None] = field(default_factory=dict)
     fresh: SortedList[int] = field(default_factory=SortedList)
 
     @property

@@ -82,6 +82,7 @@ class _TimingRecord(Record):
     skipped: int
     missed: int
     catchup_ms: int = 0
+    failures: int = 0
 
 
 class _RunRecord(Record):
@@ -97,6 +98,7 @@ class _RunRecord(Record):
     attempts: int
     failures: int
     is_fresh: bool = False
+    is_backoff: bool = False
 
 
 class _EntryRecord(Record):
@@ -134,6 +136,7 @@ _POOL = Layout(
         "entries",
         "awaited",
         "fresh",
+        "failing",
     ),
 )
 _WORKER = Layout(_WorkerRecord, PoolWorker, derived=("principal", "held"))
@@ -231,6 +234,7 @@ class _Rows:
         for record in records:
             task = self._pools[record.pool].tasks[record.id]
             timing = task.timing = _TIMING.load(record)
+            task.set_failures(timing.failures)
             if record.slot_ms is not None and record.due_ms is not None:
                 self._store.slots.arm(
                     task, timing, record.slot_ms, record.due_ms, record.catchup_ms

@@ -94,6 +94,13 @@ class Runs:
             self.offer(run, manual=manual)
         return bool(found)
 
+    def end_backoffs(self, task: Task) -> None:
+        """Make the runs of a task free that are delayed because they have failed."""
+        for run in task.runs:
+            if run.is_backoff:
+                self._core.deadlines.disarm(run)
+                self.due(run)
+
     def due(self, run: Run) -> None:
         """Make a run free whose delay has passed."""
         run.token = 0
@@ -106,6 +113,7 @@ class Runs:
             self._drop(run, what)
             if what == "finished":
                 self._core.tallies.count(KIND, pool.name, "finished")
+                task.set_failures(0)
         self._core.deadlines.disarm(run)
         self._set(run, BLOCKED)
         pool.counts[BLOCKED] -= 1
@@ -157,7 +165,7 @@ class Runs:
             return
         if delay_ms and not run.task.is_renewed:
             self._set(run, DELAYED)
-            run.token = token
+            run.token, run.is_backoff = token, failure is not None
             run.deadline_ms = self._core.now_ms + delay_ms
             self._core.deadlines.arm(TASK_RETRY, token, run)
         else:
@@ -190,7 +198,7 @@ class Runs:
         pool.counts[run.state] -= 1
         pool.counts[state] += 1
         self.failed += (state == FAILED) - (run.state == FAILED)
-        run.state = state
+        run.state, run.is_backoff = state, False
 
     def _to_the_end(self, run: Run) -> None:
         task, pool = run.task, run.task.pool
@@ -206,6 +214,7 @@ class Runs:
         task, core = run.task, self._core
         core.budget.spend(8)
         core.tallies.count(KIND, task.pool.name, "failed")
+        task.count_failure()
         failure = core.accounts.storable(task.principal, failure)
         worker = failure.worker or session.name or session.id
         with core.accounts.changing(task):

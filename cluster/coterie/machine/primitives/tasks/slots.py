@@ -63,6 +63,7 @@ class Slots:
 
         If a slot of the old schedule was due and only waited for its jitter, it runs now.
         """
+        task.set_failures(0)
         before, core = task.timing, self._core
         revision, wall_ms = core.tokens.next(), core.wall_ms
         timing = task.timing = TaskTiming(schedule, paused, revision, wall_ms, wall_ms)
@@ -87,6 +88,7 @@ class Slots:
         """Remove the schedule of a task, but not its runs."""
         assert task.timing is not None
         self._stop(task.timing)
+        task.set_failures(0)
         task.timing = None
         self._runs.unblock(task)
 
@@ -100,6 +102,7 @@ class Slots:
             if (due := self._stop(timing)) is not None:
                 self._run_slot(task, timing, due)
             timing.paused = True
+            task.set_failures(0)
             self._runs.block(task)
         else:
             timing.paused = False
@@ -114,6 +117,9 @@ class Slots:
         if timing is None or self._requested.get(command.revision) is not task:
             return False
         if slot_ms is not None and slot_ms <= timing.after_ms:
+            return False
+        if timing.seen_ms > self._core.wall_ms + CLOCK_STEP_MS:
+            # The clock was set back, and `follow_clock` has not reached this schedule yet.
             return False
         if command.wall_ms > self._core.wall_ms + CLOCK_STEP_MS:
             # Computed with a clock that was set back since, or by a leader with another clock.
@@ -165,13 +171,18 @@ class Slots:
         return True
 
     def fire(self, task: Task, slot_ms: int) -> RunResult:
-        """Start a run for a slot, subject to the overlap rule. It replaces failed runs."""
+        """Start a run for a slot, subject to the overlap rule. It replaces runs that were given up.
+
+        It also ends the backoff of a run, which would otherwise stop the schedule long after an outage.
+        """
         timing = task.timing
         assert timing is not None
         for run in list(task.runs):
             # Runs from before the task had a job are replaced too, unless they are held.
             if run.state == FAILED or (task.job is not None and run.session is None):
                 self._runs.end(run, "replaced")
+        self._runs.end_backoffs(task)
+        self.jobs.end_backoffs(task)
         overlap, running = timing.schedule.overlap, len(task.runs) + self.jobs.count(task)
         may_overlap = overlap == ALLOW and running < RUNS_PER_TASK_MAX
         if not running or (may_overlap and not self._core.no_room("runs", 1, task.principal)):

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from heapq import nsmallest
+from typing import Any, Final
 
 from msgspec import UNSET
 
@@ -27,6 +28,8 @@ from coterie.api.tasks import (
 from coterie.machine.primitives.jobs.tubes import READY, Job, JobCounters
 from coterie.machine.primitives.tasks.pools import Run, Task, TaskPool, TaskTiming
 
+_FAILING_SHOWN_MAX: Final = 20
+
 
 def summary_of(pool: TaskPool) -> PoolSummary:
     """Return the state of a pool in numbers."""
@@ -45,7 +48,8 @@ def view_of_pool(pool: TaskPool, now_ms: int) -> PoolView:
         )
         for worker in pool.workers.values()
     ]
-    return PoolView(**_counts(pool), sessions=sessions, tasks=[])
+    failing = nsmallest(_FAILING_SHOWN_MAX, pool.failing)
+    return PoolView(**_counts(pool), sessions=sessions, tasks=[], failing=failing)
 
 
 def _counts(pool: TaskPool) -> dict[str, Any]:
@@ -125,14 +129,14 @@ def _view_of_run(run: Run, now_ms: int) -> RunView:
 
 
 def _view_of_job(job: Job, now_ms: int) -> RunView:
-    hold, past = job.hold, job.history or JobCounters()
-    state: RunState = HELD if hold else FREE if job.state == READY else DELAYED
+    reservation, past = job.reservation, job.history or JobCounters()
+    state: RunState = HELD if reservation else FREE if job.state == READY else DELAYED
     return RunView(
         state=state,
         slot_ms=None if job.schedule is None else job.schedule.slot_ms,
-        holder=None if hold is None else hold.session,
+        holder=None if reservation is None else reservation.session,
         token=None,
-        held_for_ms=None if hold is None else max(0, now_ms - hold.since_ms),
+        held_for_ms=None if reservation is None else max(0, now_ms - reservation.since_ms),
         delayed_for_ms=max(0, job.rank - now_ms) if state == DELAYED else None,
         attempts=past.attempts,
         failures=past.failures,

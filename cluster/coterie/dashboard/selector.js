@@ -1,0 +1,156 @@
+// The selector of jobs. The list, Retry and Purge send the same one, so they mean the same jobs.
+
+import { button } from "./actions.js";
+import { Problem } from "./api.js";
+import { count, number, sentence } from "./format.js";
+import { forgetSearch } from "./search.js";
+import { html } from "./ui.js";
+
+/** @import { Reader } from "./api.js" */
+
+/**
+ * The parameters of the API. An empty `name` or `error` selects the jobs without one.
+ * @typedef {{tube: string} & Partial<Record<"state" | "name" | "error" | "search" | "key" | "id", string>>} Selector
+ */
+
+export const RETRIED_STATES = ["failed", "retrying", "delayed"];
+export const FAILURE_STATES = "failed,retrying";
+
+const DJANGO_ID = /^\s*\d+-[0-9a-f]{32}\s*$/;
+
+/**
+ * Return the id in `123`, in `#123`, or in the id of a result of Django.
+ * @param {string} text
+ */
+export const jobId = (text) => (DJANGO_ID.test(text) ? text.split("-")[0] : text).trim().replace(/^#/, "");
+
+/**
+ * Return the selector in the address of a tube, in which `name` is that of the tube.
+ * @param {import("./route.js").Query} query
+ * @returns {Selector}
+ */
+export function selectorOf({ name: tube = "", state, named: name, error, search, key, id }) {
+  if (!id && search && DJANGO_ID.test(search)) [id, search] = [search, undefined];
+  return { tube, state, name, error, search, key, id: id?.split(",").map(jobId).join(",") };
+}
+
+/**
+ * Return the conditions other than the state, as text; empty if there are none.
+ * @param {Selector} selector
+ */
+export const conditionsOf = ({ name, error, search, key, id }) =>
+  [
+    name != null && (name ? `named “${name}”` : "without a name"),
+    error != null && (error ? `with the error “${error}”` : "given up without an error"),
+    search && `containing “${search}”`,
+    key && `with the key “${key}”`,
+    id && `with the id ${id}`,
+  ]
+    .filter(Boolean)
+    .join(", ");
+
+/**
+ * Return a selector as text: `failed jobs named “resize”`.
+ * @param {Selector} selector
+ */
+export function describe(selector) {
+  const states = selector.state?.replaceAll(",", " or ") ?? (selector.id || selector.key ? "" : "unfinished");
+  return `${states} jobs ${conditionsOf(selector)}`.trim();
+}
+
+/**
+ * Return the button that retries the selected jobs, or null if their state does not allow that.
+ * @param {Selector} selector
+ */
+export function retryAll(selector, label = "Retry all") {
+  // A delayed job can be a reminder for next month, so the user has to name its state or its id.
+  const listed = selector.state?.split(",") ?? (selector.id ? RETRIED_STATES : FAILURE_STATES.split(","));
+  const state = listed.filter((one) => RETRIED_STATES.includes(one)).join(",");
+  return state ? changeAll("retry", { ...selector, state }, label) : null;
+}
+
+/** @param {Selector} selector */
+export const purgeAll = (selector) => changeAll("purge", selector, "Purge");
+
+const CHANGES = {
+  retry: { title: "Retry", done: "retried", right: "use", effect: "They become ready now." },
+  purge: {
+    title: "Purge",
+    done: "purged",
+    right: "admin",
+    effect: "They are deleted, and a worker loses its reserved job. This cannot be undone.",
+  },
+};
+
+/**
+ * Return a button that lists the selected jobs, asks with their number, and changes only these.
+ * @param {keyof typeof CHANGES} verb
+ * @param {Selector} selector
+ * @param {string} label
+ */
+function changeAll(verb, selector, label) {
+  const { title, done, right, effect } = CHANGES[verb];
+  const { tube } = selector;
+  /** @type {Api.JobSelection[]} */
+  let selections = [];
+  return button({
+    label,
+    question: `${title} the ${describe(selector)} in “${tube}”?`,
+    async effect(reader) {
+      selections = await listIds(reader, selector);
+      if (!selections.length) throw new Problem(404, "there are no such jobs");
+      const byState = Map.groupBy(selections, (one) => one.state);
+      const numbers = [...byState].map(([state, some]) => `${number(sizeOf(some))} ${state}`).join(", ");
+      return html`<p><strong>${count(sizeOf(selections), "job")}:</strong> ${numbers}.</p><p>${effect}</p>`;
+    },
+    needs: [`${right} jobs/${tube}`],
+    isDangerous: verb === "purge",
+    async run(send) {
+      const total = sizeOf(selections);
+      let changed = 0;
+      const progress = () => `${done} ${number(changed)} of ${count(total, "job")}`;
+      for (const { state, ids } of selections) {
+        for (let left = ids.length; left;) {
+          const body = { state, ids: ids.slice(-left) };
+          const response = await send(`POST /v1/tubes/{tube}/${verb}`, { tube }, body).catch((error) => {
+            if (changed) error.message = `${progress()}; then: ${error.message}`;
+            throw error;
+          });
+          changed += response[done];
+          left = response.left;
+        }
+      }
+      forgetSearch();
+      return sentence(
+        changed < total
+          ? `${progress()}; the others had changed their state`
+          : `${done} ${count(total, "job")}`,
+      );
+    },
+  });
+}
+
+/** @param {Api.JobSelection[]} selections */
+const sizeOf = (selections) => selections.reduce((sum, { ids }) => sum + ids.length, 0);
+
+/**
+ * Return the ids of all selected jobs, each once, with the state in which it was seen first.
+ * @param {Reader} reader
+ * @param {Selector} selector
+ */
+async function listIds(reader, selector) {
+  const selections = [];
+  const seen = new Set();
+  /** @type {Api.JobIdPage["next"]} */
+  let after;
+  do {
+    const page = await reader.get("/v1/tubes/{tube}/ids", { ...selector, after });
+    for (const { state, ids } of page.selections) {
+      const unseen = ids.filter((id) => !seen.has(id));
+      unseen.forEach((id) => seen.add(id));
+      if (unseen.length) selections.push({ state, ids: unseen });
+    }
+    after = page.next;
+  } while (after);
+  return selections;
+}
