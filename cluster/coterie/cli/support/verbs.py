@@ -599,7 +599,7 @@ def items_of(verb: Verb, response: FieldValues) -> Sequence[Mapping[str, Any]]:
 
 
 def _rest(verb: Verb, responses: Sequence[FieldValues], form: str) -> str:
-    """Return a line that says that a list is incomplete, if it is."""
+    """Return the last line of a table that has further pages; otherwise, an empty text."""
     following = responses[-1].get("next") if verb.has_pages else None
     return "\n… there are more; raise --limit" if following is not None and form == "table" else ""
 

@@ -54,10 +54,10 @@ def backoff_ms(job: Job) -> int:
 def delay_after_death_ms(job: Job, reserved_for_ms: int) -> int:
     """Return the delay of a job whose death was just counted. The times here are for the default TTR.
 
-    After the first death, it is up to 30 s, and jobs that had only just started return first. Most killers are
-    among these, and then die again before their older neighbours are back. So few neighbours become suspects.
+    After the first death, it is up to 30 s, and jobs that had only just started return first. A job that kills
+    its process at once then dies again before its older neighbours are back. So fewer of them become suspects.
 
-    A suspect waits for 1 to 2 minutes, and twice as long each time, so that its last neighbours can finish first.
+    A suspect waits for 1 to 2 minutes, and twice as long each time, so that its last neighbours often finish first.
     """
     unit_ms = min(job.ttr_ms, DEATH_DELAY_UNIT_MS_MAX)
     if job.is_suspect:

@@ -362,10 +362,8 @@ class Jobs(WallTimePrimitive):
         if failed := tube.queues[FAILED]:
             total, jobs = len(failed), failed.firsts()
         else:
-            total, jobs = (
-                sum(len(tube.queues[state]) for state in TIMED),
-                iter(tube.first_due, None),
-            )
+            total = sum(len(tube.queues[state]) for state in TIMED)
+            jobs = iter(tube.first_due, None)
         kicked = 0
         for job in self._core.budget.some(islice(jobs, command.bound)):
             self.store.retry(job)
@@ -400,10 +398,8 @@ class Jobs(WallTimePrimitive):
         views, tube = self.views, command.tube
         states = states if command.state is None else (command.state,)
         if command.ids is None:
-            left, ids = (
-                sum(views.count(tube, state) for state in states),
-                self._first_ids(tube, states),
-            )
+            left = sum(views.count(tube, state) for state in states)
+            ids = self._first_ids(tube, states)
         else:
             left, ids = len(command.ids), iter(command.ids)
         changed = 0
