@@ -22,8 +22,6 @@ JOBS = 1_000_000
 PER_BATCH = 500
 BODY = "x" * 64
 READY_WITHIN_S = 300.0
-CALM_S = 3.0
-"""Time without a snapshot, to measure other pauses."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -59,7 +57,7 @@ async def _measure(folder: Path, say: Callable[[str], None], jobs: int) -> Resta
     (member,) = members_on_free_ports(1)
     cluster = LocalCluster(folder, [member])
     cluster.prepare(log_level="warning")
-    # Only the number of entries triggers the snapshot, so that it starts after all jobs were put.
+    # The renewals after the last job cause the snapshot that is measured.
     # A node needs free disk space for snapshot_bytes, so it cannot be arbitrarily large.
     due = jobs // PER_BATCH + 20_000
     cluster.configure(member.name, snapshot_entries=due, snapshot_bytes=1 << 30)
@@ -72,7 +70,7 @@ async def _measure(folder: Path, say: Callable[[str], None], jobs: int) -> Resta
         say(f"{jobs:,} jobs put in {filled_s:.1f} s")
         pid = cluster.pid_of(member.name)
         resident_mb = processes.resident_mb(pid)
-        seen = await asyncio.to_thread(client.watch, folder / member.name, due)
+        seen = await asyncio.to_thread(client.watch, folder / member.name)
         say(f"snapshot {seen}")
         await cluster.stop()
         began_s = time.monotonic()
@@ -124,8 +122,8 @@ class Client:
         """Return the number of jobs."""
         return int(self.ask("GET", "/v1/tubes?limit=1")["totals"]["jobs"])
 
-    def watch(self, data: Path, due: int) -> tuple[float, float, float, int]:
-        """Renew a session repeatedly until a snapshot exists.
+    def watch(self, data: Path) -> tuple[float, float, float, int]:
+        """Renew a session repeatedly until a new snapshot exists.
 
         Returns:
             longest time between two responses before and during the snapshot, duration of the
@@ -134,24 +132,24 @@ class Client:
         session = self.ask("POST", "/v1/sessions", {"ttl": "1h"})["session"]
         path = f"/v1/sessions/{id_of(session)}/keepalive"
         calm_gap_s = gap_s = 0.0
-        began_s = last_s = time.monotonic()
+        last_s = time.monotonic()
         due_s: float | None = None
+        earlier = snapshot_names(data, "*")
         while True:
             answered = self.ask("POST", path, {"session": session})
             assert answered["session"] == id_of(session)
             now_s = time.monotonic()
             if due_s is None:
-                calm_gap_s = max(calm_gap_s, now_s - last_s)
-                if now_s - began_s > CALM_S and self._applied() >= due - 200:
+                # The file appears after the fork, so the last pause belongs to the snapshot.
+                calm_gap_s, gap_s = max(calm_gap_s, gap_s), now_s - last_s
+                if snapshot_names(data, "*") - earlier:
                     due_s = now_s
             else:
                 gap_s = max(gap_s, now_s - last_s)
-                if found := [one for one in data.rglob("*") if _is_snapshot(one)]:
-                    return calm_gap_s, gap_s, now_s - due_s, found[0].stat().st_size
+                if found := snapshot_names(data, "snap") - earlier:
+                    size = (data / f"{found.pop()}.snap").stat().st_size
+                    return calm_gap_s, gap_s, now_s - due_s, size
             last_s = time.monotonic()
-
-    def _applied(self) -> int:
-        return int(self.ask("GET", "/v1/cluster?consistency=stale")["applied"])
 
 
 def report(restart: Restart) -> str:
@@ -174,5 +172,6 @@ def report(restart: Restart) -> str:
     return "\n".join([head, "", "| | |", "| --- | ---: |", *lines])
 
 
-def _is_snapshot(path: Path) -> bool:
-    return path.name.startswith("snapshot-") and path.suffix == ".snap"
+def snapshot_names(data: Path, suffix: str) -> set[str]:
+    """Return the snapshots in a data folder; with the suffix `*`, also those in progress."""
+    return {path.name.partition(".")[0] for path in data.glob(f"snapshot-*.{suffix}")}

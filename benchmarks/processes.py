@@ -100,6 +100,12 @@ def cpu_s(pid: int) -> float:
     return time.clock_gettime(clock.value)
 
 
+def children_cpu_s(pid: int) -> float:
+    """Return the CPU time of the children of a process that have ended."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[13]) + int(fields[14])) / TICKS_PER_S
+
+
 def resident_mb(pid: int) -> float:
     """Return the memory that a process uses."""
     pages = int(Path(f"/proc/{pid}/statm").read_text().split()[1])

@@ -160,14 +160,28 @@ groups:
           description: Requests wait too long, or more than requests_max are in progress; the cluster is overloaded.
 
       - alert: CoterieMemoryAlmostFull
-        expr: coterie_memory_ratio > 0.7
+        expr: >-
+          max by (job, principal) (
+            coterie_shared_used{pool="memory-bytes"} / coterie_shared_limit
+            or coterie_principal_used{pool="memory-bytes", principal!="root"} / coterie_principal_limit
+          ) > 0.8
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory limit."
+          summary: '{{ or $labels.principal "The cluster" }} uses {{ $value | humanizePercentage }} of its memory for objects.'
           description: >-
-            Above 80 % on any node, the cluster refuses new jobs and other data, and above 90 % also new
-            sessions and locks. Delete something, or raise memory_max on all nodes.
+            At 100 %, new jobs and other data are refused. coterie status shows what fills the memory.
+            Start workers, delete something, or raise memory_max on all nodes.
+
+      - alert: CoterieResidentMemoryHigh
+        expr: coterie_memory_ratio > 1.25
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its memory_max."
+          description: >-
+            It has very many connections, or has not returned freed memory. If no room remains for a snapshot,
+            the cluster refuses new data. Restart the node, or raise memory_max.
 
       - alert: CoterieDiskAlmostFull
         expr: coterie_disk_free_bytes < 2 * 1024^3

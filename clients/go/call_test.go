@@ -37,6 +37,24 @@ func clientOf(t *testing.T, node fakeNode) *Client {
 	return c
 }
 
+func TestAKeyHasTheTimeOfItsCall(t *testing.T) {
+	s := slots{name: "a"}
+	first, _ := s.withKey(api.Request{Wait: time.Second}, 1500*time.Millisecond)
+	second, _ := s.withKey(api.Request{}, time.Hour)
+	if got := first.IdempotencyKey + " " + second.IdempotencyKey; got != "~a.0:1:3s ~a.1:2:1800s" {
+		t.Error(got)
+	}
+}
+
+func TestADroppedOutcomeEndsACallWithoutATimeLimit(t *testing.T) {
+	c := clientOf(t, func(*http.Request) (int, string) {
+		return http.StatusGatewayTimeout, `{"status": 504, "code": "timeout", "retryable": false, "definite": false}`
+	})
+	if _, err := c.insist(t.Context(), requestOf(api.DeleteJob{Job: 1})); err == nil || isDefinite(err) {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestACallWithASlotIsRepeatedFor15Minutes(t *testing.T) {
 	const unknown, definite = `{"code": "no_leader", "retryable": true, "definite": false}`,
 		`{"code": "no_leader", "retryable": true, "definite": true}`

@@ -72,7 +72,9 @@ func (e *Error) isOutcome() bool {
 }
 
 // isLimit reports whether the principal has exceeded its own limits. The cluster is available.
-func (e *Error) isLimit() bool { return e.Code == api.ErrRateLimited || e.Code == api.ErrShareExceeded }
+func (e *Error) isLimit() bool {
+	return isAny(e.Code, api.ErrRateLimited, api.ErrShareExceeded, api.ErrIdempotencyKeysFull)
+}
 
 // endedBy notes why the client gave up: the cause and the error of a context.
 func (e *Error) endedBy(cause, err error) *Error {
@@ -85,7 +87,8 @@ func (e *Error) endedBy(cause, err error) *Error {
 
 // isFinal reports whether there is no point in repeating the request, however late.
 func (e *Error) isFinal() bool {
-	return e.isOutcome() || isAny(e.Code, api.ErrBadRequest, api.ErrTooLarge, api.ErrIdempotencyKeyReused)
+	isDropped := e.Code == api.ErrTimeout && !e.Retryable // the cluster has dropped the outcome
+	return e.isOutcome() || isDropped || isAny(e.Code, api.ErrBadRequest, api.ErrTooLarge, api.ErrIdempotencyKeyReused)
 }
 
 // problemOf returns the error for a response that is not a success.

@@ -105,7 +105,7 @@ func (w *worker) run(ctx, accepting context.Context) {
 func (w *worker) reserve(ctx context.Context, limit int) ([]api.Reservation, error) {
 	c := w.client
 	op := api.ReserveFromTubes{Tubes: w.tubes, Limit: int64(limit), Wait: pollMax, Worker: workerName()}
-	request, done := c.slots.withKey(requestOf(op))
+	request, done := c.slots.withKey(requestOf(op), outcomeTimeout)
 	defer done()
 	response, err := c.send(ctx, request, attemptTimeout)
 	reserved, err := decode(response, err, new(api.Reserved))

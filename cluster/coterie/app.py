@@ -30,12 +30,13 @@ from coterie.fronts.shared.front import FrontContext
 from coterie.fronts.shared.node_client import NodeClient
 from coterie.gateway.auth.fronts import FrontAccess
 from coterie.gateway.credentials.principals import Principals
+from coterie.gateway.loading import LoadingProgress
 from coterie.gateway.routes import metrics
 from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.gateway.trends import SAMPLE_MS
 from coterie.host.clock import SKEW_MS_MAX, monotonic, wall_ms
-from coterie.host.memory import available_bytes, used_bytes
-from coterie.node.capacity import measure_storage
+from coterie.host.memory import ResidentMemory, available_bytes
+from coterie.node.capacity import LOG_PART, MEMORY_MIN, measure_storage
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
 from coterie.node.peers import NodeStatus, round_trip_problems
@@ -151,6 +152,7 @@ class App:
 
     def __init__(self, config: Config, disk: OsDisk) -> None:
         self._config = config
+        memory_max = memory_max_of(config)
         identity = Identity.open(
             disk, cluster=config.cluster, node=config.node, fresh_unique=secrets.token_hex(16)
         )
@@ -158,8 +160,12 @@ class App:
         self._secrets = Secrets(config)
         self._collector = Collector()
         self._collector.take_over()
-        memory_max = config.memory_max or available_bytes() // 2
+        resident = ResidentMemory(memory_max // 8)
         peer_tls = self._certificates.get("tls_cert")
+        http_tls = self._certificates.get("http_tls_cert")
+        loading = LoadingProgress(
+            config.http.host, config.http.port, http_tls.server if http_tls else None, monotonic
+        )
         self._driver = Driver(
             node_settings(config, memory_max),
             identity=identity,
@@ -168,13 +174,15 @@ class App:
             listen=(config.listen.host, config.listen.port),
             connect_to={address: str(proxy) for address, proxy in config.connect_to.items()},
             secrets=self._secrets.keys,
+            on_loading=loading.report,
             on_fatal=_die,
             rng=random.Random(secrets.randbits(64)),
-            memory=lambda size: used_bytes(size) / memory_max,
+            memory=lambda: resident.measure(self._counted_bytes()) / memory_max,
             storage=lambda engine: measure_storage(engine, disk),
             ssl_server=None if peer_tls is None else peer_tls.server,
             ssl_client=None if peer_tls is None else peer_tls.client,
         )
+        loading.close()
         self._node = node = self._driver.node
         issuers = _jwt_issuers(config)
         renewable = {"secret_file": self._secrets, "jwt_keys": issuers, **self._certificates}
@@ -256,7 +264,7 @@ class App:
             _repeat(
                 CLOCKS_S, lambda: log_round_trips(self._node.status().nodes, misfits), stopping
             ),
-            _repeat(1.0, self._collector.collect_young, stopping),
+            _repeat(1.0, self._collect_often, stopping),
             _repeat(SAMPLE_MS / 1_000, lambda: self._gateway.sample(wall_ms()), stopping),
             _repeat(15.0, self._collect_old, stopping),
         )
@@ -281,11 +289,21 @@ class App:
             self._exporting.cancel()
             await asyncio.wait([self._exporting])
 
+    def _counted_bytes(self) -> int:
+        return self._node.machine.bytes_max + self._node.engine.journal.memory_bytes
+
+    def _collect_often(self) -> None:
+        self._collector.collect_young()
+        if not self._has_two_states():
+            self._collector.collect_large(self._node.settings.memory_max)
+
     def _collect_old(self) -> None:
-        node = self._node
-        # A second state in memory would look like garbage.
-        if not node.engine.is_decoding and not node.replica.has_replaced_state:
-            self._collector.collect_old(node.machine.counts().objects)
+        if not self._has_two_states():
+            self._collector.collect_old(self._node.machine.counts().objects)
+
+    def _has_two_states(self) -> bool:
+        """Return whether there is a second state in memory, which would look like garbage."""
+        return self._node.engine.is_decoding or self._node.replica.has_replaced_state
 
     def _check_host(self) -> None:
         """Report problems with files and connections, and log once a day if a certificate expires soon."""
@@ -355,14 +373,36 @@ def _allow_many_files() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, _FILES_ON_MACOS), hard))
 
 
+def memory_max_of(config: Config) -> int:
+    """Return the setting `memory_max` in bytes, or its default.
+
+    Raises:
+        ConfigError: a node cannot work with so little.
+    """
+    available = available_bytes()
+    memory_max = config.memory_max or available // 2
+    if memory_max < MEMORY_MIN:
+        problem = f"memory_max: {memory_max >> 20}MiB is too small; "
+        if config.memory_max:
+            raise ConfigError([f"{problem}use at least {MEMORY_MIN >> 20}MiB"])
+        raise ConfigError(
+            [f"{problem}give the container or machine at least {2 * MEMORY_MIN >> 20}MiB"]
+        )
+    if 2 * memory_max > available:
+        log.warning(
+            "memory_max is more than half of the memory: a snapshot of a full node can exceed the limit",
+            memory_max=memory_max,
+            available=available,
+        )
+    return memory_max
+
+
 def node_settings(config: Config, memory_max: int) -> NodeSettings:
     """Return the settings of the node and its engine."""
     # Members need a second to dial, and five round trips to connect.
     listen_first = 1.0 + 5 * config.round_trip_ms / 1000
-    snapshot_bytes = config.snapshot_bytes
-    if config.access:
-        # The log is in memory too, and any principal can fill it.
-        snapshot_bytes = min(snapshot_bytes, memory_max // 8)
+    # Data on its way to a peer is in the buffers of both nodes.
+    unconfirmed_bytes = min(EngineSettings().append_window_bytes, memory_max // 32)
     return NodeSettings(
         node=config.node,
         peers={name: str(address) for name, address in config.peers.items()},
@@ -377,6 +417,7 @@ def node_settings(config: Config, memory_max: int) -> NodeSettings:
         access=config.access,
         key_min_age_ms=config.idempotency_key_min_age_ms,
         memory_max=memory_max,
+        forward_bytes_max=unconfirmed_bytes,
         segment_bytes=config.segment_bytes,
         finish_upgrade_after=config.finish_upgrade_after_ms / 1000 or None,
         engine=EngineSettings(
@@ -384,8 +425,9 @@ def node_settings(config: Config, memory_max: int) -> NodeSettings:
             election_max=config.election_max_ms / 1000,
             check_quorum=config.election_max_ms / 1000,
             listen_first=listen_first,
+            append_window_bytes=unconfirmed_bytes,
             snapshot_entries=config.snapshot_entries,
-            snapshot_bytes=snapshot_bytes,
+            snapshot_bytes=min(config.snapshot_bytes, memory_max // LOG_PART),
         ),
     )
 

@@ -29,7 +29,8 @@ KEPT: Final[Mapping[str, str]] = {
     "Counters": "sync_buckets",
     "Digests": "_own awaited _agreed_at",
     "Engine": (
-        "journal _peers _followed _voters _learners _votes _SyncObj__raftLog _SyncObj__properies "
+        "journal _peers _followed _voters _learners _votes _compactable_bytes "
+        "_SyncObj__raftLog _SyncObj__properies "
         "_SyncObj__otherNodes _SyncObj__readonlyNodes _SyncObj__connectedNodes "
         "_SyncObj__lastResponseTime _SyncObj__raftMatchIndex _SyncObj__raftNextIndex"
     ),

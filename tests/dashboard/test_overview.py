@@ -46,6 +46,19 @@ async def test_each_problem_links_to_its_page(api: Api, page: Page) -> None:
     await expect(main).not_to_contain_text("All clear")
 
 
+async def test_a_filling_memory_is_shown_with_its_largest_tube(api: Api, page: Page) -> None:
+    api.node.memory_pool = 1_600_000
+    api.node.carry_out(PutJob("archive", bytes(900_000)))
+    await page.goto(f"http://{api.host}:{api.port}/")
+    lines = page.get_by_role("list", name="Needs attention")
+    await expect(lines).to_contain_text("The cluster is 90")
+    await expect(lines).to_contain_text("Tube archive uses")
+    await lines.get_by_role("link").first.click()
+    await expect(page.get_by_role("table").filter(has_text="Largest tubes")).to_contain_text(
+        "archive"
+    )
+
+
 async def test_a_failing_schedule_is_found_on_any_page_of_its_pool(api: Api, page: Page) -> None:
     session, pool = await api.open(), "/v1/pools/reports"
     tasks = [{"id": f"report-{number:02}", "schedule": "1h"} for number in range(51)]

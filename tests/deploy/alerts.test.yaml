@@ -41,8 +41,12 @@ tests:
       - {series: 'coterie_ready{job="coterie", instance="n2"}', values: "1x40"}
       - {series: 'coterie_failures_tolerated{job="coterie", instance="n1"}', values: "0x40"}
       - {series: 'coterie_members{job="coterie", instance="n1"}', values: "3x40"}
-      - {series: 'coterie_memory_ratio{job="coterie", instance="n1"}', values: "0.75x40"}
-      - {series: 'coterie_memory_ratio{job="coterie", instance="n2"}', values: "0.6x40"}
+      - {series: 'coterie_memory_ratio{job="coterie", instance="n1"}', values: "1.3x40"}
+      - {series: 'coterie_memory_ratio{job="coterie", instance="n2"}', values: "0.9x40"}
+      - {series: 'coterie_shared_used{job="coterie", instance="n1", pool="memory-bytes"}', values: "85x40"}
+      - {series: 'coterie_shared_limit{job="coterie", instance="n1", pool="memory-bytes"}', values: "100x40"}
+      - {series: 'coterie_principal_used{job="coterie", pool="memory-bytes", principal="ann"}', values: "9x40"}
+      - {series: 'coterie_principal_limit{job="coterie", pool="memory-bytes", principal="ann"}', values: "10x40"}
       - {series: 'coterie_disk_free_bytes{job="coterie", instance="n1"}', values: "1e9x40"}
       - {series: 'coterie_disk_free_bytes{job="coterie", instance="n2"}', values: "9e9x40"}
       - {series: 'coterie_node_syncs_total{job="coterie", instance="n1"}', values: "0+100x40"}
@@ -55,7 +59,8 @@ tests:
         exp_samples:
           - {labels: '{alertname="CoterieNoneMoreMayFail"}', value: 1}
           - {labels: '{alertname="CoterieNodeDown"}', value: 1}
-          - {labels: '{alertname="CoterieMemoryAlmostFull"}', value: 1}
+          - {labels: '{alertname="CoterieMemoryAlmostFull"}', value: 2}
+          - {labels: '{alertname="CoterieResidentMemoryHigh"}', value: 1}
           - {labels: '{alertname="CoterieDiskAlmostFull"}', value: 1}
           - {labels: '{alertname="CoterieDiskSlow"}', value: 1}
 

@@ -45,7 +45,7 @@ SHOWN = {
 NOT_RUN = {
     "quickstart.md": 1,  # installation, and the start of the cluster that the tests use
     # starts a further node; a lost disk; a new address; a folder of backups; two disasters
-    "operations.md": 6,
+    "operations.md": 7,
     # `make deploy-test` runs them, except for the network faults: see tests/deploy/test_cut.py.
     "systemd.md": 13,
     "containers.md": 17,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import platform
 from pathlib import Path
 
 import pytest
@@ -44,8 +45,14 @@ def test_memory_of_the_machine(tmp_path: Path) -> None:
     assert available_bytes(tmp_path) > 2**20
 
 
-def test_freed_memory_counts_as_free() -> None:
-    """Although the process may not return it."""
-    used = memory.used_bytes(2**60)
-    assert used > 2**20
-    assert memory.used_bytes(1_000) == 1_000
+@pytest.mark.skipif(
+    platform.libc_ver()[0] != "glibc", reason="other allocators have no malloc_trim"
+)
+def test_freed_memory_is_returned() -> None:
+    """The few blocks that remain would keep all others resident."""
+    memory.release_freed()
+    resident = memory.ResidentMemory(surplus_max=10_000_000)
+    blocks = [b"%50000d" % number for number in range(800)]
+    full = resident.measure(sum(map(len, blocks)))
+    blocks = blocks[::-100]
+    assert resident.measure(sum(map(len, blocks))) < full - 20_000_000

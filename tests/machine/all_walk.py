@@ -137,7 +137,9 @@ class AllWalk:
         if rng.random() < 0.15:
             number = rng.getrandbits(40)
             name = (
-                f"key-{number:x}" if number % 2 else f"~{number % 5}:{machine.index}{self.seq:04}"
+                f"key-{number:x}"
+                if number % 2
+                else f"~{number % 5}:{machine.index}{self.seq:04}:{number % 7}s"
             )
             key = f"{name} {'abc'[number % 3]}"
             request = LogRequest(self.seq, command, key, b"print", principal=principal)

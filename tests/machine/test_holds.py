@@ -13,7 +13,7 @@ from coterie.api.batch import Batch, Batched, BatchUnfit
 from coterie.api.holds import HoldEnded, HoldMismatch, HoldWaiting
 from coterie.api.locks import AcquireLock, AcquireLocks, LockHeld, ReleaseLock, RevokeLock
 from coterie.api.revocations import Revoked
-from coterie.api.schema.base import Command, MemoryShareUsed, Occupied, Queued, QueueFull
+from coterie.api.schema.base import Command, MemoryUsed, Occupied, Queued, QueueFull
 from coterie.api.semaphores import AcquireSemaphore, RevokeUnits, SetSemaphore
 from coterie.api.sessions import CloseSession, KeepAlive, RevokeSession, SessionRenewed
 from coterie.api.tasks import NewTask, PutTasks, Work
@@ -213,7 +213,7 @@ def test_a_full_memory_refuses_neither_repeats_nor_releases(
     grant = case.acquire(case.a, 1)
     monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", 0)
     case.drive.memory_pool = 1
-    assert isinstance(case.acquire(case.a, 2), MemoryShareUsed)
+    assert isinstance(case.acquire(case.a, 2), MemoryUsed)
     assert case.acquire(case.a, 1) == grant
     case.release(case.a, 1)
 
@@ -265,7 +265,7 @@ def test_too_many_gaps_end_no_hold(case: Case, monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_ranges_contain_exactly_the_used_numbers(seed: int) -> None:
-    numbers, holds = random.Random(seed).sample(range(1, 60), 59), SessionHolds(None)
+    numbers, holds = random.Random(seed).sample(range(1, 60), 59), SessionHolds(lambda _: None)
     for count, number in enumerate(numbers, 1):
         holds.use(number)
         assert set(filter(holds.is_used, range(62))) == set(numbers[:count])

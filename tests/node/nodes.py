@@ -173,7 +173,7 @@ class Nodes(Network):
             send=send,
             dumper=InlineDumper,
             wake=wake,
-            memory=lambda _: self.memory[name],
+            memory=lambda: self.memory[name],
             storage=lambda _: self.storage.get(name),
         )
         self.nodes[name] = node

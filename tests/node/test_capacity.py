@@ -3,28 +3,33 @@
 from __future__ import annotations
 
 import contextlib
+from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from coterie import errors
+from coterie import app, errors
 from coterie.api.batch import Batch
-from coterie.api.jobs import DeleteJob, PutJob
+from coterie.api.jobs import DeleteJob, PurgeTube, PutJob
 from coterie.api.locks import AcquireLock
 from coterie.api.rooms import SetRoom
 from coterie.api.schema.base import Command
 from coterie.api.sessions import KeepAlive, OpenSession
+from coterie.config.loading import load
+from coterie.config.settings import ConfigError
 from coterie.wire.frames import MembersRequest, Storage
 from tests.node.nodes import Ask, Make, Nodes
 
 PUT = PutJob("t", b"x")
 MB = 1 << 20
+SMALL = 90 * MB
+"""A `memory_max` with room for about 2 MB of data."""
 
 
 def fill(nodes: Nodes, name: str, error: type[Exception], share: float) -> None:
-    """Let a node report that it uses or needs this share of its memory or free disk space."""
+    """Let a node report that it uses or needs this share of its free disk space; above 0.8, also too much memory."""
     if error is errors.MemoryFull:
-        nodes.memory[name] = share
+        nodes.memory[name] = 1.1 + share
     else:
         nodes.storage[name] = Storage(1_000 * MB, int(72 * MB / share), 0, None, None)
     nodes.run(2.0)
@@ -41,8 +46,8 @@ def change(nodes: Nodes, action: str, name: str) -> None:
 def test_a_full_voter_stops_growth_on_all_nodes(
     make: Make, error: type[Exception], share: float, is_open: bool
 ) -> None:
-    """Above 80 %, jobs are refused, and above 90 % locks. Commands that free space are accepted."""
-    nodes = make()
+    """Above 80 %, jobs are refused, and above 90 % of a disk, locks. Commands that free space are accepted."""
+    nodes = make(memory_max=1_000 * MB)
     nodes.elect()
     session = nodes.session("c")
     fill(nodes, "b", error, share)
@@ -50,7 +55,9 @@ def test_a_full_voter_stops_growth_on_all_nodes(
         with pytest.raises(error, match="node b "):
             nodes.submit(name, command)
     assert "node b " in (nodes.nodes["c"].status().why_full or "")
-    with contextlib.nullcontext() if is_open else pytest.raises(error):
+    with (
+        contextlib.nullcontext() if is_open or error is errors.MemoryFull else pytest.raises(error)
+    ):
         nodes.acquire("c", session, "x")
     nodes.answer(nodes.submit("c", Batch((KeepAlive(session), DeleteJob(1)))))
     fill(nodes, "b", error, 0.5)
@@ -59,7 +66,7 @@ def test_a_full_voter_stops_growth_on_all_nodes(
 
 
 def test_a_full_cluster_can_pause_a_room_but_not_add_one(make: Make) -> None:
-    nodes, room = make(), SetRoom("r", 5, 1_000, 2)
+    nodes, room = make(memory_max=1_000 * MB), SetRoom("r", 5, 1_000, 2)
     nodes.elect()
     nodes.answer(nodes.submit("a", room))
     fill(nodes, "b", errors.MemoryFull, 0.85)
@@ -72,7 +79,7 @@ def test_a_full_cluster_can_pause_a_room_but_not_add_one(make: Make) -> None:
 @pytest.mark.parametrize("error", [errors.MemoryFull, errors.DiskFull])
 def test_a_full_learner_stops_nothing(make: Make, error: type[Exception]) -> None:
     """It becomes a voter only when it has enough space."""
-    nodes = make()
+    nodes = make(memory_max=1_000 * MB)
     engine = nodes.elect().engine
     change(nodes, "demote", "c")
     fill(nodes, "c", error, 0.95)
@@ -87,7 +94,7 @@ def test_a_full_learner_stops_nothing(make: Make, error: type[Exception]) -> Non
 
 def test_a_full_cluster_gets_a_new_voter(make: Make) -> None:
     """All nodes have the same state, so the replacement of a lost one is as full as the others."""
-    nodes = make()
+    nodes = make(memory_max=1_000 * MB)
     engine = nodes.elect().engine
     change(nodes, "demote", "c")
     for name in nodes.names:
@@ -98,17 +105,17 @@ def test_a_full_cluster_gets_a_new_voter(make: Make) -> None:
 
 def test_a_principal_gets_its_share_however_fast_it_sends(make: Make) -> None:
     """Requests that were accepted together are refused by the state machine, and later ones before the log."""
-    nodes = make(access=True, memory_max=10 * MB)
+    nodes = make(access=True, memory_max=SMALL)
     nodes.elect()
     nodes.run(2.0)
-    assert nodes["b"].pools()["memory-bytes"].limit_of("ann") == MB
+    assert nodes["b"].pools()["memory-bytes"].limit_of("ann") == 1_146_880
     put, asks = PutJob("t", b"x" * 100_000), [Ask("b") for _ in range(20)]
     for ask in asks:
         nodes["b"].submit(put, ask.take, principal="ann")
     nodes.run(1.0)
-    assert len(nodes["c"].machine.jobs) == 10
+    assert len(nodes["c"].machine.jobs) == 11
     assert isinstance(asks[-1].error, errors.MemoryShareExceeded)
-    assert " of 1,048,576 bytes" in asks[-1].error.detail
+    assert " of 1,146,880 bytes" in asks[-1].error.detail
     with pytest.raises(errors.MemoryShareExceeded):
         nodes["c"].submit(put, Ask("c").take, principal="ann")
     nodes["c"].submit(put, (ask := Ask("c")).take, principal="bob")
@@ -119,7 +126,7 @@ def test_a_principal_gets_its_share_however_fast_it_sends(make: Make) -> None:
 def test_a_repeat_gets_its_first_response_although_the_memory_is_full(
     make: Make, used: float
 ) -> None:
-    nodes = make(access=True, memory_max=10 * MB)
+    nodes = make(access=True, memory_max=SMALL)
     nodes.elect()
 
     def put(node: str, key: str) -> object:
@@ -134,8 +141,8 @@ def test_a_repeat_gets_its_first_response_although_the_memory_is_full(
         put("c", "second")
 
 
-def test_a_hold_can_be_fetched_although_the_memory_is_full(make: Make) -> None:
-    nodes = make(memory_max=10 * MB)
+def test_a_hold_can_be_fetched_although_a_disk_is_full(make: Make) -> None:
+    nodes = make(memory_max=SMALL)
     nodes.elect()
 
     def send(command: Command) -> Any:
@@ -144,38 +151,62 @@ def test_a_hold_can_be_fetched_although_the_memory_is_full(make: Make) -> None:
 
     session = send(OpenSession("nonce", 3_600_000)).session
     granted = send(AcquireLock(session, "a", hold=1))
-    fill(nodes, "b", errors.MemoryFull, 0.99)
+    fill(nodes, "b", errors.DiskFull, 0.99)
     assert send(AcquireLock(session, "a", hold=1)) == granted
-    with pytest.raises(errors.MemoryFull):
+    with pytest.raises(errors.DiskFull):
         send(AcquireLock(session, "b", hold=2))
 
 
-def test_shares_shrink_with_the_free_memory_of_the_fullest_voter(make: Make) -> None:
-    nodes = make(access=True, memory_max=1_000 * MB)
+@pytest.mark.parametrize("principal", ["", "ann"])
+def test_memory_that_the_allocator_keeps_refuses_nothing(make: Make, principal: str) -> None:
+    """As on a follower that has replaced its state by a snapshot."""
+    nodes = make(access=bool(principal), memory_max=1_024 * MB)
     nodes.elect()
-    fill(nodes, "b", errors.MemoryFull, 0.7)
-    assert nodes["c"].pools()["memory-bytes"].limit_of("ann") == 50 * MB
+    nodes.memory["b"] = 1.3
+    nodes.run(2.0)
+    nodes["c"].submit(PUT, (ask := Ask("c")).take, principal=principal)
+    nodes.answer(ask)
+    assert nodes["c"].pools()["memory-bytes"].limit == 512 * MB
 
 
-@pytest.mark.parametrize("used", [0.8, 0.84])
-def test_a_principal_with_almost_nothing_is_served_while_others_fill_the_memory(
-    make: Make, used: float
+def test_a_full_cluster_names_its_tubes_and_a_purge_helps_at_once(make: Make) -> None:
+    nodes, large = make(memory_max=SMALL), PutJob("mail", b"x" * 40_000)
+    nodes.elect()
+    asks = [nodes.submit("b", large) for _ in range(60)]
+    nodes.run(1.0)
+    with pytest.raises(errors.MemoryFull) as before_the_log:
+        nodes.submit("b", large)
+    for error in asks[-1].error, before_the_log.value:
+        assert type(error) is errors.MemoryFull
+        assert '(jobs: 2.1 MiB); largest tubes: "mail" 2.1 MiB; start workers' in error.detail
+    with pytest.raises(errors.MemoryFull) as of_a_tenant:
+        nodes["b"].submit(large, Ask("b").take, principal="ann")
+    assert of_a_tenant.value.detail == nodes["b"].status().why_full
+    assert "mail" not in of_a_tenant.value.detail
+    nodes.answer(nodes.submit("b", PurgeTube("mail")))
+    assert nodes["b"].status().why_full is None
+    nodes.answer(nodes.submit("b", large))
+
+
+def test_the_smallest_voter_limits_the_pool_and_is_named(make: Make) -> None:
+    nodes = make(memory_max=1_024 * MB)
+    nodes.elect()
+    for _ in range(3):
+        nodes.answer(nodes.submit("a", PutJob("t", bytes(MB))))
+    nodes.restart("c", memory_max=SMALL)
+    nodes.run(2.0)
+    with pytest.raises(errors.MemoryFull, match=r"raise memory_max on c$"):
+        nodes.submit("a", PUT)
+
+
+@pytest.mark.parametrize("access", [False, True])
+def test_the_settings_must_fit_into_memory_max(
+    access: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The buffers of a flood count in no account, so the memory can be full before the pool is."""
-    nodes = make(access=True, memory_max=1_000 * MB)
-    nodes.elect()
-
-    def put(principal: str, size: int) -> None:
-        nodes["c"].submit(PutJob("t", b"x" * size), (ask := Ask("c")).take, principal=principal)
-        nodes.answer(ask)
-
-    for _ in range(3):
-        put("greedy", 500_000)
-    fill(nodes, "b", errors.MemoryFull, used)
-    for _ in range(3):
-        put("modest", 100_000)
-    with pytest.raises(errors.MemoryFull):
-        put("greedy", 1)
-    fill(nodes, "b", errors.MemoryFull, 0.86)
-    with pytest.raises(errors.MemoryFull):
-        put("modest", 1)
+    config = replace(load({"node": "a", "data": "data"}, {}), access=access)
+    assert app.node_settings(config, 128 * MB).engine.snapshot_bytes == 16 * MB
+    with pytest.raises(ConfigError, match="127MiB is too small; use at least 128MiB"):
+        app.memory_max_of(replace(config, memory_max=127 * MB))
+    monkeypatch.setattr(app, "available_bytes", lambda: 200 * MB)
+    with pytest.raises(ConfigError, match="give the container or machine at least 256MiB"):
+        app.memory_max_of(config)

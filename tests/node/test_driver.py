@@ -210,11 +210,13 @@ async def test_draining_waits_for_a_candidate(monkeypatch: pytest.MonkeyPatch) -
     """On a busy machine, it can take a moment until a follower has responded recently."""
     transfer, refused = Engine.transfer, iter(["no_candidate"] * 2)
 
-    def busy(self: Engine, to: str | None, on_done: Callable[[str | None], None]) -> None:
+    def busy(
+        self: Engine, to: str | None, on_done: Callable[[str | None], None], replaying: set[str]
+    ) -> None:
         if error := next(refused, None):
             on_done(error)
         else:
-            transfer(self, to, on_done)
+            transfer(self, to, on_done, replaying)
 
     async with trio() as three:
         leader = three.leader

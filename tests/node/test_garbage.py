@@ -8,6 +8,7 @@ import sys
 import weakref
 
 from coterie.api.locks import AcquireLock
+from coterie.host.memory import resident_bytes
 from coterie.machine.machine import Machine
 from coterie.node.garbage import Collector, dismantle
 from tests.machine.all_walk import AllWalk
@@ -30,6 +31,16 @@ def test_old_garbage_is_collected_if_the_state_does_not_explain_it() -> None:
     assert garbage() is not None
     collector.collect_old(objects=0)
     assert garbage() is None
+
+
+def test_few_blocks_are_collected_once_when_the_process_exceeds_its_limit() -> None:
+    collector, below = Collector(), resident_bytes() // 2
+    for memory_max, is_collected in (1 << 50, False), (below, True), (below, False):
+        garbage = weakref.ref(cycle := Cycle(1))
+        collector.collect_young()
+        del cycle
+        collector.collect_large(memory_max)
+        assert (garbage() is None) == is_collected
 
 
 def test_a_replaced_state_is_freed_in_steps() -> None:

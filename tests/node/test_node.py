@@ -1341,7 +1341,7 @@ def test_a_restarted_node_is_ready_when_it_has_caught_up(make: Make) -> None:
         reasons.add(status.why_not_ready)
         nodes.step()
     assert restarted.applied_index >= committed
-    assert any("behind" in (reason or "") for reason in reasons), reasons
+    assert any("entries left" in (reason or "") for reason in reasons), reasons
 
 
 def test_a_follower_that_is_not_ready_does_not_count_as_a_spare(make: Make) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import tracemalloc
 from pathlib import Path
 from typing import Any
@@ -33,6 +34,7 @@ from coterie.node.recovery import (
     renew,
 )
 from coterie.replication.engine import FirstState
+from coterie.storage.disk import OsDisk
 from tests.gateway.solo_node import STEP_MS, SoloNode
 from tests.machine.drive import Drive
 from tests.machine.snapshots import load_checked
@@ -195,19 +197,19 @@ def test_broken_rules_are_reported_and_can_be_accepted(tmp_path: Path) -> None:
     assert (counts.locks, counts.jobs, counts.jobs_reserved) == (0, 1, 0)
 
 
-def test_a_restore_needs_memory_for_two_copies_of_the_state() -> None:
-    """The container of a node has no more."""
+def test_a_restore_needs_memory_for_one_copy_of_the_state(tmp_path: Path) -> None:
     drive = Drive()
     for number in range(400):
         drive.one(PutJob("t", number.to_bytes(2) * 30_000))
-    backup, upload = backup_of(drive.machine), Upload("a")
+    with contextlib.closing(OsDisk(tmp_path)) as disk:
+        backup, upload = backup_of(drive.machine), Upload("a", disk.temporary())
     tracemalloc.start()
     try:
         for offset in range(0, len(backup), 1 << 20):
             upload.append("a", offset, backup[offset : offset + (1 << 20)])
         level = levels.LEVEL
         first_state(upload, RestoreOptions("a"), now_ms=NOW_MS, level=level, newest=level)
-        assert tracemalloc.get_traced_memory()[1] < 2.5 * len(backup)
+        assert tracemalloc.get_traced_memory()[1] < 1.5 * len(backup)
     finally:
         tracemalloc.stop()
 

@@ -24,7 +24,7 @@ class Regions:
 
     def __init__(self, make: Make, setting_ms: int = ROUND_TRIP_MS) -> None:
         config = load({"node": "a", "data": "data", "round_trip_ms": setting_ms}, {})
-        settings = node_settings(config, memory_max=0)
+        settings = node_settings(config, memory_max=1 << 30)
         self.nodes: Nodes = make(engine=settings.engine, round_trip=settings.round_trip)
         self.nodes.elect("a")
         self.session = self.nodes.session("a", ttl_ms=3_600_000)

@@ -6,8 +6,10 @@ import contextlib
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from coterie.api.jobs import PutJob
+from coterie.errors import Overloaded
 from coterie.gateway.routes.metrics import storage_metrics
 from coterie.machine.invariants import summary
 from coterie.node.capacity import measure_storage
@@ -52,6 +54,21 @@ def test_an_unreadable_snapshot_replaces_nothing(
     assert nodes["b"].machine.counts().jobs == 60
     assert engine.snapshot_error is None
     assert engine.first_index > before[1]
+
+
+@pytest.mark.parametrize("name", "ab")
+def test_large_writes_wait_for_a_late_snapshot(make: Make, tmp_path: Path, name: str) -> None:
+    nodes = make(memory_max=1 << 30)
+    with contextlib.closing(OsDisk(tmp_path)) as disk:
+        storage = measure_storage(nodes.elect().engine, disk)
+    nodes.storage[name] = replace(storage, log_bytes=1 << 28, missing_file=None)
+    nodes.run(1.2)
+    with pytest.raises(Overloaded, match=f"log of node {name} is full"):
+        nodes.submit("c", PutJob("mail", bytes(5_000)))
+    nodes.granted("c", nodes.session("c"), "door")
+    nodes.storage.clear()
+    nodes.run(1.2)
+    nodes.answer(nodes.submit("c", PutJob("mail", bytes(5_000))))
 
 
 def test_a_broken_rule_stops_neither_a_start_nor_a_follower(make: Make) -> None:

@@ -50,6 +50,8 @@ class FakeMachine:
         self.queue: deque[bytes] = deque()
         self.outcomes: list[tuple[bytes, ProposalResult]] = []
         self.loads: list[int] = []
+        self.discarded = 0
+        self.has_copy = False
         self.raise_on: bytes | None = None
         self.raise_on_outcome: bytes | None = None
 
@@ -100,6 +102,12 @@ class FakeMachine:
         self.log = [(at, None if text is None else text.encode("latin-1")) for at, text in rows]
         self.loads.append(index)
         assert self.log[-1][0] == index
+
+    def on_dump(self) -> None:
+        pass
+
+    def discard(self, rows: object) -> None:
+        self.discarded += 1
 
     level = newest_level = 1
 

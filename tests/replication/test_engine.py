@@ -12,6 +12,7 @@ import pickle
 import random
 import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import Future
 
 import pytest
 
@@ -19,7 +20,7 @@ from coterie.replication.application import ProposalResult
 from coterie.replication.engine import EngineSettings
 from coterie.replication.guard import EngineFault
 from coterie.replication.library import use_clock
-from coterie.storage.background import in_thread
+from coterie.storage.background import in_thread, inline
 from coterie.storage.disk import DiskFailed
 from coterie.storage.journal import Journal
 from coterie.storage.snapshots import SnapshotStore
@@ -1309,6 +1310,42 @@ def test_a_follower_responds_while_it_decodes_a_snapshot(make: Make, meanwhile: 
     assert not group.engine("b").is_decoding
 
 
+def test_a_follower_has_one_further_copy_of_the_state(make: Make) -> None:
+    """Decoding waits for a backup, and for the thread of a cancelled transfer, whose result is freed."""
+    group = make(settings=SMALL)
+    far_behind(group)
+    engine, machine, threads = group.engine("b"), group.machine("b"), [Future()]
+    engine._background = lambda work: threads.pop() if threads else inline(work)
+    first, machine.has_copy = threads[0], True
+    group.until(engine.needs_copy)
+    group.run(0.5)
+    assert not engine.is_decoding
+    machine.has_copy = False
+    group.until(lambda: engine.is_decoding)
+    engine._drop_receiving()
+    group.until(engine.needs_copy)
+    group.run(0.5)
+    assert machine.loads == []
+    first.set_result([])
+    group.until(group.is_level)
+    assert machine.discarded == 1
+
+
+@pytest.mark.parametrize(("is_slow", "share"), [(False, 1), (True, 2)])
+def test_the_memory_of_the_log_is_limited(make: Make, is_slow: bool, share: int) -> None:
+    """A follower that responds may double it."""
+    group = make(settings=EngineSettings(snapshot_bytes=5_000))
+    far_behind(group)
+    group.machine("b").has_copy = is_slow
+    group.run(1.0)
+    sizes = []
+    for payload in numbered(70, "q"):
+        group.propose("a", payload)
+        group.run(0.03)
+        sizes.append(group.engine("a").journal.memory_bytes)
+    assert max(sizes) == pytest.approx(share * 5_000, abs=500)
+
+
 def test_a_receiver_that_restarts_in_the_middle_begins_again(make: Make) -> None:
     """It has lost the received part, and the leader continues from the requested offset."""
     group = make(settings=SMALL)
@@ -1362,7 +1399,7 @@ def test_an_entry_that_a_snapshot_swallowed_is_never_sent_as_an_empty_one(make: 
     group.until(lambda: engine.last_index == 20 and group.is_level())
     group.isolate("c", noticed=True)
     group.propose("a", b"swallowed")
-    group.until(lambda: engine.snapshots.latest is not None)
+    group.until(lambda: engine.first_index > 1)
     group.start("b")
     group.until(lambda: group.engine("b").snapshots_installed == 1)
     engine.transfer("b", lambda _: None)

@@ -397,9 +397,8 @@ class Sender:
     """A transfer of HEAD in chunks of 100 bytes with a window of 300 bytes."""
 
     def __init__(self) -> None:
-        self.now = 0.0
         self.beat = 0
-        self.transfer = SnapshotTransfer(HEAD, self.now)
+        self.transfer = SnapshotTransfer(HEAD)
 
     def send(self) -> list[int]:
         """Begin a heartbeat; return the offsets of all chunks that may be sent with it."""
@@ -416,7 +415,7 @@ def test_a_window_of_chunks_is_in_flight_and_progress_moves_it() -> None:
     sender = Sender()
     assert sender.send() == [0, 100, 200]
     assert sender.send() == []
-    assert sender.transfer.acknowledge(200, sender.now) is True
+    assert sender.transfer.acknowledge(200) is True
     assert sender.send() == [300, 400]
 
 
@@ -424,10 +423,10 @@ def test_a_duplicate_or_late_acknowledgement_is_not_progress() -> None:
     """It neither moves the window nor repeats chunks."""
     sender = Sender()
     sender.send()
-    sender.transfer.acknowledge(200, sender.now)
+    sender.transfer.acknowledge(200)
     sender.send()
-    assert sender.transfer.acknowledge(200, sender.now) is False
-    assert sender.transfer.acknowledge(100, sender.now) is False
+    assert sender.transfer.acknowledge(200) is False
+    assert sender.transfer.acknowledge(100) is False
     assert sender.send() == []
 
 
@@ -435,7 +434,7 @@ def test_a_chunk_is_sent_again_if_a_later_heartbeat_overtakes_it() -> None:
     """The window opens again when the follower accepts it."""
     sender = Sender()
     sender.send()
-    sender.transfer.acknowledge(100, 0.0)
+    sender.transfer.acknowledge(100)
     assert sender.send() == [300]
     sender.transfer.echo(2)
     assert sender.send() == []
@@ -443,7 +442,7 @@ def test_a_chunk_is_sent_again_if_a_later_heartbeat_overtakes_it() -> None:
     assert sender.send() == [100]
     sender.transfer.echo(3)
     assert sender.send() == []
-    sender.transfer.acknowledge(200, 0.0)
+    sender.transfer.acknowledge(200)
     assert sender.send() == [200, 300, 400]
 
 
@@ -451,20 +450,20 @@ def test_a_follower_that_restarted_is_sent_everything_again() -> None:
     """It requests the beginning; earlier confirmations no longer count."""
     sender = Sender()
     sender.send()
-    sender.transfer.acknowledge(300, 0.0)
+    sender.transfer.acknowledge(300)
     sender.send()
-    assert sender.transfer.acknowledge(0, 0.5) is False
+    assert sender.transfer.acknowledge(0) is False
     assert sender.send() == []
     sender.transfer.echo(sender.beat)
     assert sender.send() == [0]
-    assert sender.transfer.acknowledge(100, 1.2) is True
+    assert sender.transfer.acknowledge(100) is True
 
 
 def test_a_transfer_continues_at_the_offset_that_the_follower_reports() -> None:
     """It has the beginning of the same file from an earlier leader."""
     sender = Sender()
     sender.send()
-    assert sender.transfer.acknowledge(800, 0.0) is True
+    assert sender.transfer.acknowledge(800) is True
     assert sender.send() == [800, 900]
 
 
@@ -473,7 +472,7 @@ def test_the_last_chunk_is_repeated_until_the_follower_confirms_it() -> None:
     sender = Sender()
     while sender.transfer.acknowledged < 900:
         sender.send()
-        sender.transfer.acknowledge(sender.transfer.acknowledged + 100, sender.now)
+        sender.transfer.acknowledge(sender.transfer.acknowledged + 100)
     assert sender.send() == []
     sender.send()
     sender.transfer.echo(sender.beat)
@@ -484,7 +483,7 @@ def test_an_acknowledgement_beyond_the_file_is_cut_to_its_size() -> None:
     """No peer can move the window beyond the file."""
     sender = Sender()
     sender.send()
-    sender.transfer.acknowledge(10**6, 0.0)
+    sender.transfer.acknowledge(10**6)
     assert sender.transfer.acknowledged == 1000
     assert sender.send() == []
 

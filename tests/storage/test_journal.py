@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import pathlib
 import random
+import sys
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -211,6 +212,15 @@ def test_repeated_compaction_does_not_fill_the_disk(restart: Restart) -> None:
             assert len(disk.names()) <= 4
     assert indexes(journal) == [301, 302]
     journal.close()
+
+
+def test_memory_bytes_covers_the_objects_of_an_entry() -> None:
+    journal = Journal.open(SimDisk(random.Random(0)), reserve=False)
+    journal.setCurrentTerm(1_000, None)
+    journal.add(b"x" * 40, 2**40, 1_000)
+    # Python allocates multiples of 16 bytes, and the list has a pointer.
+    real = 8 + sum(-(-sys.getsizeof(one) // 16) * 16 for one in (journal[0], *journal[0]))
+    assert real <= journal.memory_bytes == journal.memory_bytes_before(1) < 1.2 * real
 
 
 def test_size_bytes_follows_every_change() -> None:

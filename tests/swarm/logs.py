@@ -92,7 +92,11 @@ class RandomLog:
         rng, earlier = self._rng, self._with_keys
         if earlier and rng.random() < 0.08:
             return rng.choice(earlier[-8:])
-        key = f"{rng.choice(['', '~'])}{len(earlier)}" if rng.random() < self._has_key else None
+        key = (
+            rng.choice(["{}", "~{}:1:1s"]).format(len(earlier))
+            if rng.random() < self._has_key
+            else None
+        )
         request = Request(self._commands.next(), key, rng.choice(self._principals))
         if key is not None:
             earlier.append(request)

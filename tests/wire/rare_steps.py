@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from benchmarks.worst_cases import HOUR, HOURLY, State
-from coterie.api import jobs, locks, sessions, tasks, tickets
+from coterie.api import access, jobs, limits, locks, sessions, tasks, tickets
 from coterie.api.batch import Batch
 from tests.swarm.laws import other_limits
 
@@ -58,7 +58,29 @@ def new_keys_replace_old_ones(s: State) -> None:
             s.wait("the keys get older", 60_000)
 
 
+def outcomes_of_slots_are_dropped(s: State) -> None:
+    with other_limits({"KEYS_MEMORY_MAX": 4_000}):
+        for key in "~a.0:1:1s", "~a.1:2:1s", "~a.0:1:1s", "~a.0:3:1s":
+            s.send([jobs.PutJob("t", b"")], key=key)
+            s.wait("the timeout passes", 1_000)
+
+
+def an_expired_token_is_removed(s: State) -> None:
+    s.build([access.SetToken("old", "0" * 64, "ann", ("reader",), 1_000)])
+    s.wait("it has long expired", 1_000 + limits.EXPIRED_TOKEN_MS)
+
+
+def a_large_reservation_is_repeated(s: State) -> None:
+    s.build([jobs.PutJob("t", bytes(5_000))])
+    for _ in range(2):
+        s.send([jobs.ReserveJobs(("t",))], key="k")
+        s.wait("the response is lost", 1_000)
+
+
 RARE_CASES = (
+    an_expired_token_is_removed,
+    a_large_reservation_is_repeated,
+    outcomes_of_slots_are_dropped,
     a_suspect_waits_for_its_worker,
     a_client_of_ticketd_claims_again,
     a_session_with_many_waits_is_revoked,

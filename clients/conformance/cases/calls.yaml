@@ -62,6 +62,7 @@
     - {do: connect, timeout_ms: 30000}
     - {fault: respond, match: /jobs, code: no_leader}
     - {fault: respond, match: /jobs, code: rate_limited}
+    - {fault: respond, match: /jobs, code: idempotency_keys_full}
     - {fault: respond, match: /jobs, code: timeout}
     - {fault: respond, match: /jobs, code: overloaded}
     - {do: put, tube: $name, body: x}
@@ -109,6 +110,7 @@
 - name: keys-full-after-lost-response
   rule: C4
   steps:
+    - {do: connect, timeout_ms: 3000}
     - {fault: drop_response, match: /jobs}
     - {fault: respond, match: /jobs, code: idempotency_keys_full, times: all}
     - {do: put, tube: $name, body: x, expect: {code: {not: ok}, definite: false}}

@@ -2635,8 +2635,7 @@ type ClaimedTicket struct {
 // unreachable, not ready, diverged or without their data have failed already. `missing_connections`
 // has the pairs of members that reach this node, but not each other; one of each pair also counts as
 // failed. `refusals` says why the last connection with an unreachable member was refused, if it was.
-// `why_full` names the voter whose memory or disk is so full that new data is refused; it is null
-// otherwise.
+// `why_full` is null unless new data is refused because the memory or a disk is full.
 //
 // `uncommitted_voters` is empty unless this node has a change of the members that it does not know to
 // be committed. It then has the voters after that change; this node already needs a majority of them.
@@ -2660,6 +2659,7 @@ type ClusterView struct {
 	MissingConnections [][]string        `json:"missing_connections"`
 	Refusals           map[string]string `json:"refusals"`
 	Nodes              []NodeView        `json:"nodes"`
+	MemoryUse          *MemoryUse        `json:"memory_use,omitzero"`
 }
 
 // Deadlock is a schema of the API. Sessions that wait for each other.
@@ -3338,6 +3338,30 @@ type LocksReleased struct {
 	Released bool `json:"released"`
 }
 
+// MemoryItem is a schema of the API. The counted memory of a kind of objects, or of the jobs of a
+// tube.
+type MemoryItem struct {
+	Name  string `json:"name"`
+	Bytes int64  `json:"bytes"`
+}
+
+// MemoryUse is a schema of the API. The counted memory of the state. New data is refused if
+// `used_bytes` would exceed `limit_bytes`.
+//
+// `kinds` has the largest first. Its `finished jobs`, `errors`, `keys` and `slots` have their own
+// limits, and are not part of `used_bytes`. `tubes` has the five largest, as far as the client may
+// read them. `warnings` describe refusals that affect only some clients. `finished_kept_ms` is null
+// unless finished jobs had to make room in the last hour; it then is the time for which the last of
+// them had stayed.
+type MemoryUse struct {
+	UsedBytes      int64        `json:"used_bytes"`
+	LimitBytes     int64        `json:"limit_bytes"`
+	Kinds          []MemoryItem `json:"kinds"`
+	Tubes          []MemoryItem `json:"tubes"`
+	Warnings       []string     `json:"warnings"`
+	FinishedKeptMs *int64       `json:"finished_kept_ms"`
+}
+
 // NoTicketFree is a schema of the API. No ticket is free.
 //
 // `claimed` of the `tickets` are held. `holder` has the oldest claim, or the one on the requested
@@ -3372,13 +3396,13 @@ type NoTicketFree struct {
 // peers. `why_not_promoted` is null unless a joining node has to stay a learner because voters are
 // unreachable.
 //
-// `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of the last complete
-// backup of the cluster that it knows of, in milliseconds since 1970. `access`: it requires access
-// tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its
-// settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready`
-// is null if it serves requests. `problems` are faults that a restart or a lost connection would turn
-// into a failure, such as an unreadable certificate, or a secret that a peer does not accept. These
-// and `storage` are as last reported.
+// `memory` is its resident memory, as a share of its `memory_max`. `backup_at_ms` is the start of the
+// last complete backup of the cluster that it knows of, in milliseconds since 1970. `access`: it
+// requires access tokens. `expired_certificates` names their settings. `leader_priority` and
+// `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to
+// a voter. `why_not_ready` is null if it serves requests. `problems` are faults that a restart or a
+// lost connection would turn into a failure, such as an unreadable certificate, or a secret that a
+// peer does not accept. These and `storage` are as last reported.
 type NodeView struct {
 	ID                  string            `json:"id"`
 	HTTP                string            `json:"http"`

@@ -2227,7 +2227,7 @@ export type Trends = {
   objects: number;
   complete: boolean;
 };
-/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, not ready, diverged or without their data have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. `why_full` names the voter whose memory or disk is so full that new data is refused; it is null otherwise. `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be committed. It then has the voters after that change; this node already needs a majority of them. */
+/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, not ready, diverged or without their data have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. `why_full` is null unless new data is refused because the memory or a disk is full. `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be committed. It then has the voters after that change; this node already needs a majority of them. */
 export type ClusterView = {
   cluster: string;
   cluster_id: string | null;
@@ -2248,8 +2248,9 @@ export type ClusterView = {
   missing_connections: Array<Array<string>>;
   refusals: Record<string, string>;
   nodes: Array<NodeView>;
+  memory_use?: MemoryUse | null;
 };
-/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable. `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of the last complete backup of the cluster that it knows of, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready` is null if it serves requests. `problems` are faults that a restart or a lost connection would turn into a failure, such as an unreadable certificate, or a secret that a peer does not accept. These and `storage` are as last reported. */
+/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable. `memory` is its resident memory, as a share of its `memory_max`. `backup_at_ms` is the start of the last complete backup of the cluster that it knows of, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready` is null if it serves requests. `problems` are faults that a restart or a lost connection would turn into a failure, such as an unreadable certificate, or a secret that a peer does not accept. These and `storage` are as last reported. */
 export type NodeView = {
   id: string;
   http: string;
@@ -2286,6 +2287,20 @@ export type Storage = {
   snapshot_at_ms: number | null;
   snapshot_error?: string | null;
   missing_file?: string | null;
+};
+/** The counted memory of the state. New data is refused if `used_bytes` would exceed `limit_bytes`. `kinds` has the largest first. Its `finished jobs`, `errors`, `keys` and `slots` have their own limits, and are not part of `used_bytes`. `tubes` has the five largest, as far as the client may read them. `warnings` describe refusals that affect only some clients. `finished_kept_ms` is null unless finished jobs had to make room in the last hour; it then is the time for which the last of them had stayed. */
+export type MemoryUse = {
+  used_bytes: number;
+  limit_bytes: number;
+  kinds: Array<MemoryItem>;
+  tubes: Array<MemoryItem>;
+  warnings: Array<string>;
+  finished_kept_ms: number | null;
+};
+/** The counted memory of a kind of objects, or of the jobs of a tube. */
+export type MemoryItem = {
+  name: string;
+  bytes: number;
 };
 /** Found a cluster of this node and its `peers`, which must all run and be empty. To restore a backup, upload it to this node, and give the name of the upload in `backup`. Fencing tokens then continue above `above`. If the backup has access tokens, `keep_tokens` must list the ids of those that stay valid, or `*` for all. A backup whose objects contradict each other is refused, unless `accept_broken_rules` is true. */
 export type Init = {

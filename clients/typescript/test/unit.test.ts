@@ -211,6 +211,17 @@ test("a lost session does not restart the timeout", async (t) => {
   await assert.rejects(client.lock("a", { waitMs: 0 }), UnavailableError);
 });
 
+test("a key has the time of its call, and a dropped outcome is not requested again", async (t) => {
+  const keys: unknown[] = [];
+  t.mock.method(Link.prototype, "send", async ({ key }: Attempt) => {
+    keys.push(key);
+    return reply(504, { code: "timeout", retryable: false, definite: false });
+  });
+  await using client = new Client({ endpoints: "127.0.0.1:1", timeoutMs: 29_500 });
+  await assert.rejects(client.put("a", 1), { code: "timeout", definite: false });
+  assert.match(keys.join(), /^~[0-9a-f]{32}\.0:1:30s$/);
+});
+
 test("a call with a slot is repeated for 15 minutes", async (t) => {
   let wallMs = Date.now();
   t.mock.method(Date, "now", () => wallMs);

@@ -62,8 +62,8 @@ class Batch(Command, frozen=True, tag=150):
     atomic: bool = False
 
     @property
-    def memory_max(self) -> float:  # type: ignore[override]  # that of its commands
-        return min(command.memory_max for command in self.commands)
+    def disk_share_max(self) -> float:  # type: ignore[override]  # that of its commands
+        return min(command.disk_share_max for command in self.commands)
 
     @property
     def renews(self) -> bool:  # type: ignore[override]  # that of its commands

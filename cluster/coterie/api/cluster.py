@@ -95,7 +95,7 @@ class NodeView(msgspec.Struct, frozen=True):
     member that came back without its data, or with an old copy) or none. `address` is that for its peers.
     `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable.
 
-    `memory` is the used share of its `memory_max`. `backup_at_ms` is the start of the last complete
+    `memory` is its resident memory, as a share of its `memory_max`. `backup_at_ms` is the start of the last complete
     backup of the cluster that it knows of, in milliseconds since 1970. `access`: it requires access tokens.
     `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and
     `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready` is null if it serves requests.
@@ -130,6 +130,35 @@ class NodeView(msgspec.Struct, frozen=True):
     problems: list[str]
 
 
+def mebibytes(size: int) -> str:
+    """Return a number of bytes as a text, such as `1.5 MiB`."""
+    return f"{size / (1 << 20):,.1f} MiB"
+
+
+class MemoryItem(msgspec.Struct, frozen=True):
+    """The counted memory of a kind of objects, or of the jobs of a tube."""
+
+    name: str
+    bytes: Count
+
+
+class MemoryUse(msgspec.Struct, frozen=True):
+    """The counted memory of the state. New data is refused if `used_bytes` would exceed `limit_bytes`.
+
+    `kinds` has the largest first. Its `finished jobs`, `errors`, `keys` and `slots` have their own limits, and are
+    not part of `used_bytes`. `tubes` has the five largest, as far as the client may read them. `warnings` describe
+    refusals that affect only some clients. `finished_kept_ms` is null unless finished jobs had to make room in the last
+    hour; it then is the time for which the last of them had stayed.
+    """
+
+    used_bytes: Count
+    limit_bytes: Count
+    kinds: list[MemoryItem]
+    tubes: list[MemoryItem]
+    warnings: list[str]
+    finished_kept_ms: Count | None
+
+
 class ClusterView(msgspec.Struct, frozen=True):
     """The cluster, as seen by `node`. `leader` is null if it is unknown.
 
@@ -138,8 +167,8 @@ class ClusterView(msgspec.Struct, frozen=True):
     to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are
     unreachable, not ready, diverged or without their data have failed already. `missing_connections` has the pairs of members that
     reach this node, but not each other; one of each pair also counts as failed. `refusals` says why
-    the last connection with an unreachable member was refused, if it was. `why_full` names the voter whose memory or disk is so
-    full that new data is refused; it is null otherwise.
+    the last connection with an unreachable member was refused, if it was. `why_full` is null unless new data is refused
+    because the memory or a disk is full.
 
     `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be
     committed. It then has the voters after that change; this node already needs a majority of them.
@@ -164,6 +193,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     missing_connections: list[list[str]]
     refusals: dict[str, str]
     nodes: list[NodeView]
+    memory_use: MemoryUse | None = None
 
 
 class LeaderView(msgspec.Struct, frozen=True):

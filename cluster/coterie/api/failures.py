@@ -24,9 +24,15 @@ MESSAGES: Final = {
 
 TASK_MESSAGES: Final = MESSAGES | {
     "queue_full": "cannot put its job: the limit of jobs, of their bytes, or of tubes is reached; delete some",
+    "memory_full": "cannot put its job: the memory of the cluster is full; see coterie status",
     "memory_share_exceeded": "cannot put its job: its principal has used up its memory; see coterie usage",
 }
 """The same for tasks, with the codes of the refusals that the job of a schedule can get."""
+
+SHORTENED: Final = (
+    "(this error was shortened to save memory; retry or purge failed jobs to make room)"
+)
+"""Clients get this instead of a traceback that was not stored."""
 
 
 class Failure(Value, frozen=True):

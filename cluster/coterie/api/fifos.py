@@ -15,8 +15,8 @@ import msgspec
 from msgspec import Meta
 
 from coterie.api.schema.base import (
-    DATA_MEMORY_MAX,
-    OBJECT_MEMORY_MAX,
+    DATA_DISK_SHARE,
+    OBJECT_DISK_SHARE,
     Command,
     GrantId,
     NotFound,
@@ -71,7 +71,7 @@ class CreateFifo(Command, frozen=True, tag=50):
     """
 
     adds: ClassVar[str] = "fifos"
-    memory_max: ClassVar[float] = DATA_MEMORY_MAX
+    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
     verb: ClassVar[Verb] = "admin"
     internal: ClassVar[tuple[str, ...]] = ("drops_tickets",)
 
@@ -107,7 +107,7 @@ class JoinFifo(Command, frozen=True, tag=52):
     """
 
     adds: ClassVar[str] = "fifo tickets"
-    memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
+    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
     internal: ClassVar[tuple[str, ...]] = ("lenient",)
 
     fifo: Name

@@ -17,7 +17,7 @@ from coterie.api import limits
 from coterie.api.failures import AttemptError, Failure, LastError
 from coterie.api.revocations import Revoked
 from coterie.api.schema.base import (
-    DATA_MEMORY_MAX,
+    DATA_DISK_SHARE,
     Command,
     GrantId,
     NotFound,
@@ -198,7 +198,7 @@ class PutJob(Command, frozen=True, tag=80):
     """
 
     adds: ClassVar[str] = "jobs"
-    memory_max: ClassVar[float] = DATA_MEMORY_MAX
+    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
     internal: ClassVar[tuple[str, ...]] = ("by_due", "overdue_ms", "is_id", "counts_downtime")
 
     tube: Name

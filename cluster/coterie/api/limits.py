@@ -31,7 +31,9 @@ HOLDS_KEPT_MAX = 32
 HOLDS_AVERAGED = 8
 """Hold times that a FIFO queue stores, and the length of their moving average."""
 
-JOBS_MAX = 10_000_000
+JOBS_MAX = 2_000_000
+"""Python resizes the dicts of their ids and keys in one step. With more, that pause can reach the election timeout."""
+
 JOB_BYTES_MAX = 4 * 1024 * 1024 * 1024
 """Bodies of all jobs together. Every node has them in memory."""
 
@@ -66,9 +68,8 @@ JOB_RESULT_BYTES_MAX = 16 * 1024
 TRACEBACK_LENGTH_MAX = 4_000
 
 FINISHED_BYTES_MAX = 256 * 1024 * 1024
-FINISHED_PART = 8
-"""Memory of all finished jobs that are kept. They also use at most this part of the memory that principals
-share."""
+FINISHED_PART = 4
+"""Memory of all finished jobs that are kept. They also use at most this part of the pool."""
 
 JOB_DATE_MARGIN_MS = 2_000
 """A job is ready this long after its date, even if its delay in cluster time has not passed. Smaller
@@ -196,8 +197,9 @@ REVOKED_PER_KEEPALIVE_MAX = 10_000
 EVENTS_KEPT_MAX = 50_000
 """Events stored for watchers. They are not part of the state, so nodes may have different limits."""
 
+EVENTS_PART = 16
 EVENT_BYTES_MIN = 4 * 1024 * 1024
-"""The texts of these events may use an eighth of the memory that principals share, and at least this."""
+"""These events may use as much memory as this part of the pool, and at least the minimum."""
 
 SHOWN_MAX = 10_000
 """Holders in the view of a lock or a semaphore; grants and waits in one page of a session."""
@@ -209,7 +211,7 @@ KEY_MIN_AGE_MS = 10 * 60 * 1000
 """Default of the time for which it is stored even if there is no room for new ones."""
 
 SLOT_MS = 30 * 60 * 1000
-"""Cluster time for which an unused slot keeps its outcome. Clients repeat a call for half of it."""
+"""Cluster time for which an unused slot keeps its number. Clients repeat a call for half of it."""
 
 SESSIONS_PER_KEEPALIVE_MAX = 1_000
 
@@ -244,13 +246,25 @@ reservations, and so on."""
 CEILING_ALLOWANCE_BYTES_MIN = 128 * 1024
 """The same minimum for a principal that has reached the `memory_limit` of a role."""
 
+CEILING_INFORMATION_PART = 8
+"""The texts of errors may exceed the `memory_limit` of a role by this part of it. So may finished jobs."""
+
 EXCHANGE_PART = 4
 """A request that also frees memory may exceed the limit of its principal by this part of it."""
 
-SHORT_ERROR_TYPE_LENGTH = 40
-"""Characters that are stored of an error while the principal of the job or task has its share."""
+SHORT_BACKLOG_PART = 128
+"""So may a put into a tube whose jobs use less than this part of that limit."""
 
-KEYS_PART = 4
-KEYS_MEMORY_MIN = 8 * 1024 * 1024
-KEYS_MEMORY_MAX = 128 * 1024 * 1024
-"""Idempotency-Keys use this part of the memory that principals share, within these bounds. So do slots."""
+SHORT_ERROR_TYPE_LENGTH = 60
+SHORT_ERROR_MESSAGE_LENGTH = 200
+"""Characters that are stored of an error that has no room in full."""
+
+RESERVE_PART = 16
+ERRORS_PART = 16
+KEYS_PART = 8
+KEYS_MEMORY_MAX = 256 * 1024 * 1024
+SLOTS_MEMORY_MAX = 64 * 1024 * 1024
+"""The parts of the pool; see `machine/kernel/parts.py`."""
+
+EXPIRED_TOKEN_MS = 7 * 86_400_000
+"""An access token stays this long after it has expired, so that its clients get a precise error."""

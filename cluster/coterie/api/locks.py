@@ -16,7 +16,7 @@ from coterie.api import limits
 from coterie.api.holds import HoldNumber, Poll, WasRevoked
 from coterie.api.revocations import Revoke
 from coterie.api.schema.base import (
-    OBJECT_MEMORY_MAX,
+    OBJECT_DISK_SHARE,
     Command,
     GrantId,
     NotHolder,
@@ -85,7 +85,7 @@ class AcquireLock(Command, frozen=True, tag=5):
 
     kind: ClassVar[str] = "lock"
     adds: ClassVar[str] = "lock"
-    memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
+    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
     may_open_session: ClassVar[bool] = True
 
     session: SessionId
@@ -141,7 +141,7 @@ class AcquireLocks(Command, frozen=True, tag=30):
 
     kind: ClassVar[str] = "lock"
     adds: ClassVar[str] = "lock"
-    memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
+    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
 
     session: SessionId
     locks: Annotated[tuple[tuple[Name, bool], ...], _Several]

@@ -85,7 +85,7 @@ _GENERAL: Final[Mapping[str, ProblemType]] = {
     "timeout": ProblemType(504, "No response in time", True, False),
     "connection_lost": ProblemType(504, "Connection to the cluster lost", True, False),
     "disk_full": ProblemType(507, "The disk of a node is nearly full", True, True, 10),
-    "memory_full": ProblemType(507, "The memory of a node is nearly full", True, True, 10),
+    "memory_full": ProblemType(507, "The memory of the cluster is full", True, True, 10),
     # To be declared by their refusals:
     "batch_refused": ProblemType(409, "One of the commands would be refused", True, True),
 }

@@ -13,7 +13,7 @@ from msgspec import Meta
 
 from coterie.api import limits
 from coterie.api.schema.base import (
-    DATA_MEMORY_MAX,
+    DATA_DISK_SHARE,
     Command,
     NotFound,
     Outcome,
@@ -122,7 +122,7 @@ class SetRoom(Command, frozen=True, tag=70):
     """
 
     adds: ClassVar[str] = "rooms"
-    memory_max: ClassVar[float] = DATA_MEMORY_MAX
+    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
     verb: ClassVar[Verb] = "admin"
     internal: ClassVar[tuple[str, ...]] = ("check_every_ms", "only_new", "seed", "secret")
     settings: ClassVar[Settings] = Settings(

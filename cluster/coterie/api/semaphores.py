@@ -14,8 +14,8 @@ from coterie.api import limits
 from coterie.api.holds import HoldNumber, WasRevoked
 from coterie.api.revocations import Revoke
 from coterie.api.schema.base import (
-    DATA_MEMORY_MAX,
-    OBJECT_MEMORY_MAX,
+    DATA_DISK_SHARE,
+    OBJECT_DISK_SHARE,
     Command,
     GrantId,
     NotFound,
@@ -74,7 +74,7 @@ class SetSemaphore(Command, frozen=True, tag=20):
     """
 
     adds: ClassVar[str] = "semaphores"
-    memory_max: ClassVar[float] = DATA_MEMORY_MAX
+    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
     verb: ClassVar[Verb] = "admin"
 
     name: Name
@@ -98,7 +98,7 @@ class AcquireSemaphore(Command, frozen=True, tag=22):
 
     kind: ClassVar[str] = "semaphore"
     adds: ClassVar[str] = "semaphore"
-    memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
+    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
     may_open_session: ClassVar[bool] = True
 
     session: SessionId

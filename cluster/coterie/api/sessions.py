@@ -13,7 +13,7 @@ from msgspec import Meta
 from coterie.api import limits
 from coterie.api.revocations import Force, Reason, Revoked, RevokedGrant, RevokeStatus
 from coterie.api.schema.base import (
-    OBJECT_MEMORY_MAX,
+    OBJECT_DISK_SHARE,
     SESSION_GONE,
     Command,
     Outcome,
@@ -96,7 +96,7 @@ class OpenSession(Command, frozen=True, tag=1):
     """
 
     adds: ClassVar[str] = "sessions"
-    memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
+    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
     texts: ClassVar[tuple[str, ...]] = ("nonce", "name")
     internal: ClassVar[tuple[str, ...]] = ("sweep_ms", "ksuid")
 

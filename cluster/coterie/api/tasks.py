@@ -25,7 +25,7 @@ from coterie.api.jobs import (
 )
 from coterie.api.revocations import Revoke, Revoked
 from coterie.api.schema.base import (
-    DATA_MEMORY_MAX,
+    DATA_DISK_SHARE,
     Command,
     GrantId,
     InvalidSetting,
@@ -198,7 +198,7 @@ class PutTasks(Command, frozen=True, tag=120):
     """
 
     adds: ClassVar[str] = "tasks"
-    memory_max: ClassVar[float] = DATA_MEMORY_MAX
+    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
 
     pool: Name
     tasks: NewTasks

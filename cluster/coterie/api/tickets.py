@@ -17,8 +17,8 @@ from coterie.api import limits
 from coterie.api.holds import HoldNumber, Poll, WasRevoked
 from coterie.api.revocations import Revoke
 from coterie.api.schema.base import (
-    DATA_MEMORY_MAX,
-    OBJECT_MEMORY_MAX,
+    DATA_DISK_SHARE,
+    OBJECT_DISK_SHARE,
     Command,
     GrantId,
     NotFound,
@@ -97,7 +97,7 @@ class IssueTicket(Command, frozen=True, tag=40):
     """
 
     adds: ClassVar[str] = "tickets"
-    memory_max: ClassVar[float] = DATA_MEMORY_MAX
+    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
     internal: ClassVar[tuple[str, ...]] = ("refresh",)
 
     session: SessionId
@@ -115,7 +115,7 @@ class IssuePermanentTicket(Command, frozen=True, tag=46):
     """Issue a ticket that needs no session, or change it; see `IssueTicket`."""
 
     adds: ClassVar[str] = "tickets"
-    memory_max: ClassVar[float] = DATA_MEMORY_MAX
+    disk_share_max: ClassVar[float] = DATA_DISK_SHARE
     verb: ClassVar[Verb] = "admin"
 
     name: Name
@@ -269,7 +269,7 @@ class LockResource(Command, frozen=True, tag=44):
     """Lock a resource. If the session already holds the lock, it gets the same grant again."""
 
     adds: ClassVar[str] = "ticket"
-    memory_max: ClassVar[float] = OBJECT_MEMORY_MAX
+    disk_share_max: ClassVar[float] = OBJECT_DISK_SHARE
 
     session: SessionId
     name: Name

@@ -20,7 +20,7 @@ from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, caller
 from coterie.client.objects import BaseObject
 from coterie.client.rpc import operations
-from coterie.client.rpc.connection import CLOSE_TIMEOUT_MS, Connection
+from coterie.client.rpc.connection import CLOSE_TIMEOUT_MS, UNDO_MS_MAX, Connection
 from coterie.client.rpc.requests import ApiRequest, Request
 from coterie.client.rpc.responses import FifoCreated, FifoJoined, FifoTicketView, FifoView
 from coterie.errors import (
@@ -39,7 +39,7 @@ TOKEN_PAUSE_S = 0.5
 # How long to try to remove an unused ticket in an outage. It would block the queue until its timeout.
 LEAVE_TIMEOUT_MS = 600_000
 # The same for a ticket that may not exist. It is shorter, because a program can make many attempts to join.
-FIND_TIMEOUT_MS = 60_000
+FIND_TIMEOUT_MS = UNDO_MS_MAX
 # Refusals that mean that the turn has ended.
 TURN_ENDED = frozenset({"ticket_not_found", "fifo_not_found", "not_accepted", "stale_token"})
 

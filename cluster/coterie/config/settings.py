@@ -290,11 +290,11 @@ class Config:
     snapshot_bytes: int = setting(
         size(4_096, 2**40),
         64 * 2**20,
-        "size of the log between snapshots; with access, at most an eighth of memory_max",
+        "size of the log between snapshots; at most an eighth of memory_max",
         is_hidden=True,
     )
     segment_bytes: int = setting(
-        size(4_096, 2**32), 64 * 2**20, "size of one log file", is_hidden=True
+        size(4_096, 2**32), 4 * 2**20, "size of one log file", is_hidden=True
     )
     idempotency_key_min_age_ms: int = setting(
         duration_ms(1_000, limits.IDEMPOTENCY_KEY_MS),
@@ -315,7 +315,7 @@ class Config:
     memory_max: int = setting(
         size(0, 2**50),
         0,
-        "memory of the process; above 80 % on any voter, new data is refused; 0: half of the memory of "
+        "memory of the process, at least 128MiB; the smallest of all voters limits the state; 0: half of the memory of "
         "the container or machine, because writing a snapshot may need as much again",
     )
     drain_timeout_ms: int = setting(

@@ -3,10 +3,11 @@
 import { bytes, count, number, percent } from "./format.js";
 import { badge, html, link } from "./ui.js";
 
-// As in deploy/alerts.yaml. Above this share of memory, the cluster refuses new data.
+// As in deploy/alerts.yaml.
 const LAG_MAX = 10_000;
 const DISK_FREE_MIN = 2 * 1_024 ** 3;
-const MEMORY_MAX = 0.8;
+const RESIDENT_MAX = 1.25;
+export const ALMOST_FULL = 0.8;
 
 /**
  * Return the most serious problem of a node, if it has one.
@@ -22,10 +23,16 @@ export function troubleOf(node) {
   if (node.expired_certificates.length) return "has an expired certificate";
   if (node.lag > LAG_MAX) return `is ${number(node.lag)} entries behind`;
   if (node.why_not_ready && node.member === "voter") return "is not ready";
-  if ((node.memory ?? 0) > MEMORY_MAX) return "is low on memory";
+  if ((node.memory ?? 0) > RESIDENT_MAX) return "uses more than its memory_max";
   if (node.storage && node.storage.disk_free_bytes < DISK_FREE_MIN) return "is low on disk space";
   return null;
 }
+
+/**
+ * Return the used share of the memory for objects.
+ * @param {Api.ClusterView} cluster
+ */
+export const memoryShare = ({ memory_use: use }) => (use?.limit_bytes ? use.used_bytes / use.limit_bytes : 0);
 
 /** @param {Api.ClusterView} cluster */
 export function statusLine(cluster) {
@@ -34,9 +41,10 @@ export function statusLine(cluster) {
   if (cluster.ready && !cluster.failures_tolerated && cluster.nodes.length > 1)
     troubles.push("No further voter may fail");
   if (cluster.uncommitted_voters.length) troubles.push("A change of the members is not committed");
+  if (cluster.why_full) troubles.push("New data is refused");
   const versions = [...new Set(up.map((node) => node.version).filter(Boolean))];
   const free = up.flatMap((node) => node.storage?.disk_free_bytes ?? []);
-  const memory = up.flatMap((node) => node.memory ?? []);
+  const memory = memoryShare(cluster);
   const state = !cluster.ready
     ? badge("Not serving", "bad")
     : troubles.length
@@ -49,7 +57,7 @@ export function statusLine(cluster) {
     ${link(`${up.length} of ${count(cluster.nodes.length, "node")}`, "cluster", {})}
     <span class="wide">${versions.length > 1 ? "Versions" : "Version"} <b>${versions.join(", ")}</b></span>
     ${free.length > 0 && fullest("Free disk", bytes(Math.min(...free)))}
-    ${memory.length > 0 && fullest("Memory", percent(Math.max(...memory)))}`;
+    ${fullest("Memory", percent(memory))}`;
 }
 
 /**

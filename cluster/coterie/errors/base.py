@@ -8,7 +8,7 @@ Every error states whether the operation certainly did not happen.
     │   ├── Overloaded          a queue is full; try again after a pause
     │   │   ├── ShareExceeded   this principal has its share of something; others are not affected
     │   │   └── RateLimited     this principal sends more requests than its roles allow
-    │   ├── MemoryFull          the memory of a node is nearly full; delete something
+    │   ├── MemoryFull          the memory of the cluster is full; delete something
     │   │   └── MemoryShareExceeded  this principal has its share of it; others are not affected
     │   ├── DiskFull            the disk of a node is nearly full; delete something
     │   ├── ShuttingDown        the node is shutting down
@@ -102,7 +102,7 @@ class RateLimited(Overloaded):
 
 
 class MemoryFull(Definite):
-    """The memory of a node is nearly full, so the cluster accepts no new data."""
+    """The memory of the cluster is full, so it accepts no new data."""
 
     code = "memory_full"
 

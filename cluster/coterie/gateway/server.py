@@ -35,8 +35,6 @@ from coterie.host import descriptors
 from coterie.host.clock import monotonic, wall_ms
 from coterie.net.http import HttpServer, HttpSettings
 from coterie.net.limits import (
-    BUFFERS,
-    UNSENT,
     Buffers,
     Limits,
 )
@@ -87,7 +85,7 @@ class GatewaySettings:
         keepalives_max: keepalives and releases in progress, which have their own limit.
         waits_max: requests in progress that may wait, for example for a lock.
         connections_max: open connections; fewer if the process may not open enough files.
-        memory_max: the memory limit of the process in bytes. With access control, all limits together fit into it.
+        memory_max: the memory limit of the process in bytes. Each limit is at most a part of it.
         request_timeout_ms: timeout of a command, in addition to its own wait.
         queue_timeout_ms: a request that has waited longer for its turn is refused, unless it is urgent.
         head_timeout_ms: timeout of the first request head of a connection.
@@ -131,9 +129,7 @@ class GatewaySettings:
 
     def fitted(self, limit: int, size: int, part: int) -> int:
         """Return a limit for items of this size, so that they need at most `memory_max / part`."""
-        if not self.principals.is_on:
-            return limit
-        return max(min(limit, self.memory_max // part // size), 1)
+        return min(limit, max(self.memory_max // part // size, 1))
 
 
 class Gateway:
@@ -334,8 +330,8 @@ def _connection_limits(
         idle_timeout_s=settings.idle_timeout_ms / 1000,
         clock=clock,
         has_principals=is_on,
-        received=Buffers(settings.fitted(_POOL_BYTES_MAX, 1, 8)) if is_on else BUFFERS,
-        unsent=Buffers(settings.fitted(_POOL_BYTES_MAX, 1, 16)) if is_on else UNSENT,
+        received=Buffers(settings.fitted(_POOL_BYTES_MAX, 1, 8)),
+        unsent=Buffers(settings.fitted(_POOL_BYTES_MAX, 1, 16)),
     )
 
 

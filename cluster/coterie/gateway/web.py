@@ -32,6 +32,7 @@ _DEFERRED_BYTES: Final = 16 * 1024
 """Larger request bodies, such as batches, may take milliseconds to parse."""
 
 _BACKUP: Final = "application/octet-stream"
+_BACKUP_AGAIN_S: Final = 0.05
 _FORM: Final = "application/x-www-form-urlencoded"
 _CODES: Final = {
     HTTPStatus.BAD_REQUEST: "bad_request",
@@ -259,7 +260,9 @@ class BackupExchange(Exchange, eq=False):
             if self.client.head.method == "HEAD":
                 await self.client.begin_stream(_BACKUP)
             else:
-                await self._send_backup(self.context.node.backup())
+                while (backup := self.context.node.backup()) is None:  # noqa: ASYNC110
+                    await asyncio.sleep(_BACKUP_AGAIN_S)
+                await self._send_backup(backup)
         except (BackupInvalid, ConnectionError) as error:
             _log.warning("backup incomplete", reason=str(error))
             self.force_close()
@@ -273,6 +276,7 @@ class BackupExchange(Exchange, eq=False):
             stream = await self.client.begin_stream(_BACKUP)
             while data := await _read_backup(backup, loop):
                 await stream.write(data)
+                await asyncio.sleep(0)  # Neither a file nor a fast client makes this loop wait.
             backup.on_sent()
         finally:
             try:

@@ -35,16 +35,26 @@ def available_bytes(root: Path = Path("/")) -> int:
     return min(found)
 
 
-def used_bytes(needed: int) -> int:
-    """Return the memory that this process uses.
-
-    Python does not return all memory after objects are deleted, but uses it for new ones, so the resident
-    memory alone could be too large for ever.
+class ResidentMemory:
+    """Measures the resident memory, and returns freed memory to the system when there may be much of it.
 
     Args:
-        needed: maximum that the present objects can need.
+        surplus_max: growth of the uncounted memory, in bytes, that causes this.
     """
-    return min(resident_bytes(), needed)
+
+    def __init__(self, surplus_max: int) -> None:
+        self._surplus_max = surplus_max
+        self._least_surplus = resident_bytes()
+
+    def measure(self, counted_bytes: int) -> int:
+        """Return the resident bytes, given those that the state and the log need."""
+        resident = resident_bytes()
+        if resident - counted_bytes > self._least_surplus + self._surplus_max:
+            release_freed()
+            resident = resident_bytes()
+            self._least_surplus = resident - counted_bytes
+        self._least_surplus = min(self._least_surplus, resident - counted_bytes)
+        return resident
 
 
 def release_freed() -> None:

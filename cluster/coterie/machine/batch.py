@@ -56,7 +56,7 @@ class Batches:
         core.budget.spend(ACTION // 2 * command.size)
         if refusal := self._unfit(command) or self._refused(command):
             return refusal
-        core.is_in_atomic_batch, core.limited = True, ""
+        core.is_in_atomic_batch, core.limited = True, None
         core.budget.spend(ACTION * len(command.commands))
         outcomes = tuple(map(execute_one, command.commands))
         core.is_in_atomic_batch, core.limited = False, core.principal

@@ -125,6 +125,8 @@ class _KeyRecord(Record):
     position: int
     outcome: _StoredOutcome
     number: int
+    timeout_ms: int = 0
+    dropped: str = ""
 
 
 class _ReceiversRecord(Record):
@@ -406,6 +408,8 @@ def load(core: Core, rows: Iterable[list[Any]], newest: int) -> tuple[Head, list
         raise ValueError(
             f"invalid snapshot: a record refers to {error}, which is missing"
         ) from None
+    except ZeroDivisionError as error:
+        raise ValueError("invalid snapshot: a record has an interval of 0") from error
     except TypeError as error:
         # Timers and queues compare their objects if the numbers that order them are equal.
         raise ValueError(f"invalid snapshot: a record is repeated: {error}") from error

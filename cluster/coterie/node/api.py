@@ -139,8 +139,8 @@ class NodeApi(Protocol):
     def change_members(self, request: MembersRequest, on_reply: OnReply) -> None:
         """Add, remove, promote, demote, replace or move a node; reply when the change is committed."""
 
-    def backup(self) -> BackupStream:
-        """Start a backup of the local state.
+    def backup(self) -> BackupStream | None:
+        """Start a backup of the local state; None if it must wait for a snapshot. Call this again soon then.
 
         Raises:
             Overloaded: another one is in progress, or there are too many files or processes.

@@ -1,17 +1,25 @@
-"""Refuse new data before the memory or the disk of a voter is full, and size the memory that principals share."""
+"""Size the pool for the state, and refuse new data before the memory or the disk of a voter is full.
+
+`memory_max` is divided between the process, its log, its requests, its events, and the pool. Counted bytes decide
+about refusals (`machine/kernel/accounts.py`), because resident memory often stays high after a deletion. That is only
+the last guard: the real limit is twice `memory_max`, and must leave room for the child that writes a snapshot.
+"""
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from operator import attrgetter
 from typing import NamedTuple
 
-from coterie.api.rooms import SetRoom
-from coterie.api.schema.base import DATA_MEMORY_MAX, Command
-from coterie.errors import DiskFull, MemoryFull, MemoryShareExceeded
+from coterie.api.batch import Batch
+from coterie.api.schema.base import DATA_DISK_SHARE, OBJECT_DISK_SHARE, Command, MemoryShareUsed
+from coterie.errors import DiskFull, MemoryFull, MemoryShareExceeded, Overloaded
+from coterie.machine.kernel.accounts import UNSHARED, NoRoom
 from coterie.machine.machine import Machine
+from coterie.node import memory_use
+from coterie.node.settings import NodeSettings
 from coterie.replication.engine import Engine
-from coterie.shares import EVERYBODY, ROOT
 from coterie.storage import identity
 from coterie.storage.disk import OsDisk
 from coterie.storage.snapshots import JOURNAL_ROOM_BYTES
@@ -19,23 +27,38 @@ from coterie.wire.frames import Storage
 
 logger = logging.getLogger(__name__)
 
+MEMORY_MIN = 128 << 20
+"""The smallest `memory_max`. Its pool has room for about 20,000 small jobs."""
+
 PROCESS_BYTES = 64 << 20
-"""Memory of a node without state and log, under load."""
+"""Memory of a node without state, log and clients."""
 
-_BUFFER_BYTES = 48 << 20
-"""Memory for large requests in progress, for events, and for the history of grants."""
+LOG_PART = 8
+_BUFFERS_PART = 8
+"""The parts of `memory_max` for the log at most, and for connections, requests, events and the history of grants."""
 
-# The buffers of a flood count in no account, so they can fill the memory although the pool has room. A principal
-# that stores less than this can then still add data, up to a larger share of the memory limit.
-_LITTLE_BYTES = 512 << 10
-_LITTLE_MEMORY_MAX = 0.85
+_CHILD_BYTES = 32 << 20
+"""Memory of the child that writes a snapshot, beside its copy of the state."""
+
+_RESIDENT_MAX = 1.9
+"""The last guard, as a multiple of `memory_max`: for the resident memory and that child together."""
+
+
+def pool_of(memory_max: int, snapshot_bytes: int) -> int:
+    """Return the bytes that a node has for the state, given these settings; 0 if there is no limit."""
+    log_bytes = min(snapshot_bytes, memory_max // LOG_PART)
+    return memory_max and memory_max - PROCESS_BYTES - log_bytes - memory_max // _BUFFERS_PART
+
+
+def _is_long(log_bytes: int, memory_max: int) -> bool:
+    return 0 < 2 * memory_max // LOG_PART <= log_bytes
 
 
 class Report(NamedTuple):
     """The latest status of a node.
 
     Attributes:
-        memory: used share of its memory limit.
+        memory: its resident memory, as a share of `memory_max`.
         has_state: it had already received the state, so the numbers include it.
         memory_max: its memory limit in bytes; 0 if unknown.
     """
@@ -44,124 +67,154 @@ class Report(NamedTuple):
     disk: Storage | None
     has_state: bool = True
     memory_max: int = 0
+    is_ready: bool = True
+
+    @property
+    def has_long_log(self) -> bool:
+        """Whether its log has twice its part of the memory, and a snapshot will soon compact it."""
+        disk = self.disk
+        if disk is None or disk.snapshot_error or disk.missing_file or not self.is_ready:
+            return False
+        return _is_long(disk.log_bytes, self.memory_max)
 
 
-class _Use(NamedTuple):
-    """The share of a node's memory limit that is used, or of its free disk space that is needed."""
+class _Shortage(NamedTuple):
+    """A node that has too little memory or disk space for new data.
+
+    Attributes:
+        share: it refuses the commands whose `disk_share_max` is below this. A lack of memory refuses only data.
+    """
 
     share: float
     node: str
-    resource: str
-
-    @property
-    def advice(self) -> str:
-        hint = "delete jobs or other objects, or give it"
-        if self.resource == "memory":
-            return f"node {self.node} uses {self.share:.0%} of its memory_max; {hint} more memory"
-        return (
-            f"node {self.node} needs its free disk space for the log and the next snapshot; {hint} a "
-            "larger disk"
-        )
-
-
-_NO_USE = _Use(0.0, "", "memory")
+    error: type[MemoryFull | DiskFull]
+    advice: str
 
 
 class Capacity:
-    """The fullest memory or disk of all voters. Learners do not count: the cluster works without them.
+    """The smallest memory and disk of all voters. Learners do not count: the cluster works without them.
 
     Args:
-        snapshot_bytes, segment_bytes: the settings.
+        machine: returns the current state.
 
     Attributes:
         promotable: nodes that would not make the cluster refuse new data if they became voters.
-        pool: bytes that principals share; 0 if no voter reports a limit. See `machine/kernel/accounts.py`.
+        pool: bytes for the state; 0 if no voter has a limit.
     """
 
-    def __init__(self, snapshot_bytes: int, segment_bytes: int) -> None:
+    def __init__(self, settings: NodeSettings, machine: Callable[[], Machine]) -> None:
+        self._settings = settings
+        self._machine = machine
+        self._snapshot_bytes = settings.engine.snapshot_bytes
         # The log grows until the next snapshot, and only whole segments are removed from the disk.
-        self._log_bytes = snapshot_bytes + segment_bytes
-        self._reserved_bytes = snapshot_bytes + PROCESS_BYTES + _BUFFER_BYTES
-        self._pool_used = 0
-        self.pool = 0
-        self._fullest = _NO_USE
+        self._log_bytes = self._snapshot_bytes + settings.segment_bytes
+        self._shortage: _Shortage | None = None
+        # Texts of refusals since the last update, with and without tubes. Finding the largest can take 10 ms.
+        self._details: dict[bool, str] = {}
+        self._was_full = False
+        self._smallest = "all nodes"
+        self._long_logs: list[str] = []
+        self.pool = pool_of(settings.memory_max, self._snapshot_bytes)
         self.promotable: set[str] = set()
 
-    def check(self, command: Command, principal: str, machine: Machine) -> None:
+    def check(self, command: Command, principal: str) -> None:
         """Raise MemoryFull or DiskFull if there is not enough space for a command of a principal."""
-        share, _, resource = self._fullest
-        accounts = machine.core.accounts
-        if share <= command.memory_max or (
-            share <= _LITTLE_MEMORY_MAX
-            and resource == "memory"
-            and principal not in {EVERYBODY, ROOT}
-            and accounts.of(principal).total < _LITTLE_BYTES
+        if not command.adds:
+            return
+        accounts, shortage = self._machine().core.accounts, self._shortage
+        # Programs must still be able to declare their objects again, and operators to pause a room.
+        if (
+            shortage
+            and shortage.share > command.disk_share_max
+            and (type(command) is Batch or accounts.grows(command, principal))
         ):
-            if (
-                principal
-                and command.adds
-                and (refusal := accounts.refusal(principal, command, self.pool))
-            ):
-                raise MemoryShareExceeded(refusal.detail())
-            return
-        # An operator must still be able to pause a room, or to lower its rate.
-        if type(command) is SetRoom and not accounts.grows(command, principal):
-            return
-        raise (MemoryFull if resource == "memory" else DiskFull)(self._fullest.advice)
+            raise shortage.error(shortage.advice)
+        # The state machine checks again. This check only keeps refused data out of the log.
+        may_be_refused = not accounts.has_ample_room(principal, self.pool)
+        if may_be_refused and (refusal := accounts.refusal(principal, command, self.pool)):
+            raise self.error_of(refusal, principal)
+
+    def check_log(self, engine: Engine) -> None:
+        """Raise Overloaded if a log has no room for a large command. Data that passes through counts in no account."""
+        nodes, settings = self._long_logs, self._settings
+        # A log can grow by its whole part between two reports. All logs grow alike, so this one stands for them.
+        if engine.has_copy() and _is_long(engine.journal.size_bytes, settings.memory_max):
+            nodes = [settings.node]
+        if nodes:
+            raise Overloaded(
+                f"the log of node {nodes[0]} is full until its snapshot is complete; "
+                "try again in a second, or raise memory_max"
+            )
+
+    def error_of(self, refusal: NoRoom, principal: str) -> MemoryFull:
+        """Return the error for a client. It names tubes only to clients that may read them all."""
+        if type(refusal) is MemoryShareUsed:
+            return MemoryShareExceeded(refusal.detail())
+        names_tubes = principal in UNSHARED
+        if names_tubes not in self._details:
+            self._details[names_tubes] = self._describe(names_tubes=names_tubes)
+        return MemoryFull(self._details[names_tubes])
 
     @property
     def why_full(self) -> str | None:
         """Why new data is refused, and what to do; None if it is accepted."""
-        return self._fullest.advice if self._fullest.share > DATA_MEMORY_MAX else None
+        if self._shortage:
+            return self._shortage.advice
+        if memory_use.is_full(self._machine().core.accounts.object_bytes, self.pool):
+            return self._describe(names_tubes=False)
+        return None
 
-    def update(
-        self,
-        reports: Mapping[str, Report],
-        voters: Collection[str],
-        state_bytes: int,
-        pool_used: int,
-    ) -> None:
-        """Use the latest reports of the nodes.
-
-        Args:
-            state_bytes: maximum size of the state.
-            pool_used: bytes of the pool that are in use.
-        """
-        # The reports of peers are older, and may not include the latest growth.
-        measured, self._pool_used = min(self._pool_used, pool_used), pool_used
-        known = (report for node, report in reports.items() if node in voters and report.memory_max)
-        self.pool = min((self._pool_of(report, measured) for report in known), default=0)
-        uses = list(self._uses(reports, state_bytes))
-        was_full = self._fullest.share > DATA_MEMORY_MAX
-        self._fullest = max((use for use in uses if use.node in voters), default=_NO_USE)
-        is_full = self._fullest.share > DATA_MEMORY_MAX
+    def update(self, reports: Mapping[str, Report], voters: Collection[str]) -> None:
+        """Use the latest reports of the nodes."""
+        machine = self._machine()
+        pools = {
+            node: pool_of(one.memory_max, self._snapshot_bytes) for node, one in reports.items()
+        }
+        self.pool = min(filter(None, map(pools.get, voters)), default=self.pool)
+        smallest = [node for node in voters if pools.get(node, self.pool) == self.pool]
+        self._smallest = "all nodes" if len(smallest) == len(voters) else ", ".join(smallest)
+        self._details.clear()
+        self._long_logs = [
+            node for node in voters if node in reports and reports[node].has_long_log
+        ]
+        shortages = [*self._shortages(reports, machine.bytes_max)]
+        self._shortage = max(
+            (one for one in shortages if one.node in voters), key=attrgetter("share"), default=None
+        )
+        why_full, used = self.why_full, machine.core.accounts.object_bytes
         self.promotable = {node for node, report in reports.items() if report.has_state}
         # If the cluster is full anyway, a lost voter must still be replaced.
-        if not is_full:
-            self.promotable -= {use.node for use in uses if use.share > DATA_MEMORY_MAX}
-        if is_full and not was_full:
-            share, node, resource = self._fullest
-            fields = {"full_node": node, "share": round(share, 2)}
-            logger.warning("%s nearly full: refusing new data", resource, extra=fields)
-        elif was_full and not is_full:
+        if not why_full:
+            self.promotable -= {one.node for one in shortages}
+            self.promotable -= {node for node in pools if memory_use.is_full(used, pools[node])}
+        if why_full and not self._was_full:
+            logger.warning("refusing new data", extra={"reason": why_full})
+        elif self._was_full and not why_full:
             logger.warning("space available again: accepting new data")
+        self._was_full = bool(why_full)
 
-    def _pool_of(self, report: Report, used: int) -> int:
-        """Return how large the pool can be before a node refuses data, given its use at the time of the report."""
-        most = int(DATA_MEMORY_MAX * report.memory_max)
-        free = most - int(report.memory * report.memory_max)
-        # The process, its buffers and the log can grow faster than they are measured.
-        planned = max(most - self._reserved_bytes, most // 4)
-        return min(planned, max(used + free, self._pool_used + 2 * _LITTLE_BYTES))
+    def _describe(self, *, names_tubes: bool) -> str:
+        text = memory_use.why_full(self._machine(), self.pool, names_tubes=names_tubes)
+        return f"{text}, or raise memory_max on {self._smallest}"
 
-    def _uses(self, reports: Mapping[str, Report], state_bytes: int) -> Iterator[_Use]:
-        for node, (memory, disk, _, _) in reports.items():
-            yield _Use(memory, node, "memory")
+    def _shortages(self, reports: Mapping[str, Report], state_bytes: int) -> Iterator[_Shortage]:
+        for node, (memory, disk, _, memory_max, _) in reports.items():
+            if memory_max and memory + (state_bytes + _CHILD_BYTES) / memory_max > _RESIDENT_MAX:
+                advice = (
+                    f"node {node} uses {memory:.0%} of its memory_max, which leaves no room for a snapshot; "
+                    "restart it, delete jobs or other objects, or give it more memory"
+                )
+                yield _Shortage(OBJECT_DISK_SHARE, node, MemoryFull, advice)
             if disk is not None:
                 # The files shrink only with the next snapshot, but deletions must count immediately.
                 snapshot_bytes = min(state_bytes, (disk.snapshot_bytes or 0) + disk.log_bytes)
                 needed = snapshot_bytes + self._log_bytes + JOURNAL_ROOM_BYTES
-                yield _Use(needed / max(disk.disk_free_bytes, 1), node, "disk")
+                if (share := needed / max(disk.disk_free_bytes, 1)) > DATA_DISK_SHARE:
+                    advice = (
+                        f"node {node} needs its free disk space for the log and the next snapshot; "
+                        "delete jobs or other objects, or give it a larger disk"
+                    )
+                    yield _Shortage(share, node, DiskFull, advice)
 
 
 def measure_storage(engine: Engine, disk: OsDisk) -> Storage | None:

@@ -57,7 +57,7 @@ class Driver:
         listen: (host, port) or a bound socket for connections from peers.
         connect_to: see `PeerTransport`.
         secrets: see `Admission`.
-        memory, storage: see `Node`.
+        on_loading, memory, storage: see `Node`.
         on_fatal: called once with the exception that ended a round. It must stop the process, or at
             least this node.
     """
@@ -74,9 +74,10 @@ class Driver:
         on_fatal: Callable[[BaseException], None],
         rng: random.Random,
         connect_to: Mapping[str, str] | None = None,
+        on_loading: Callable[[float], None] = lambda share: None,
         ssl_server: ssl.SSLContext | None = None,
         ssl_client: ssl.SSLContext | None = None,
-        memory: Callable[[int], float] = lambda size: 0.0,
+        memory: Callable[[], float] = lambda: 0.0,
         storage: Callable[[Engine], Storage | None] = lambda engine: None,
     ) -> None:
         self._on_fatal = on_fatal
@@ -89,6 +90,8 @@ class Driver:
         self._syncing: asyncio.Future[float] | None = None
         self._is_stopped = True
         self._is_closed = False
+        # Also for the children that write snapshots: each of them would spend most of its time on this.
+        snapshot.prepare_threads()
         admission = Admission(identity, secrets)
         self.transport = PeerTransport(
             admission=admission,
@@ -111,6 +114,7 @@ class Driver:
             send=self.transport.send,
             dumper=dumper,
             background=_in_thread,
+            on_loading=on_loading,
             push=self.transport.flush,
             wake=self.wake,
             follow=self.transport.follow,
@@ -293,6 +297,5 @@ class Driver:
 
 def _in_thread(work: Callable[[], Any]) -> Future[Any]:
     """Load a snapshot or a backup in a thread."""
-    snapshot.prepare_threads()
     converting.prepare(BackupInfo, Members)
     return in_thread(work)

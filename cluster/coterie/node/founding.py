@@ -26,6 +26,7 @@ from coterie.node.settings import NodeSettings
 from coterie.peers.admission import Admission
 from coterie.replication.engine import Engine, FirstState
 from coterie.storage.background import Background
+from coterie.storage.disk import Disk
 from coterie.storage.snapshots import SnapshotRefused
 from coterie.wire.frames import FoundingRequest, FoundingResponse
 from coterie.wire.members import Member, Members
@@ -69,6 +70,7 @@ class Founding:
         admission: Admission,
         send: Send,
         background: Background,
+        disk: Disk,
         wall_ms: Callable[[], int],
         request_ids: Iterator[int],
         now: float,
@@ -79,6 +81,7 @@ class Founding:
         self._admission = admission
         self._send = send
         self._background = background
+        self._disk = disk
         self._wall_ms = wall_ms
         self._request_ids = request_ids
         self._listens_until = now + settings.listen_first
@@ -115,7 +118,7 @@ class Founding:
         if (objection := self._objection(now)) is not None:
             raise objection
         if offset == 0 and name != self._upload.name:
-            self._upload, self._prepared = Upload(name), None
+            self._upload, self._prepared = Upload(name, self._disk.temporary()), None
         self._upload.append(name, offset, data)
 
     def init(self, restore: RestoreOptions | None, on_reply: OnReply, now: float) -> None:

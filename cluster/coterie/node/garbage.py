@@ -13,6 +13,7 @@ from collections.abc import Iterator
 
 from sortedcontainers import SortedList
 
+from coterie.host.memory import release_freed, resident_bytes
 from coterie.machine.machine import Machine
 
 _BLOCKS_PER_OBJECT = 20
@@ -23,10 +24,11 @@ _FREED_PER_STEP = 2_000
 
 
 class Collector:
-    """Examines young objects often, and all objects only if the state does not explain their number."""
+    """Examines young objects often, and all objects only if the state does not explain their number or size."""
 
     def __init__(self) -> None:
         self._unexplained = sys.getallocatedblocks()
+        self._least_resident = 0
 
     def take_over(self) -> None:
         """Stop the full collections of this process. Call this before the state is loaded."""
@@ -51,6 +53,18 @@ class Collector:
         if sys.getallocatedblocks() - explained > self._unexplained + _GARBAGE_BLOCKS:
             gc.collect()
             self._unexplained = max(self._unexplained, sys.getallocatedblocks() - explained)
+
+    def collect_large(self, memory_max: int) -> None:
+        """Examine all objects if the process has grown beyond its limit. Call this about once a second.
+
+        Few blocks can be much garbage: the traceback of a refused request refers to its body.
+        """
+        resident = resident_bytes()
+        self._least_resident = min(self._least_resident, resident)
+        if resident > max(memory_max, self._least_resident + memory_max // 8):
+            gc.collect()
+            release_freed()
+            self._least_resident = resident_bytes()
 
 
 def dismantle(machine: Machine) -> Iterator[bool]:

@@ -10,7 +10,7 @@ from dataclasses import replace
 from coterie import errors
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command
-from coterie.node.capacity import PROCESS_BYTES, Capacity, Report
+from coterie.node.capacity import Capacity, Report
 from coterie.node.clock import WallClock
 from coterie.node.founding import Founding
 from coterie.node.leadership import Leadership
@@ -30,6 +30,8 @@ _STARTING = "this node has not applied the first entries of its cluster yet"
 
 # A node that lacks more entries is not ready.
 _LAG_MAX = 10_000
+
+_PROGRESS_EVERY_S = 2.0
 
 
 class Health:
@@ -59,7 +61,7 @@ class Health:
         capacity: Capacity,
         wall_clock: WallClock,
         clock: Callable[[], float],
-        memory: Callable[[int], float],
+        memory: Callable[[], float],
         storage: Callable[[Engine], Storage | None],
     ) -> None:
         self.round_at = clock()
@@ -67,6 +69,7 @@ class Health:
         self.expired_certificates: tuple[str, ...] = ()
         self.problems: tuple[str, ...] = ()
         self._was_ready = False
+        self._progress_at = self.round_at + _PROGRESS_EVERY_S
         self._settings = settings
         self._engine = engine
         self._admission = admission
@@ -99,7 +102,7 @@ class Health:
         if (machine := replica.machine).level < replica.first_level:
             raise errors.NotReady(_STARTING)
         try:
-            self._capacity.check(command, principal, machine)
+            self._capacity.check(command, principal)
         except (errors.MemoryFull, errors.DiskFull):
             # A repeat needs no space, and the first request may have used the last of it.
             first = None if key is None else machine.requests.find_key(key, machine.index)
@@ -124,6 +127,12 @@ class Health:
                 logger.error("this node has a problem", extra={"reason": problem})
         if before and not self.problems:
             logger.info("this node has no problems any more")
+
+    def log_progress(self, now: float) -> None:
+        """Log the progress of a long replay. It advances only while there is a leader."""
+        if now >= self._progress_at and self._is_replaying() and self._engine.leader is not None:
+            self._progress_at = now + _PROGRESS_EVERY_S
+            logger.info("replaying the log", extra={"entries_left": self._engine.backlog()})
 
     def has_readiness_changed(self, now: float) -> bool:
         """Return whether the last status for the peers is out of date in this respect."""
@@ -190,6 +199,7 @@ class Health:
             level=self._replica.machine.level,
             cluster_id=None if engine.members is None else engine.members.cluster_id,
             memory=self._memory,
+            pool=self._capacity.pool,
             why_full=self._capacity.why_full,
             voters=() if members is None else members.voters,
             uncommitted_voters=latest.voters if latest and members and latest != members else (),
@@ -219,23 +229,23 @@ class Health:
 
     def measure(self, now: float) -> None:
         """Measure memory, disk and round trips, and combine them with the reports of the peers."""
-        engine, state_bytes = self._engine, self._replica.machine.bytes_max
+        engine = self._engine
         was_whole, self._storage = self.missing_file is None, self._measure_storage(engine)
         if was_whole and self.missing_file is not None:
             logger.critical(
                 "data files were deleted or replaced: run coterie backup now, and do not restart this node before",
                 extra={"file": self.missing_file},
             )
-        self._memory = self._measure_memory(state_bytes + engine.journal.size_bytes + PROCESS_BYTES)
+        # A second state takes the room of a snapshot's child, so the last guard must not count it again.
+        if not engine.is_decoding and not self._replica.has_replaced_state:
+            self._memory = self._measure_memory()
         reports = self._peers.reports(now, engine.members_index)
         reports[self._settings.node] = Report(
             self._memory, self._storage, True, self._settings.memory_max
         )
         voters = engine.members.voters if engine.members else ()
         self._measured_round_trip_ms = self._peers.longest_round_trip_ms(voters)
-        self._capacity.update(
-            reports, voters, state_bytes, self._replica.machine.core.accounts.pool_used
-        )
+        self._capacity.update(reports, voters)
         if self._leadership.term.clock:
             self._note_commit(now, engine.applied_index)
 
@@ -281,6 +291,7 @@ class Health:
             echoes_ms=self._peers.echoes_ms(now),
             leader_priority=settings.leader_priority,
             why_not_ready=why and _as_text(why),
+            is_replaying=self._is_replaying(),
             problems=self.problems,
         )
 
@@ -304,6 +315,12 @@ class Health:
         """Return whether no round has begun for so long that a leader would have stepped down."""
         return now - self.round_at >= self._settings.engine.check_quorum
 
+    def _is_replaying(self) -> bool:
+        """Return whether the node has entries to apply, and has not been up to date since its start."""
+        engine = self._engine
+        is_starting = self._last_current_at() == -math.inf and not engine.is_settled_leader
+        return is_starting and engine.backlog() > 0
+
     def _why_not_ready(self, now: float) -> str | None:
         engine = self._engine
         if self.is_draining:
@@ -320,6 +337,8 @@ class Health:
             return self._why_not_a_member(now)
         if engine.leader is None:
             return "no leader"
+        if self._is_replaying():
+            return f"replaying its log: {engine.backlog()} entries left"
         if engine.is_leader and not engine.is_settled_leader:
             return "leader, but earlier commits are not confirmed yet"
         lag = max(engine.commit_index, self._reported[1]) - engine.applied_index

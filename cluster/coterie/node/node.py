@@ -16,6 +16,7 @@ from typing import Any
 from coterie import errors
 from coterie.api.schema.base import Command
 from coterie.machine.machine import Machine
+from coterie.node.backups import Backups
 from coterie.node.capacity import Capacity
 from coterie.node.clock import WallClock
 from coterie.node.founding import Founding
@@ -68,9 +69,10 @@ class Node:
             because a disk sync follows.
         dumper: creates the writer for this node's snapshots.
         background: runs the decoding of received snapshots.
+        on_loading: called here with the share of its own snapshot that the node has loaded.
         wake: called if a round should follow soon.
         follow: called with the addresses to dial, whenever the connections must be checked again.
-        memory: returns the used share of the memory limit, given the maximum that it can need.
+        memory: returns the resident memory, as a share of `memory_max`.
         storage: returns the use of the disk.
     Raises:
         JournalCorrupt, SnapshotCorrupt, EngineFault: the data folder is damaged; the message
@@ -89,10 +91,11 @@ class Node:
         send: Callable[[str, bytes], object],
         dumper: Callable[[SnapshotStore], Dumper],
         background: Background = inline,
+        on_loading: Callable[[float], None] = lambda share: None,
         push: Callable[[], None] = lambda: None,
         wake: Callable[[], None] = lambda: None,
         follow: Callable[[Addresses], None] = lambda addresses: None,
-        memory: Callable[[int], float] = lambda size: 0.0,
+        memory: Callable[[], float] = lambda: 0.0,
         storage: Callable[[Engine], Storage | None] = lambda engine: None,
     ) -> None:
         self.settings = settings
@@ -131,7 +134,7 @@ class Node:
             counters=counters,
             clock=clock,
         )
-        snapshots = SnapshotStore(disk)
+        snapshots = SnapshotStore(disk, on_loading)
         self.engine = engine = Engine(
             node=settings.node,
             identity=identity.unique,
@@ -147,8 +150,9 @@ class Node:
         identity.begin(positions.position_at(engine, engine.last_index))
         admission.committed = positions.last_committed(engine)
         admission.sample_at = lambda index: positions.sample_at(engine, index)
-        self._capacity = capacity = Capacity(settings.engine.snapshot_bytes, settings.segment_bytes)
+        self._capacity = capacity = Capacity(settings, lambda: replica.machine)
         self._peers = peers = Peers(settings.peers, fresh_for=settings.unreachable_after)
+        engine.has_replayed = lambda peer: peers.has_replayed(peer, clock())
         self.leadership = Leadership(settings, engine=engine, counters=counters, now=now)
         self._reads = Reads(
             engine,
@@ -172,6 +176,7 @@ class Node:
             engine=engine,
             replica=replica,
             leadership=self.leadership,
+            capacity=capacity,
             can_propose=self._proposer.can_propose,
             reads=self._reads,
             counters=counters,
@@ -183,6 +188,14 @@ class Node:
         replica.on_compared = self._follow_digests
         self._scheduler = SlotProposer(replica, requests, wall_clock=self.wall_clock, clock=clock)
         self._upgrades = Upgrades(settings, replica=replica, requests=requests, admission=admission)
+        self._backups = Backups(
+            settings,
+            engine=engine,
+            replica=replica,
+            disk=disk,
+            cluster=identity.cluster,
+            wall_ms=wall_ms,
+        )
         self._transfers = Transfers(
             settings,
             engine=engine,
@@ -210,6 +223,7 @@ class Node:
             admission=admission,
             send=send_message,
             background=background,
+            disk=disk,
             wall_ms=wall_ms,
             request_ids=request_ids,
             now=now,
@@ -353,9 +367,8 @@ class Node:
         self._members.request(request, on_reply, self._sweep_at, timeout_ms)
         self._wake()
 
-    def backup(self) -> BackupStream:
-        term = self.engine.term_at(self.machine.index) or self.engine.term
-        return self.replica.backup(term=term, wall_ms=self._wall_ms())
+    def backup(self) -> BackupStream | None:
+        return self._backups.start(self._clock())
 
     def transfer(self, to: str | None, on_reply: OnReply) -> None:
         self._transfers.request(to, on_reply)
@@ -438,7 +451,9 @@ class Node:
         now = self.health.round_at = self._clock()
         self._proposer.begin_round(now)
         self.counters.rounds += 1
-        replica.free_replaced_state()
+        if replica.has_replaced_state:
+            replica.free_replaced_state()
+            self._wake()  # Snapshots and backups wait for this.
         inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
         for sender, frame in inbox:
             self._on_frame(sender, frame, now)
@@ -535,6 +550,8 @@ class Node:
         self._members.step(now)
         self._founding.step(now)
         self._transfers.sweep(now)
+        self._backups.sweep(now)
+        self.engine.is_snapshot_due = self.replica.is_snapshot_due()
         if self.health.has_readiness_changed(now):
             self._status_at = now
 
@@ -545,6 +562,7 @@ class Node:
         self._status_at = now + self.settings.status_every
         self.health.measure(now)
         self._transfers.choose_leader(now)
+        self.health.log_progress(now)
         admission.committed = max(admission.committed, positions.last_committed(engine))
         position = positions.position_at(engine, engine.commit_index)
         admission.note(self.identity.unique, self.identity.start, position)

@@ -105,7 +105,8 @@ def round_trip_problems(nodes: Sequence[RoundTrips]) -> dict[str, str]:
 class ClusterStatus:
     """The state of the cluster as known to this node.
 
-    memory: used share of the memory limit of this node.
+    memory: resident memory of this node, as a share of its `memory_max`.
+    pool: bytes for the state; 0 if there is no limit.
     why_full: why this node refuses new data.
     voters: the members that count in majorities, also if they are lost.
     uncommitted_voters: the voters after a change of the members that is not committed; else empty.
@@ -127,6 +128,7 @@ class ClusterStatus:
     level: int = 1
     cluster_id: str | None = None
     memory: float = 0.0
+    pool: int = 0
     why_full: str | None = None
     voters: tuple[str, ...] = ()
     uncommitted_voters: tuple[str, ...] = ()
@@ -248,6 +250,15 @@ class Peers:
             and now - received.status_at < 2 * self._fresh_for
         }
 
+    def replaying(self, now: float) -> set[str]:
+        """Return the peers that report that they replay their logs."""
+        return {peer for peer, status in self.current(now).items() if status.is_replaying}
+
+    def has_replayed(self, peer: str, now: float) -> bool:
+        """Return whether a peer reports that it does not replay its log."""
+        status = self.current(now).get(peer)
+        return status is not None and not status.is_replaying
+
     def reports(self, now: float, members_index: int) -> dict[str, Report]:
         """Return the memory and disk of the peers that have reported recently.
 
@@ -260,6 +271,7 @@ class Peers:
                 status.storage,
                 status.applied_index >= members_index,
                 status.memory_max,
+                status.why_not_ready is None,
             )
             for peer, received in self._received.items()
             if (status := received.status) is not None

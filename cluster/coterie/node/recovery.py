@@ -9,20 +9,21 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import io
 import logging
+import weakref
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from coterie.api.access import DeleteToken
 from coterie.api.schema.base import Command
 from coterie.api.schema.levels import LEAST, LevelNotSupported
 from coterie.api.sessions import CloseSession
 from coterie.errors import Refused
-from coterie.host.memory import release_freed
 from coterie.machine import invariants
 from coterie.machine.kernel.entry import Group, LogEntry, LogRequest, Origin
 from coterie.machine.machine import Machine
@@ -82,26 +83,60 @@ class RestoreOptions:
     accept_broken_rules: bool = False
 
 
-class Upload:
-    """A backup that a client sends in pieces. It is kept in memory, like the state in it."""
+class _ChunkFile:
+    """The chunks of a state in a temporary file, which is closed with this object."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, file: BinaryIO) -> None:
+        self._file = file
+        self._sizes: list[int] = []
+        weakref.finalize(self, file.close)
+
+    def __iter__(self) -> Iterator[bytes]:
+        self._file.seek(0)
+        return map(self._file.read, self._sizes)
+
+    def extend(self, chunks: Iterable[bytes]) -> None:
+        """Add chunks; raise Refused if they do not fit."""
+        try:
+            self._file.seek(0, io.SEEK_END)
+            for chunk in chunks:
+                self._sizes.append(self._file.write(chunk))
+            self._file.flush()
+        except OSError as error:
+            with contextlib.suppress(OSError):
+                self._file.close()
+            raise _invalid(
+                f"cannot store the backup: {error.strerror}; give this node a larger disk"
+            ) from None
+
+    def clear(self) -> None:
+        self._file.truncate(0)
+        self._sizes.clear()
+
+
+class Upload:
+    """A backup that a client sends in pieces. It is kept in a temporary file, or else in memory."""
+
+    def __init__(self, name: str, file: BinaryIO | None = None) -> None:
         self.name = name
         self._reader = BackupReader("the uploaded backup")
-        self._chunks: list[bytes] = []
+        self._chunks = _ChunkFile(file or io.BytesIO())
 
     def append(self, name: str, offset: int, data: bytes) -> None:
         """Add the next piece, or ignore a repeated one.
 
         Raises:
-            Refused: an earlier piece is missing, or this one is damaged.
+            Refused: an earlier piece is missing, or this one is damaged or does not fit.
         """
         self._check(name)
         if offset > self._reader.size:
             raise _invalid(f"offset: {offset}; expected {self._reader.size}, the bytes so far")
         try:
-            if offset == self._reader.size:
-                self._chunks += self._reader.feed(data)
+            if offset == self._reader.size and (chunks := self._reader.feed(data)):
+                self._chunks.extend(chunks)
+        except Refused:
+            self.name = ""
+            raise
         except BackupInvalid as error:
             raise _invalid(str(error)) from None
 
@@ -119,10 +154,11 @@ class Upload:
         except (BackupInvalid, LevelNotSupported, ValueError) as error:
             raise _invalid(str(error)) from None
 
-    def clear(self) -> None:
-        """Free the memory. Another restore needs a new upload."""
-        self.name, self._chunks = "", []
-        release_freed()
+    def take_file(self) -> _ChunkFile:
+        """Drop the backup, and return its empty file. Another restore needs a new upload."""
+        self.name = ""
+        self._chunks.clear()
+        return self._chunks
 
     def _check(self, name: str) -> None:
         if name != self.name:
@@ -174,14 +210,15 @@ def first_state(
     _check_rules(machine, is_accepted=options.accept_broken_rules)
     deleted = _tokens_to_delete(machine, options.keep_tokens)
     now_ms += _lead_ms(machine, info.wall_ms)
-    # A node has memory for two copies of the largest state, so each step frees the input of the one before.
-    upload.clear()
+    chunks = upload.take_file()
     try:
         renew(machine, now_ms=now_ms, above=options.above, deleted_tokens=deleted)
-        chunks = list(snapshot.encode(machine.dump()))
+        chunks.extend(snapshot.encode(machine.dump()))
         deque(dismantle(machine), maxlen=0)
         # Loaded again, so that this node begins exactly like the others.
         machine = Machine.load(snapshot.decode(chunks), newest)
+    except Refused:
+        raise
     except Exception as error:
         logger.exception("cannot restore the backup")
         raise _invalid(
@@ -404,6 +441,9 @@ class _UnchangedDisk:
             file.seek(offset)
             return file.read(size)
 
+    def open(self, name: str) -> BinaryIO:
+        return (self._folder / name).open("rb")
+
     def size(self, name: str) -> int:
         return (self._folder / name).stat().st_size
 
@@ -415,6 +455,7 @@ class _UnchangedDisk:
     ) -> _UnchangedFile:
         return _UnchangedFile(size)
 
+    def temporary(self, free_bytes_min: int = 0) -> None: ...
     def rename(self, old: str, new: str) -> None: ...
     def unlink(self, name: str) -> None: ...
     def sync_directory(self) -> None: ...

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain
 
-from coterie import errors
 from coterie.api.schema import levels
+from coterie.host.memory import release_freed
 from coterie.machine.kernel.entry import Origin, RequestOutcome
 from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.machine import Machine
@@ -17,8 +17,6 @@ from coterie.node.garbage import dismantle
 from coterie.node.replay import ReplayCheck
 from coterie.node.settings import Counters, NodeSettings
 from coterie.peers.admission import Admission
-from coterie.storage.backups import BackupInfo, BackupStream
-from coterie.storage.snapshots import DumpFailed
 from coterie.wire import batch, commands, snapshot
 from coterie.wire.cbor import WireError
 from coterie.wire.frames import Status
@@ -26,6 +24,12 @@ from coterie.wire.members import Members
 
 _FIRST_APPLIED = 2
 """Each node writes entry 1 itself, and does not apply it."""
+
+_STEPS_PER_ENTRY = 80
+"""The work to read and decode an entry, which its budget does not count."""
+
+_STATE_BYTES_PER_STEP = 100
+"""The snapshot of a larger state costs more, so it waits for more work."""
 
 
 class Replica:
@@ -42,6 +46,7 @@ class Replica:
         first_level: see `Members`.
         replays_to: the last entry that was in the log at the start.
         last_backup: see `Identity.backup`. The position decides which is the last, because a clock can be wrong.
+        is_backing_up: a backup has a copy of the state, or waits for its turn; set by `Backups`.
         on_entry: called with the position and the outcomes of each applied entry.
         on_compared: called after digests were compared, before clients get further outcomes.
         on_snapshot: called with the position of a snapshot that has replaced the state.
@@ -67,6 +72,7 @@ class Replica:
         self.replay = replay
         self.replays_to = 0
         self.last_backup = admission.identity.backup
+        self.is_backing_up = False
         self.on_entry: Callable[[int, Sequence[RequestOutcome]], None] = lambda index, outcomes: (
             None
         )
@@ -78,7 +84,7 @@ class Replica:
         self._clock = clock
         # Steps that free the states which snapshots have replaced.
         self._dismantling: Iterator[bool] | None = None
-        self._backup: BackupStream | None = None
+        self._snapshot_steps = 0
         admission.levels = levels.LEAST, settings.newest_level
 
     @property
@@ -90,6 +96,7 @@ class Replica:
         """Free a small part of such a state."""
         if self._dismantling is not None and not next(self._dismantling, False):
             self._dismantling = None
+            release_freed()
 
     def compare_with(self, peer: str, status: Status) -> None:
         """Compare the digests in the status of a peer, except those of an unchecked replay on either side."""
@@ -101,37 +108,10 @@ class Replica:
             if index >= first:
                 self.digests.receive(peer, index, digest, (self.machine.index, self.machine.digest))
 
-    def backup(self, *, term: int, wall_ms: int) -> BackupStream:
-        """Start a backup, whose header has this term and time.
-
-        The process copies the memory that changes meanwhile, so there is one at a time.
-
-        Raises:
-            Overloaded: another one is in progress, or there are too many files or processes.
-        """
-        if self._backup is not None and self._backup.is_running:
-            raise errors.Overloaded(
-                "another backup of this node is in progress; use another node, or wait"
-            )
-        info = BackupInfo(
-            cluster=self._admission.identity.cluster,
-            node=self._settings.node,
-            index=self.machine.index,
-            term=term,
-            last_token=self.machine.tokens.last,
-            level=self.machine.level,
-            wall_ms=wall_ms,
-            version=self._settings.version,
-        )
-
-        def on_sent() -> None:
-            self.last_backup = max(self.last_backup, (info.index, wall_ms))
-
-        try:
-            self._backup = BackupStream(info, self.dump, on_sent)
-        except DumpFailed as error:
-            raise errors.Overloaded(f"{error}; try again later") from error
-        return self._backup
+    def is_snapshot_due(self) -> bool:
+        """Return whether a restart would repeat so much work that a snapshot is worth its cost."""
+        excess = self._steps() - self._snapshot_steps - self._settings.snapshot_steps
+        return excess >= 0 and excess >= self.machine.bytes_max // _STATE_BYTES_PER_STEP
 
     # ---- called by the engine; see `Application`
 
@@ -142,6 +122,10 @@ class Replica:
     @property
     def newest_level(self) -> int:
         return self.machine.newest
+
+    @property
+    def has_copy(self) -> bool:
+        return self.is_backing_up or self.has_replaced_state
 
     def apply(self, index: int, payload: bytes) -> None:
         now = self._clock()
@@ -184,6 +168,9 @@ class Replica:
                 self.origin = Origin(identity.node, identity.boot)
         admission.on_change()
 
+    def on_dump(self) -> None:
+        self._snapshot_steps = self._steps()
+
     def dump(self) -> Iterable[bytes]:
         if self.digests.verdict:
             # After a restart, the last snapshot and the log may give the right state.
@@ -194,8 +181,9 @@ class Replica:
         return Machine.load(snapshot.decode(chunks), self._settings.newest_level)
 
     def load(self, index: int, machine: Machine) -> None:
-        self._dismantling = chain(self._dismantling or (), dismantle(self.machine))
+        self.discard(self.machine)
         self.machine = machine
+        self._snapshot_steps = self._steps()
         self._follow_level()
         if machine.index != index:
             raise WireError(
@@ -205,6 +193,12 @@ class Replica:
         self.replay.on_snapshot(index)
         self.follower_clock.see(self._clock(), machine.now_ms)
         self.on_snapshot(index)
+
+    def discard(self, machine: Machine) -> None:
+        self._dismantling = chain(self._dismantling or (), dismantle(machine))
+
+    def _steps(self) -> int:
+        return self.machine.core.budget.total + _STEPS_PER_ENTRY * self.machine.index
 
     def _note_digest(self, index: int) -> None:
         is_compared = index % digests.EVERY == 0 or index in self.digests.awaited

@@ -15,6 +15,7 @@ from coterie.api.schema.base import (
     Abandon,
     Command,
     MemoryShareUsed,
+    MemoryUsed,
     Outcome,
     Queued,
     Void,
@@ -25,6 +26,7 @@ from coterie.machine.kernel.entry import RequestId, RequestOutcome
 from coterie.machine.kernel.waits import Parked
 from coterie.machine.undo import undo
 from coterie.node.batcher import BYTES_LARGE, WORK_LARGE
+from coterie.node.capacity import Capacity
 from coterie.node.leadership import Leadership
 from coterie.node.peers import Send
 from coterie.node.pending import (
@@ -42,7 +44,7 @@ from coterie.node.pending import (
 from coterie.node.reads import Reads
 from coterie.node.replica import Replica
 from coterie.node.settings import Counters, NodeSettings
-from coterie.node.window import BYTES_PER_PLACE, WORK_PER_PLACE
+from coterie.node.window import places_of
 from coterie.replication.engine import Engine
 from coterie.wire.commands import COMMAND_BYTES_MAX, NewerThanLevel
 from coterie.wire.frames import Forward, ForwardedRequest, ForwardRefused
@@ -50,6 +52,9 @@ from coterie.wire.frames import Forward, ForwardedRequest, ForwardRefused
 _FORWARD_BYTES_MAX = 1 << 20
 _FORWARD_REQUESTS_MAX = 1_000
 _RENEWALS_MAX = 100
+
+_SMALL_BYTES = 4 << 10
+"""Commands up to this size are accepted while a log is full."""
 
 _ROUTINE_EVERY_S = 0.1
 """Routine renewals cause at most one log entry in this time. They also go with any other write of their node."""
@@ -141,6 +146,7 @@ class Requests:
         engine: Engine,
         replica: Replica,
         leadership: Leadership,
+        capacity: Capacity,
         can_propose: Callable[[], bool],
         reads: Reads,
         counters: Counters,
@@ -154,6 +160,7 @@ class Requests:
         self._engine = engine
         self._replica = replica
         self._leadership = leadership
+        self._capacity = capacity
         self._can_propose = can_propose
         self._reads = reads
         self._counters = counters
@@ -250,6 +257,8 @@ class Requests:
                 status=413,
                 reason={},
             )
+        if len(body) > _SMALL_BYTES and not command.is_urgent:
+            self._capacity.check_log(self._engine)
         pool = None
         if principal:
             pool = pending.urgent if command.is_urgent else pending.ordinary
@@ -264,7 +273,7 @@ class Requests:
         work, size, places = command.size, len(body), 0
         # Large requests wait in the batcher, where they delay no others.
         if is_windowed and ((work <= WORK_LARGE and size <= BYTES_LARGE) or command.is_urgent):
-            places = 1 + work // WORK_PER_PLACE + size // BYTES_PER_PLACE
+            places = places_of(work, size)
             pending.window.enter(principal, places)
         encoded = ForwardedRequest(seq, body, key, fingerprint, applied, False, work, principal)
         deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000
@@ -556,9 +565,10 @@ class Requests:
             if kind is Withdrawn and request.is_leaving:
                 # The withdrawal is applied, so the request was certainly never granted.
                 request.on_reply(RequestFailed(shutting_down()))
-            elif type(outcome) is MemoryShareUsed:
+            elif type(outcome) is MemoryShareUsed or type(outcome) is MemoryUsed:
                 # The same error as before the log.
-                request.on_reply(RequestFailed(errors.MemoryShareExceeded(outcome.detail())))
+                error = self._capacity.error_of(outcome, request.encoded.principal)
+                request.on_reply(RequestFailed(error))
             else:
                 request.on_reply(RequestAnswered(outcome, index))
 

@@ -11,6 +11,7 @@ from coterie.api.limits import KEY_MIN_AGE_MS
 from coterie.api.schema import levels
 from coterie.peers.transport import TransportTimeouts
 from coterie.replication.engine import EngineSettings
+from coterie.storage.journal import SEGMENT_BYTES
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -26,9 +27,10 @@ class NodeSettings:
         replace_lost: replace a member that comes back with an empty data folder.
         http: address of this node's HTTP API for clients.
         fronts: address of every enabled front, by name.
-        access: clients need access tokens, and their principals share the memory.
+        access: clients need access tokens.
         key_min_age_ms: the time for which Idempotency-Keys are kept while this node is the leader.
         memory_max: the memory limit in bytes; 0 if there is none.
+        snapshot_steps: the work between two snapshots of a small state; see `kernel/budget.py`.
         forward_bytes_max: total size of requests that another leader has received and not answered.
         inbox_bytes_max: total size of frames from peers that may wait for the next round.
         round_every: maximum time between two rounds, unless the node only waits for a heartbeat.
@@ -58,7 +60,8 @@ class NodeSettings:
     key_min_age_ms: int = KEY_MIN_AGE_MS
     memory_max: int = 0
     engine: EngineSettings = field(default_factory=EngineSettings)
-    segment_bytes: int = 64 << 20
+    segment_bytes: int = SEGMENT_BYTES
+    snapshot_steps: int = 700_000
     pending_max: int = 20_000
     queue_requests_max: int = 50_000
     queue_bytes_max: int = 64 << 20

@@ -200,7 +200,7 @@ class Transfers:
             else:
                 on_reply(RequestFailed(_refusal(error)))
 
-        self._engine.transfer(to, on_done)
+        self._engine.transfer(to, on_done, self._peers.replaying(self._clock()))
 
 
 def _log_failure(reply: Reply) -> None:

@@ -7,6 +7,8 @@ on a slow one. The window instead has room for as many writes as have recently e
 
 from __future__ import annotations
 
+from collections import OrderedDict
+from collections.abc import Callable
 from typing import Final
 
 PLACES_MIN: Final = 128
@@ -26,8 +28,13 @@ DELAY_S: Final = 0.25
 """The acceptable delay, with a fast network and disk."""
 
 
+def places_of(work: int, size: int) -> int:
+    """Return the places of a write with this `Command.size`, and this many bytes."""
+    return 1 + work // WORK_PER_PLACE + size // BYTES_PER_PLACE
+
+
 class WriteWindow:
-    """The node counts the places; the gateway lets requests wait while `is_full`.
+    """The node counts the places; the gateway lets requests wait while `is_full`, and the fronts `queue`.
 
     Args:
         round_trip: the round trip between the nodes, in seconds.
@@ -43,6 +50,7 @@ class WriteWindow:
         self.size = self._size_min = min(PLACES_MIN + int(round_trip * _PLACES_PER_S), PLACES_MAX)
         self.total = 0
         self._used: dict[str, int] = {}
+        self._queues: dict[str, OrderedDict[Callable[[], object], int]] = {}
         # The places that were left in about the last `delay_s`.
         self._recent = 0.0
         self._resized_at = 0.0
@@ -58,6 +66,28 @@ class WriteWindow:
         self._recent += places
         if used := self._used.pop(principal) - places:
             self._used[principal] = used
+        while (queue := self._queues.get(principal)) and not self.is_full(principal):
+            on_entered, places = next(iter(queue.items()))
+            self.withdraw(principal, on_entered)
+            self.enter(principal, places)
+            on_entered()
+
+    def queue(self, principal: str, places: int, on_entered: Callable[[], object]) -> None:
+        """Count a write when there is room, after the earlier ones of its principal. That may be now.
+
+        The window is full only for principals that have places, so one of their own writes makes room.
+        """
+        if principal in self._queues or self.is_full(principal):
+            self._queues.setdefault(principal, OrderedDict())[on_entered] = places
+        else:
+            self.enter(principal, places)
+            on_entered()
+
+    def withdraw(self, principal: str, on_entered: Callable[[], object]) -> None:
+        """Remove a write from its queue."""
+        del self._queues[principal][on_entered]
+        if not self._queues[principal]:
+            del self._queues[principal]
 
     def is_full(self, principal: str) -> bool:
         """Return whether all places are taken, and this principal has its equal part of them."""

@@ -32,6 +32,10 @@ class Application(Protocol):
     def newest_level(self) -> int:
         """The newest feature level that this version reads."""
 
+    @property
+    def has_copy(self) -> bool:
+        """Whether it has or needs a second copy of the state, so that the engine must not make one."""
+
     def apply(self, index: int, payload: bytes) -> None:
         """Apply the committed entry `index`."""
 
@@ -49,6 +53,9 @@ class Application(Protocol):
             settled: the latest members whose entry was applied; None if they are unknown.
         """
 
+    def on_dump(self) -> None:
+        """Note that a snapshot of the present state begins."""
+
     def dump(self) -> Iterable[bytes]:
         """Return the state after the last applied entry in chunks; may run in a forked child
         process. Raise an exception if `decode` would refuse them; the log is then kept.
@@ -59,6 +66,9 @@ class Application(Protocol):
 
     def load(self, index: int, state: Any, /) -> None:
         """Replace the state by that of a snapshot whose last entry is `index`."""
+
+    def discard(self, state: Any, /) -> None:
+        """Free a decoded state that is not needed."""
 
 
 class Source(Protocol):

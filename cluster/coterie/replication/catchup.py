@@ -1,6 +1,12 @@
 """Create snapshots, send them in chunks, receive them, and replace the log by them.
 
 This implements guard G5: the library's serializer and transfer are never used.
+
+A snapshot is written when the node requests one, or when the entries after the latest one fill the log. Some earlier entries
+stay until the log is full, so frequent snapshots do not force a slow follower to load one.
+
+Writing and decoding a snapshot each need a second copy of the state. A node has memory for only one, so they take
+turns with each other and with the copies of the application.
 """
 
 from __future__ import annotations
@@ -32,6 +38,12 @@ logger = logging.getLogger(__name__)
 DUMP_TIMEOUT_S = 600.0
 """Time for writing a snapshot. It doubles after each timeout, so a slow machine still gets one."""
 
+_LOG_SHARE_MAX = 2
+"""While it waits for a follower or a backup, the log may grow to this multiple of its limits."""
+
+_SILENCE_S_MAX = 5.0
+"""The log does not wait for a follower that has not responded for this time."""
+
 
 class CatchUp(EngineBase):
     """A member that creates snapshots, and sends them to followers that need entries no longer in
@@ -43,8 +55,14 @@ class CatchUp(EngineBase):
         self._background = background
         # The state in the snapshot of `_receiving`, from its last chunk until it is installed.
         self._decoding: Future[Any] | None = None
+        # The same for a transfer that was cancelled, until its thread has ended.
+        self._abandoned: Future[Any] | None = None
         self.snapshots_installed = 0
         self.may_compact = True
+        # Set by the node if a restart would repeat too much work.
+        self.is_snapshot_due = False
+        # The memory of the entries that are kept although the latest snapshot contains them.
+        self._compactable_bytes = 0
         # Why the last attempt to write a snapshot failed; None since there is a newer snapshot.
         self.snapshot_error: str | None = None
         self._receiving: tuple[int, SnapshotHead, SnapshotReceiver] | None = None
@@ -60,38 +78,81 @@ class CatchUp(EngineBase):
     @property
     def is_decoding(self) -> bool:
         """Whether the state of a received snapshot is in memory beside the current one."""
-        return self._decoding is not None
+        return self._decoding is not None or self._abandoned is not None
+
+    def has_copy(self) -> bool:
+        """Return whether a snapshot is being written or decoded."""
+        return self._serializer.busy or self.is_decoding
+
+    def needs_copy(self) -> bool:
+        """Return whether a snapshot must be written or decoded now, and cannot wait for a backup."""
+        if self._receiving is not None and self._receiving[2].wanted == self._receiving[1].size:
+            return True
+        is_overdue = self._log_share() >= _LOG_SHARE_MAX and self._may_dump()
+        return is_overdue and self.snapshot_error is None
 
     def _consider_compaction(self) -> None:
         if self._receiving is not None and self._receiving[1].index <= self.applied_index:
             self._drop_receiving()  # Another leader has sent the entries instead.
-        if self._serializer.busy or self._now() < self._dump_not_before or not self.may_compact:
-            return
-        applied = self.applied_index - self.first_index
-        settings = self.settings
-        if applied < 2 or (
-            applied < settings.snapshot_entries
-            and self.journal.size_bytes < settings.snapshot_bytes
-        ):
-            return
-        # If the log were compacted while a follower receives a snapshot, the follower would also
-        # need the next snapshot. So wait, within limits.
-        limit_entries, limit_bytes = 4 * settings.snapshot_entries, 4 * settings.snapshot_bytes
-        if self._transfer_is_moving() and (
-            applied < limit_entries and self.journal.size_bytes < limit_bytes
-        ):
-            return
-        self.forceLogCompaction()
+        if self._abandoned is not None and self._abandoned.done():
+            if self._abandoned.exception() is None:
+                self.application.discard(self._abandoned.result())
+            self._abandoned = None
+        is_due = self.is_snapshot_due or self.snapshot_error is not None
+        if self._log_share() >= 1:
+            self._compact()
+            settings = self.settings
+            is_due |= self.applied_index - self._compacts_to() >= settings.snapshot_entries
+            is_due |= self.journal.memory_bytes - self._compactable_bytes >= settings.snapshot_bytes
+        if is_due and self._may_dump() and not (self.has_copy() or self.application.has_copy):
+            self.forceLogCompaction()
+
+    def _may_dump(self) -> bool:
+        has_news = self.applied_index - self._compacts_to() >= 2
+        return has_news and self.may_compact and self._now() >= self._dump_not_before
+
+    def _log_share(self) -> float:
+        """Return how full the log is: 1 at one of its limits."""
+        return max(
+            (self.applied_index - self.first_index) / self.settings.snapshot_entries,
+            self.journal.memory_bytes / self.settings.snapshot_bytes,
+        )
+
+    def _compacts_to(self) -> int:
+        """Return the first entry that remains after a compaction."""
+        latest = self.snapshots.latest
+        return max(self.first_index, 0 if latest is None else latest.index - 1)
+
+    def _compact(self) -> None:
+        """Remove entries that the latest snapshot contains: all if the log is full, otherwise the oldest."""
+        share, end = self._log_share(), self._compacts_to()
+        first = end if share >= 1 else end - self.settings.kept_entries
+        if self.may_compact and (share >= _LOG_SHARE_MAX or not self._has_follower_before(first)):
+            before = self.journal.memory_bytes
+            self.journal.deleteEntriesTo(first - self.first_index)
+            self._compactable_bytes -= before - self.journal.memory_bytes
+
+    def _has_follower_before(self, index: int) -> bool:
+        """Return whether a follower that responds still lacks an entry, and would need another snapshot."""
+        since = self._now() - _SILENCE_S_MAX
+        return any(
+            self._leading.responded_at.get(peer.id, since) > since
+            and self._SyncObj__raftMatchIndex.get(peer, index) < index
+            for peer in self._SyncObj__connectedNodes
+        )
+
+    def dump_succeeded(self) -> None:
+        """Handle a snapshot that has become the latest one."""
+        self.snapshot_error = None
+        position = self._compacts_to() - self.first_index
+        self._compactable_bytes = self.journal.memory_bytes_before(position)
+        self._compact()
 
     def dump_failed(self, error: DumpFailed) -> None:
         """Handle a failed snapshot; the next attempt follows after ten seconds."""
         logger.error("no snapshot was written, so the log cannot be compacted and grows: %s", error)
         self.snapshot_error = str(error)
         self._dump_not_before = self._now() + 10.0
-
-    def _transfer_is_moving(self) -> bool:
-        now = self._now()
-        return any(now - t.progress_at < 5.0 for t in self._leading.snapshots.values())
 
     def next_snapshot_chunk(self, peer: Peer) -> tuple[SnapshotHead, int, bool, bytes] | None:
         """Return the next chunk for `peer` in the library's format; None to wait."""
@@ -102,7 +163,7 @@ class CatchUp(EngineBase):
                 return None
             # Keep the file, even if a newer snapshot replaces it during the transfer.
             self.snapshots.hold(latest)
-            transfer = SnapshotTransfer(latest, self._now())
+            transfer = SnapshotTransfer(latest)
             self._leading.snapshots[peer.id] = transfer
         settings = self.settings
         offset = transfer.next_offset(settings.snapshot_window_bytes)
@@ -151,7 +212,7 @@ class CatchUp(EngineBase):
         transfer = self._leading.snapshots.get(peer.id)
         if transfer is None:
             return
-        if transfer.head.index == answer.index and transfer.acknowledge(answer.offset, self._now()):
+        if transfer.head.index == answer.index and transfer.acknowledge(answer.offset):
             self._SyncObj__newAppendEntriesTime = 0
         transfer.echo(answer.beat)
 
@@ -215,17 +276,16 @@ class CatchUp(EngineBase):
             if wanted < head.size:
                 self._acknowledge_snapshot(peer, head.index, wanted)
                 return
-            if self._decoding is None:
+            if not (self.is_decoding or self.application.has_copy):
+                # This node's own snapshot would be older than the received one.
+                self._serializer.cancel()
                 decode = partial(self.application.decode, receiving.chunks())
                 self._decoding = self._background(decode)
-            if not self._decoding.done():
+            if self._decoding is None or not self._decoding.done():
                 # After the last byte, the leader would never send a chunk again.
                 self._acknowledge_snapshot(peer, head.index, head.size - 1)
                 return
             state = self._decoding.result()
-            # The result of a snapshot in progress would compact the log to an entry that no longer
-            # exists.
-            self._serializer.cancel()
             if self.journal.hard_state_changed:
                 # The journal must store its term before the file gets its final name. Otherwise, a
                 # power loss in between would leave a snapshot that the journal cannot continue
@@ -263,6 +323,7 @@ class CatchUp(EngineBase):
         # them.
         self._fail_waiting()
         restart_journal(self.journal, received)
+        self._compactable_bytes, self.is_snapshot_due = 0, False
         self._SyncObj__raftLastApplied = received.index
         self._SyncObj__raftCommitIndex = max(self.commit_index, received.index)
         self.journal.setRaftCommitIndex(self.commit_index)
@@ -279,6 +340,7 @@ class CatchUp(EngineBase):
     def _drop_receiving(self) -> None:
         if self._receiving is not None:
             self._receiving[2].abort()
+            self._abandoned = self._abandoned or self._decoding
             self._receiving = self._decoding = None
 
     def _acknowledge_snapshot(self, peer: Peer, index: int, offset: int) -> None:
@@ -308,9 +370,9 @@ class _Serializer:
             return SERIALIZER_STATE.FAILED, None
         if done is None:
             return SERIALIZER_STATE.SERIALIZING, None
-        self._engine.snapshot_error = None
+        self._engine.dump_succeeded()
         self._engine.log_snapshot("snapshot written", done, self._began)
-        return SERIALIZER_STATE.SUCCESS, done.index - 1
+        return SERIALIZER_STATE.SUCCESS, 0  # The library removes no entries.
 
     def _poll(self) -> SnapshotHead | None:
         done, timeout_s = self._dumper.poll(), self._timeout_s
@@ -323,6 +385,8 @@ class _Serializer:
     def serialize(self, data: tuple[Any, ...], previous_index: int) -> None:
         _, index, term = data[1]
         self._began = self._engine._now()
+        self._engine.is_snapshot_due = False
+        self._engine.application.on_dump()
         self._dumper.start(self._engine.head_at(index, term), self._engine.application.dump)
 
     def cancel(self) -> None:

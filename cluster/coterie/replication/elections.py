@@ -7,7 +7,7 @@ class allows it.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any
 
 from coterie.replication.catchup import CatchUp
@@ -40,6 +40,9 @@ class Elections(CatchUp):
         self.committed = 0, 0
         # From the first tick on, because loading the state may take long, and no peer can connect before.
         self._listens_until: float | None = None
+        # Set by the node: returns whether a peer is connected, and does not replay its log.
+        self.has_replayed: Callable[[str], bool] = lambda peer: False
+        self._yields_since: float | None = None
         self._votes: set[str] = set()
         self._forced_term: int | None = None
         self._campaign_is_handover = False
@@ -49,13 +52,16 @@ class Elections(CatchUp):
 
     # ---- leadership transfer: G13
 
-    def transfer(self, to: str | None, on_done: Callable[[str | None], None]) -> None:
+    def transfer(
+        self, to: str | None, on_done: Callable[[str | None], None], replaying: Container[str] = ()
+    ) -> None:
         """Transfer leadership to another member (G13).
 
         Args:
             to: name of a peer; None selects the up-to-date peer with the most recent response.
             on_done: called with None when this node is no longer the leader, otherwise with an
                 error code: not_leader, transfer_running, no_candidate or transfer_timed_out.
+            replaying: peers that have the log, but could not serve yet.
         """
         if not self.is_leader:
             on_done("not_leader")
@@ -70,6 +76,7 @@ class Elections(CatchUp):
             (self._leading.responded_at.get(name, 0.0), name)
             for name, peer in self._voters.items()
             if to in (None, name)
+            and name not in replaying
             and peer in self._SyncObj__connectedNodes
             and self._leading.responded_at.get(name, 0.0) >= fresh
             and self.last_index - self._SyncObj__raftMatchIndex[peer] <= lag_max
@@ -119,7 +126,7 @@ class Elections(CatchUp):
         if self._listens_until is None:
             self._listens_until = now + self.settings.listen_first
         is_early = not self._voters and now < self._listens_until
-        if is_early or not (self.may_lead and self.is_voter and has_committed):
+        if self._yields(now) or is_early or not (self.may_lead and self.is_voter and has_committed):
             # Also a node that was removed, or that no cluster has added yet.
             self._forced_term = None
             self._prevote.reset()
@@ -158,6 +165,23 @@ class Elections(CatchUp):
             self._launch()
             return
         self._hold_election()
+
+    def _yields(self, now: float) -> bool:
+        """Return whether other voters go first, because this one would have to apply entries before it serves.
+
+        The wait is limited, because their logs may be too short to win.
+        """
+        if (
+            now <= self._SyncObj__raftElectionDeadline
+            or self._forced_term is not None
+            or self.backlog() <= 1
+            or not any(map(self.has_replayed, self._voters))
+        ):
+            self._yields_since = None
+            return False
+        if self._yields_since is None:
+            self._yields_since = now
+        return now < self._yields_since + self.settings.election_max
 
     def _hold_election(self) -> None:
         """Keep the library's tick from starting an election by itself, even if it runs late."""

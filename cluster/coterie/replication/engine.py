@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable
 from operator import itemgetter
 from typing import Any, NamedTuple
 
@@ -66,7 +66,7 @@ class FirstState(NamedTuple):
     """The state with which a restored cluster begins: a snapshot, and what `decode` returned for it."""
 
     head: SnapshotHead
-    chunks: list[bytes]
+    chunks: Iterable[bytes]
     decoded: Any
 
 

@@ -277,7 +277,6 @@ class SnapshotTransfer:
     """
 
     head: SnapshotHead
-    progress_at: float
     acknowledged: int = 0
     asked: int = 0
     sent: int = 0
@@ -291,14 +290,13 @@ class SnapshotTransfer:
             return None
         return self.sent
 
-    def acknowledge(self, offset: int, now: float) -> bool:
+    def acknowledge(self, offset: int) -> bool:
         """Note that the follower has all bytes below `offset`; return whether this is progress."""
         self.asked = min(offset, self.head.size)
         if self.asked <= self.acknowledged:
             return False
         self.acknowledged = self.asked
         self.sent = max(self.sent, self.asked)
-        self.progress_at = now
         self.is_probing = False
         return True
 

@@ -14,10 +14,11 @@ import os
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import msgspec
 
+from coterie.storage.disk import sync
 from coterie.storage.snapshots import (
     Dump,
     SnapshotCorrupt,
@@ -31,6 +32,9 @@ from coterie.version import FORMAT, FORMAT_OF_0_4
 from coterie.wire.frames import SnapshotHead
 
 PIECE_BYTES: Final = 1 << 20
+
+# A client must read each part within the write timeout.
+_SENT_BYTES: Final = 64 << 10
 
 _FORMAT: Final = "coterie backup"
 
@@ -64,16 +68,20 @@ class BackupInvalid(Exception):
 
 def write_backup(descriptor: int, info: BackupInfo, dump: Dump) -> None:
     """Write a backup to a pipe or an open file."""
+    _write(_PipeFile(descriptor), info, dump)
+
+
+def _write(file: _PipeFile, info: BackupInfo, dump: Dump) -> None:
     chunks = itertools.chain([msgspec.json.encode(info)], dump())
     head = SnapshotHead(info.index, info.term, level=info.level)
-    write_snapshot(_PipeFile(descriptor), head, chunks)
+    write_snapshot(file, head, chunks)
 
 
 class BackupStream:
-    """A backup in progress: a forked child process writes it to a pipe.
+    """A backup in progress: a forked child process writes it, and the node continues meanwhile.
 
-    The child has a copy of the state. It waits while the pipe is full, so a slow reader needs no
-    buffer, and the node continues meanwhile.
+    The child has a copy of the state, so no snapshot can be written until it has ended. It therefore writes to a
+    temporary file, the spool. Without one, it writes to the pipe, and has to wait for a slow reader.
 
     Attributes:
         pipe: becomes readable when `read` can return more.
@@ -81,7 +89,11 @@ class BackupStream:
     """
 
     def __init__(
-        self, info: BackupInfo, dump: Dump, on_sent: Callable[[], None] = lambda: None
+        self,
+        info: BackupInfo,
+        dump: Dump,
+        on_sent: Callable[[], None] = lambda: None,
+        spool: BinaryIO | None = None,
     ) -> None:
         """Start the process.
 
@@ -89,22 +101,30 @@ class BackupStream:
             DumpFailed: there are too many files or processes.
         """
         self.on_sent = on_sent
+        self.spool = spool
+        self.is_open = True
+        self._offset = 0
+        self._status: int | None = None
         # The pipe carries the backup, so the child reports an error in shared memory.
         self._error = mmap.mmap(-1, mmap.PAGESIZE)
 
         def write(sending: int) -> None:
             try:
-                write_backup(sending, info, dump)
+                _write(
+                    _SpoolFile(spool.fileno(), sending) if spool else _PipeFile(sending), info, dump
+                )
             except Exception as error:
                 self._error.write(describe(error).encode())
                 raise
 
-        self._pid, self.pipe = fork_writer(write)
+        self._pid, self.pipe = fork_writer(write, spool.fileno() if spool else None)
 
     @property
     def is_running(self) -> bool:
         """Whether the process has not ended yet."""
-        return self._pid != 0
+        if self._status is None:
+            self._status = reap(self._pid, os.WNOHANG)
+        return self._status is None
 
     def read(self) -> bytes | None:
         """Return the next bytes; None if there are none yet; nothing at the end.
@@ -115,25 +135,38 @@ class BackupStream:
         try:
             data = os.read(self.pipe, PIECE_BYTES)
         except BlockingIOError:
-            return None
-        if not data and self.is_running:
-            # A process releases its memory before its descriptors, so this does not block.
-            pid, self._pid = self._pid, 0
-            if status := reap(pid, 0):
+            data = None
+        if self.spool:
+            if part := os.pread(self.spool.fileno(), _SENT_BYTES, self._offset):
+                self._offset += len(part)
+                return part
+            if data:
+                return None
+        if data == b"":
+            if self._status is None:
+                # A process releases its memory before its descriptors, so this does not block.
+                self._status = reap(self._pid, 0)
+            if self._status:
                 reason = self._error[:].rstrip(b"\0").decode(errors="replace")
                 raise BackupInvalid(
-                    reason or f"the process that wrote the backup ended with status {status}"
+                    reason or f"the process that wrote the backup ended with status {self._status}"
                 )
         return data
 
-    def kill(self) -> None:
+    def kill(self, reason: str = "") -> None:
         """Stop the process, unless it has ended; `read` then soon returns the end."""
         if self.is_running:
+            self._error[: len(reason)] = reason.encode()
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self._pid, signal.SIGKILL)
+        if self.spool:
+            self.spool.close()
+            self.spool = None
 
     def close(self) -> None:
-        """Close the pipe after the end."""
+        """Free all resources after the end."""
+        self.kill()
+        self.is_open = False
         os.close(self.pipe)
         self._error.close()
 
@@ -156,6 +189,19 @@ class _PipeFile:
 
     def close(self) -> None:
         """Do nothing: the process ends."""
+
+
+class _SpoolFile(_PipeFile):
+    """A temporary file, and a pipe that wakes its reader."""
+
+    def __init__(self, descriptor: int, pipe: int) -> None:
+        super().__init__(descriptor)
+        self._pipe = pipe
+
+    def sync(self) -> None:
+        """Announce the new data, and sync it; see `SYNC_EVERY_BYTES`."""
+        os.write(self._pipe, b"+")
+        sync(self._descriptor, data_only=True)
 
 
 class BackupReader:

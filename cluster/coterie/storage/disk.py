@@ -13,8 +13,9 @@ import fcntl
 import os
 import pathlib
 import sys
+import tempfile
 from collections.abc import Iterator
-from typing import Final, NoReturn, Protocol
+from typing import BinaryIO, Final, NoReturn, Protocol
 
 LOCK_NAME: Final = "lock"
 RESERVE_STEP_BYTES: Final = 1 << 20
@@ -99,6 +100,15 @@ class Disk(Protocol):
 
     def read_at(self, name: str, offset: int, size: int) -> bytes:
         """Return at most `size` bytes from `offset`; fewer only at the end of the file."""
+
+    def open(self, name: str) -> BinaryIO:
+        """Open a file for reading. Any thread may read it, also after it was removed."""
+
+    def temporary(self, free_bytes_min: int = 0) -> BinaryIO | None:
+        """Create a file without a name; None if that fails, or the disk has less space.
+
+        Nothing in it is durable, so its errors are not fatal.
+        """
 
     def size(self, name: str) -> int:
         """Return the size of a file, including reserved space."""
@@ -215,6 +225,18 @@ class OsDisk:
                 offset += len(part)
                 size -= len(part)
             return parts[0] if len(parts) == 1 else b"".join(parts)
+
+    def open(self, name: str) -> BinaryIO:
+        """See `Disk`."""
+        with self._reading("open", name):
+            return self._at(name).open("rb")
+
+    def temporary(self, free_bytes_min: int = 0) -> BinaryIO | None:
+        """See `Disk`."""
+        with contextlib.suppress(OSError):
+            if self.usage()[1] >= free_bytes_min:
+                return tempfile.TemporaryFile(dir=self._path)
+        return None
 
     def size(self, name: str) -> int:
         """See `Disk`."""

@@ -47,10 +47,13 @@ Applied: TypeAlias = tuple[int, bytes, str]
 
 NOTHING_APPLIED: Final[Applied] = (0, bytes(8), "")
 
-SEGMENT_BYTES: Final = 64 << 20
+SEGMENT_BYTES: Final = 4 << 20
+"""A start reads each segment as a whole, including its compacted entries, so segments are small."""
 COMMAND_BYTES_MAX: Final = 1 << 30
 ENTRY_OVERHEAD_BYTES: Final = 25
 """Size of an entry's record without its command."""
+_ENTRY_OBJECTS_BYTES: Final = 160
+"""What an entry needs in memory beyond the size of its record: a tuple, two numbers and a header."""
 
 _START_MAGIC: Final = b"COTERIEJ"
 _BATCH_MAGIC: Final = b"\x93batch\xd1\x0a"
@@ -279,6 +282,15 @@ class Journal(list["Entry"]):
     def size_bytes(self) -> int:
         """Size of the records of all kept entries, which a compaction could free."""
         return self._size_bytes
+
+    @property
+    def memory_bytes(self) -> int:
+        """The memory that all kept entries need."""
+        return self._size_bytes + _ENTRY_OBJECTS_BYTES * len(self)
+
+    def memory_bytes_before(self, position: int) -> int:
+        """Return the memory that `deleteEntriesTo` would free."""
+        return _record_bytes(self[:position]) + _ENTRY_OBJECTS_BYTES * position
 
     @property
     def file_names(self) -> list[str]:
@@ -520,6 +532,7 @@ class Journal(list["Entry"]):
             is_last = number == numbers[-1]
             data = disk.read(_segment_name(number))
             end = replay.segment(number, data, is_last=is_last, torn_allowed=torn_allowed)
+            del data  # Before the next segment is read.
         last_name = _segment_name(numbers[-1])
         replay.check_end(last_name, end)
         self[:] = replay.entries

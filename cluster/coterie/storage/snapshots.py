@@ -22,9 +22,8 @@ import os
 import re
 import signal
 import struct
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, NoReturn, Protocol, TypeAlias
+from typing import BinaryIO, Final, NoReturn, Protocol, TypeAlias
 from zlib import crc32
 
 import msgspec
@@ -93,14 +92,20 @@ class DumpFailed(Exception):
 class SnapshotStore:
     """The snapshots in one directory; usually only the latest one."""
 
-    def __init__(self, disk: Disk) -> None:
+    def __init__(
+        self, disk: Disk, on_loading: Callable[[float], None] = lambda share: None
+    ) -> None:
         """Remove incomplete files, and verify the latest snapshot.
+
+        Args:
+            on_loading: called with the share of a file that `chunks` has returned.
 
         Raises:
             SnapshotCorrupt: the latest one is damaged; the node must not start.
             DiskFailed: a disk operation failed.
         """
         self._disk = disk
+        self._on_loading = on_loading
         self._kept: dict[SnapshotHead, str] = {}
         self._holds: dict[SnapshotHead, int] = {}
         self._latest: SnapshotHead | None = None
@@ -315,6 +320,7 @@ class SnapshotStore:
         reader = SnapshotReader(name)
         for piece in self._pieces(name):
             yield from reader.feed(piece)
+            self._on_loading(reader.size / snapshot.size)
         if reader.finish() != snapshot:
             raise SnapshotCorrupt(name, "the file changed while it was read")
 
@@ -329,7 +335,6 @@ class SnapshotReceiver:
         self._name = name
         self._file: File | None = disk.create(name)
         self._reader = SnapshotReader(name)
-        self._chunks: deque[bytes] = deque()
         self._unsynced_bytes = 0
         self.snapshot = snapshot
 
@@ -354,7 +359,7 @@ class SnapshotReceiver:
         if offset + len(data) > self.snapshot.size:
             self._give_up(f"more than the {self.snapshot.size} bytes announced")
         try:
-            self._chunks += self._reader.feed(data)
+            self._reader.feed(data)
         except SnapshotCorrupt:
             self.abort()
             raise
@@ -366,15 +371,15 @@ class SnapshotReceiver:
         return self.wanted
 
     def chunks(self) -> Iterator[bytes]:
-        """Verify the snapshot, and return its chunks, once.
+        """Verify the snapshot, and return its chunks.
 
-        Another thread may read them: they come from memory, and `abort` only makes them end early.
+        Another thread may read them, also after `abort`.
 
         Raises:
             SnapshotCorrupt: it differs from the announced one.
         """
         self._verify()
-        return self._take_chunks()
+        return self._read_chunks(self._disk.open(self._name))
 
     def finish(self) -> SnapshotHead:
         """Verify the snapshot, make it durable, and make it the latest one.
@@ -407,9 +412,12 @@ class SnapshotReceiver:
         if found != self.snapshot:
             self._give_up(f"announced {self.snapshot}, received {found}")
 
-    def _take_chunks(self) -> Iterator[bytes]:
-        while self._chunks and self._file is not None:
-            yield self._chunks.popleft()
+    def _read_chunks(self, file: BinaryIO) -> Iterator[bytes]:
+        reader = SnapshotReader(self._name)
+        with file:
+            while piece := file.read(_PIECE_BYTES):
+                yield from reader.feed(piece)
+        reader.finish()
 
     def _open_file(self) -> File:
         if self._file is None:
@@ -766,17 +774,17 @@ class SnapshotReader:
 
 _RESULT: Final = struct.Struct("<QI")
 _MESSAGE_BYTES_MAX: Final = 4096  # A pipe can buffer this much, so the child never blocks.
-_NICE: Final = 10
 _PR_SET_PDEATHSIG: Final = 1
 
 _LIBC: Final = ctypes.CDLL(None)
 
 
-def fork_writer(write: Callable[[int], None]) -> tuple[int, int]:
+def fork_writer(write: Callable[[int], None], kept: int | None = None) -> tuple[int, int]:
     """Run `write` in a forked child process, which has a copy of the state.
 
     Args:
-        write: gets the only descriptor that the child keeps: the writing end of a pipe.
+        write: gets the writing end of a pipe.
+        kept: the only other descriptor that the child keeps.
     Returns:
         The process id, and the reading end of the pipe, which does not block. The child exits with
         0 if `write` returned.
@@ -794,7 +802,7 @@ def fork_writer(write: Callable[[int], None]) -> tuple[int, int]:
     try:
         pid = os.fork()
         if pid == 0:
-            _child(parent, sending, mask, write)
+            _child(parent, sending, kept, mask, write)
     except OSError as error:
         os.close(receiving)
         raise DumpFailed(f"cannot create a process: {error}") from error
@@ -804,21 +812,23 @@ def fork_writer(write: Callable[[int], None]) -> tuple[int, int]:
     return pid, receiving
 
 
-def _child(parent: int, sending: int, mask: set[int], write: Callable[[int], None]) -> NoReturn:
+def _child(
+    parent: int, sending: int, kept: int | None, mask: set[int], write: Callable[[int], None]
+) -> NoReturn:
     """Run the child process. It must not return or raise."""
     status = 1
     try:
         # A garbage collection would copy all pages of the state, and run destructors of the parent.
         gc.disable()
-        _leave_parent(parent, sending, mask)
+        _leave_parent(parent, (sending, kept), mask)
         write(sending)
         status = 0
     finally:
         os._exit(status)
 
 
-def _leave_parent(parent: int, sending: int, mask: set[int]) -> None:
-    """Release everything inherited from the parent except the pipe."""
+def _leave_parent(parent: int, kept: tuple[int | None, ...], mask: set[int]) -> None:
+    """Release everything inherited from the parent except some descriptors."""
     # The signal is sent when the forking thread ends, so `start` must be called in the main thread.
     if hasattr(_LIBC, "prctl"):
         _LIBC.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
@@ -826,14 +836,13 @@ def _leave_parent(parent: int, sending: int, mask: set[int]) -> None:
         os._exit(1)
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for descriptor in _open_descriptors():
-        if descriptor not in (sending, null):
+        if descriptor not in (*kept, null):
             os.dup2(null, descriptor, inheritable=False)
     signal.set_wakeup_fd(-1)
     for number in signal.valid_signals():
         if number in (signal.SIGINT, signal.SIGTERM) or callable(signal.getsignal(number)):
             signal.signal(number, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-    os.nice(_NICE)
 
 
 def _open_descriptors() -> list[int]:

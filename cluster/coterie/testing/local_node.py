@@ -64,7 +64,7 @@ class LocalNode:
         abandoned: handles passed to `abandon`.
         members: the members of the cluster; only n1 exists.
         http, fronts: the addresses in its status.
-        memory_pool: bytes that principals share.
+        memory_pool: bytes for the state.
     """
 
     def __init__(self, *, wall_ms: int | None = None) -> None:
@@ -294,6 +294,7 @@ class LocalNode:
             why_not_ready=why,
             stale_ms=self.stale_ms(),
             nodes=(here,),
+            pool=self.memory_pool,
             cluster_id=self.cluster_id,
             level=self.machine.level,
             voters=self.members.voters,

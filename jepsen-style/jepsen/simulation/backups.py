@@ -28,9 +28,11 @@ LAW: Final = "backups are complete"
 class InlineBackup:
     """Replaces `BackupStream`, whose child process would make a run depend on real time."""
 
-    is_running = False
+    is_running = is_open = False
 
-    def __init__(self, info: BackupInfo, dump: Dump, on_sent: Callable[[], None]) -> None:
+    def __init__(
+        self, info: BackupInfo, dump: Dump, on_sent: Callable[[], None], spool: None
+    ) -> None:
         self.on_sent = on_sent
         self._data = written(lambda descriptor: write_backup(descriptor, info, dump))
 
@@ -82,7 +84,13 @@ def take_backup(world: World, host: Host) -> Generator[int, None, bytes]:
 
     def ask(node: Node) -> None:
         def on_ready(reply: Reply) -> None:
-            taken.append(node.backup().read() if isinstance(reply, RequestAnswered) else b"")
+            if not isinstance(reply, RequestAnswered):
+                return
+            if (backup := node.backup()) is None:
+                world.count("backups that waited")
+                world.after(50 * MS, host.post, "do", ask)
+            else:
+                taken.append(backup.read())
 
         node.read(on_ready, timeout_ms=1_000)
 

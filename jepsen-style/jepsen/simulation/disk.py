@@ -16,6 +16,7 @@ All random numbers come from the given generator. These faults are simulated:
 
 from __future__ import annotations
 
+import io
 import random
 from collections.abc import Callable
 
@@ -142,6 +143,13 @@ class SimDisk:
         if offset + size <= len(inode.data) or inode.reserved <= len(inode.data):
             return bytes(inode.data[offset : offset + size])
         return self.read(name)[offset : offset + size]
+
+    def open(self, name: str) -> io.BytesIO:
+        """Return a copy of a file."""
+        return io.BytesIO(self.read(name))
+
+    def temporary(self, free_bytes_min: int = 0) -> None:
+        """Return no file, because a child process could not write to it."""
 
     def size(self, name: str) -> int:
         """Return the size of a file, including preallocated space."""

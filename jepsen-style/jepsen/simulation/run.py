@@ -131,6 +131,8 @@ def _settings(host: Host) -> NodeSettings:
         http=f"{host.name}:7101",
         newest_level=host.newest,
         segment_bytes=4096,
+        # Half of the seeds also write snapshots before the log is full.
+        snapshot_steps=40 * entries if entries and plan.seed % 2 else 10**9,
         queue_requests_max=plan.queue,
         forward_bytes_max=plan.append_bytes_max // 64,
         slow_disk_after=1.0,
@@ -145,6 +147,7 @@ def _settings(host: Host) -> NodeSettings:
             apply_bytes_max=plan.append_bytes_max // 32,
             election_max=plan.election_max,
             snapshot_entries=50_000 if entries is None else entries,
+            kept_entries=(entries or 0) // 4,
             snapshot_chunk_bytes=300,
             snapshot_window_bytes=1_200,
         ),
@@ -203,7 +206,7 @@ def simulate(plan: Plan, *, trace: Trace | None = None) -> Result:
     """Run a seed. Violations are part of the result, not exceptions."""
     rng = random.Random(f"{plan.seed}/limits")
     with (
-        patch("coterie.node.replica.BackupStream", backups.InlineBackup),
+        patch("coterie.node.backups.BackupStream", backups.InlineBackup),
         # A new cluster of a later version must raise its level first. Half of the seeds test that.
         next_version()
         if plan.versions

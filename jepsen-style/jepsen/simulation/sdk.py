@@ -92,14 +92,14 @@ class SdkConnection(Connection):
         deadline_ms = self.clock() + (timeout_ms or self.timeout_ms)
         call = retry.Call(request, self._endpoints, policy, deadline_ms, backoff)
         command = _command_of(request, f"{self.rng.getrandbits(64):x}")
-        end = await Until(lambda resume: _Calling(self, call, command, request.key, resume).start())
+        end = await Until(lambda resume: Calling(self, call, command, request.key, resume).start())
         if isinstance(end, retry.Failed):
             raise end.error
         answer: Response = end.response
         return answer
 
 
-class _Calling:
+class Calling:
     """The attempts of a call."""
 
     def __init__(

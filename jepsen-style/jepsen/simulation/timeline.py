@@ -18,7 +18,17 @@ from coterie.api.indirect import Undo
 from coterie.api.jobs import OneReserved, Reserved
 from coterie.api.locks import LockGranted
 from coterie.api.revocations import RevokeStatus
-from coterie.api.schema.base import Command, GrantEnded, KeyReused, Outcome, Queued, Void, Withdrawn
+from coterie.api.schema.base import (
+    Command,
+    GrantEnded,
+    KeyReused,
+    KeysFull,
+    Outcome,
+    OutcomeDropped,
+    Queued,
+    Void,
+    Withdrawn,
+)
 from coterie.api.semaphores import UnitsGranted
 from coterie.api.sessions import (
     RevokeSession,
@@ -428,8 +438,9 @@ class Timeline:
                 continue
             self._answers[request] = (outcome, index)
             self.applied += 1
-            if isinstance(outcome, KeyReused):
-                continue  # The SDK asks for the outcome of an abandoned request with another body.
+            if isinstance(outcome, KeyReused | KeysFull | OutcomeDropped):
+                # Only this copy is refused. The SDK asks for the outcome of an abandoned request with another body.
+                continue
             key, applied = self._keys.get(request, (None, 0))
             first, settled = (None, 0) if key is None else self._by_key.get(key, (None, 0))
             # If the client may know of the refusal, its repeat is a new attempt. Copies that arrive while

@@ -42,7 +42,7 @@ def _keys_forgotten() -> Off:
 
 def _refund_forgotten() -> Off:
     """A released grant still counts for its principal."""
-    return edited(Session, "remove_grant", ("self.accounts is not None", "False"))
+    return edited(Session, "remove_grant", ("owned_key, -1)", "owned_key, 0)"))
 
 
 def _keys_of_one_node() -> Off:

@@ -91,7 +91,9 @@ async def test_a_slot_stays_taken_until_an_abandoned_reserve_is_undone() -> None
 def test_an_outcome_stays_unknown_without_its_slot(is_late: bool) -> None:
     """The slot may have expired, or there is no room for it."""
     request = Request("POST", "/v1/tubes/a/jobs", {}, key="~a:1")
-    call = Call(request, Endpoints(["a", "b"]), Policy(), 3_600_000, ConstantBackoff())
+    call = Call(
+        request, Endpoints(["a", "b"]), Policy(attempts_max=2), 3_600_000, ConstantBackoff()
+    )
     step = call.begin(0)
     assert isinstance(step, Send)
     step = call.failed(step, "lost", "cut", 900_001 if is_late else 1)

@@ -11,7 +11,7 @@ from coterie.api.locks import AcquireLock, LockGranted
 from coterie.api.sessions import OpenSession, SessionOpened
 from coterie.errors import ConnectionLost, NoLeader, Overloaded, Refused, ShuttingDown, Timeout
 from coterie.fronts.shared.node_client import NodeClient
-from coterie.fronts.shared.window import PLACES
+from coterie.node.window import PLACES_MIN
 from coterie.testing.local_node import LocalNode
 
 
@@ -71,7 +71,7 @@ async def test_a_backlog_stays_before_the_log(monkeypatch: pytest.MonkeyPatch) -
         others = [DeleteJob(1_000), ReserveJobs(("t",), None, 1, 60_000)]
         calls = [asyncio.create_task(client.of("jobs").execute(one)) for one in (*puts, *others)]
         await _until(lambda: others[-1] in node.taken)
-        assert node.taken == [*puts[:PLACES], *others]
+        assert node.taken == [*puts[:PLACES_MIN], *others]
         calls[300].cancel()
     node._seal()
     await asyncio.wait(calls)
@@ -135,3 +135,18 @@ async def test_a_read_waits_for_a_leader() -> None:
     await asyncio.sleep(0)
     node.fail_with = None
     assert await reading is node.machine
+
+
+async def test_large_writes_fill_the_window_sooner_and_leave_a_part_for_the_api(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    node, put = LocalNode(), PutJob("t", bytes(60_000))
+    with monkeypatch.context() as slow_log:
+        slow_log.setattr(LocalNode, "_seal", lambda _: None)
+        calls = [asyncio.create_task(NodeClient(node).execute(put)) for _ in range(40)]
+        await _until(lambda: node.taken)
+        assert len(node.taken) == 16
+        assert not node.window.is_full("")
+    node._seal()
+    await asyncio.gather(*calls)
+    assert node.window.total == 0

@@ -67,6 +67,18 @@ async def client(root: Caller, principal: str, *rights: str) -> Caller:
     return Caller(root.api, f"ct_{principal}_secret")
 
 
+async def test_the_use_of_the_memory_has_only_readable_tubes(make_api: MakeApi) -> None:
+    api, root = await guarded(make_api)
+    api.node.memory_pool = 1 << 20
+    ann = await client(root, "ann", "read cluster", "use jobs/mail")
+    await root.call("POST /v1/tubes/secret/jobs", {"body": "x"})
+    while (await ann.call("POST /v1/tubes/mail/jobs", {"body": "x" * 5_000})).status == 201:
+        pass
+    use = (await ann.call("GET /v1/cluster")).body["memory_use"]
+    assert [tube["name"] for tube in use["tubes"]] == ["mail"]
+    assert use["warnings"][0].startswith('new data of "ann" is refused: it uses 0.3 MiB')
+
+
 async def test_backups_have_their_own_right(make_api: MakeApi) -> None:
     """It also shows the cluster, but changes nothing. No right to read includes it."""
     _, root = await guarded(make_api)
@@ -507,7 +519,7 @@ async def test_sessions_are_listed_and_revoked_by_principal(make_api: MakeApi) -
     assert [(one["principal"], len(one["revoked"])) for one in listed] == [("ann", 1)] * 2
     got = await root.call("POST /v1/sessions/revoke", {"principal": "ann", "force": True})
     assert got.body == {"principal": "ann", "sessions": 2}
-    assert [*api.node.pools()["memory-bytes"].used] == ["bob"]
+    assert [*api.node.pools()["memory-bytes"].used] == ["root", "bob"]
 
 
 @pytest.mark.parametrize("is_on", [False, True])

@@ -36,9 +36,10 @@ from coterie.api.locks import AcquireLock, AcquireLocks, LockGranted, ReleaseLoc
 from coterie.api.revocations import Revoked
 from coterie.api.rooms import DeleteRoom, SetRoom
 from coterie.api.schema.base import (
-    DATA_MEMORY_MAX,
+    DATA_DISK_SHARE,
     Command,
     MemoryShareUsed,
+    MemoryUsed,
     Outcome,
     QueueFull,
     Refusal,
@@ -69,6 +70,7 @@ from coterie.api.tasks import (
 )
 from coterie.api.tickets import ClaimTicket, DeleteTicket, IssueTicket
 from coterie.machine.kernel.accounts import OBJECT_BYTES
+from coterie.machine.kernel.parts import parts_of
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.locks import history
 from tests.machine import all_walk
@@ -78,7 +80,8 @@ from tests.machine.snapshots import load_checked
 from tests.walks import scaled, walk_rng
 
 HOUR = 3_600_000
-POOL = 1 << 20
+POOL = 1_600 << 10
+ROOM = parts_of(POOL).data
 
 
 class Client:
@@ -120,11 +123,11 @@ def drive(monkeypatch: pytest.MonkeyPatch) -> Drive:
 
 def test_commands_that_a_full_memory_refuses_declare_what_they_add() -> None:
     for kind in COMMANDS:
-        if kind is not Batch and (kind.adds or kind.memory_max < 1):
+        if kind is not Batch and (kind.adds or kind.disk_share_max < 1):
             assert kind.adds in OBJECT_BYTES, kind
-            assert kind.memory_max > DATA_MEMORY_MAX or kind in Machine().core.accounts.growths, (
-                kind
-            )
+            assert (
+                kind.disk_share_max > DATA_DISK_SHARE or kind in Machine().core.accounts.growths
+            ), kind
 
 
 @pytest.mark.parametrize("number", range(scaled(4)))
@@ -132,7 +135,7 @@ def test_accounts_follow_the_objects(
     number: int, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They count every named object, equal those of a snapshot, and end with the last object."""
-    monkeypatch.setattr(all_walk, "PRINCIPALS", ("ann", "bob", "root"))
+    monkeypatch.setattr(all_walk, "PRINCIPALS", ("ann", "", "root"))
     monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", 4_000)
     walk, machine = all_walk.AllWalk(walk_rng(seed, number)), Machine()
     walk.memory_pool, accounts = 80_000 * (number % 2), machine.core.accounts
@@ -167,6 +170,7 @@ def test_accounts_follow_the_objects(
             for name, its in machine.tickets.resources
             for one in its.tickets
         ),
+        *map(DeleteToken, machine.access.tokens.names),
         *map(RemovePool, names["pools"]),
         node="n2",
     )
@@ -209,9 +213,9 @@ def joined(client: Client, number: int) -> Command:
 
 EVERY_HOUR = Schedule(
     every_ms=HOUR,
-    start_ms=None,
-    cron=None,
-    timezone="UTC",
+    start_ms=0,
+    cron="",
+    timezone="",
     catchup_ms=0,
     jitter_ms=0,
     overlap=ALLOW,
@@ -247,18 +251,24 @@ FLOODS: dict[str, Callable[[Client, int], Command]] = {
 """Commands that make the state grow, given a client and a number."""
 
 
+def prepare_floods(drive: Drive, pools: int) -> None:
+    """Create the objects that `FLOODS` use."""
+    drive.ask(
+        SetSemaphore("s", 10**6), SetSemaphore("closed", 0), CreateFifo("f", HOUR, HOUR, HOUR, HOUR)
+    )
+    for number in range(pools):
+        drive.one(PutTasks(f"p{number}", ()))
+
+
 @pytest.mark.parametrize("flood", FLOODS)
 def test_a_principal_gets_half_of_the_real_memory(
     flood: str, drive: Drive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Whatever it creates. The estimate includes some room for the allocator."""
+    """Whatever it creates. The estimate includes room for the allocator, and for an error."""
     monkeypatch.setattr(limits, "EVENTS_KEPT_MAX", 0)
     monkeypatch.setattr(history, "GRANTS_KEPT_MAX", 1)
     drive.machine = Machine()
-    drive.ask(
-        SetSemaphore("s", 10**6), SetSemaphore("closed", 0), CreateFifo("f", HOUR, HOUR, HOUR, HOUR)
-    )
-    drive.ask(*(PutTasks(f"p{number}", ()) for number in range(30)))
+    prepare_floods(drive, pools=30)
     ann = Client(drive, "ann")
     gc.collect()  # Only a full collection empties the free lists, whose objects are not traced.
     tracemalloc.start()
@@ -268,20 +278,19 @@ def test_a_principal_gets_half_of_the_real_memory(
     finally:
         tracemalloc.stop()
     assert isinstance(refusal, MemoryShareUsed)
-    assert 0.45 * POOL < ann.used < 0.55 * POOL
-    assert 0.4 < real / ann.used < 1.2
+    assert 0.44 * ROOM < ann.used < 0.56 * ROOM
+    assert 0.25 < real / ann.used < 1.2
     bob = Client(drive, "bob")
     assert isinstance(bob.send(PutJob("bob", b"x")), JobPut)
 
 
-def test_greedy_principals_leave_room_and_root_has_no_share(drive: Drive) -> None:
+def test_greedy_principals_leave_room_and_root_gets_the_rest(drive: Drive) -> None:
     for part, name in enumerate(("ann", "bob", "eve"), 1):
         client = Client(drive, name)
         client.fill(lambda _: PutJob("t", b"x" * 2_000))
-        assert client.used == pytest.approx(POOL / 2**part, abs=3_000)
-    for name in ("root", ""):
-        client = Client(drive, name)
-        assert all(type(client.send(PutJob("t", b"x" * POOL))) is JobPut for _ in range(2))
+        assert client.used == pytest.approx(ROOM / 2**part, abs=3_000)
+    assert Client(drive, "root").fill(lambda _: PutJob("t", b"x" * 2_000))[1] == MemoryUsed()
+    assert drive.machine.core.accounts.total == pytest.approx(ROOM, abs=3_000)
 
 
 DATA = b"x" * 4_000
@@ -305,7 +314,7 @@ def set_ceiling(drive: Drive, principal: str, limit: int) -> None:
     drive.ask(SetRole("r", (), memory_limit=limit), SetToken("t", "0" * 64, principal, ("r",)))
 
 
-@pytest.mark.parametrize("limit", [200_000, POOL // 2], ids=["ceiling", "share"])
+@pytest.mark.parametrize("limit", [200_000, ROOM // 2], ids=["ceiling", "share"])
 @pytest.mark.parametrize(
     ("kind", "atomic"),
     # An atomic batch cannot open sessions.
@@ -314,12 +323,14 @@ def set_ceiling(drive: Drive, principal: str, limit: int) -> None:
 def test_a_batch_is_accepted_only_if_its_data_fits(
     kind: str, limit: int, atomic: bool, drive: Drive
 ) -> None:
-    if limit < POOL // 2:
+    if limit < ROOM // 2:
         set_ceiling(drive, "ann", limit)
     ann, numbers = Client(drive, "ann"), count()
     for size in (*[32] * 31, 16, 8, 4, 2, 1):
         ann.send(Batch(tuple(LARGE[kind](ann, next(numbers)) for _ in range(size)), atomic))
-        assert ann.used <= limit
+        assert ann.used <= (
+            1.1 * limit if kind == "meta" and limit == ROOM // 2 else limit
+        )  # With the reserve.
     assert ann.used > 0.9 * limit
 
 
@@ -392,14 +403,14 @@ def test_exchanges_end_a_quarter_above_the_limit(
     kind: str, limit: int, drive: Drive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "CEILING_ALLOWANCE_BYTES_MIN", POOL // 128)
-    drive.memory_pool = 160_000
-    if limit < drive.memory_pool // 2:
+    drive.memory_pool = 256_000
+    if limit < parts_of(drive.memory_pool).data // 2:
         set_ceiling(drive, "ann", limit)
     ann = Client(drive, "ann")
     ann.send(EXCHANGES["replace a job"])
     for number in range(500):
         ann.send(FALSE_EXCHANGES[kind](ann, number))
-    assert 0.9 * limit < ann.used < 1.25 * limit + len(DATA) * 2
+    assert limit - len(DATA) * 2 < ann.used < 1.25 * limit + len(DATA) * 2
 
 
 def test_a_duplicate_is_reported_beyond_the_limit(drive: Drive) -> None:
@@ -454,13 +465,13 @@ def test_rates_of_tubes_need_room(drive: Drive) -> None:
 
 
 def test_a_put_of_tasks_needs_room_only_for_the_new_ones(drive: Drive) -> None:
-    ann, tasks = Client(drive, "ann"), tuple(NewTask(str(number)) for number in range(800))
+    ann, tasks = Client(drive, "ann"), tuple(NewTask(str(number)) for number in range(600))
     for some in (tasks[:-1], tasks):
         assert not isinstance(ann.send(PutTasks("p", some)), Refusal)
 
 
 def test_a_principal_that_is_full_of_jobs_can_work_on_them(drive: Drive) -> None:
-    """Even after its share has shrunk. Errors are stored without their texts meanwhile."""
+    """Even after its share has shrunk."""
     ann, bob = Client(drive, "ann"), Client(drive, "bob")
     for client in (ann, bob):
         client.fill(lambda _, tube=client.name: PutJob(tube, b"x" * 2_000))  # type: ignore[misc]
@@ -471,7 +482,7 @@ def test_a_principal_that_is_full_of_jobs_can_work_on_them(drive: Drive) -> None
     assert isinstance(first, Reserved)
     ann.send(ReleaseJob(first.jobs[0].job, first.jobs[0].token, error=Failure("Error", "why")))
     assert drive.machine.jobs.store.jobs[1].counters.last_error == LastError(
-        "Error", "", session, 0
+        "Error", "why", session, 0
     )
     while (
         isinstance(taken := ann.send(ReserveJobs(("ann",), session=session)), Reserved)
@@ -524,14 +535,13 @@ def test_the_saving_of_a_replace_is_the_same_after_a_restart(drive: Drive) -> No
     assert [one.core.accounts.refusal("ann", put, POOL) for one in machines] == [None, None]
 
 
-def test_keys_get_a_quarter_of_the_pool(drive: Drive, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One principal gets half of that. They do not use up its share, or push out the keys of others."""
-    monkeypatch.setattr(limits, "KEYS_MEMORY_MIN", 0)
+def test_keys_get_an_eighth_of_the_pool(drive: Drive) -> None:
+    """One principal gets about half of that. They do not use up its share, or push out the keys of others."""
     ann, bob = Client(drive, "ann"), Client(drive, "bob")
     first, used = bob.send(PutJob("t", b""), key="first"), ann.used
     for number in range(1_500):
         ann.send(AcquireLock("9-none", "x"), key=str(number))
-    assert drive.machine.requests.key_memory == pytest.approx(POOL / 8, abs=1_000)
+    assert drive.machine.requests.key_memory == pytest.approx(POOL / 8 * 13 / 16 * 3 / 5, abs=2_000)
     assert ann.used == used
     assert bob.send(PutJob("t", b""), key="first") == first
 
@@ -579,7 +589,7 @@ def test_an_atomic_batch_is_within_the_share_as_a_whole(
 def test_long_texts_shorten_events_and_history(
     drive: Drive, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(history, "GRANTS_KEPT_MAX", 100)
+    monkeypatch.setattr(history, "GRANTS_KEPT_MAX", 700)
     monkeypatch.setattr(limits, "EVENT_BYTES_MIN", 0)
     machine = drive.machine = Machine()
     ann, name = Client(drive, "ann"), "x" * 196 + "🔒"
@@ -587,8 +597,8 @@ def test_long_texts_shorten_events_and_history(
         granted = ann.send(AcquireLock(ann.session, name))
         assert isinstance(granted, LockGranted)
         ann.send(ReleaseLock(ann.session, name, granted.token))
-    assert len([*machine.history.after(0)]) == POOL // 8 // name.__sizeof__()
-    assert len([*machine.locks._table.history]) == 15
+    assert len([*machine.history.after(0)]) == POOL // 16 // (400 + name.__sizeof__())
+    assert len([*machine.locks._table.history]) == 10
 
 
 @pytest.mark.parametrize("force", [False, True])

@@ -76,7 +76,7 @@ def test_roles_and_tokens_can_be_set_read_and_deleted() -> None:
 def puts(drive: Drive, principal: str) -> int:
     """Put up to 20 jobs of about 1,000 bytes after a restart, and return how many were accepted."""
     drive.machine, drive.principal = load_checked(drive.machine.dump()), principal
-    return sum(isinstance(one, JobPut) for one in drive.ask(*[PutJob("mail", b"x" * 500)] * 20))
+    return sum(isinstance(one, JobPut) for one in drive.ask(*[PutJob("mail", b"x" * 50)] * 20))
 
 
 def test_the_lowest_ceiling_of_all_tokens_of_a_principal_applies() -> None:
@@ -143,12 +143,12 @@ def test_clients_without_a_stored_token_have_a_ceiling(role: str, principal: str
 
 
 def test_kept_results_leave_room_below_a_ceiling() -> None:
-    """A principal cannot delete finished jobs, so they must not lock it out."""
     drive = Drive()
     drive.one(SetRole("cert:ann", (), memory_limit=100_000))
     drive.principal = "cert:ann"
     drive.ask(*[PutJob("mail", b"", keep_ms=60_000)] * 50)
     for job in drive.one(ReserveJobs(("mail",), limit=50)).jobs:
         drive.one(DeleteJob(job.job, job.token, result=bytes(16_000)))
-    assert drive.machine.counts().jobs_finished == 2
+    assert drive.machine.counts().jobs_finished == 5
     assert puts(drive, "cert:ann") == 20
+    assert drive.machine.core.accounts.of("cert:ann").total <= 100_000

@@ -148,7 +148,7 @@ class TestFinishedJobs:
         ]
 
     def test_the_principal_with_the_most_loses_its_oldest(self, drive: Drive) -> None:
-        drive.memory_pool = 8 * 45_000
+        drive.memory_pool = 4 * 45_000
         for job, drive.principal in enumerate(["ann"] + ["bob"] * 9, 1):
             drive.ask(PutJob("mail", b"x" * 10_000, keep_ms=100), CancelJob(job))
         assert kept(drive) == [1, 8, 9, 10]
@@ -181,7 +181,7 @@ class TestSchedules:
         )
         drive.principal = "bob"
         used = drive.machine.core.accounts.of("ann").total
-        drive.one(SetRole("reader", (), memory_limit=used + 3_150))  # A tube and one job.
+        drive.one(SetRole("reader", (), memory_limit=used + 3_950))  # A tube and one job.
         outcomes = drive.ask(RunTask("p", "a"), RunTask("p", "a"))
         assert outcomes == [TaskRan("p", "a", "started"), TaskRan("p", "a", "skipped")]
         assert drive.machine.core.accounts.of("ann").numbers["jobs"] == 1

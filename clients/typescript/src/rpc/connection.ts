@@ -16,7 +16,7 @@ import { abortable, Scope, settled, sleep } from "../signals.js";
 import { after, backoffMs, now } from "../time.js";
 import type { Link } from "./link.js";
 import { Nodes } from "./nodes.js";
-import { REPEAT_MAX_MS, Slots } from "./slots.js";
+import { OUTCOME_MS, REPEAT_MAX_MS, Slots } from "./slots.js";
 import type { Attempt, Reply } from "./transport.js";
 import { Window } from "./window.js";
 
@@ -43,6 +43,8 @@ export interface SendOptions extends CallOptions {
   /** Called for each attempt that may take effect. */
   onSent?: () => void;
   isWindowed?: boolean;
+  /** How long the cluster must keep the outcome. Default: as long as the call can be repeated. */
+  outcomeMs?: number;
 }
 
 export interface Result<Body> {
@@ -125,9 +127,9 @@ export class Connection {
   /** Send an operation until it has a response of the cluster, or until its timeout. */
   async send<Body>(operation: Operation<Body>, options: SendOptions = {}): Promise<Result<Body>> {
     const { call, name, params, body, waitMs, repeatable } = operation;
-    const { timeoutMs = this.timeoutMs } = options;
+    const { timeoutMs = this.timeoutMs, outcomeMs = timeoutMs + waitMs } = options;
     let { attemptMs = Math.min(ATTEMPT_MS, timeoutMs / 2) } = options;
-    using slot = repeatable || options.idempotencyKey ? undefined : this.slots.take();
+    using slot = repeatable || options.idempotencyKey ? undefined : this.slots.take(outcomeMs);
     let key = printable("idempotencyKey", options.idempotencyKey, 255) ?? slot?.nextKey();
     const sentAts: number[] = [];
     let definiteErrors = 0;
@@ -181,6 +183,7 @@ export class Connection {
         failure = error;
       }
 
+      if (isDropped(failure)) throw failure;
       if (failure instanceof ProblemError && failure.definite) definiteErrors++;
       otherClusters = isProblem(failure, "wrong_cluster") ? otherClusters + 1 : 0;
       // A node that serves other calls is only busy, and new connections would add to the load.
@@ -237,10 +240,11 @@ export class Connection {
     using scope = new Scope(options.signal, this.closed);
     for (let failures = 1; ; failures++) {
       try {
-        return await this.send(operation, { ...options, timeoutMs: Infinity });
+        return await this.send(operation, { ...options, timeoutMs: Infinity, outcomeMs: OUTCOME_MS });
       } catch (error) {
         // The reason of the signal can be a temporary error too, and this loop would then never pause.
         scope.signal.throwIfAborted();
+        if (isDropped(error)) throw error;
         // The access token may be replaced soon.
         if (!isTemporary(error) && !isProblem(error, "access_token_invalid")) throw error;
       }
@@ -322,7 +326,12 @@ export function throwIfError({ status, body }: Reply): void {
 
 /** Return whether the principal has exceeded its own limits. The cluster is available. */
 function isLimit(error: unknown): boolean {
-  return isProblem(error, "rate_limited", "share_exceeded");
+  return isProblem(error, "rate_limited", "share_exceeded", "idempotency_keys_full");
+}
+
+/** Return whether the cluster has dropped the outcome of a call, so that no repeat can get it. */
+function isDropped(error: unknown): boolean {
+  return isProblem(error, "timeout") && error.problem.retryable === false;
 }
 
 /** A node closes the channel after an invalid header or key, and all operations on it would fail. */

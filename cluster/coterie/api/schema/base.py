@@ -25,10 +25,10 @@ from coterie.api.schema.fields import Count, Ms, Name, Token
 
 S = TypeVar("S", bound=msgspec.Struct)
 
-DATA_MEMORY_MAX = 0.8
-"""Share of a node's memory limit above which commands that add data are refused."""
+DATA_DISK_SHARE = 0.8
+"""Commands that add data are refused while a voter needs more than this share of its free disk space."""
 
-OBJECT_MEMORY_MAX = 0.9
+OBJECT_DISK_SHARE = 0.9
 """The same for commands that add small objects, such as locks. Clients that add data do not block them."""
 Verb: TypeAlias = Literal["read", "use", "admin"]
 """What a client may do with objects; each verb includes those before it. See `api/access.py`."""
@@ -95,8 +95,8 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
         may_open_session: if its field `ttl_ms` is set, it opens a temporary session, and `session` is only
             the nonce; see `machine/temporary.py`.
         needs_secret: a request must have the secret of the command's `session`, in its body.
-        memory_max: it is refused while a voter uses more than this share of its memory limit, or needs
-            more than this share of its free disk space; see `node/capacity.py`.
+        disk_share_max: it is refused while a voter needs more than this share of its free disk space; see
+            `node/capacity.py`. With `DATA_DISK_SHARE`, it also cannot use the reserve of the memory.
         adds: the kind of objects that it can add. It is refused while its principal has its share of the
             memory; see `machine/kernel/accounts.py`.
         verb: the right that a client needs; "admin" to configure objects.
@@ -112,7 +112,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     renews: ClassVar[bool] = False
     may_open_session: ClassVar[bool] = False
     needs_secret: ClassVar[bool] = True
-    memory_max: ClassVar[float] = math.inf
+    disk_share_max: ClassVar[float] = math.inf
     adds: ClassVar[str] = ""
     verb: ClassVar[Verb] = "use"
 
@@ -455,6 +455,17 @@ class TooMuchWork(Refusal, frozen=True, tag=200):
         return f"{self.field}: too much work for one request; only the first {self.most} fit, so {advice}"
 
 
+class MemoryUsed(Refusal, frozen=True, tag=201):
+    """The objects of all principals together have used up the memory."""
+
+    code: ClassVar[str] = "memory_full"
+    http_statuses: ClassVar[tuple[int, ...]] = (507,)
+    retryable: ClassVar[bool] = True
+
+    def detail(self) -> str:
+        return "the memory of the cluster is full; `coterie status` shows what to delete"
+
+
 class MemoryShareUsed(Refusal, frozen=True, tag=184):
     """The principal has used up its share of the memory, or the `memory_limit` of a role."""
 
@@ -526,22 +537,18 @@ class KeysFull(Refusal, frozen=True, tag=189):
     is_slot: bool
 
     def detail(self) -> str:
-        advice = (
-            "use one client, or one slot, for many calls"
-            if self.is_slot
-            else "send batches, or lower the setting idempotency_key_min_age_ms"
-        )
-        subject = "new clients (slots)" if self.is_slot else "Idempotency-Keys"
+        if self.is_slot:
+            return "too many new clients (slots); try again later, and use one client, or a batch, for many calls"
         return (
-            f"too many {subject} in the last {roughly(self.min_age_ms)}; try again later, and "
-            f"{advice}"
+            f"too many Idempotency-Keys in the last {roughly(self.min_age_ms)}; try again later, and "
+            "send batches, or lower the setting idempotency_key_min_age_ms"
         )
 
 
 class Void(Refusal, frozen=True, tag=17):
     """A late repeat of a settled request, or one from an earlier start of its node: not applied.
 
-    An earlier copy may have been applied, so this is the only refusal that is not definite.
+    An earlier copy may have been applied, so this refusal is not definite.
     """
 
     code: ClassVar[str] = "timeout"
@@ -550,6 +557,18 @@ class Void(Refusal, frozen=True, tag=17):
         return (
             "the answer was settled earlier and is no longer known; repeat with the same "
             "Idempotency-Key, or look at the state"
+        )
+
+
+class OutcomeDropped(Refusal, frozen=True, tag=199):
+    """A copy of a call has arrived after the timeout in its key: not applied. Like `Void`, it is not definite."""
+
+    code: ClassVar[str] = "timeout"
+
+    def detail(self) -> str:
+        return (
+            "the timeout in the Idempotency-Key has passed, and the response is no longer stored; "
+            "read the state to find out whether the request took effect"
         )
 
 

@@ -210,6 +210,8 @@ def cluster_health(
         findings.append(Finding("cluster", "wrong", "new data is refused", best.why_full))
     if best is None:
         return findings
+    for warning in best.memory_use.warnings if best.memory_use else ():
+        findings.append(Finding("cluster", "wrong", "some new data is refused", warning))
     if config is not None and best.cluster != config.cluster:
         found = f"the cluster's name is {best.cluster}, but this node has {config.cluster}"
         findings.append(

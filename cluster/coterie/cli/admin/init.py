@@ -142,6 +142,8 @@ def found(
     state = nodes.until_ready()
     names = [node.id for node in state.nodes]
     click.echo(f"cluster {state.cluster} ({state.cluster_id}) is ready: {', '.join(names)}")
+    if state.why_full:
+        echo_err(f"It refuses new data: {state.why_full}.")
     if len(names) == 1:
         echo_err("It has one node, and tolerates no failure. To add nodes: coterie members add")
     elif len(names) % 2 == 0:

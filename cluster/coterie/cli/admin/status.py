@@ -12,6 +12,7 @@ import click
 import msgspec
 from msgspec.structs import replace
 
+from coterie.api.cluster import mebibytes
 from coterie.api.schema.durations import roughly
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
@@ -413,7 +414,7 @@ def _as_table(best: ClusterView | None, verdict: int, reasons: list[str]) -> str
             for node in best.nodes
         ]
         head = ("NODE", "STATE", "HTTP", "APPLIED", "LAG", "HEARD", "VERSION")
-        lines += [table(head, rows), *_summary(best)]
+        lines += [table(head, rows), *_summary(best), *_memory(best)]
         if can_finish_upgrade(best):
             lines.append(f"the upgrade is not finished; {FINISH_UPGRADE}")
         if best.why_full:
@@ -440,3 +441,19 @@ def _summary(best: ClusterView) -> list[str]:
     if priorities := [f"{n.id} has {n.leader_priority}" for n in best.nodes if n.leader_priority]:
         lines.append(f"leader priority: {', '.join(priorities)}")
     return lines
+
+
+def _memory(best: ClusterView) -> list[str]:
+    """Return lines about the memory of the state, without amounts that are too small to matter."""
+    use = best.memory_use
+    if use is None or not best.voters:
+        return []
+    lines = [f"memory: objects use {mebibytes(use.used_bytes)} of {mebibytes(use.limit_bytes)}"]
+    for label, items in ("by kind", use.kinds), ("largest tubes", use.tubes):
+        if large := [f"{one.name} {mebibytes(one.bytes)}" for one in items if one.bytes >= 1 << 20]:
+            lines.append(f"  {label}: {', '.join(large)}")
+    if use.finished_kept_ms is not None:
+        lines.append(
+            f"  finished jobs have room for only {roughly(use.finished_kept_ms)}, less than their keep"
+        )
+    return lines + [f"! {warning}" for warning in use.warnings]

@@ -106,7 +106,7 @@ class BlockingClient:
         replacements = cluster.replacements
         if cluster.needs_comparison and not request.is_read:
             self._compare_endpoints()
-        request = self._slots.take(request)
+        request = self._slots.take(request, timeout_ms)
         try:
             return self._send(request, timeout_ms, replacements)
         except CoterieError as error:

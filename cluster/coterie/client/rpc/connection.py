@@ -44,6 +44,8 @@ from coterie.errors import (
 # `outcome` repeats an abandoned request with this wait, and pauses between two attempts.
 OUTCOME_WAIT_MS = 500
 OUTCOME_PAUSE_MS = 100
+# How long the `undo` of `call_or_undo` may repeat its request.
+UNDO_MS_MAX = 60_000
 # How long `close` waits for background tasks.
 CLOSE_TIMEOUT_MS = 3_000
 
@@ -202,7 +204,7 @@ class Connection:
     ) -> Response:
         """Send a request. If its outcome is unknown, run `undo` in the background, which may repeat it."""
         slots, undoing = self.slots, None
-        request = slots.take(request)
+        request = slots.take(request, (timeout_ms or self.timeout_ms) + UNDO_MS_MAX)
         try:
             return await self.call(request, timeout_ms=timeout_ms)
         except (asyncio.CancelledError, Indefinite):
@@ -234,7 +236,7 @@ class Connection:
             await self._compare_endpoints()
         now_ms = self.clock()
         deadline_ms = now_ms + timeout_ms + request.wait_ms + request.later_ms
-        keyed = self._slots.take(request) if request.key == SLOT else request
+        keyed = self._slots.take(request, timeout_ms) if request.key == SLOT else request
         is_repeated = False
         try:
             while True:

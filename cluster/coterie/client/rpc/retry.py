@@ -42,6 +42,7 @@ from coterie.errors import (
     Definite,
     DiskFull,
     IdempotencyKeyReused,
+    IdempotencyKeysFull,
     Indefinite,
     MemoryFull,
     Overloaded,
@@ -374,7 +375,9 @@ class Call(msgspec.Struct, eq=False):
             return self._succeeded(sent, status, headers, body, now_ms)
         problem = problem_in(body)
         error = error_of(status, problem, sent.endpoint)
-        is_busy = status in {408, 502, 503, 504} or isinstance(error, Overloaded)
+        is_busy = status in {408, 502, 503, 504} or isinstance(
+            error, Overloaded | IdempotencyKeysFull
+        )
         if problem is None or (is_busy and error.retryable):
             return self._retry(sent, error, _retry_after_ms(headers), now_ms)
         if isinstance(error, IdempotencyKeyReused) and self._has_two_bodies:

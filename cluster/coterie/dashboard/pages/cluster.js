@@ -3,8 +3,21 @@
 import { button } from "../actions.js";
 import { request } from "../api.js";
 import { bytes, count, duration, number, percent, relative } from "../format.js";
-import { troubleOf } from "../status.js";
-import { amount, badge, code, facts, heading, hint, meter, moment, section, small, table } from "../ui.js";
+import { memoryShare, troubleOf } from "../status.js";
+import {
+  amount,
+  badge,
+  code,
+  facts,
+  heading,
+  hint,
+  link,
+  meter,
+  moment,
+  section,
+  small,
+  table,
+} from "../ui.js";
 
 /** @type {import("../route.js").Page} */
 export async function cluster(reader) {
@@ -34,11 +47,12 @@ export async function cluster(reader) {
         Member: (node) => [node.member, small(node.why_not_promoted)],
         Version: (node) => node.version || null,
         "Entries behind": (node) => amount(node.lag),
-        Memory: ({ memory }) => (memory === null ? null : meter(memory, percent(memory))),
+        "Resident memory": ({ memory }) => (memory === null ? null : meter(memory, percent(memory))),
         Actions: (node) => node.state === "follower" && node.member === "voter" && transfer(node.id),
       }),
       hint("To add, remove or replace a node, use ", code("coterie members")),
     ),
+    view.memory_use && memorySection(view.memory_use, memoryShare(view)),
     section(
       "Snapshots and backups",
       table(view.nodes, (node) => node.id, {
@@ -57,6 +71,32 @@ export async function cluster(reader) {
     ),
   ];
 }
+
+/**
+ * @param {Api.MemoryUse} use
+ * @param {number} share
+ */
+const memorySection = (use, share) =>
+  section(
+    "Memory",
+    facts({
+      "All objects": meter(share, `${bytes(use.used_bytes)} of ${bytes(use.limit_bytes)}`),
+      ...Object.fromEntries(
+        use.kinds.map(({ name, bytes: size }) => [
+          name.replace(/^./, (first) => first.toUpperCase()),
+          bytes(size),
+        ]),
+      ),
+    }),
+    use.tubes.length > 0 &&
+      table(use.tubes, (tube) => tube.name, {
+        "Largest tubes": ({ name }) => link(name, "tube", { name }),
+        Memory: (tube) => bytes(tube.bytes),
+      }),
+    use.finished_kept_ms !== null &&
+      hint(`Finished jobs have room for only ${duration(use.finished_kept_ms)}, less than their keep.`),
+    hint("Finished jobs, errors, keys and slots have their own limits, and take no room from objects."),
+  );
 
 /** @param {Api.NodeView} node */
 function stateOf(node) {

@@ -2,9 +2,9 @@
 
 import { request } from "../api.js";
 import { client } from "../clients.js";
-import { count, duration, number } from "../format.js";
+import { bytes, count, duration, number, percent } from "../format.js";
 import { may } from "../rights.js";
-import { troubleOf } from "../status.js";
+import { ALMOST_FULL, memoryShare, troubleOf } from "../status.js";
 import { allTrends } from "../trends.js";
 import { badge, heading, hint, html, link } from "../ui.js";
 
@@ -41,7 +41,7 @@ export async function overview(reader) {
     allTrends(reader),
   ]);
   const problems = [
-    ...(cluster ? nodeLines(cluster) : []),
+    ...(cluster ? [...nodeLines(cluster), ...memoryLines(cluster)] : []),
     ...deadlockLines(cycles?.deadlocks ?? []),
     ...warnings.flatMap(warningLines),
   ];
@@ -76,6 +76,24 @@ const nodeLines = ({ nodes }) =>
   nodes
     .filter(troubleOf)
     .map((node) => ["Node", "bad", [link(node.id, "cluster", {}), ` ${troubleOf(node)}`]]);
+
+/**
+ * @param {Api.ClusterView} cluster
+ * @returns {Line[]}
+ */
+function memoryLines(cluster) {
+  const { why_full: why, memory_use: use } = cluster;
+  const share = memoryShare(cluster);
+  /** @type {Line[]} */
+  const lines = (use?.warnings ?? []).map((text) => ["Memory", "bad", text]);
+  const page = link("The cluster", "cluster", {});
+  if (why) lines.unshift(["Full", "bad", [page, ` refuses new data: ${why}`]]);
+  else if (share > ALMOST_FULL) lines.push(["Memory", "warning", [page, ` is ${percent(share)} full`]]);
+  for (const { name, bytes: size } of use?.tubes ?? [])
+    if (lines.length && use && size > use.limit_bytes / 10)
+      lines.push(["Large tube", "warning", ["Tube ", link(name, "tube", { name }), ` uses ${bytes(size)}`]]);
+  return lines;
+}
 
 /**
  * @param {Api.ClusterView} cluster

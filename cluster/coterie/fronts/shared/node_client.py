@@ -25,12 +25,13 @@ from coterie.errors import (
     ShuttingDown,
     Timeout,
 )
-from coterie.fronts.shared.window import FrontWindow
 from coterie.host.clock import monotonic
+from coterie.machine.kernel.outcomes import size_of
 from coterie.machine.machine import Machine
 from coterie.machine.undo import undo
 from coterie.node.api import NodeApi
 from coterie.node.pending import OnReply, Reply, RequestFailed, ignore_reply
+from coterie.node.window import places_of
 
 TIMEOUT_S: Final = 60.0
 _RETRY_EVERY_S: Final = 0.05
@@ -79,7 +80,6 @@ class NodeClient:
         kind: the kind of the objects that clients read.
         timeout_s: how long a request may wait for a leader, or for space in a full queue.
         clock: monotonic time in seconds.
-        window: a window of writes to share with other clients.
     """
 
     def __init__(
@@ -90,14 +90,12 @@ class NodeClient:
         kind: str = "",
         timeout_s: float = TIMEOUT_S,
         clock: Callable[[], float] = monotonic,
-        window: FrontWindow | None = None,
     ):
         self._node = node
         self._guard = guard
         self._kind = kind
         self._timeout_s = timeout_s
         self._clock = clock
-        self._window = window or FrontWindow()
 
     def of(self, kind: str) -> NodeClient:
         """Return a client for a front that serves this kind of objects."""
@@ -107,7 +105,6 @@ class NodeClient:
             kind=kind,
             timeout_s=self._timeout_s,
             clock=self._clock,
-            window=self._window,
         )
 
     @property
@@ -131,11 +128,9 @@ class NodeClient:
         until_s, is_current = self._clock() + self._timeout_s, False
         while True:
             try:
-                places = await self._window.enter(command)
-                try:
+                if command.is_urgent or command.renews or getattr(command, "wait_ms", 0) > 0:
                     return await self._attempt(command, key, until_s)
-                finally:
-                    self._window.leave(places)
+                return await self._attempt_in_window(command, key, until_s)
             except CoterieError as error:
                 if isinstance(error, Refused) and error.code == JobNotFound.code:
                     # Rights depend on the tube of the job, which this node may not know yet.
@@ -190,6 +185,25 @@ class NodeClient:
                 break
             await asyncio.sleep(_RETRY_EVERY_S)
         raise error
+
+    async def _attempt_in_window(
+        self, command: Command, key: str | None, until_s: float
+    ) -> Outcome:
+        """Wait for room in the window of the node first: the older protocols cannot report overload."""
+        window, entered = self._node.window, asyncio.Event()
+        # With the name of an API client, these writes would take each place that becomes free.
+        owner = f"front {self._guard.principal if self._guard else ''}"
+        places = places_of(command.size, size_of(command))
+        window.resize(self._clock())
+        window.queue(owner, places, entered.set)
+        try:
+            await entered.wait()
+            return await self._attempt(command, key, until_s)
+        finally:
+            if entered.is_set():
+                window.leave(owner, places)
+            else:
+                window.withdraw(owner, entered.set)
 
     async def _attempt(self, command: Command, key: str | None, until_s: float) -> Outcome:
         guard = self._guard

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeAlias, Union, get_args, get_origin, get_
 
 import msgspec
 
-from coterie.api.schema.base import Outcome, Refusal, members_of
+from coterie.api.schema.base import Outcome, OutcomeDropped, Refusal, members_of
 from coterie.api.schema.fields import OptionalPayload, Payload, Token, payload_of
 from coterie.gateway.replies.base import Problem, Reply, Response
 
@@ -164,4 +164,6 @@ def _refuse(refusal: Refusal) -> Response:
 
 def problem_of(refusal: Refusal) -> Problem:
     """Return the problem document of a refusal."""
-    return Problem(refusal.code, refusal.detail(), refusal.reason())
+    # Unlike after other timeouts, a repeat cannot help.
+    retryable = False if type(refusal) is OutcomeDropped else None
+    return Problem(refusal.code, refusal.detail(), refusal.reason(), retryable=retryable)

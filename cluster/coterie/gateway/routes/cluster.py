@@ -22,13 +22,19 @@ from coterie.gateway.operations.payloads import to_bytes
 from coterie.gateway.operations.route import Backup, Local, Route
 from coterie.gateway.replies import Response
 from coterie.node.api import NodeApi
+from coterie.node.memory_use import memory_use
 from coterie.node.recovery import RestoreOptions
 from coterie.wire.frames import MembersRequest
 
 
-async def show(node: NodeApi, _request: ParsedRequest) -> Response:
+async def show(node: NodeApi, request: ParsedRequest) -> Response:
     """Return the state of the cluster."""
-    return Response(200, msgspec.convert(node.status(), ClusterView, from_attributes=True))
+    status = node.status()
+    view = msgspec.convert(status, ClusterView, from_attributes=True)
+    use = memory_use(
+        node.machine, status.pool, node.now_ms(), partial(request.principal.may, "read", "jobs")
+    )
+    return Response(200, msgspec.structs.replace(view, memory_use=use))
 
 
 async def init(node: NodeApi, request: ParsedRequest) -> Response:

@@ -74,7 +74,7 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
             status.stale_ms / 1000,
         )
     yield MetricValue(
-        "coterie_memory_ratio", "Used share of the memory limit (memory_max).", status.memory
+        "coterie_memory_ratio", "Resident memory, as a share of memory_max.", status.memory
     )
     yield MetricValue("coterie_level", "Feature level of the cluster.", status.level)
     yield MetricValue(

@@ -27,7 +27,7 @@ from coterie.api.schema.base import (
     SessionExpired,
     SessionNotFound,
 )
-from coterie.machine.kernel.accounts import OBJECT_BYTES, Accounts
+from coterie.machine.kernel.accounts import OBJECT_BYTES, UNSHARED, Accounts
 from coterie.machine.kernel.backlog import Backlog
 from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP, ITEMS_PER_STEP, Budget
 from coterie.machine.kernel.deadlines import (
@@ -47,7 +47,7 @@ from coterie.machine.kernel.sessions import Owned, Revocation, Session, Sessions
 from coterie.machine.kernel.tallies import Tallies
 from coterie.machine.kernel.tokens import Tokens
 from coterie.machine.kernel.waits import Parked, QueueEntry
-from coterie.shares import EVERYBODY, ROOT, share
+from coterie.shares import EVERYBODY, share
 
 T = TypeVar("T")
 
@@ -80,8 +80,8 @@ class Core:
         parked: number of current waits.
         decisions: the latest ends of the waits of holds.
         principal: the principal of the current request. The objects that it creates count for it; see `accounts.py`.
-        limited: the principal whose shares are checked. It is empty while an atomic batch is executed,
-            which was checked before.
+        limited: the principal whose shares are checked. It is None outside of requests, and while an atomic batch is
+            executed, which was checked before.
         answers: outcomes of the current entry so far.
         events: the events of the current entry so far.
         headroom: number of objects for which limits must have room; more than 1 only while the
@@ -103,7 +103,8 @@ class Core:
         self.wall_ms = 0
         self.arrivals = 0
         self.parked = 0
-        self.principal = self.limited = ""
+        self.principal = EVERYBODY
+        self.limited: str | None = None
         self.headroom = 1
         self.budget = Budget()
         self.pending: OrderedDict[tuple[str, str], None] = OrderedDict()
@@ -121,7 +122,7 @@ class Core:
         self.wall_deadlines = Deadlines()
         self.requests = RequestMemory(self.budget)
         self.receivers = Receivers()
-        self.accounts = Accounts(self.requests)
+        self.accounts = Accounts()
         self.decisions = Decisions()
         self.sessions = Sessions(self.tokens, self.accounts, self.position)
         self.answers: list[RequestOutcome] = []
@@ -173,15 +174,11 @@ class Core:
                 principal = self.limited
             total, more = len(self.names[collection]), len(new) - 1 + self.headroom
             if 2 * (total + more) > limit:
-                own = self.accounts.of(principal).numbers[kind or collection]
+                own = self.accounts.of(principal or EVERYBODY).numbers[kind or collection]
                 if refusal := _beyond(collection, limit, total, more, principal, own):
                     return refusal
-            if (
-                principal
-                and not kind
-                and (no_room := self.no_room(collection, len(new), principal))
-            ):
-                return no_room
+            if not kind:
+                return self.no_room(collection, len(new), principal)
         return None
 
     def too_many(self, kind: str, what: str, limit: int, total: int, more: int) -> QueueFull | None:
@@ -192,24 +189,30 @@ class Core:
             what: see `QueueFull`.
             total: number of such objects in the cluster.
         """
-        own = self.accounts.of(self.limited).numbers[kind]
+        own = self.accounts.of(self.principal).numbers[kind]
         return _beyond(what, limit, total, more, self.limited, own)
 
     def too_large(
         self, kind: str, what: str, limit: int, total: int, more: int
     ) -> QueueFull | None:
         """Like `too_many`, for the bytes of their data."""
-        own = self.accounts.of(self.limited).data_bytes[kind]
+        own = self.accounts.of(self.principal).data_bytes[kind]
         return _beyond(what, limit, total, more, self.limited, own)
 
     def no_room_for(self, command: Command) -> Refusal | None:
         """Return the refusal if the current principal has no memory for the objects that a command `adds`."""
-        if self.limited and command.adds and not self.is_repeat(command):
-            if type(command) is Batch and not command.atomic:
-                return None  # Each of its commands is checked.
-            self.budget.left -= 3
-            return self.accounts.refusal(self.limited, command, self.accounts.pool)
-        return None
+        accounts, principal = self.accounts, self.limited
+        if (
+            not command.adds
+            or principal is None
+            or accounts.has_ample_room(principal, accounts.pool)
+        ):
+            return None
+        # Each command of a plain batch is checked by itself.
+        if self.is_repeat(command) or (type(command) is Batch and not command.atomic):
+            return None
+        self.budget.left -= 3
+        return accounts.refusal(principal, command, accounts.pool)
 
     def is_repeat(self, command: Command) -> bool:
         """Return whether a command is for a hold that exists or has ended, so that it adds nothing."""
@@ -217,8 +220,10 @@ class Core:
         session = None if number is None else self.sessions.get(getattr(command, "session", ""))
         return number is not None and session is not None and session.has_used(number)
 
-    def no_room(self, kind: str, number: int, principal: str) -> Refusal | None:
+    def no_room(self, kind: str, number: int, principal: str | None) -> Refusal | None:
         """Return the refusal if a principal has no memory for objects that no `Command.adds` declares."""
+        if principal is None or self.accounts.has_ample_room(principal, self.accounts.pool):
+            return None
         more = number * OBJECT_BYTES[kind]
         return self.accounts.refusal_to_add(principal, kind, more, self.accounts.pool)
 
@@ -646,7 +651,7 @@ class Core:
 
 
 def _beyond(
-    what: str, limit: int, total: int, more: int, principal: str, own: int
+    what: str, limit: int, total: int, more: int, principal: str | None, own: int
 ) -> QueueFull | None:
     """Return the refusal if an amount exceeds a limit of the cluster, or a principal's share of it.
 
@@ -656,6 +661,6 @@ def _beyond(
     if total + more > limit:
         return QueueFull(what, limit)
     most = share(own, limit - total)
-    if own + more > most and principal not in {EVERYBODY, ROOT}:
+    if own + more > most and principal is not None and principal not in UNSHARED:
         return QueueFull(f"{what} of one principal", most)
     return None

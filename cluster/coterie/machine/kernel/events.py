@@ -47,6 +47,9 @@ class Event(msgspec.Struct, frozen=True, gc=False):
         return path
 
 
+_EVENT_BYTES = 200
+"""Memory of an event without its name and values, and of the list of an entry."""
+
 PARTS = {"ticket": "ticket", "fifo": "ticket", "tube": "job", "task": "task"}
 """Names of the parts of objects, by kind."""
 
@@ -74,10 +77,10 @@ class EventLog:
         """Add the events of an entry.
 
         Args:
-            pool: the memory that principals share; 0 if there is no limit.
+            pool: the memory for the state; 0 if there is no limit.
         """
-        size = _text_bytes(events) if pool else 0
-        most = max(pool // 8, limits.EVENT_BYTES_MIN)
+        size = _memory(events) if pool else 0
+        most = max(pool // limits.EVENTS_PART, limits.EVENT_BYTES_MIN)
         self._entries.append((index, events, size))
         self._kept += len(events)
         self._bytes += size
@@ -106,9 +109,9 @@ class EventLog:
         return iter(later)
 
 
-def _text_bytes(events: list[Event]) -> int:
-    """Return the memory of the names and of the values of events, at most."""
-    size = 0
+def _memory(events: list[Event]) -> int:
+    """Return the memory of the events of an entry."""
+    size = _EVENT_BYTES * (len(events) + 1)
     for event in events:
         size += event.name.__sizeof__()
         for _, value in event.more:

@@ -44,7 +44,7 @@ class SessionHolds:
     """The holds of one session.
 
     Args:
-        count: adds bytes to the account of the session's principal; None without one.
+        count: adds bytes to the account of the session's principal.
         used: the ranges of used numbers, as their sorted bounds: first, last + 1, first, last + 1, …
 
     Attributes:
@@ -53,7 +53,7 @@ class SessionHolds:
 
     __slots__ = ("_count", "by_number", "by_token", "bytes", "used")
 
-    def __init__(self, count: Callable[[int], None] | None, used: Iterable[int] = ()) -> None:
+    def __init__(self, count: Callable[[int], None], used: Iterable[int] = ()) -> None:
         self._count = count
         self.by_number: dict[int, Hold] = {}
         self.by_token: dict[int, Hold] = {}
@@ -111,11 +111,10 @@ class SessionHolds:
         self._count_hold(hold, -1)
 
     def _count_hold(self, hold: Hold, sign: int) -> None:
-        if self._count is not None:
-            self._grow(sign * (_HOLD_BYTES + (0 if hold.grant is None else size_of(hold.grant))))
+        self._grow(sign * (_HOLD_BYTES + (0 if hold.grant is None else size_of(hold.grant))))
 
     def _grow(self, size: int) -> None:
-        if size and self._count is not None:
+        if size:
             self.bytes += size
             self._count(size)
 

@@ -7,6 +7,9 @@ A key of the form `~name:number` uses a slot. Its client has one call in progres
 number for each call. Only the outcome with the highest number is stored, and lower numbers are refused. So a
 client library needs memory for its concurrent calls, however many it makes.
 
+With `~name:number:10s`, the client repeats its call for at most that time. Then the outcome may be dropped, but
+the number stays, because a copy can still wait at a frozen node. A wrong time therefore never causes a second effect.
+
 The gateway adds the mark of the principal to a key, after a space. Each principal has its share of a table.
 Keys do not count in accounts, because their principal could not delete them.
 Source: RFC 8881, section 2.10.6 (the slots of NFS 4.1).
@@ -21,27 +24,61 @@ from heapq import heapify, heappop, heappush, heapreplace
 from typing import Final
 
 import msgspec
+from sortedcontainers import SortedList
 
 from coterie.api import limits
-from coterie.api.schema.base import Outcome
+from coterie.api.batch import Batch
+from coterie.api.rooms import JoinRoom
+from coterie.api.schema.base import Command, Outcome, OutcomeDropped
+from coterie.api.sessions import RevokeSession
 from coterie.machine.kernel.budget import ACTION, Budget
 from coterie.shares import share
 
 SLOT: Final = "~"
 """The first character of a key that uses a slot."""
 
-_NUMBERED: Final = re.compile("(~[^ ]*):([0-9]{1,18})( .*)?")
+DROPPED: Final = OutcomeDropped()
+_DROPPED_SIZE: Final = len(msgspec.msgpack.encode(DROPPED))
+
+_NUMBERED: Final = re.compile("(~[^ ]*):([0-9]{1,18})(?::([0-9]{1,9})s)?( .*)?")
+
+# A new key is refused while so many sixteenths of its table are used. So producers cannot stop workers, and neither
+# can stop releases and operators. `KeyTable.has_room` allows one more in some cases.
+_DATA_SIXTEENTHS: Final = 10
+_ORDINARY_SIXTEENTHS: Final = 13
+_RELEASE_SIXTEENTHS: Final = 15
+
+_DATA: Final = frozenset({"jobs", "tasks", "tickets", "fifos", "fifo tickets"})
+
+
+def sixteenths_for(command: Command) -> int:
+    """Return how many sixteenths of a table may be used before the key of a command is refused."""
+    if type(command) is Batch:
+        return min(map(sixteenths_for, command.commands))
+    if command.is_urgent or command.verb == "admin" or type(command) is RevokeSession:
+        return _RELEASE_SIXTEENTHS
+    return (
+        _DATA_SIXTEENTHS
+        if command.adds in _DATA or type(command) is JoinRoom
+        else _ORDINARY_SIXTEENTHS
+    )
 
 
 @lru_cache(maxsize=1)  # A request needs it several times.
-def split(key: str) -> tuple[str, int]:
-    """Return the name under which a key is stored, and its number in the slot; 0 if it has none."""
-    match = _NUMBERED.fullmatch(key)
-    return (key, 0) if match is None else (match[1] + (match[3] or ""), int(match[2]))
+def split(key: str) -> tuple[str, int, int]:
+    """Return the stored name of a key, its number in the slot, and its timeout in ms; 0 for missing ones."""
+    if (match := _NUMBERED.fullmatch(key)) is None:
+        return key, 0, 0
+    return match[1] + (match[4] or ""), int(match[2]), int(match[3] or 0) * 1_000
 
 
 class Key(msgspec.Struct, frozen=True, gc=False):
-    """Outcome of the first request with a key, with its time and log position; see `split`."""
+    """Outcome of the first request with a key, with its time and log position; see `split`.
+
+    Attributes:
+        size: encoded bytes of the outcome.
+        dropped: only in the record of a group of slots: `,DIGITS:NUMBER` for each dropped outcome.
+    """
 
     name: str
     fingerprint: bytes | None
@@ -50,11 +87,14 @@ class Key(msgspec.Struct, frozen=True, gc=False):
     outcome: Outcome
     number: int
     size: int
+    timeout_ms: int = 0
+    dropped: str = ""
 
     @property
     def memory(self) -> int:
-        """Estimated bytes. Small values need several times their encoded size."""
-        return 600 + 4 * self.size
+        """Estimated bytes, as measured in a process. A number of 3 encoded bytes needs 40."""
+        fixed = 740 if self.timeout_ms else 580
+        return fixed + len(self.name) + len(self.dropped) + 12 * self.size
 
 
 class Amounts:
@@ -109,13 +149,15 @@ class KeyTable:
         memory: estimated bytes of all.
     """
 
-    __slots__ = ("_amounts", "_by_principal", "by_name", "memory")
+    __slots__ = ("_amounts", "_by_principal", "_deadlines", "by_name", "memory")
 
     def __init__(self) -> None:
         self.by_name: OrderedDict[str, Key] = OrderedDict()
         self.memory = 0
         self._by_principal: dict[str, OrderedDict[str, Key]] = {}
         self._amounts = Amounts()
+        # The slots with a timeout, by the time after which their clients do not need the outcome.
+        self._deadlines: SortedList[tuple[int, str]] = SortedList()
 
     def __len__(self) -> int:
         return len(self.by_name)
@@ -131,6 +173,8 @@ class KeyTable:
             if earlier.number > key.number:
                 return
             self._remove(earlier)
+        if key.timeout_ms:
+            self._deadlines.add((key.settled_ms + key.timeout_ms, key.name))
         principal, memory = _principal_of(key.name), key.memory
         if principal not in self._by_principal:
             self._by_principal[principal] = OrderedDict()
@@ -138,38 +182,79 @@ class KeyTable:
         self.memory += memory
         self._amounts.change(principal, memory)
 
-    def make_room(self, name: str, size: int, until_ms: int, budget: Budget) -> bool:
-        """Drop old keys until the principal of a key is within its share. Return whether there is room.
-
-        They are those of the principal that stores the most, so that one client cannot push out the few keys
-        of others.
+    def has_room(self, principal: str, size: int, sixteenths: int, replaced: int = 0) -> bool:
+        """Return whether a principal may store a key.
 
         Args:
             size: bytes of the whole table.
+            sixteenths: see `sixteenths_for`.
+            replaced: bytes of the key that it replaces. Running clients continue while new ones are refused.
+        """
+        own, used = self._amounts.of.get(principal, 0) - replaced, self.memory - replaced
+        # A few keys fit even if others have their shares.
+        has_few = bool(principal) and own < size // limits.ALLOWANCE_PART
+        limit = size * (sixteenths + 1 if replaced or has_few else sixteenths) // 16
+        if used >= limit:
+            return False
+        if has_few or not principal:
+            return True
+        # A share shrinks as other principals add data, which must not take the reserve of this one's workers.
+        return own < (
+            share(own, limit - used) if sixteenths == _DATA_SIXTEENTHS else limit * 3 // 5
+        )
+
+    def make_room(
+        self, name: str, size: int, sixteenths: int, until_ms: int, budget: Budget
+    ) -> bool:
+        """Drop old keys until there is room for a new one; see `has_room`. Return whether there is.
+
+        Args:
             until_ms: later keys are too young to be dropped.
         """
         principal = _principal_of(name)
-        if name in self.by_name:
-            # It only replaces an outcome, so running clients continue while new ones are refused.
-            size += size // 4
         # Two keys for each new one shrink the table, also while no steps are left.
         for _ in range(2 + max(0, budget.left) // (2 * ACTION)):
-            own, free = self._amounts.of.get(principal, 0), size - self.memory
-            # A few keys always fit, also after the large outcome of another principal.
-            most = max(share(own, free), size // limits.ALLOWANCE_PART) if principal else own + free
-            if own < most:
+            # The record of its group shows that a client is not new, also after a long pause.
+            earlier = self.by_name.get(name) or self.by_name.get(_group_of(name)[0])
+            if self.has_room(principal, size, sixteenths, earlier.memory if earlier else 0):
                 return True
-            owners = self._amounts.largest(), principal
-            oldest = (
-                next(iter(keys.values())) for keys in map(self._by_principal.get, owners) if keys
-            )
-            old = next((key for key in oldest if key.settled_ms <= until_ms), None)
-            if old is None:
+            if (old := self._old_key(principal, until_ms)) is None:
                 return False
             budget.spend(ACTION // 2)
             self._remove(old)
         # After a large outcome, each request shrinks the table by a step.
-        return self.memory < 2 * size
+        return self.memory < size * (sixteenths + 1) // 16
+
+    def is_full(self, size: int, until_ms: int, now_ms: int) -> bool:
+        """Return whether the principal with the most keys can add no data, and nothing can be dropped."""
+        if not self.by_name or self.can_drop_outcome(now_ms):
+            return False
+        largest = self._amounts.largest()
+        return not (
+            self.has_room(largest, size, _DATA_SIXTEENTHS) or self._old_key(largest, until_ms)
+        )
+
+    def can_drop_outcome(self, now_ms: int) -> bool:
+        """Return whether the timeout of a slot has passed."""
+        return bool(self._deadlines) and self._deadlines[0][0] <= now_ms
+
+    def drop_outcome(self, now_ms: int) -> None:
+        """Remove the slot whose timeout has passed first, and keep its number in the record of its group."""
+        slot = self.by_name[self._deadlines[0][1]]
+        self._remove(slot)
+        # The slot was created again with a lower number if the wait of an earlier call has ended.
+        if slot.number > (earlier := self.dropped_number(slot.name)):
+            name, label = _group_of(slot.name)
+            dropped = self.by_name[name].dropped if name in self.by_name else ""
+            dropped = dropped.replace(f"{label}{earlier}", "") + f"{label}{slot.number}"
+            self.add(Key(name, None, now_ms, 0, DROPPED, 0, _DROPPED_SIZE, dropped=dropped))
+
+    def dropped_number(self, slot: str) -> int:
+        """Return the highest number of a slot whose outcome was dropped; -1 if there is none."""
+        name, label = _group_of(slot)
+        if (group := self.by_name.get(name)) is None:
+            return -1
+        return int(group.dropped.partition(label)[2].partition(",")[0] or -1)
 
     def expire(self, until_ms: int) -> bool:
         """Drop the oldest key if it is not newer than this time. Return whether it was."""
@@ -179,13 +264,35 @@ class KeyTable:
         self._remove(oldest)
         return True
 
+    def _old_key(self, principal: str, until_ms: int) -> Key | None:
+        """Return a key that can make room for a principal.
+
+        The principal that stores the most comes first, so that one client cannot push out the few keys of others.
+        """
+        owners = self._amounts.largest(), principal
+        oldest = (next(iter(keys.values())) for keys in map(self._by_principal.get, owners) if keys)
+        return next((key for key in oldest if key.settled_ms <= until_ms), None)
+
     def _remove(self, key: Key) -> None:
+        if key.timeout_ms:
+            self._deadlines.remove((key.settled_ms + key.timeout_ms, key.name))
         principal, memory = _principal_of(key.name), key.memory
         del self.by_name[key.name], self._by_principal[principal][key.name]
         if not self._by_principal[principal]:
             del self._by_principal[principal]
         self.memory -= memory
         self._amounts.change(principal, -memory)
+
+
+def _group_of(slot: str) -> tuple[str, str]:
+    """Return the name of a slot's group, and the label of the slot in `Key.dropped`.
+
+    A group has the slots whose names differ only in their last two digits. So a client that numbers its slots
+    needs a few bytes for each. No key of a client contains a tab.
+    """
+    name, _, principal = slot.partition(" ")
+    stem = name[:-2] + name[-2:].rstrip("0123456789")
+    return f"{stem}\t {principal}", f",{name[len(stem) :]}:"
 
 
 def _principal_of(name: str) -> str:

@@ -27,12 +27,16 @@ from sortedcontainers import SortedDict
 from coterie.api import limits
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command, KeyReused, KeysFull, Outcome
-from coterie.machine.kernel.budget import Budget
+from coterie.machine.kernel.budget import ACTION, Budget
 from coterie.machine.kernel.entry import Group, Origin, RequestId
-from coterie.machine.kernel.keys import SLOT, Key, KeyTable, split
+from coterie.machine.kernel.keys import SLOT, Key, KeyTable, sixteenths_for, split
+from coterie.machine.kernel.parts import parts_of
 from coterie.machine.kernel.waits import Parked
 
 _encode = msgspec.msgpack.Encoder().encode
+
+# While the slots use less than this part of their table, no principal is near its share, and all outcomes stay.
+_CROWDED_PART = 8
 
 
 @dataclass(slots=True, eq=False)
@@ -112,9 +116,14 @@ class RequestMemory:
 
     def stored(self, key: str) -> Key | None:
         """Return the record of a key, or of a later call in its slot."""
-        name, number = split(key)
+        name, number, _ = split(key)
         settled = self.table_of(key).by_name.get(name)
         return settled if settled is not None and settled.number >= number else None
+
+    def is_dropped(self, key: str) -> bool:
+        """Return whether the outcome of a key, or of a later call in its slot, was dropped after its timeout."""
+        name, number, _ = split(key)
+        return number <= self.slots.dropped_number(name)
 
     def admit(self, group: Group) -> bool:
         """Drop the outcomes that the origin of a group has received. Return whether its node has restarted."""
@@ -197,27 +206,36 @@ class RequestMemory:
             del self._waiting_keys[parked.key]
 
     def make_room(
-        self, key: str, now_ms: int, pool: int, age_ms: int, *, has_reserve: bool
+        self, key: str, command: Command, now_ms: int, pool: int, age_ms: int
     ) -> KeysFull | None:
         """Drop old keys if a new one needs their room; return the refusal if they are too young.
 
         Args:
-            pool: the memory that principals share, of which each table gets a part; 0 if there is no limit.
+            pool: the memory for the state, of which each table gets a part; 0 if there is no limit.
             age_ms: the minimum age of the keys of users.
-            has_reserve: the request may exceed the size by half, so that releases and operators can go on.
         """
-        size, table = limits.KEYS_MEMORY_MAX, self.table_of(key)
-        if pool:
-            size = min(size, max(pool // limits.KEYS_PART, limits.KEYS_MEMORY_MIN))
-        if 2 * table.memory + 2 < size:
-            return None  # Most requests end here: no principal has its share.
-        if has_reserve:
-            size += size // 2
+        parts, table = parts_of(pool), self.table_of(key)
+        size = parts.slots if table is self.slots else parts.keys
+        if table.memory * _CROWDED_PART < size:
+            return None  # Most requests end here.
         if table is self.slots:
             age_ms = limits.SLOT_MS
-        if table.make_room(split(key)[0], size, now_ms - age_ms, self._budget):
+        if table.make_room(
+            split(key)[0], size, sixteenths_for(command), now_ms - age_ms, self._budget
+        ):
             return None
         return KeysFull(age_ms, table is self.slots)
+
+    def full_tables(self, now_ms: int, pool: int, age_ms: int) -> list[str]:
+        """Return which of "keys" and "slots" refuse a new key of a put, for any principal; see `make_room`."""
+        parts = parts_of(pool)
+        tables = (
+            ("keys", self.keys, parts.keys, age_ms),
+            ("slots", self.slots, parts.slots, limits.SLOT_MS),
+        )
+        return [
+            name for name, table, size, ms in tables if table.is_full(size, now_ms - ms, now_ms)
+        ]
 
     def settle_key(
         self, key: str, fingerprint: bytes | None, outcome: Outcome, now_ms: int, index: int
@@ -225,16 +243,24 @@ class RequestMemory:
         """Store the outcome of the first request with a key."""
         self._budget.left -= 4
         self._waiting_keys.pop(key, None)
-        (name, number), stored = split(key), outcome.without_payloads()
+        (name, number, timeout_ms), stored = split(key), outcome.without_payloads()
         self.table_of(key).add(
-            Key(name, fingerprint, now_ms, index, stored, number, size_of(stored))
+            Key(name, fingerprint, now_ms, index, stored, number, size_of(stored), timeout_ms)
         )
 
-    def forget_key(self, now_ms: int) -> bool:
-        """Drop an expired key or slot. Return False if there is none."""
-        return self.keys.expire(now_ms - limits.IDEMPOTENCY_KEY_MS) or self.slots.expire(
-            now_ms - limits.SLOT_MS
-        )
+    def forget_key(self, now_ms: int, pool: int) -> bool:
+        """Drop an expired key or slot, or an outcome that is not needed. Return False if there is none."""
+        keys, slots = self.keys, self.slots
+        if keys.expire(now_ms - limits.IDEMPOTENCY_KEY_MS) or slots.expire(now_ms - limits.SLOT_MS):
+            return True
+        if (
+            not slots.can_drop_outcome(now_ms)
+            or slots.memory * _CROWDED_PART < parts_of(pool).slots
+        ):
+            return False
+        self._budget.spend(ACTION // 2)
+        slots.drop_outcome(now_ms)
+        return True
 
 
 def size_of(value: Outcome | Command) -> int:

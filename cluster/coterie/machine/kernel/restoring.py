@@ -37,8 +37,7 @@ class Restoring:
         """Add a grant."""
         session = self.session(session_id)
         session.owned[owned_key] = token
-        if session.accounts is not None:
-            session.accounts.count_grant(session.principal, owned_key, 1)
+        session.accounts.count_grant(session.principal, owned_key, 1)
 
     def add_wait(self, entry: QueueEntry) -> None:
         """Add a queue entry."""

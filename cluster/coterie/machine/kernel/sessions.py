@@ -78,7 +78,7 @@ class Session:
         principal: the principal that has opened it. Its grants count for this principal, too.
         is_temporary: an acquire has opened it, and it is closed when it holds and waits for nothing.
         is_opening: the acquire that has opened it still waits, so no client knows the session or its deadline.
-        accounts: None without a principal.
+        accounts: set by `Sessions.add`.
     """
 
     counts_as: ClassVar[str] = "sessions"
@@ -93,7 +93,7 @@ class Session:
     principal: str = ""
     is_temporary: bool = False
     is_opening: bool = False
-    accounts: Accounts | None = None
+    accounts: Accounts = field(init=False, repr=False)
     is_ending: bool = False
     has_expired: bool = False
     remains_until_ms: int = 0
@@ -131,9 +131,7 @@ class Session:
     def ensure_holds(self, used: Iterable[int] = ()) -> SessionHolds:
         """Return its holds; create them with these used numbers if it has none."""
         if self.holds is None:
-            count = None
-            if self.accounts is not None:
-                count = partial(self.accounts.change, self.principal, self.counts_as, 0)
+            count = partial(self.accounts.change, self.principal, self.counts_as, 0)
             self.holds = SessionHolds(count, used)
         return self.holds
 
@@ -158,15 +156,13 @@ class Session:
 
     def count_note(self, kind: str, note: str, sign: int) -> None:
         """Count the note of a grant (sign 1), or stop counting it (-1)."""
-        if self.accounts is not None:
-            self.accounts.change(self.principal, kind, 0, sign * text_bytes(note))
+        self.accounts.change(self.principal, kind, 0, sign * text_bytes(note))
 
     def count_revocation(self, revocation: Revocation, sign: int) -> None:
         """Count a revocation as a further grant, because it can outlast the revoked one."""
-        if self.accounts is not None:
-            grant = revocation.grant
-            size = text_bytes(grant.name, grant.reason, grant.part)
-            self.accounts.change(self.principal, grant.kind, sign, sign * size)
+        grant = revocation.grant
+        size = text_bytes(grant.name, grant.reason, grant.part)
+        self.accounts.change(self.principal, grant.kind, sign, sign * size)
 
     def matches(self, text: str) -> bool:
         """Return whether its id, name or meta contains a text, which is in lower case."""
@@ -189,7 +185,7 @@ class Session:
     def add_grant(self, owned_key: Owned, token: int) -> None:
         """Add a grant. A new token for an object that is already held is a new grant."""
         if self.owned.get(owned_key) != token:
-            if self.owned.pop(owned_key, None) is None and self.accounts is not None:
+            if self.owned.pop(owned_key, None) is None:
                 self.accounts.count_grant(self.principal, owned_key, 1)
             self.owned[owned_key] = token
             self.holds_revision += 1
@@ -200,8 +196,7 @@ class Session:
         if self.holds is not None and token not in (self.revoked or ()):
             self.holds.on_released(token)
         self.holds_revision += 1
-        if self.accounts is not None:
-            self.accounts.count_grant(self.principal, owned_key, -1)
+        self.accounts.count_grant(self.principal, owned_key, -1)
 
     def add_revocation(self, revocation: Revocation) -> None:
         """Add a revocation."""
@@ -276,9 +271,8 @@ class Sessions:
         """Add a session whose token is larger than those of all others."""
         self._by_id[session.id] = session
         self._in_order.add(session)
-        if session.principal:
-            session.accounts = self._accounts
-            self._accounts.add(session)
+        session.accounts = self._accounts
+        self._accounts.add(session)
 
     def get(self, id: str) -> Session | None:
         """Return the live session with this id. Commands of all other sessions are refused."""
@@ -294,12 +288,11 @@ class Sessions:
         session.is_ending = False
         del self._by_id[session.id]
         self._in_order.remove(session)
-        if session.principal:
-            for owned_key in session.owned:
-                self._accounts.count_grant(session.principal, owned_key, -1)
-            for revocation in (session.revoked or {}).values():
-                session.count_revocation(revocation, -1)
-            self._accounts.remove(session)
+        for owned_key in session.owned:
+            self._accounts.count_grant(session.principal, owned_key, -1)
+        for revocation in (session.revoked or {}).values():
+            session.count_revocation(revocation, -1)
+        self._accounts.remove(session)
 
     def refusal(self, id: str) -> SessionExpired | SessionNotFound:
         """Return the refusal for an id without a live session."""

@@ -45,6 +45,7 @@ class Tallies:
         by_kind: the counters of each object, by kind and name.
         held, waited: how long the grants of a kind have lasted, and how long their requests have waited.
         runs: the last attempts of scheduled tasks, newest first, by pool and id.
+        dropped_early: cluster time at which a finished job last had to make room, and how long it had stayed.
     """
 
     def __init__(self) -> None:
@@ -52,6 +53,7 @@ class Tallies:
         self.held: defaultdict[str, Durations] = defaultdict(Durations)
         self.waited: defaultdict[str, Durations] = defaultdict(Durations)
         self.runs: OrderedDict[tuple[str, str], list[LastRun]] = OrderedDict()
+        self.dropped_early: tuple[int, int] | None = None
 
     def count(self, kind: str, name: str, what: str, number: int = 1) -> None:
         """Add to a counter of an object."""

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 
 import msgspec
-from sortedcontainers import SortedDict
+from sortedcontainers import SortedDict, SortedList
 
 from coterie.api import limits
 from coterie.api.access import (
@@ -30,10 +30,13 @@ from coterie.api.access import (
 from coterie.api.schema.base import InvalidSetting, Outcome, QueueFull
 from coterie.api.sessions import RevokeSessions
 from coterie.machine.kernel.accounts import Accounts, Ceilings
+from coterie.machine.kernel.budget import ACTION
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.entry import RequestId
 from coterie.machine.kernel.primitive import Handler, Primitive, Record, Table, WeightedRows
 from coterie.machine.kernel.restoring import Restoring
+from coterie.machine.kernel.sizes import text_bytes
+from coterie.shares import ROOT
 
 
 class _RoleRecord(Record):
@@ -49,13 +52,18 @@ class _LastRolesRecord(Record):
 
 
 class AccessToken(Record):
-    """A token; see `api.access.SetToken`."""
+    """A token; see `api.access.SetToken`.
+
+    Attributes:
+        removed_ms: cluster time at which it is removed. By wall time, a wrong clock could remove valid tokens.
+    """
 
     id: str
     digest: str
     principal: str
     roles: tuple[str, ...]
     expires_ms: int | None
+    removed_ms: int | None = None
 
 
 class Roles:
@@ -91,10 +99,15 @@ class Roles:
 
 
 class AccessTokens:
-    """The tokens by id."""
+    """The tokens by id.
+
+    Attributes:
+        removals: `removed_ms` and id of the tokens that expire, sorted.
+    """
 
     def __init__(self, accounts: Accounts) -> None:
         self.names: SortedDict[str, AccessToken] = SortedDict()
+        self.removals: SortedList[tuple[int, str]] = SortedList()
         self._numbers: Counter[str] = Counter()
         self._accounts = accounts
         self._ceilings = accounts.ceilings
@@ -103,20 +116,26 @@ class AccessTokens:
         """Create or replace a token."""
         self.delete(token.id)
         self.names[token.id] = token
-        self._numbers[token.principal] += 1
-        self._ceilings.count_token(token.principal, token.roles, 1)
+        self._count(token, 1)
         self._ceilings.last_roles.pop(token.principal, None)
 
     def delete(self, id: str) -> AccessToken | None:
         """Delete a token, and return it if it existed."""
         token: AccessToken | None = self.names.pop(id, None)
         if token is not None:
-            self._ceilings.count_token(token.principal, token.roles, -1)
-            self._numbers[token.principal] -= 1
+            self._count(token, -1)
             if not self._numbers[token.principal]:
                 del self._numbers[token.principal]
                 self._keep_roles(token)
         return token
+
+    def _count(self, token: AccessToken, sign: int) -> None:
+        self._numbers[token.principal] += sign
+        self._ceilings.count_token(token.principal, token.roles, sign)
+        size = text_bytes(token.principal, *token.roles)
+        self._accounts.change(ROOT, "access tokens", sign, sign * size)
+        if token.removed_ms is not None:
+            (self.removals.add if sign > 0 else self.removals.remove)((token.removed_ms, token.id))
 
     def _keep_roles(self, last: AccessToken) -> None:
         """Keep the ceiling of a principal for the objects that it leaves."""
@@ -202,9 +221,7 @@ class Access(Primitive):
             return QueueFull("roles of a principal", ROLES_PER_PRINCIPAL_MAX)
         ends_ms = min(self._core.wall_ms + command.ttl_ms, limits.WALL_MS_MAX)
         expires_ms = ends_ms if command.ttl_ms else None
-        self.tokens.set(
-            AccessToken(id, command.digest, command.principal, command.roles, expires_ms)
-        )
+        self._store(AccessToken(id, command.digest, command.principal, command.roles, expires_ms))
         self.revision += 1
         return TokenSet(id, command.principal, command.roles, expires_ms)
 
@@ -220,6 +237,24 @@ class Access(Primitive):
             self._pause_schedules(principal)
         self.revision += 1
         return TokenDeleted(command.id, principal)
+
+    def remove_expired(self) -> bool:
+        """Remove a token that has long expired. Return False if there is none."""
+        removals = self.tokens.removals
+        if not removals or removals[0][0] > self._core.now_ms:
+            return False
+        token = self.tokens.delete(removals[0][1])
+        assert token is not None
+        self._core.budget.spend(ACTION + len(token.roles))
+        self.revision += 1
+        return True
+
+    def _store(self, token: AccessToken) -> None:
+        """Store a token. New ones, and those in a backup of 0.4.0, have no `removed_ms` yet."""
+        if token.expires_ms is not None and token.removed_ms is None:
+            left_ms = max(0, token.expires_ms - self._core.wall_ms) + limits.EXPIRED_TOKEN_MS
+            token = msgspec.structs.replace(token, removed_ms=self._core.now_ms + left_ms)
+        self.tokens.set(token)
 
     # Snapshots.
 
@@ -238,7 +273,7 @@ class Access(Primitive):
 
     def _load_tokens(self, records: Iterable[AccessToken], restoring: Restoring) -> None:
         for record in records:
-            self.tokens.set(record)
+            self._store(record)
 
     def _dump_last_roles(self) -> WeightedRows:
         for principal, roles in self._core.accounts.ceilings.last_roles.items():

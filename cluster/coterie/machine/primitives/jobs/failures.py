@@ -17,8 +17,14 @@ from __future__ import annotations
 from typing import Final
 from zlib import crc32
 
+from msgspec.structs import replace
+
+from coterie.api import limits
+from coterie.api.failures import LastError
 from coterie.api.jobs import DEFAULT_RETRY
-from coterie.machine.primitives.jobs.tubes import SUSPECT_DEATHS, Job, Reservation
+from coterie.machine.kernel.sizes import error_bytes, without_texts
+from coterie.machine.primitives.jobs.tubes import SUSPECT_DEATHS, Job, Reservation, Tube
+from coterie.shares import share
 
 DEATHS_MAX: Final = SUSPECT_DEATHS + 4
 """A killer can cost a healthy suspect SUSPECT_DEATHS further deaths. The rest leaves room for a deployment."""
@@ -84,3 +90,21 @@ def is_exhausted(job: Job, reservation: Reservation) -> bool:
     """Return whether a job is given up, after the failure of this reservation was counted."""
     limit, past = max_failures(job, is_front=reservation.is_front), job.counters
     return limit > 0 and (past.counted_failures >= limit or past.deaths >= DEATHS_MAX)
+
+
+def storable(
+    error: LastError, traceback: str | None, tube: Tube, room: int
+) -> tuple[LastError, str | None]:
+    """Return an error and its traceback as a job stores them, given the free bytes for errors.
+
+    A tube gets its share of these, so that the errors of other tubes stay whole. The first half of the share is for
+    whole errors, and the second half for the beginnings of many more messages.
+    """
+    used = tube.job_error_bytes
+    limit = share(used, room)
+    if used + error_bytes(error, traceback) <= limit // 2:
+        return error, traceback
+    short = replace(error, message=error.message[: limits.SHORT_ERROR_MESSAGE_LENGTH])
+    if used + error_bytes(short) > limit:
+        short = without_texts(error)
+    return short, None if short == error and traceback is None else ""

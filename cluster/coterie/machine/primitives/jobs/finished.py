@@ -1,7 +1,7 @@
 """Jobs that are done or cancelled, and stay for their `keep` time.
 
-They are in no queue, and do not keep their tube alive. If they need too much memory, the principal that has
-the most loses its oldest ones.
+They are in no queue, and do not keep their tube alive. If they need too much memory, or other objects need it, the
+principal that has the most loses its oldest ones.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class FinishedJob(Record, gc=False):
         size += text_bytes(self.tube, self.key, self.group, self.name)
         if self.key is not None:
             size += KEY_BYTES
-        return size if self.history is None else size + self.history.data_bytes
+        return size if self.history is None else size + self.history.error_bytes
 
     @property
     def entry(self) -> int:
@@ -110,7 +110,7 @@ class FinishedJobs:
         # Tube, state and entry.
         self._listed: SortedList[tuple[str, str, int]] = SortedList()
         self._timer: ExpiryTimer | None = None
-        core.settlers[_TRIM] = self._trim
+        core.settlers[_TRIM] = self.trim
         self.table = Table("finished jobs", FinishedJob, self._dump, self._load)
 
     def keep(
@@ -143,7 +143,7 @@ class FinishedJobs:
             job.name,
         )
         self._add(finished)
-        self._trim(job.principal)
+        self.trim(job.principal)
 
     def after(self, tube: str, state: str, entry: int | None) -> Iterator[FinishedJob]:
         """Yield the jobs of a tube in a state, after an entry, which need not exist."""
@@ -160,19 +160,33 @@ class FinishedJobs:
         self._remove(id)
         self._arm()
 
-    def _trim(self, principal: str) -> None:
+    def make_room(self) -> bool:
+        """Remove a job if other objects have taken its room. Return whether they have."""
+        if not self.bytes or self.bytes <= self._core.accounts.room_for_finished_jobs():
+            return False
+        self._drop_oldest(self._by_size[-1][1])
+        self._arm()
+        return True
+
+    def _drop_oldest(self, principal: str) -> None:
+        job, now_ms = self.by_id[next(iter(self._ids[principal]))], self._core.now_ms
+        self._core.tallies.dropped_early = now_ms, now_ms - (job.expires_ms - job.keep_ms)
+        self._remove(job.id)
+
+    def trim(self, principal: str) -> None:
         """Remove jobs while those of this principal, or all together, need too much memory."""
         core = self._core
-        most = limits.FINISHED_BYTES_MAX
-        if core.accounts.pool:
-            most = min(most, core.accounts.pool // limits.FINISHED_PART)
-        # A principal cannot delete finished jobs, so they must leave room for new ones.
-        ceiling = core.accounts.ceilings.of(principal)
+        most = core.accounts.room_for_finished_jobs()
+        own_most = most
+        if ceiling := core.accounts.ceilings.of(principal):
+            others = core.accounts.of(principal).total - self._bytes_of.get(principal, 0)
+            # Even beside a full backlog, results must stay long enough to be read.
+            own_most = max(ceiling[0] - others, ceiling[0] // limits.CEILING_INFORMATION_PART)
         while True:
-            has_too_many = ceiling and self._bytes_of.get(principal, 0) > ceiling[0] // 2
+            has_too_many = self._bytes_of.get(principal, 0) > own_most
             if not (has_too_many or self.bytes > most) or core.interrupts(_TRIM, principal):
                 break
-            self._remove(next(iter(self._ids[principal if has_too_many else self._by_size[-1][1]])))
+            self._drop_oldest(principal if has_too_many else self._by_size[-1][1])
         self._arm()
 
     def expire(self, timer: ExpiryTimer) -> None:

@@ -149,6 +149,7 @@ class Jobs(WallTimePrimitive):
         }
         self.growths = {PutJob: self._growth}
         self.savings = {PutJob: self._replaced, DeleteJob: self._deleted, CancelJob: self._deleted}
+        core.accounts.backlog_of = self._backlog_of
         self.tables = job_records.tables(self.store)
 
     def __len__(self) -> int:
@@ -191,6 +192,8 @@ class Jobs(WallTimePrimitive):
         if command.by_due:
             job = compat.ordered_by_due(job, core.now_ms + delay_ms - command.overdue_ms)
         store.add(job)
+        if core.accounts.ceilings.by_role:
+            store.finished.trim(core.principal)
         tube.total += 1
         self.store.emit("put", job)
         self.store.make_ready(job, delay_ms, at_ms)
@@ -641,7 +644,9 @@ class Jobs(WallTimePrimitive):
     def _refuse_rate(self, name: str) -> Refusal | None:
         """Return the refusal if a principal has no memory for the first rate of its own tube."""
         core, tube = self._core, self.store.tubes.get(name)
-        if tube is not None and (tube.rate is not None or tube.principal != core.limited):
+        if core.limited is None or (
+            tube is not None and (tube.rate is not None or tube.principal != core.limited)
+        ):
             return None
         return core.accounts.refusal_to_add(core.limited, "tubes", RATE_BYTES, core.accounts.pool)
 
@@ -659,6 +664,10 @@ class Jobs(WallTimePrimitive):
             + sum(grouped.values())
             + new_bytes("tubes", (one.tube for one in commands), tubes)
         )
+
+    def _backlog_of(self, name: str) -> int:
+        tube = self.store.tubes.get(name)
+        return 0 if tube is None else int(tube.job_bytes)
 
     def _replaced(self, commands: Sequence[PutJob], principal: str) -> int:
         jobs = [self.store.by_key(one.tube, one.key) for one in commands if one.replace]

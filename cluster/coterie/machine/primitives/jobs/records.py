@@ -128,6 +128,8 @@ _TUBE = Layout(
     derived=(
         "urgent",
         "suspects",
+        "job_bytes",
+        "job_error_bytes",
         "waiters",
         "keys",
         "keepers",

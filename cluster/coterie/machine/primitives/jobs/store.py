@@ -16,6 +16,7 @@ from coterie.api.failures import TIME_TO_RUN_EXCEEDED, Failure, LastError
 from coterie.api.jobs import STATES, PutJob, ReleaseJob, SetTube
 from coterie.api.jobs import Reservation as ReservedJob
 from coterie.api.tasks import LastRun
+from coterie.machine.kernel.accounts import OBJECT_BYTES
 from coterie.machine.kernel.budget import ACTION, BYTES_PER_STEP
 from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import (
@@ -281,14 +282,24 @@ class JobStore:
 
     def take_key(self, job: Job) -> None:
         """Let a job continue without its key."""
-        with self.core.accounts.changing(job):
-            self._forget_key(job)
-            job.key = None
+        self._forget_key(job)
+        self._drop_key(job)
+
+    def _drop_key(self, job: Job) -> None:
+        self._weigh(job, -1)
+        job.key = None
+        self._weigh(job, 1)
 
     def _weigh(self, job: Job, sign: int) -> None:
         """Add the size of a job to the totals, or subtract it."""
+        accounts, tube = self.core.accounts, job.tube
+        size = sign * job.data_bytes
+        accounts.change(job.principal, "jobs", sign, size)
+        tube.job_bytes += sign * OBJECT_BYTES["jobs"] + size
+        if job.history is not None and (size := sign * job.history.error_bytes):
+            accounts.change(job.principal, "errors", sign, size)
+            tube.job_error_bytes += size
         self.bytes += sign * job.size
-        self.core.accounts.add(job, sign)
 
     def _claim_key(self, job: Job) -> None:
         """Give a job its key. If another job has taken it while this one was failed, it continues without."""
@@ -298,8 +309,7 @@ class JobStore:
         if tube.keys is None:
             tube.keys = {}
         if tube.keys.setdefault(job.key, job.id) != job.id:
-            with self.core.accounts.changing(job):
-                job.key = None
+            self._drop_key(job)
 
     def _forget_key(self, job: Job) -> None:
         tube = job.tube
@@ -583,8 +593,6 @@ class JobStore:
             session: session of the worker, which may have just ended.
         """
         self.core.budget.spend(ACTION)
-        if (short := self.core.accounts.storable(job.principal, failure)) is not failure:
-            failure, traceback = short, None
         worker = failure.worker
         if worker is None and session is not None:
             worker = session.name or session.id
@@ -593,8 +601,10 @@ class JobStore:
         self.core.tallies.count(KIND, job.tube.name, "failed")
         job.tube.health.count_attempt(has_failed=True)
         counters.failures += 1
-        counters.last_error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
-        counters.traceback = traceback
+        error = LastError(failure.type, failure.message, worker, self.core.wall_ms)
+        counters.last_error, counters.traceback = failures.storable(
+            error, traceback or None, job.tube, self.core.accounts.room_for_errors(job.principal)
+        )
         self._weigh(job, 1)
 
     def after_death(

@@ -38,11 +38,8 @@ GROUPS_BYTES = 2_500
 RATE_BYTES = 4_500
 """Memory of the recent reservations of a tube with a rate."""
 
-KEY_BYTES = 100
-"""Memory of a job in an index of keys."""
-
-FAILURE_INDEX_BYTES = 100
-"""Memory of a job in `indexes.FailureIndex`."""
+KEY_BYTES = 160
+"""Memory of a key without its characters, and of its job in an index of keys."""
 
 ID_BITS = 64
 ID_MASK = (1 << ID_BITS) - 1
@@ -66,7 +63,7 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
     Attributes:
         excused_failures: the part of `failures` that does not count towards the limit: those before the last manual
             retry, and deaths beside other jobs.
-        traceback: the traceback of the last error.
+        traceback: the traceback of the last error; empty if that error was shortened.
         ready_ms: cluster time at which the job last became ready; 0 if unknown.
         started_ms: wall time of the last reservation; 0 without one.
         deaths: its deaths beside other jobs or as a suspect, since a worker last reported an outcome.
@@ -95,10 +92,9 @@ class JobCounters(msgspec.Struct, gc=False, array_like=True, forbid_unknown_fiel
         return self.failures - self.excused_failures
 
     @property
-    def data_bytes(self) -> int:
-        if self.last_error is None:
-            return 0
-        return FAILURE_INDEX_BYTES + error_bytes(self.last_error) + text_bytes(self.traceback)
+    def error_bytes(self) -> int:
+        """Memory of the texts of the last error."""
+        return error_bytes(self.last_error, self.traceback)
 
 
 class Reservation(msgspec.Struct, gc=False, eq=False):
@@ -214,7 +210,7 @@ class Job(msgspec.Struct, gc=False, eq=False):
         size = content_bytes(self)
         if self.schedule is not None:
             size += 700 + text_bytes(self.schedule.pool, self.schedule.task)
-        return size if self.history is None else size + self.history.data_bytes
+        return size
 
     @property
     def has_live_key(self) -> bool:
@@ -547,6 +543,7 @@ class Tube:
         keepers: tokens by session that keeps the tube; None if empty.
         urgent: number of ready jobs with a priority below URGENT_BELOW.
         suspects: number of ready jobs that are suspects.
+        job_bytes, job_error_bytes: the counted memory of its jobs, and of the texts of their errors.
         health: its recent failures.
         group_limit, rate, keep_ms, retry, failed_blocks_group: its settings.
         groups: None if no job has a group.
@@ -569,6 +566,8 @@ class Tube:
     pauses: int = 0
     urgent: int = 0
     suspects: int = 0
+    job_bytes: int = 0
+    job_error_bytes: int = 0
     waiters: list[TubeQueueEntry] = field(default_factory=list)
     keys: dict[str, int] | None = None
     keepers: dict[str, int] | None = None

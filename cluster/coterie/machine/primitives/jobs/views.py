@@ -10,7 +10,7 @@ from typing import Any
 
 from msgspec import UNSET
 
-from coterie.api.failures import MESSAGES, LastError, with_message
+from coterie.api.failures import MESSAGES, SHORTENED, LastError, with_message
 from coterie.api.jobs import (
     FINISHED_STATES,
     STATES,
@@ -278,7 +278,7 @@ def _shared(job: Job | FinishedJob, now_ms: int) -> dict[str, Any]:
         "started_at_ms": past.started_ms or None,
         "failures": past.failures,
         "last_error": error_of(job),
-        "traceback": past.traceback,
+        "traceback": SHORTENED if past.traceback == "" else past.traceback,
         "timeouts": past.timeouts,
         "releases": past.releases,
         "buries": past.buries,

@@ -143,9 +143,9 @@ class LockTable:
         row = self.row(lock.name, grant, session, core.wall_ms, why)
         if grant.note is not None:
             session.count_note(KIND, grant.note, -1)
-        size = text_bytes(lock.name, session.name, grant.note) if session.principal else 0
+        size = text_bytes(lock.name, session.name, grant.note)
         held_ms = core.now_ms - grant.since_ms
-        self.history.add(row, held_ms, size)
+        self.history.add(row, held_ms, size, core.accounts.pool)
         core.tallies.held[KIND].add(held_ms)
 
     def row(

@@ -197,7 +197,12 @@ class Task:
     @property
     def data_bytes(self) -> int:
         size = settings_bytes(self.data, self.job, is_scheduled=self.timing is not None)
-        return size + text_bytes(self.id) + error_bytes(self.last_error)
+        return size + text_bytes(self.id)
+
+    @property
+    def error_bytes(self) -> int:
+        """Memory of the texts of its last error."""
+        return error_bytes(self.last_error)
 
     @property
     def wanted(self) -> SlotRequest:

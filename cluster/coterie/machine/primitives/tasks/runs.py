@@ -12,6 +12,7 @@ from coterie.machine.kernel.core import Core
 from coterie.machine.kernel.deadlines import TASK_RETRY
 from coterie.machine.kernel.events import Event
 from coterie.machine.kernel.sessions import Session
+from coterie.machine.kernel.sizes import error_bytes, without_texts
 from coterie.machine.primitives.tasks.pools import ACTIVE, KIND, PoolWorker, Run, Task
 from coterie.machine.primitives.tasks.stopping import PendingStop, PendingStops
 
@@ -215,10 +216,11 @@ class Runs:
         core.budget.spend(8)
         core.tallies.count(KIND, task.pool.name, "failed")
         task.count_failure()
-        failure = core.accounts.storable(task.principal, failure)
         worker = failure.worker or session.name or session.id
+        error = LastError(failure.type, failure.message, worker, core.wall_ms)
         with core.accounts.changing(task):
-            task.last_error = LastError(failure.type, failure.message, worker, core.wall_ms)
+            has_room = error_bytes(error) <= core.accounts.room_for_errors(task.principal)
+            task.last_error = error if has_room else without_texts(error)
         if task.timing is not None and task.last_run is not None:
             task.last_run = replace(task.last_run, result="failed")
             if kept := core.tallies.runs.get((task.pool.name, task.id)):

@@ -98,7 +98,7 @@ class TaskStore:
         """Update a task for the current principal. Return False if nothing has changed."""
         core = self._core
         # Counting a task again takes longer than the update, and most updates change nothing.
-        if task.principal == core.principal and (not task.principal or is_same(new, job, task)):
+        if task.principal == core.principal and is_same(new, job, task):
             return self._update(task, new, job)
         with core.accounts.changing(task):
             if task.principal != core.principal and takes_over(new, task):

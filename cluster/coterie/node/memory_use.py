@@ -1,0 +1,130 @@
+"""Report the contents of the pool, so that an operator knows what to delete."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from heapq import nlargest
+from operator import attrgetter
+from typing import Final
+
+from coterie.api.cluster import MemoryItem, MemoryUse, mebibytes
+from coterie.api.limits import JOB_BODY_BYTES_MAX
+from coterie.machine.kernel.accounts import INFORMATION, UNSHARED
+from coterie.machine.kernel.parts import parts_of
+from coterie.machine.machine import Machine
+from coterie.shares import EVERYBODY
+
+LARGEST_MAX: Final = 5
+_MENTIONED_BYTES: Final = 100_000
+
+_CLIENT_BYTES: Final = 3_000
+"""Memory of a session with one lock."""
+
+_RECENT_MS: Final = 3_600_000
+
+# Accounts name a grant by the kind of its primitive.
+_SHOWN_KINDS: Final = {
+    "lock": "locks",
+    "semaphore": "semaphores",
+    "ticket": "tickets",
+    "tube": "reservations",
+    "task": "runs",
+    "session": "sessions",
+}
+
+_ADVICE: Final = {
+    "jobs": "start workers, or delete jobs with `coterie jobs purge TUBE`",
+    "tubes": "start workers, or list the tubes with `coterie jobs tubes`, and purge them",
+    "tasks": "find the pools with `coterie tasks list`, and remove tasks",
+    "sessions": "find their clients with `coterie sessions list`, and stop them",
+    "locks": "find their holders with `coterie locks list`, and stop them",
+}
+
+_FULL_TABLES: Final = {
+    "keys": "new data with an Idempotency-Key is refused, because the table of keys is full; send batches, "
+    "lower idempotency_key_min_age_ms, or raise memory_max",
+    "slots": "data of new clients is refused, because the table of slots is full; each client needs room for 30 minutes, so "
+    "use one client for many calls, "
+    "or raise memory_max",
+}
+
+
+def memory_use(
+    machine: Machine, pool: int, now_ms: int, may_read: Callable[[str], bool]
+) -> MemoryUse:
+    """Return the contents of a pool of this size, with the largest of the tubes whose names `may_read` accepts."""
+    return MemoryUse(
+        used_bytes=machine.core.accounts.object_bytes,
+        limit_bytes=parts_of(pool).data if pool else 0,
+        kinds=[MemoryItem(*item) for item in _bytes_by_kind(machine).most_common()],
+        tubes=[tube for tube in _largest_tubes(machine) if may_read(tube.name)],
+        finished_kept_ms=_finished_kept_ms(machine, now_ms),
+        warnings=[
+            *_refusals(machine, pool),
+            *map(_FULL_TABLES.__getitem__, machine.full_key_tables(now_ms)),
+        ],
+    )
+
+
+def _bytes_by_kind(machine: Machine) -> Counter[str]:
+    found = Counter(keys=machine.requests.keys.memory, slots=machine.requests.slots.memory)
+    for kind, size in machine.core.accounts.by_kind.items():
+        found[_SHOWN_KINDS.get(kind, kind)] += size
+    return +found
+
+
+def is_full(object_bytes: int, pool: int) -> bool:
+    """Return whether objects leave hardly any room for new data in a pool."""
+    return _has_reached(object_bytes, parts_of(pool).data)
+
+
+def _has_reached(used: int, limit: int) -> bool:
+    # A limit is never reached exactly, because the last request does not fit.
+    return limit - used < min(limit // 50, 2 * JOB_BODY_BYTES_MAX)
+
+
+def why_full(machine: Machine, pool: int, *, names_tubes: bool) -> str:
+    """Return the largest kinds of objects, and how to remove them."""
+    kinds = [
+        (kind, size)
+        for kind, size in _bytes_by_kind(machine).most_common()
+        if size >= _MENTIONED_BYTES and kind not in {*INFORMATION, "keys", "slots"}
+    ][:LARGEST_MAX]
+    used, limit = machine.core.accounts.object_bytes, parts_of(pool).data
+    text = (
+        f"objects use {mebibytes(used)} of the {mebibytes(limit)} that memory_max leaves for them"
+    )
+    if not kinds:
+        return f"{text}; send less data"
+    text += f" ({', '.join(f'{kind}: {mebibytes(size)}' for kind, size in kinds)})"
+    largest = kinds[0][0]
+    if names_tubes and largest == "jobs":
+        tubes = (f'"{tube.name}" {mebibytes(tube.bytes)}' for tube in _largest_tubes(machine))
+        text += f"; largest tubes: {', '.join(tubes)}"
+    return f"{text}; {_ADVICE.get(largest, f'delete {largest}')}"
+
+
+def _largest_tubes(machine: Machine) -> list[MemoryItem]:
+    tubes = nlargest(LARGEST_MAX, machine.jobs.store.tubes.values(), attrgetter("job_bytes"))
+    return [MemoryItem(tube.name, tube.job_bytes) for tube in tubes if tube.job_bytes]
+
+
+def _finished_kept_ms(machine: Machine, now_ms: int) -> int | None:
+    if machine.core.tallies.dropped_early is None:
+        return None
+    at_ms, kept_ms = machine.core.tallies.dropped_early
+    return kept_ms if now_ms - at_ms < _RECENT_MS else None
+
+
+def _refusals(machine: Machine, pool: int) -> Iterator[str]:
+    if machine.core.accounts.refusal_to_add(EVERYBODY, "sessions", _CLIENT_BYTES, pool):
+        yield "new sessions and locks are refused, because they have filled their reserve too"
+    shares = machine.core.accounts.as_pool(pool)
+    for principal in nlargest(LARGEST_MAX, shares.used, shares.used.__getitem__):
+        used, limit = shares.used[principal], shares.limit_of(principal)
+        if principal not in UNSHARED and _has_reached(used, limit):
+            yield (
+                f'new data of "{principal}" is refused: it uses {mebibytes(used)} of its {mebibytes(limit)}; '
+                "start its workers, delete its objects, or give it more memory"
+            )

@@ -1,0 +1,74 @@
+"""Short programs do not fill the table of slots, and a full table does not stop workers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from typing import TypeAlias
+
+import pytest
+
+from coterie import AsyncClient
+from coterie.api import limits
+from coterie.client.rpc.retry import Policy
+from coterie.errors import IdempotencyKeysFull
+from coterie.node.memory_use import memory_use
+from tests.gateway.auth.test_access import client, guarded
+from tests.gateway.conftest import Api, MakeApi
+
+Site: TypeAlias = tuple[Api, Callable[[], AsyncClient]]
+
+
+@pytest.fixture(params=["open", "guarded"])
+async def site(request: pytest.FixtureRequest, make_api: MakeApi) -> Site:
+    """Return a node, and a function that creates its clients. They report the first refusal."""
+    if request.param == "open":
+        api, token = await make_api(), None
+    else:
+        api, root = await guarded(make_api)
+        await client(root, "ann", "admin *")
+        token = "ct_ann_secret"
+    once = Policy(attempts_max=1)
+    return api, partial(AsyncClient, f"{api.host}:{api.port}", token=token, policy=once)
+
+
+async def put_at_once(producer: AsyncClient, jobs: int) -> set[type]:
+    """Put jobs, close the client, and return the types of its errors."""
+    async with producer:
+        puts = (producer.tube("mail").put("x") for _ in range(jobs))
+        results = await asyncio.gather(*puts, return_exceptions=True)
+    return {type(one) for one in results if isinstance(one, BaseException)}
+
+
+@pytest.mark.parametrize(
+    ("programs", "size", "gap_ms"),
+    [(8, 450_000, 10_000), pytest.param(122, 3 << 20, 1_500, marks=pytest.mark.long)],
+)
+async def test_programs_each_put_100_jobs_and_close(
+    site: Site, monkeypatch: pytest.MonkeyPatch, programs: int, size: int, gap_ms: int
+) -> None:
+    monkeypatch.setattr(limits, "KEYS_MEMORY_MAX", size)
+    api, connect = site
+    for _ in range(programs):
+        assert not await put_at_once(connect(), 100)
+        await api.advance(gap_ms)
+    async with connect() as worker:
+        assert await worker.tube("mail").reserve()
+
+
+async def test_new_clients_drain_a_backlog_while_the_table_is_full(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "KEYS_MEMORY_MAX", 60_000)
+    api, connect = site
+    assert await put_at_once(connect(), 100) == {IdempotencyKeysFull}
+    async with connect() as worker, worker.lock("a"):
+        await (await worker.tube("mail").reserve())[0].fail()
+        while jobs := await worker.tube("mail").reserve(limit=3):
+            await asyncio.gather(*(job.done() for job in jobs))
+    async with connect() as operator:
+        await operator.tube("mail").purge(state="failed")
+    assert not api.node.machine.jobs
+    [warning] = memory_use(api.node.machine, api.node.memory_pool, api.node.now_ms(), bool).warnings
+    assert "the table of slots is full" in warning

@@ -1,0 +1,160 @@
+"""The parts of the pool: information is given up before work is refused, and data never takes the reserve."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import pytest
+
+from coterie.api import limits
+from coterie.api.access import SetToken
+from coterie.api.batch import Batch, Batched
+from coterie.api.failures import SHORTENED, Failure
+from coterie.api.jobs import (
+    DeleteJob,
+    FailJob,
+    JobPut,
+    JobView,
+    PurgeTube,
+    PutJob,
+    Reserved,
+    ReserveJobs,
+)
+from coterie.api.locks import AcquireLock, LockGranted
+from coterie.api.schema.base import MemoryShareUsed, MemoryUsed
+from coterie.api.sessions import OpenSession
+from coterie.api.tasks import NewTask, PutTasks, ReleaseTasks, Work
+from coterie.machine.kernel.parts import parts_of
+from coterie.node.memory_use import memory_use
+from tests.machine.drive import Drive
+from tests.machine.kernel.test_accounts import HOUR, Client
+from tests.machine.snapshots import load_checked
+
+POOL = 2 << 20
+PARTS = parts_of(POOL)
+PUT = PutJob("t", b"x" * 2_000)
+ERROR = Failure("OSError", "m" * 1_000)
+
+
+@pytest.fixture(params=["", "root", "ann"], ids=["no access control", "root", "principal"])
+def client(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Client:
+    monkeypatch.setattr(limits, "ALLOWANCE_BYTES_MIN", 0)
+    drive = Drive()
+    drive.memory_pool = POOL
+    return Client(drive, request.param)
+
+
+def fail_one(client: Client, tube: str) -> JobView:
+    taken = client.send(ReserveJobs((tube,)))
+    assert isinstance(taken, Reserved)
+    [job] = taken.jobs
+    client.send(FailJob(job.job, job.token, error=ERROR, traceback="t" * 4_000))
+    view = client.drive.machine.jobs.views.job(job.job, 0)
+    assert view is not None
+    return view
+
+
+@pytest.mark.parametrize("pool", [1, POOL, 768 << 20, 12 << 30])
+def test_the_parts_add_up(pool: int) -> None:
+    parts = parts_of(pool)
+    assert parts.data + parts.reserve + parts.errors + parts.keys + parts.slots == pool
+    assert parts.data >= pool / 2  # `Accounts.has_ample_room` relies on this.
+
+
+def test_a_full_backlog_can_fail_and_be_purged(client: Client) -> None:
+    accounts = client.drive.machine.core.accounts
+    jobs, refusal = client.fill(lambda _: PUT)
+    assert type(refusal) is (MemoryShareUsed if client.name == "ann" else MemoryUsed)
+    before = accounts.object_bytes
+    views = [fail_one(client, "t") for _ in range(jobs)]
+    assert accounts.object_bytes == before <= PARTS.data
+    assert accounts.total - before <= PARTS.errors
+    stored = [(len(one.last_error.message), one.traceback) for one in views if one.last_error]
+    assert [*dict.fromkeys(stored)] == [(1_000, "t" * 4_000), (200, SHORTENED), (0, SHORTENED)]
+    assert isinstance(client.send(AcquireLock(client.open(), "l")), LockGranted)
+    client.send(PurgeTube("t"))
+    assert isinstance(client.send(PUT), JobPut)
+
+
+def test_the_errors_of_one_tube_leave_room_for_those_of_others(client: Client) -> None:
+    tracebacks = {}
+    for tube in *["broken"] * 200, "other":
+        client.send(PutJob(tube, b""))
+        tracebacks[tube] = fail_one(client, tube).traceback
+    assert tracebacks == {"broken": SHORTENED, "other": "t" * 4_000}
+
+
+def test_the_errors_of_tasks_stay_within_their_part(client: Client) -> None:
+    machine = client.drive.machine
+    client.send(PutTasks("p", tuple(NewTask(str(number)) for number in range(200))))
+    client.send(Work(client.session, "p"))
+    for run in [*machine.tasks.pools["p"].runs.values()]:
+        client.send(ReleaseTasks(client.session, "p", ((run.task.id, run.token),), error=ERROR))
+    errors = [task.last_error for task in machine.tasks.pools["p"].tasks.values()]
+    assert {error and error.message for error in errors} == {ERROR.message, ""}
+    assert machine.core.accounts.by_kind["errors"] <= PARTS.errors
+
+
+def test_finished_jobs_take_no_room_from_new_ones(client: Client) -> None:
+    machine = client.drive.machine
+    jobs, _ = client.fill(lambda _: PutJob("t", PUT.body, keep_ms=24 * HOUR))
+    for job in range(1, jobs + 1):
+        client.send(DeleteJob(job))
+    assert client.fill(lambda _: PUT)[0] == jobs
+    assert machine.core.accounts.total <= PARTS.data + PARTS.reserve
+    kept = [*machine.jobs.store.finished.by_id]
+    assert kept == [*range(kept[0], jobs + 1)] and kept[0] > 1
+    assert [memory_use(machine, POOL, ms, bool).finished_kept_ms for ms in (0, HOUR)] == [0, None]
+
+
+def test_a_full_reserve_is_reported() -> None:
+    drive = Drive()
+    drive.memory_pool = POOL
+    Client(drive, "").fill(lambda _: OpenSession("s", HOUR, meta=PUT.body))
+    [warning] = memory_use(drive.machine, POOL, 0, bool).warnings
+    assert warning.startswith("new sessions and locks are refused")
+
+
+def test_a_backlog_beyond_the_limit_leaves_the_reserve(client: Client) -> None:
+    """As after a restore into smaller nodes. The jobs are from the time before access control."""
+    drive = client.drive
+    drive.principal, drive.memory_pool = "", 0
+    drive.ask(*[PutJob("t", b"x" * 1_000_000)] * 4)
+    drive.machine, drive.memory_pool = load_checked(drive.machine.dump()), POOL
+    assert client.send(PUT) == MemoryUsed()
+    client.fill(lambda number: AcquireLock(client.session, str(number)))
+    assert 0.45 < drive.machine.core.accounts.by_kind["lock"] / PARTS.reserve <= 1
+    assert isinstance(client.send(ReserveJobs(("t",), session=client.open())), Reserved)
+
+
+def test_workers_of_a_full_backlog_can_put_jobs_into_other_tubes(client: Client) -> None:
+    jobs, _ = client.fill(lambda _: PUT)
+    for job in range(1, jobs + 1):
+        follower = client.send(PutJob("next", b"x" * 200))
+        assert isinstance(follower, JobPut)
+        client.send(Batch((DeleteJob(job), DeleteJob(follower.job))))
+        client.fill(lambda _: PUT)
+    client.fill(lambda number: PutJob(str(number), b""))
+    assert client.drive.machine.core.accounts.object_bytes <= PARTS.data + PARTS.reserve // 2
+
+
+def test_exchanges_leave_half_of_the_reserve(client: Client) -> None:
+    client.fill(lambda _: PUT)
+    larger = PutJob("next", PUT.body * 2)
+    for job in count(1):
+        if not isinstance(client.send(Batch((DeleteJob(job), larger), atomic=True)), Batched):
+            break
+    assert job > 20
+    assert client.drive.machine.core.accounts.object_bytes <= PARTS.data + PARTS.reserve // 2
+
+
+def test_an_expired_token_is_removed_by_cluster_time() -> None:
+    drive = Drive()
+    for id, ttl_ms in ("old", HOUR), ("renewed", HOUR), ("renewed", 2 * HOUR), ("endless", 0):
+        drive.one(SetToken(id, "0" * 64, "ann", (), ttl_ms))
+    drive.wall_ms = 100 * limits.EXPIRED_TOKEN_MS
+    drive.at(HOUR + limits.EXPIRED_TOKEN_MS - 1)
+    machine = drive.machine = load_checked(drive.machine.dump())
+    assert "old" in machine.access.tokens.names
+    drive.at(HOUR + limits.EXPIRED_TOKEN_MS)
+    assert [*machine.access.tokens.names] == ["endless", "renewed"]
