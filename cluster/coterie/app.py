@@ -294,16 +294,13 @@ class App:
 
     def _collect_often(self) -> None:
         self._collector.collect_young()
-        if not self._has_two_states():
+        # A second state in memory would look like garbage.
+        if not self._node.health.has_two_states:
             self._collector.collect_large(self._node.settings.memory_max)
 
     def _collect_old(self) -> None:
-        if not self._has_two_states():
+        if not self._node.health.has_two_states:
             self._collector.collect_old(self._node.machine.counts().objects)
-
-    def _has_two_states(self) -> bool:
-        """Return whether there is a second state in memory, which would look like garbage."""
-        return self._node.engine.is_decoding or self._node.replica.has_replaced_state
 
     def _check_host(self) -> None:
         """Report problems with files and connections, and log once a day if a certificate expires soon."""

@@ -24,7 +24,7 @@ PER_BATCH = 100
 
 
 class Drill:
-    """The clients, and what they have seen.
+    """The clients, and their results.
 
     Attributes:
         jobs: the ids of the jobs that were acknowledged and not finished.

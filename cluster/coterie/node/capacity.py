@@ -105,16 +105,15 @@ class Capacity:
     def __init__(self, settings: NodeSettings, machine: Callable[[], Machine]) -> None:
         self._settings = settings
         self._machine = machine
-        self._snapshot_bytes = settings.engine.snapshot_bytes
         # The log grows until the next snapshot, and only whole segments are removed from the disk.
-        self._log_bytes = self._snapshot_bytes + settings.segment_bytes
+        self._log_bytes = settings.engine.snapshot_bytes + settings.segment_bytes
         self._shortage: _Shortage | None = None
         # Texts of refusals since the last update, with and without tubes. Finding the largest can take 10 ms.
         self._details: dict[bool, str] = {}
         self._was_full = False
         self._smallest = "all nodes"
         self._long_logs: list[str] = []
-        self.pool = pool_of(settings.memory_max, self._snapshot_bytes)
+        self.pool = pool_of(settings.memory_max, settings.engine.snapshot_bytes)
         self.promotable: set[str] = set()
 
     def check(self, command: Command, principal: str) -> None:
@@ -168,7 +167,8 @@ class Capacity:
         """Use the latest reports of the nodes."""
         machine = self._machine()
         pools = {
-            node: pool_of(one.memory_max, self._snapshot_bytes) for node, one in reports.items()
+            node: pool_of(one.memory_max, self._settings.engine.snapshot_bytes)
+            for node, one in reports.items()
         }
         self.pool = min(filter(None, map(pools.get, voters)), default=self.pool)
         smallest = [node for node in voters if pools.get(node, self.pool) == self.pool]

@@ -115,6 +115,11 @@ class Health:
         return None if self._storage is None else self._storage.missing_file
 
     @property
+    def has_two_states(self) -> bool:
+        """Whether a received or a replaced state is in memory beside the current one."""
+        return self._engine.is_decoding or self._replica.has_replaced_state
+
+    @property
     def has_disk_space(self) -> bool:
         """Whether there is room for writes that could wait. A write that fails ends the process."""
         return self._storage is None or self._storage.disk_free_bytes > JOURNAL_ROOM_BYTES
@@ -237,7 +242,7 @@ class Health:
                 extra={"file": self.missing_file},
             )
         # A second state takes the room of a snapshot's child, so the last guard must not count it again.
-        if not engine.is_decoding and not self._replica.has_replaced_state:
+        if not self.has_two_states:
             self._memory = self._measure_memory()
         reports = self._peers.reports(now, engine.members_index)
         reports[self._settings.node] = Report(

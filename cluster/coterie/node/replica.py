@@ -109,7 +109,7 @@ class Replica:
                 self.digests.receive(peer, index, digest, (self.machine.index, self.machine.digest))
 
     def is_snapshot_due(self) -> bool:
-        """Return whether a restart would repeat so much work that a snapshot is worth its cost."""
+        """Return whether the work that a restart would repeat justifies a snapshot."""
         excess = self._steps() - self._snapshot_steps - self._settings.snapshot_steps
         return excess >= 0 and excess >= self.machine.bytes_max // _STATE_BYTES_PER_STEP
 

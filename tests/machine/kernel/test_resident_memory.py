@@ -1,4 +1,4 @@
-"""Counted bytes are an upper estimate of the resident memory of a process. `pytest -s` prints both."""
+"""Counted bytes cover the resident memory of a process, within a tenth. `pytest -s` prints both."""
 
 from __future__ import annotations
 

@@ -152,7 +152,9 @@ class TestFinishedJobs:
         for job, drive.principal in enumerate(["ann"] + ["bob"] * 9, 1):
             drive.ask(PutJob("mail", b"x" * 10_000, keep_ms=100), CancelJob(job))
         assert kept(drive) == [1, 8, 9, 10]
-        assert drive.machine.core.accounts.total == drive.machine.jobs.store.finished.bytes
+        finished = drive.machine.jobs.store.finished
+        memory = sum(job.memory for job in finished.by_id.values())
+        assert drive.machine.core.accounts.total == finished.memory == memory
 
 
 def test_earlier_attempts_and_delays_are_not_a_backlog(drive: Drive) -> None:

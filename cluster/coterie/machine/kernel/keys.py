@@ -42,7 +42,7 @@ _DROPPED_SIZE: Final = len(msgspec.msgpack.encode(DROPPED))
 
 _NUMBERED: Final = re.compile("(~[^ ]*):([0-9]{1,18})(?::([0-9]{1,9})s)?( .*)?")
 
-# A new key is refused while so many sixteenths of its table are used. So producers cannot stop workers, and neither
+# The used sixteenths of a table at which a new key is refused. So producers cannot stop workers, and neither
 # can stop releases and operators. `KeyTable.has_room` allows one more in some cases.
 _DATA_SIXTEENTHS: Final = 10
 _ORDINARY_SIXTEENTHS: Final = 13

@@ -92,14 +92,12 @@ class FinishedJobs:
 
     Attributes:
         by_id: the jobs, in the order in which they have finished.
-        bytes: their memory.
         keys: the keys that they had.
     """
 
     def __init__(self, core: Core) -> None:
         self._core = core
         self.by_id: dict[int, FinishedJob] = {}
-        self.bytes = 0
         self.keys = FormerKeys()
         # By principal: the ids of its jobs, oldest first, and their memory.
         self._ids: dict[str, OrderedDict[int, None]] = {}
@@ -112,6 +110,11 @@ class FinishedJobs:
         self._timer: ExpiryTimer | None = None
         core.settlers[_TRIM] = self.trim
         self.table = Table("finished jobs", FinishedJob, self._dump, self._load)
+
+    @property
+    def memory(self) -> int:
+        """The bytes of all these jobs."""
+        return self._core.accounts.by_kind[FinishedJob.counts_as]
 
     def keep(
         self,
@@ -162,7 +165,7 @@ class FinishedJobs:
 
     def make_room(self) -> bool:
         """Remove a job if other objects have taken its room. Return whether they have."""
-        if not self.bytes or self.bytes <= self._core.accounts.room_for_finished_jobs():
+        if not self.by_id or self.memory <= self._core.accounts.room_for_finished_jobs():
             return False
         self._drop_oldest(self._by_size[-1][1])
         self._arm()
@@ -184,7 +187,7 @@ class FinishedJobs:
             own_most = max(ceiling[0] - others, ceiling[0] // limits.CEILING_INFORMATION_PART)
         while True:
             has_too_many = self._bytes_of.get(principal, 0) > own_most
-            if not (has_too_many or self.bytes > most) or core.interrupts(_TRIM, principal):
+            if not (has_too_many or self.memory > most) or core.interrupts(_TRIM, principal):
                 break
             self._drop_oldest(principal if has_too_many else self._by_size[-1][1])
         self._arm()
@@ -223,7 +226,6 @@ class FinishedJobs:
         principal, change = job.principal, sign * job.memory
         self._core.accounts.add(job, sign)
         self._core.budget.spend(ACTION)
-        self.bytes += change
         self.keys.count(job.tube, job.key, job.id, sign)
         before = self._bytes_of.pop(principal, 0)
         self._by_size.discard((before, principal))
