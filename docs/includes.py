@@ -43,7 +43,8 @@ def pages() -> dict[Path, str]:
         for page in PAGES.rglob("*.md")
     }
     for page, source in COPIES.items():
-        texts[PAGES / page] = f"{content(source)}\n<!-- A copy of {source}. Do not edit. -->\n"
+        text = content(source).replace("](../../docs/pages/", "](")
+        texts[PAGES / page] = f"{text}\n<!-- A copy of {source}. Do not edit. -->\n"
     return texts
 
 

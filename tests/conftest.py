@@ -37,7 +37,7 @@ LONG = re.compile(
     r"""tests/(
         integration/(?!test_kills\.py)(?=.*test_)
         | cli/run/test_work
-        | client/workers/test_stopping
+        | client/workers/test_signals
         | dashboard/test_(browser|files|overview)
         | deploy/test_(cut|dockerfile|kubernetes)
         | django/

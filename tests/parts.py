@@ -12,7 +12,7 @@ PATHS = {
     "storage": r"storage/|integration/test_(backups|full_disks|kills|releases|upgrade)",
     "gateway": r"(gateway|net)/|test_fuzz|integration/test_(certificates|crowds|limits)",
     "fronts": r"(integration/)?fronts/",
-    "sdk": r"(client|django|telemetry|testing)/|integration/(testing/|test_sdk)",
+    "sdk": r"(client|django|telemetry|testing)/|integration/(hosts/|testing/|test_sdk)",
     "clients": r"integration/clients/",
     "cli": r"(cli|launcher)/|integration/test_dev",
     "dashboard": r"dashboard/",

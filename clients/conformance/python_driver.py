@@ -6,6 +6,7 @@ import asyncio
 import ctypes
 import inspect
 import json
+import logging
 import os
 import sys
 import threading
@@ -74,6 +75,18 @@ def end(held: Any, finish: Command) -> Any:
     )
 
 
+class Reporter(logging.Handler):
+    """Sends the event `reported` for the warnings and errors of the library."""
+
+    def __init__(self, id: int) -> None:
+        super().__init__(logging.WARNING)
+        self.id = id
+
+    def emit(self, record: logging.LogRecord) -> None:
+        is_error = record.levelno >= logging.ERROR
+        emit(self.id, event="reported", error=is_error, detail=record.getMessage())
+
+
 class Driver:
     """Runs commands with the asyncio client. The method `do_X` runs the command `X`."""
 
@@ -105,17 +118,22 @@ class Driver:
 
         async def function(held: Any) -> None:
             token, finished = self.start(id, held, describe)
-            try:
-                await asyncio.wait({waiting := asyncio.wrap_future(finished)})
-            except asyncio.CancelledError:
-                emit(id, event="lost", token=token)
-                while not waiting.done():
-                    with suppress(asyncio.CancelledError):
-                        await asyncio.wait({waiting})
+            waiting = asyncio.wrap_future(finished)
+            while not waiting.done():
+                try:
+                    await asyncio.wait({waiting})
+                except asyncio.CancelledError:
+                    emit(id, event="lost", token=token)
             if ending := end(held, finished.result()):
                 await ending
 
         return function
+
+    async def close_in(self, id: int, lock: Any) -> None:
+        async with lock:
+            await self.client.close()
+            emit(id, event="closed")
+            await asyncio.Event().wait()
 
     # The protocol.
 
@@ -166,11 +184,12 @@ class Driver:
 
     def run_service(self, id: int, service: Any, *args: Any) -> None:
         self.objects[id] = service
-        self.in_background(id, self.call(service.run, *args, signals=False))
+        self.in_background(id, self.call(service.run, *args, signals=False, grace=0))
 
     # Commands.
 
-    async def do_connect(self, _: int, command: Command) -> None:
+    async def do_connect(self, id: int, command: Command) -> None:
+        logging.getLogger("coterie").addHandler(Reporter(id))
         self.client = self.new_client(
             command["endpoints"],
             token=command.get("token"),
@@ -196,6 +215,9 @@ class Driver:
 
     async def do_close(self, _: int, __: Command) -> None:
         await self.call(self.client.close)
+
+    async def do_close_in_block(self, id: int, command: Command) -> None:
+        await self.close_in(id, self.objects[command["session"]].lock(command["name"]))
 
     async def do_lock(self, id: int, command: Command) -> dict[str, Any]:
         return await self.acquire(id, command, shared=command.get("shared", False))
@@ -374,6 +396,15 @@ class SyncDriver(Driver):
             end(held, finished.result())
 
         return function
+
+    async def close_in(self, id: int, lock: Any) -> None:
+        def block() -> None:
+            with lock:
+                self.client.close()
+                emit(id, event="closed")
+                threading.Event().wait()
+
+        await self.call(block)
 
 
 if __name__ == "__main__":

@@ -193,6 +193,10 @@ class Run:
         found = self._driver.find({"event": event, **members})
         return OK if found is None else found | {"code": "unexpected"}
 
+    async def _step_no_reply(self, name: str, *, for_ms: int) -> Result:
+        await asyncio.sleep(for_ms / 1_000)
+        return {"code": "unexpected"} if self._background[name].done() else OK
+
     async def _step_signal(self, name: str) -> Result:
         self._log(f"driver {name}")
         self._driver.signal(signal.Signals[name])

@@ -91,6 +91,10 @@ func (m message) onChannel() (string, json.RawMessage) {
 	return m.operation, fields
 }
 
+// onQueued is the context key of a func() that is called when an operation has its place on a channel.
+// HTTP requests have no order, so they do not call it.
+type onQueued struct{}
+
 // exchange sends an operation and waits for its response. If ctx is done first, it cancels it.
 func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duration) (*reply, *Error) {
 	if m.isLimited() {
@@ -112,6 +116,9 @@ func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duratio
 	ch.mu.Unlock()
 	call, fields := m.onChannel()
 	ch.enqueue(id, call, fields, key, headers)
+	if notify, ok := ctx.Value(onQueued{}).(func()); ok {
+		notify()
+	}
 	if r := ch.await(ctx, result, m, timeout); r != nil {
 		return r, nil
 	}

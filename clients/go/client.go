@@ -33,11 +33,12 @@ type Client struct {
 	// Acquires have their own, so that they never wait for puts.
 	acquireWindow window
 
-	// closing is done when Close begins, and ctx when Close needs the cluster no longer.
-	closing, ctx      context.Context
-	beginClose, close context.CancelCauseFunc
-	services          group
-	background        group
+	// closing is done when Close begins, handingOver when it stops waiting for handlers, and ctx when
+	// it needs the cluster no longer.
+	closing, handingOver, ctx        context.Context
+	beginClose, beginHandover, close context.CancelCauseFunc
+	services                         group
+	background                       group
 
 	opening chan struct{} // a mutex for own
 	own     *Session
@@ -57,27 +58,31 @@ func New(config Config) (*Client, error) {
 	c.acquirer = acquirer{c.acquire}
 	c.ctx, c.close = context.WithCancelCause(context.Background())
 	c.closing, c.beginClose = context.WithCancelCause(c.ctx)
+	c.handingOver, c.beginHandover = context.WithCancelCause(c.ctx)
 	c.transport = newTransport(c.ctx, config, &c.background, c)
 	return c, nil
 }
 
-// Close stops the services of the client, closes its sessions, and ends its goroutines. Other
-// clients can then acquire its grants at once, so stop the work under them first.
+// Close stops the services of the client, cancels the contexts of its grants, closes its sessions, and
+// ends its goroutines.
 //
-// It waits a few seconds for handlers and for the cluster. After that, sessions end with their TTL,
-// and Close returns an error. If a handler has not returned, all sessions with grants end in this way.
+// It waits a few seconds each for handlers, for the release of grants, and for the cluster, and returns
+// an error if that is not enough. The work of a handler that still runs is then released with a delay of
+// 10 s, so that the process can end first. A session with a grant that was not released ends with its TTL.
 func (c *Client) Close() error {
 	c.beginClose(ErrClosed)
 	err := c.services.stop(closeTimeout)
+	c.beginHandover(ErrClosed)
 	sessions := c.openSessions()
 	errs := make([]error, len(sessions))
 	var closes sync.WaitGroup
 	for i, s := range sessions {
-		s.lease.cancel(ErrClosed)
-		// A handler that has not returned may still use the session of its service, or any grant.
-		if !s.isOfService && (err == nil || !s.isInUse()) {
-			spawn(&closes, func() { errs[i] = s.close() })
+		if !s.isOfService {
+			spawn(&closes, func() { errs[i] = s.closeWithClient() })
 		}
+	}
+	if err != nil {
+		c.services.stop(closeTimeout)
 	}
 	closes.Wait()
 	c.close(ErrClosed)

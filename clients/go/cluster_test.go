@@ -44,6 +44,9 @@ func setUp(t *testing.T) (*coterie.Client, string) {
 	return client, rand.Text()
 }
 
+// keep releases a grant when Close cancels its context.
+func keep(grant *coterie.Grant) { context.AfterFunc(grant.Context(), func() { grant.Release() }) }
+
 func until(t *testing.T, condition func() bool) {
 	t.Helper()
 	for deadline := time.Now().Add(time.Minute); !condition(); time.Sleep(10 * time.Millisecond) {
@@ -92,7 +95,7 @@ func TestMoreWaitersThanAChannelAllows(t *testing.T) {
 	must(coterie.Call(t.Context(), client, api.SetSemaphore{Name: name, Limit: 0}))
 	var callers sync.WaitGroup
 	for range waiters {
-		callers.Go(func() { must(client.Acquire(t.Context(), name, 1)) })
+		callers.Go(func() { keep(must(client.Acquire(t.Context(), name, 1))) })
 	}
 	until(t, func() bool {
 		return must(coterie.Call(t.Context(), client, api.GetSemaphore{Name: name})).QueueLength == waiters
@@ -200,14 +203,7 @@ func TestCloseEndsEverything(t *testing.T) {
 				}
 			})
 		}
-		for _, service := range []*coterie.Service{
-			client.NewWorker(coterie.WorkerConfig{Tubes: []string{name}, Concurrency: 2},
-				func(ctx context.Context, _ *coterie.Job) error { return block(ctx) }),
-			client.NewRunner(coterie.RunnerConfig{Pool: name},
-				func(ctx context.Context, _ *coterie.Task) error { return block(ctx) }),
-			client.NewCandidate(coterie.CandidateConfig{Group: name},
-				func(ctx context.Context, _ *coterie.Grant) error { return block(ctx) }),
-		} {
+		for _, service := range services(client, name, block) {
 			expectClosed(func() error { return service.Run(ctx) })
 		}
 		expectClosed(func() (err error) {
@@ -218,8 +214,8 @@ func TestCloseEndsEverything(t *testing.T) {
 			}
 			return err
 		})
-		must(client.RLock(ctx, name))
-		must(client.RLock(ctx, name))
+		keep(must(client.RLock(ctx, name)))
+		keep(must(client.RLock(ctx, name)))
 		expectClosed(func() error { started.Done(); _, err := client.Lock(ctx, name); return err })
 		started.Wait()
 		if err := client.Close(); err != nil {
@@ -233,8 +229,8 @@ func TestCloseEndsEverything(t *testing.T) {
 		pprof.Lookup("goroutine").WriteTo(&profile, 1)
 		return !strings.Contains(profile.String(), name)
 	})
-	must(other.Lock(t.Context(), name, coterie.MaxWait(0)))
-	must(other.Lock(t.Context(), "election/"+name, coterie.MaxWait(0)))
+	must(other.Lock(t.Context(), name, coterie.MaxWait(0))).Release()
+	must(other.Lock(t.Context(), "election/"+name, coterie.MaxWait(0))).Release()
 	job := must(coterie.Call(t.Context(), other, api.GetJob{Job: put.Job}))
 	task := must(coterie.Call(t.Context(), other, api.GetTask{Pool: name, Task: "a"}))
 	if job.State != "ready" || job.Failures != 0 || task.Holder != "" || task.Failures != 0 {
@@ -285,6 +281,7 @@ func TestTheCauseOfACancellationIsNotARefusal(t *testing.T) {
 	for _, code := range []api.Code{api.ErrLockHeld, api.ErrSessionExpired} {
 		client, name := setUp(t)
 		holder := must(client.Lock(t.Context(), name))
+		keep(holder)
 		waiters := func() int64 { return must(coterie.Call(t.Context(), client, api.GetLock{Name: name})).QueueLength }
 		ctx, cancel := context.WithCancelCause(t.Context())
 		var waiter sync.WaitGroup
@@ -323,7 +320,7 @@ func TestANegativeDelayMeansNow(t *testing.T) {
 	if err := must(client.Lock(t.Context(), name)).ReleaseAfter(-time.Hour); err != nil {
 		t.Error(err)
 	}
-	must(client.Lock(t.Context(), name, coterie.MaxWait(0)))
+	must(client.Lock(t.Context(), name, coterie.MaxWait(0))).Release()
 }
 
 type key struct{}
@@ -339,6 +336,7 @@ func TestAGrantHasTheValuesOfItsCallerButNotItsCancellation(t *testing.T) {
 	}
 	cancel()
 	for i, grant := range grants {
+		defer grant.Release()
 		_, hasDeadline := grant.Context().Deadline()
 		if value := grant.Context().Value(key{}); value != "trace" || hasDeadline || grant.Err() != nil {
 			t.Errorf("grant %d: value %v, deadline %v, error %v", i, value, hasDeadline, grant.Err())
@@ -359,6 +357,7 @@ func TestAHandlerCanBeTestedWithoutACluster(t *testing.T) {
 func TestWorkUnderAGrantAndItsCaller(t *testing.T) {
 	client, name := setUp(t)
 	lock := must(client.Lock(t.Context(), name))
+	defer lock.Release()
 	request, cancel := context.WithCancel(t.Context())
 	first, stop := lock.WithContext(request)
 	cancel()
@@ -375,30 +374,31 @@ func TestWorkUnderAGrantAndItsCaller(t *testing.T) {
 	}
 }
 
-// services returns a worker and a runner of one tube and pool, which call handle with the text of their work.
-func services(client *coterie.Client, name string, concurrency int, limit time.Duration, handle func(context.Context, string) error) []*coterie.Service {
+// services returns a worker, a runner and a candidate with one handler.
+func services(client *coterie.Client, name string, handle func(context.Context) error) []*coterie.Service {
 	return []*coterie.Service{
-		client.NewWorker(coterie.WorkerConfig{Tubes: []string{name}, Concurrency: concurrency, MaxRunTime: limit},
-			func(ctx context.Context, job *coterie.Job) error { return handle(ctx, job.Body.String()) }),
-		client.NewRunner(coterie.RunnerConfig{Pool: name, Concurrency: concurrency, MaxRunTime: limit, Retries: coterie.Retries{Delay: -1}},
-			func(ctx context.Context, task *coterie.Task) error { return handle(ctx, task.ID) }),
+		client.NewWorker(coterie.WorkerConfig{Tubes: []string{name}, Concurrency: 2},
+			func(ctx context.Context, _ *coterie.Job) error { return handle(ctx) }),
+		client.NewRunner(coterie.RunnerConfig{Pool: name},
+			func(ctx context.Context, _ *coterie.Task) error { return handle(ctx) }),
+		client.NewCandidate(coterie.CandidateConfig{Group: name},
+			func(ctx context.Context, _ *coterie.Grant) error { return handle(ctx) }),
 	}
 }
 
 // putWork puts a job and a task for these services, and returns the id of the job.
-func putWork(t *testing.T, client *coterie.Client, name, text string) int64 {
-	must(coterie.Call(t.Context(), client, api.PutTasks{Pool: name, Tasks: []api.TaskToPut{{ID: text}}}))
-	return must(coterie.Call(t.Context(), client, api.PutJob{Tube: name, Body: text, Retry: &api.RetryRule{Delay: -1}})).Job
+func putWork(t *testing.T, client *coterie.Client, name string) int64 {
+	must(coterie.Call(t.Context(), client, api.PutTasks{Pool: name, Tasks: []api.TaskToPut{{ID: "a"}}}))
+	return must(coterie.Call(t.Context(), client, api.PutJob{Tube: name, Body: "a"})).Job
 }
 
 func TestShutdownAndRunReturnAlthoughHandlersHang(t *testing.T) {
 	t.Parallel()
 	client, name := setUp(t)
-	job := putWork(t, client, name, "a")
+	job := putWork(t, client, name)
 	started, resume, ended := make(chan bool), make(chan bool), make(chan error)
-	hang := func(context.Context, string) error { started <- true; <-resume; return nil }
-	all := append(services(client, name, 1, 0, hang), client.NewCandidate(coterie.CandidateConfig{Group: name},
-		func(ctx context.Context, _ *coterie.Grant) error { return hang(ctx, "") }))
+	hang := func(context.Context) error { started <- true; <-resume; return nil }
+	all := services(client, name, hang)
 	for _, service := range all {
 		go func() { ended <- service.Run(t.Context()) }()
 		<-started
@@ -433,30 +433,28 @@ func TestShutdownAndRunReturnAlthoughHandlersHang(t *testing.T) {
 	}
 }
 
-func TestAHandlerThatIgnoresItsTimeLimitBlocksOneSlot(t *testing.T) {
-	t.Parallel()
+// The conformance suite has the other ways to stop.
+func TestACancelledRunWaitsForItsHandlers(t *testing.T) {
 	client, name := setUp(t)
-	var calls atomic.Int64
-	ended := make(chan error)
-	for _, service := range services(client, name, 2, time.Millisecond, func(context.Context, string) error {
-		calls.Add(1)
-		<-t.Context().Done()
-		return nil
-	}) {
-		go func() { ended <- service.Run(t.Context()) }()
+	job := putWork(t, client, name)
+	isHeld := func() []bool {
+		return []bool{
+			must(coterie.Call(t.Context(), client, api.GetJob{Job: job})).State == "reserved",
+			must(coterie.Call(t.Context(), client, api.GetTask{Pool: name, Task: "a"})).State == "held",
+			must(coterie.Call(t.Context(), client, api.GetLock{Name: "election/" + name})).Mode != "",
+		}
 	}
-	job := putWork(t, client, name, "a")
-	until(t, func() bool {
-		return must(coterie.Call(t.Context(), client, api.GetJob{Job: job})).State == "failed" &&
-			must(coterie.Call(t.Context(), client, api.GetTask{Pool: name, Task: "a"})).State == "failed"
-	})
-	if calls.Load() != 2 {
-		t.Errorf("%d calls", calls.Load())
-	}
-	putWork(t, client, name, "b")
-	for range 2 {
-		if err := <-ended; err == nil || !strings.Contains(err.Error(), "all handlers hang") {
-			t.Errorf("Run returned %v", err)
+	for i := range 3 {
+		ctx, cancel := context.WithCancel(t.Context())
+		var wasHeld bool
+		err := services(client, name, func(ctx context.Context) error {
+			cancel()
+			<-ctx.Done()
+			wasHeld = isHeld()[i]
+			return ctx.Err()
+		})[i].Run(ctx)
+		if err != nil || !wasHeld || isHeld()[i] {
+			t.Errorf("service %d: Run returned %v; held before: %v, now: %v", i, err, wasHeld, isHeld())
 		}
 	}
 }
@@ -488,7 +486,7 @@ func TestCloseKeepsTheLockOfAHandlerThatHangs(t *testing.T) {
 	other, name := setUp(t)
 	client := must(coterie.New(coterie.Config{TTL: 10 * time.Minute}))
 	locked := make(chan *coterie.Grant)
-	putWork(t, other, name, "a")
+	putWork(t, other, name)
 	go client.NewWorker(coterie.WorkerConfig{Tubes: []string{name}}, func(ctx context.Context, _ *coterie.Job) error {
 		grant := must(client.Lock(ctx, name))
 		defer grant.Release()

@@ -243,9 +243,11 @@ func ExampleError() {
 	ctx, client := connect()
 	defer client.Close()
 
-	if _, err := client.Lock(ctx, "deploy", coterie.Note("release 812")); err != nil {
+	lock, err := client.Lock(ctx, "deploy", coterie.Note("release 812"))
+	if err != nil {
 		log.Fatal(err)
 	}
+	defer lock.Release()
 	other, err := client.NewSession(ctx, 0)
 	if err != nil {
 		log.Fatal(err)

@@ -78,6 +78,9 @@ func (g *Grant) ReleaseAfter(d time.Duration) error {
 	return g.release(d)
 }
 
+// isAcquired is false for a task, and for an issued ticket.
+func (g *Grant) isAcquired() bool { return g.number > 0 }
+
 // granted has the members of the responses of all primitives.
 type granted struct {
 	api.ClaimedTicket

@@ -44,8 +44,9 @@ type WorkerConfig struct {
 	// Concurrency is the number of jobs at the same time. The default is 1.
 	Concurrency int
 	// MaxRunTime limits each attempt; by default, there is no limit. At the limit, the context is
-	// cancelled, and the attempt has failed unless the handler returns nil within five seconds. A handler
-	// that hangs keeps its slot. If all slots hang, [Service.Run] returns an error.
+	// cancelled, and the attempt has failed unless the handler returns nil. It keeps its job until it
+	// returns. If it still runs a minute later, the worker logs an error and takes no new jobs, and
+	// [Service.Run] returns an error when the other handlers have returned.
 	MaxRunTime time.Duration
 }
 
@@ -57,24 +58,25 @@ type WorkerConfig struct {
 // now, and [Postpone] delays it. An error after the worker was stopped does not count as a failure.
 func (c *Client) NewWorker(config WorkerConfig, handle func(context.Context, *Job) error) *Service {
 	return c.newAttemptService(config.Concurrency, config.MaxRunTime, func(ctx, accepting context.Context, h *handlers) error {
-		(&worker{h, c, config.Tubes, handle}).run(ctx, accepting)
+		(&worker{handlers: h, tubes: config.Tubes, handle: handle}).run(ctx, accepting)
 		return nil
 	})
 }
 
 type worker struct {
 	*handlers
-	client *Client
 	tubes  []string
 	handle func(context.Context, *Job) error
+	// The numbers of attempts before and after their deletes were queued.
+	running, deleting atomic.Int64
 }
 
 func (w *worker) run(ctx, accepting context.Context) {
 	var attempts sync.WaitGroup
 	defer attempts.Wait()
-	var running atomic.Int64
 	for accepting.Err() == nil {
-		free := w.free(int(running.Load()))
+		// Each slot may have one delete in progress, which can share a log entry with the next reserve.
+		free := w.free(int(w.running.Load()) + max(int(w.deleting.Load())-w.concurrency, 0))
 		if free == 0 {
 			select {
 			case <-w.ended:
@@ -85,10 +87,9 @@ func (w *worker) run(ctx, accepting context.Context) {
 		sent := time.Now()
 		jobs, err := w.reserve(accepting, min(free, 1000))
 		for _, job := range jobs {
-			running.Add(1)
+			w.running.Add(1)
 			spawn(&attempts, func() {
 				defer w.ended.send()
-				defer running.Add(-1)
 				w.process(ctx, job, sent)
 			})
 		}
@@ -148,12 +149,25 @@ func (w *worker) process(ctx context.Context, r api.Reservation, sent time.Time)
 		l := c.startLease(context.Background(), name, first, touch)
 		job := &Job{held: l.hold(ctx), ID: r.Job, Tube: r.Tube, Name: r.Name, Body: r.Body, Token: r.Token,
 			Attempt: r.Attempt, Failures: r.Failures, MaxFailures: r.MaxFailures, Group: r.Group}
-		outcome = w.call(ctx, name, &job.held, false, func(ctx context.Context) error { return w.handle(ctx, job) })
+		outcome = w.attempt(ctx, name, &job.held, false, func(ctx context.Context) error { return w.handle(ctx, job) })
 		l.cancel(ErrReleased)
 		if outcome == nil {
-			result = job.Result // an abandoned handler could still write it
+			result = job.Result // otherwise, the handler may still write it
 		}
 		timeout = max(timeout, l.current().left())
+	}
+	if outcome == nil {
+		// A reserve that overtakes the delete would skip the next job of an ordered group.
+		freeSlot := sync.OnceFunc(func() {
+			w.deleting.Add(1)
+			w.running.Add(-1)
+			w.ended.send()
+		})
+		defer w.deleting.Add(-1)
+		defer freeSlot()
+		ctx = context.WithValue(ctx, onQueued{}, freeSlot)
+	} else {
+		defer w.running.Add(-1)
 	}
 	cleanup, cancel := linger(ctx)
 	defer cancel()
@@ -174,6 +188,10 @@ func (w *worker) report(ctx context.Context, r api.Reservation, outcome error, r
 		plain := requestOf(op)
 		op.Result = result
 		return w.end(ctx, plain, requestOf(op), result != nil && r.KeepMs > 0)
+	}
+	if h, ok := outcome.(handover); ok {
+		_, err := w.client.insist(ctx, requestOf(api.ReleaseJob{Job: r.Job, Token: r.Token, Delay: handoverDelay, Error: h.failure}))
+		return err
 	}
 	var later PostponeError
 	if errors.As(outcome, &later) {

@@ -18,19 +18,22 @@ const retryPause = 500 * time.Millisecond
 type Service struct {
 	client *Client
 	// run takes new work until accepting is done, and cancels its handlers when ctx is done.
-	run func(ctx, accepting context.Context) error
+	run func(ctx, accepting context.Context, s *Service) error
 
-	isStarted          atomic.Bool
-	accepting, running context.Context
-	stopAccepting      context.CancelFunc
-	abort              context.CancelCauseFunc // its cause is the error of Run, unless it is context.Canceled
-	done               chan struct{}
+	isStarted                atomic.Bool
+	accepting, running       context.Context
+	stopAccepting, interrupt context.CancelFunc
+	done                     chan struct{}
+
+	failure atomic.Pointer[error] // the first one
+	// awaited counts the handlers in progress that are not blocked.
+	awaited atomic.Int64
 }
 
-func (c *Client) newService(run func(ctx, accepting context.Context) error) *Service {
+func (c *Client) newService(run func(ctx, accepting context.Context, s *Service) error) *Service {
 	s := &Service{client: c, run: run, done: make(chan struct{})}
 	s.accepting, s.stopAccepting = context.WithCancel(context.Background())
-	s.running, s.abort = context.WithCancelCause(context.Background())
+	s.running, s.interrupt = context.WithCancel(context.Background())
 	return s
 }
 
@@ -39,8 +42,8 @@ func (c *Client) newService(run func(ctx, accepting context.Context) error) *Ser
 // cancelled with it. A service runs only once.
 //
 // Run returns nil if it was stopped, [ErrClosed] if the client was closed, or an error that retries
-// cannot solve, such as [api.ErrForbidden]. After such an error, the close of the client, or the
-// deadline of Shutdown, it waits only a few seconds for handlers, and then returns an error.
+// cannot solve, such as [api.ErrForbidden] or a blocked handler. After such an error, the close of the
+// client, or the deadline of Shutdown, it waits only a few seconds for handlers, and then returns an error.
 func (s *Service) Run(ctx context.Context) error {
 	if s.isStarted.Swap(true) {
 		return errors.New("coterie: the service was already run; create another one")
@@ -55,28 +58,30 @@ func (s *Service) Run(ctx context.Context) error {
 	defer cancel()
 	accepting, cancel := either(ctx, s.accepting)
 	defer cancel()
-	var err error
+	var result, err error
 	go func() {
 		defer close(s.done)
 		defer s.client.services.leave()
-		err = s.run(ctx, accepting)
+		result = s.run(ctx, accepting, s)
 	}()
 	waiting, cancel := linger(aborted)
 	defer cancel()
 	select {
 	case <-s.done:
+		err = result
 	case <-waiting.Done():
-		return fmt.Errorf("coterie: work is still in progress %v after its cancellation: %w", closeTimeout, context.Cause(aborted))
+		err = fmt.Errorf("coterie: work is still in progress %v after its cancellation: %w", closeTimeout, context.Cause(aborted))
 	}
-	if failure := context.Cause(s.running); failure != context.Canceled {
-		err = cmp.Or(failure, err)
+	if failure := s.failure.Load(); failure != nil {
+		return *failure
 	}
 	return cmp.Or(err, context.Cause(s.client.closing))
 }
 
 // Shutdown stops the service gracefully: it takes no new work, and waits for the handlers in
 // progress. If ctx is done first, it cancels their contexts, and returns the error of ctx at once.
-// Each handler keeps its job, task or leadership until it returns, or the client is closed.
+// The context of a leader is cancelled without that wait. Each handler keeps its job, task or
+// leadership until it returns, or the client is closed.
 func (s *Service) Shutdown(ctx context.Context) error {
 	s.stopAccepting()
 	if !s.isStarted.Load() {
@@ -86,9 +91,15 @@ func (s *Service) Shutdown(ctx context.Context) error {
 	case <-s.done:
 		return nil
 	case <-ctx.Done():
-		s.abort(context.Canceled)
+		s.interrupt()
 		return ctx.Err()
 	}
+}
+
+// fail ends the service with an error, and interrupts its handlers.
+func (s *Service) fail(err error) {
+	s.failure.CompareAndSwap(nil, &err)
+	s.interrupt()
 }
 
 // pauseAfter prepares a service for its next request after err. It returns err if there is no
@@ -135,12 +146,4 @@ func linger(ctx context.Context) (context.Context, context.CancelFunc) {
 	later, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	stop := context.AfterFunc(ctx, func() { sleep(later, closeTimeout); cancel() })
 	return later, func() { stop(); cancel() }
-}
-
-// cancelWith cancels the work when ctx is done, until stop is called. The lease is still renewed.
-func (h held) cancelWith(ctx context.Context) (stop func() bool) {
-	if ctx.Err() != nil {
-		h.cancel(context.Cause(ctx))
-	}
-	return context.AfterFunc(ctx, func() { h.cancel(context.Cause(ctx)) })
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -25,7 +26,6 @@ type Session struct {
 	close       func() error
 	// unclosed limits the requests that clean up. They continue when the lease has ended.
 	unclosed context.Context
-	unused   signal
 	releases chan struct{} // a semaphore
 	numbers  atomic.Int64  // the last number of a hold
 	issued   sync.Map      // the names of its tickets, until their removal has a response
@@ -33,7 +33,8 @@ type Session struct {
 	mu sync.Mutex
 	// grants has each hold by its number, from before its acquire until its release has a response.
 	grants map[int64]*Grant
-	inUse  int // grants that the application has not released
+	inUse  int           // acquired grants that the application has not released
+	unused chan struct{} // closed when inUse becomes 0
 }
 
 type sessionSpec struct {
@@ -61,7 +62,7 @@ func (c *Client) openSession(ctx context.Context, spec sessionSpec) (*Session, e
 	}
 	s := &Session{
 		client: c, id: opened.ID, secret: opened.Session, token: opened.Token,
-		isOfService: spec.isOfService, unused: newSignal(), grants: map[int64]*Grant{},
+		isOfService: spec.isOfService, grants: map[int64]*Grant{},
 		releases: make(chan struct{}, releasesMax),
 	}
 	first := term{response.sent, milliseconds(opened.ExpiresInMs)}
@@ -133,14 +134,20 @@ func (s *Session) delete() error {
 // closeAfterLoss closes the session when it is lost and all its grants are released.
 func (s *Session) closeAfterLoss() {
 	<-s.lease.ctx.Done()
-	for s.isInUse() {
-		select {
-		case <-s.unused:
-		case <-s.unclosed.Done():
-			return
-		}
+	if s.waitUntilUnused(s.unclosed) {
+		s.Close()
 	}
-	s.Close()
+}
+
+// closeWithClient cancels the contexts of the grants, and closes the session if they are released soon.
+func (s *Session) closeWithClient() error {
+	s.lease.cancel(ErrClosed)
+	ctx, cancel := context.WithTimeout(s.unclosed, closeTimeout)
+	defer cancel()
+	if !s.waitUntilUnused(ctx) && s.unclosed.Err() == nil {
+		return fmt.Errorf("coterie: session %s is left to expire; release its grants before Close", s.id)
+	}
+	return s.close()
 }
 
 func (s *Session) renew(ctx context.Context, timeout time.Duration) (term, error) {
@@ -270,7 +277,11 @@ func (s *Session) beginUse(grant *Grant, details granted) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	grant.details = details
-	s.inUse++
+	if grant.isAcquired() {
+		if s.inUse++; s.inUse == 1 {
+			s.unused = make(chan struct{})
+		}
+	}
 }
 
 // endUse notes that the work has stopped. It returns why the grant was lost, or nil.
@@ -278,14 +289,27 @@ func (s *Session) endUse(grant *Grant) error {
 	err := grant.Err()
 	grant.cancel(ErrReleased)
 	s.mu.Lock()
-	s.inUse--
-	s.mu.Unlock()
-	s.unused.send()
+	defer s.mu.Unlock()
+	if grant.isAcquired() {
+		if s.inUse--; s.inUse == 0 {
+			close(s.unused)
+		}
+	}
 	return err
 }
 
-func (s *Session) isInUse() bool {
+// waitUntilUnused reports whether the application has released all grants before ctx was done.
+func (s *Session) waitUntilUnused(ctx context.Context) bool {
 	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.inUse > 0
+	inUse, unused := s.inUse, s.unused
+	s.mu.Unlock()
+	if inUse == 0 {
+		return true
+	}
+	select {
+	case <-unused:
+		return true
+	case <-ctx.Done():
+		return false
+	}
 }

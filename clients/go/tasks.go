@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"coterie/api"
@@ -88,6 +89,7 @@ type runner struct {
 	config   RunnerConfig
 	handle   func(context.Context, *Task) error
 	attempts sync.WaitGroup
+	handling atomic.Int64 // the slots in use
 	// runs has each token until the cluster stops listing it: a response that was made before the
 	// task was finished must not start it again.
 	runs map[int64]*run
@@ -188,11 +190,9 @@ func (r *runner) take(ctx, limit context.Context, op api.TakeTasks) error {
 		run.isListed = false
 	}
 	for _, task := range work.Tasks {
-		if r.runs[task.Token] == nil && *op.Limit == 0 {
-			r.giveBack(limit, api.HeldTask{ID: task.ID, Token: task.Token})
-			continue
-		} else if r.runs[task.Token] == nil {
-			r.start(ctx, task)
+		if r.runs[task.Token] == nil {
+			// The cluster may have replaced a task whose handler still runs.
+			r.start(ctx, task, *op.Limit > 0 && r.free(int(r.handling.Load())) > 0)
 		}
 		r.runs[task.Token].isListed = true
 	}
@@ -217,7 +217,8 @@ func (r *runner) giveBack(ctx context.Context, task api.HeldTask) {
 	}
 }
 
-func (r *runner) start(ctx context.Context, a api.AssignedTask) {
+// start begins an attempt. Without a slot, that only releases the task.
+func (r *runner) start(ctx context.Context, a api.AssignedTask, hasSlot bool) {
 	s := r.session
 	grant := s.track(ctx, fmt.Sprintf("task %q", a.ID), -a.Token)
 	s.beginUse(grant, grantOf(a.Token))
@@ -227,17 +228,24 @@ func (r *runner) start(ctx context.Context, a api.AssignedTask) {
 	}
 	done := make(chan struct{})
 	r.runs[a.Token] = &run{done: done}
+	r.handling.Add(1)
 	spawn(&r.attempts, func() {
 		defer r.ended.send()
 		defer close(done)
 		outcome := errExhausted
-		if !r.config.Retries.isExhausted(a.Failures) {
-			outcome = r.call(ctx, grant.name, &task.held, a.SlotMs == nil, func(ctx context.Context) error { return r.handle(ctx, task) })
+		if !hasSlot {
+			outcome = errInterrupted
+		} else if !r.config.Retries.isExhausted(a.Failures) {
+			outcome = r.attempt(ctx, grant.name, &task.held, a.SlotMs == nil, func(ctx context.Context) error { return r.handle(ctx, task) })
 		}
+		r.handling.Add(-1)
 		s.endUse(grant)
 		defer s.forget(grant)
 		cleanup, cancel := linger(ctx)
 		defer cancel()
+		if _, ok := outcome.(handover); ok {
+			cleanup = s.client.ctx // Leaving the pool before the response could free the task at once.
+		}
 		response, err := s.client.insist(cleanup, r.conclusion(a, outcome))
 		ended, err := decode(response, err, new(struct{ Refused []api.RefusedTask }))
 		if err == nil && len(ended.Refused) > 0 {
@@ -256,6 +264,9 @@ func (r *runner) conclusion(a api.AssignedTask, outcome error) api.Request {
 	var later PostponeError
 	if outcome == nil {
 		return requestOf(api.FinishTasks{Pool: op.Pool, Session: op.Session, Tasks: op.Tasks})
+	} else if h, ok := outcome.(handover); ok {
+		op.Delay, op.Error = handoverDelay, h.failure
+		return requestOf(op)
 	} else if errors.As(outcome, &later) {
 		op.Delay = later.Delay
 		return requestOf(op)

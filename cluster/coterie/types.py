@@ -61,11 +61,11 @@ from coterie.client.tickets import AsyncClaim as AsyncClaim
 from coterie.client.tickets import AsyncOffer as AsyncOffer
 from coterie.client.tickets import AsyncResource as AsyncResource
 from coterie.client.tickets import Ticket as Ticket
+from coterie.client.workers.calls import Handler as Handler
 from coterie.client.workers.elections import AsyncElection as AsyncElection
 from coterie.client.workers.elections import Leader as Leader
 from coterie.client.workers.runner import AsyncRunner as AsyncRunner
 from coterie.client.workers.runner import AsyncTask as AsyncTask
-from coterie.client.workers.service import Handler as Handler
 from coterie.client.workers.worker import AsyncWorker as AsyncWorker
 from coterie.client.workers.worker import OnError as OnError
 from coterie.client.workers.worker import Verdict as Verdict

@@ -105,20 +105,27 @@ async def test_close_waits_for_the_block_of_another_user(
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("variant", ["asyncio", "sync"])
-async def test_close_does_not_wait_for_the_block_of_its_caller(
+async def test_a_block_that_closes_its_client_keeps_its_grant(
     served: ServedNode, rival: AsyncClient, kind: str, variant: str
 ) -> None:
+    """The close does not wait for the block, and leaves the grant to expire."""
+    continued = []
+
     def work_in_thread() -> None:
         with Client(served.endpoint) as client, handle(client, kind):
             client.close()
+            continued.append(kind)
 
     async def work() -> None:
         async with AsyncClient(served.endpoint) as client, handle(client, kind):
             await client.close()
+            await asyncio.sleep(0)
+            continued.append(kind)
 
     with pytest.raises(LockLost):
         await (asyncio.to_thread(work_in_thread) if variant == "sync" else work())
-    assert await handle(rival, kind).acquire(blocking=False)
+    assert continued
+    assert not await handle(rival, kind).acquire(blocking=False)
 
 
 async def test_tickets_that_end_in_an_outage_are_removed_after_it(

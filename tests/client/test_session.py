@@ -285,7 +285,7 @@ async def test_a_session_whose_owner_ended_is_not_renewed(
     """Even if other tasks still refer to it."""
 
     async def open_and_leave() -> AsyncSession:
-        return await client.session(ttl="1s").open()
+        return await client.session(ttl="1s", owner=asyncio.current_task()).open()
 
     session = await asyncio.create_task(open_and_leave())
     assert session.state == "lost"
@@ -546,7 +546,7 @@ async def test_closing_ends_the_session_of_a_dead_owner(
     """Other clients do not have to wait for its TTL."""
 
     async def open_and_leave() -> AsyncSession:
-        return await client.session(ttl="1h").open()
+        return await client.session(ttl="1h", owner=asyncio.current_task()).open()
 
     session = await asyncio.create_task(open_and_leave())
     assert session.state == "lost"

@@ -7,6 +7,7 @@ import queue
 import random
 import sys
 import threading
+import time
 from decimal import Decimal
 from functools import wraps
 from typing import Any
@@ -15,8 +16,8 @@ from django.utils.html import format_html
 
 from coterie.django.compat import tasks
 
-ended: queue.SimpleQueue[str] = queue.SimpleQueue()
-unblocked = threading.Event()
+steps: queue.SimpleQueue[str] = queue.SimpleQueue()
+may_end = threading.Event()
 
 
 class OutOfStock(Exception):
@@ -72,22 +73,27 @@ def cost(price: int, count: int) -> int:
 
 
 @tasks.task
-def spin() -> None:
+def spin(returns: bool = False) -> None:
     try:
+        steps.put("started")
         while True:
-            unblocked.wait(0.01)
-    finally:
-        ended.put("spin")
+            time.sleep(0.01)
+    except SystemExit:
+        steps.put("interrupted")
+        may_end.wait()
+        steps.put("cleaned up")
+        if not returns:
+            raise
 
 
 @tasks.task
-async def hang() -> None:
+async def hang(returns: bool = False) -> None:
     try:
+        steps.put("started")
         await asyncio.Event().wait()
-    finally:
-        ended.put("hang")
-
-
-@tasks.task
-def block() -> None:
-    unblocked.wait()
+    except asyncio.CancelledError:
+        steps.put("interrupted")
+        await asyncio.to_thread(may_end.wait)
+        steps.put("cleaned up")
+        if not returns:
+            raise

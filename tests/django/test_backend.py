@@ -15,7 +15,6 @@ from django.core.management import CommandError, call_command
 from django.test.utils import setup_test_environment, teardown_test_environment
 from django.utils.html import escape
 
-from coterie.django import worker
 from coterie.django.compat import InvalidTask, exceptions, signals
 from coterie.testing.virtual import VirtualCluster
 from tests.django.working import finished, until, working
@@ -297,28 +296,6 @@ def test_arguments_that_never_fitted_do_not_wait(shop: Any, make: Any) -> None:
     backend = make()
     assert finished(backend, shop.add.enqueue()).errors[0].exception_class is TypeError
     assert finished(backend, shop.cost.enqueue(2)).return_value == 10
-
-
-@pytest.mark.parametrize("name", ["spin", "hang"])
-def test_a_time_limit_fails_and_ends_a_task(shop: Any, make: Any, name: str) -> None:
-    task = getattr(shop, name)
-    backend = make(TIME_LIMIT="1m", PER_TASK={task.module_path: {"TIME_LIMIT": "500ms"}})
-    result = finished(backend, task.enqueue())
-    assert (result.status, result.errors[0].exception_class) == ("FAILED", TimeoutError)
-    assert shop.ended.get(timeout=30) == name
-    assert finished(backend, shop.double.enqueue(1)).return_value == 2
-    assert finished(backend, shop.fail.enqueue()).errors[0].exception_class is shop.OutOfStock
-
-
-def test_a_worker_with_too_many_blocked_threads_ends(shop: Any, make: Any) -> None:
-    make(TIME_LIMIT="100ms")
-    for _ in range(worker.BLOCKED_THREADS_MAX + 1):
-        shop.block.enqueue()
-    try:
-        with pytest.raises(CommandError, match="still block their threads"):
-            call_command("coterie_worker")
-    finally:
-        shop.unblocked.set()
 
 
 def test_tests_do_not_reach_the_cluster(shop: Any, make: Any, coterie: VirtualCluster) -> None:

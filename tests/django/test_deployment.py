@@ -164,23 +164,67 @@ def test_nothing_is_lost_overlaps_or_stays_blocked(
     assert (left.ready, left.delayed, left.reserved, left.retrying, left.failed) == (0, 0, 0, 0, 2)
 
 
-ASYNC_TASK = """
+ENDLESS_TASKS = """
 import asyncio
 
 @tasks.task
 async def stream():
-    write("stream", "start")
+    write("endless", "start")
     await asyncio.Future()
+
+@tasks.task
+def block():
+    write("endless", "start")
+    time.sleep(3600)
+
+@tasks.task
+async def block_in_thread():
+    await asyncio.to_thread(block.func)
 """
 
 
 @pytest.mark.coterie_nodes(1)
-def test_a_worker_exits_although_an_async_task_does_not_end(
+@pytest.mark.parametrize(
+    ("task", "state"), [("stream", "ready"), ("block", "delayed"), ("block_in_thread", "delayed")]
+)
+def test_a_worker_exits_although_a_task_does_not_end(
+    coterie_fresh_cluster: ProcessCluster, tmp_path: Path, task: str, state: str
+) -> None:
+    """If the task cannot be interrupted, its job waits until the process has ended."""
+    settings = SETTINGS + 'del OPTIONS["SCHEDULES"]'
+    release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS + ENDLESS_TASKS)
+    release.shell(f"{task}.enqueue()")
+    with release.worker("--grace", "100ms"):
+        until((tmp_path / "endless.log").exists)
+    job = coterie_fresh_cluster.client().tube("default").job(1)
+    assert (job.state, job.failures) == (state, 0)
+
+
+TRANSACTIONS = """
+from django.db import connection, transaction
+
+@tasks.task
+def begin():
+    # The same as an interruption at the first line of `Atomic.__exit__`.
+    transaction.atomic().__enter__()
+    while True:
+        time.sleep(0.01)
+
+@tasks.task
+def query():
+    connection.cursor().execute("SELECT 1")
+"""
+
+
+@pytest.mark.coterie_nodes(1)
+def test_an_interrupted_transaction_does_not_fail_the_next_task(
     coterie_fresh_cluster: ProcessCluster, tmp_path: Path
 ) -> None:
-    settings = SETTINGS + 'del OPTIONS["SCHEDULES"]'
-    release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS + ASYNC_TASK)
-    release.shell("stream.enqueue()")
-    with release.worker("--grace", "0s"):
-        until((tmp_path / "stream.log").exists)
-    assert coterie_fresh_cluster.client().tube("default").show().ready == 1
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "shop.db")}
+    settings = SETTINGS + 'del OPTIONS["SCHEDULES"]; OPTIONS.update(TIME_LIMIT="2s", RETRIES=0)\n'
+    settings += f'DATABASES = {{"default": {database}}}'
+    release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS + TRANSACTIONS)
+    release.shell("begin.enqueue(); query.enqueue()")
+    with release.worker("--concurrency", "1"):
+        job = coterie_fresh_cluster.client().tube("default").job(2, wait="1m")
+    assert (job.state, job.last_error) == ("done", None)

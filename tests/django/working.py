@@ -12,12 +12,12 @@ from tests.polling import DEADLINE_S
 
 
 @contextmanager
-def working(backend: Any) -> Iterator[None]:
+def working(backend: Any) -> Iterator[Any]:
     worker = backend.worker(["default"])
     thread = threading.Thread(target=worker.run)
     thread.start()
     try:
-        yield
+        yield worker
     finally:
         worker.stop()
         thread.join()

@@ -93,12 +93,12 @@ async def _until_waiting(client: AsyncClient, name: str) -> None:
     await until(waits, f"somebody in the queue of {name}")
 
 
-async def test_sessions_of_cancelled_tasks_expire(cluster: Cluster) -> None:
+async def test_sessions_whose_owners_have_ended_expire(cluster: Cluster) -> None:
     """They are not renewed, and release their locks."""
     async with AsyncClient(endpoints(cluster), timeout_ms=120_000) as client:
 
         async def open_and_leave() -> AsyncSession:
-            session = await client.session(ttl="1s").open()
+            session = await client.session(ttl="1s", owner=asyncio.current_task()).open()
             await session.lock("sdk/left").acquire()
             return session
 

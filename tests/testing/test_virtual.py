@@ -90,11 +90,13 @@ class TestTime:
             assert dropped.state == "lost"
             assert [again.attempt for again in tube.reserve()] == [2]
 
-    def test_a_session_without_an_owner_ends(self, coterie: VirtualCluster) -> None:
+    def test_a_session_ends_with_its_owner(self, coterie: VirtualCluster) -> None:
         """As in production, nothing is renewed for a thread that has ended."""
         with coterie.client() as client:
             made = []
-            thread = threading.Thread(target=lambda: made.append(client.session(ttl="1s").open()))
+            thread = threading.Thread(
+                target=lambda: made.append(client.session(ttl="1s", owner=thread).open())
+            )
             thread.start()
             thread.join()
             coterie.advance("1h")

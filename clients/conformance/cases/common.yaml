@@ -1,5 +1,5 @@
-# Defaults: the object is a lock.
-variables: {acquire: lock, collection: locks, verb: acquire, busy: lock_held}
+# Defaults: the object is a lock, and functions have no time limit.
+variables: {acquire: lock, collection: locks, verb: acquire, busy: lock_held, max_run_ms: null}
 
 variants:
   # An object with the name $name that one session can hold.
@@ -40,6 +40,45 @@ variants:
         rival-gets-nothing:
           - {use: new-rival}
           - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: $wait}, expect: {tasks: []}}
+  # `function-runs` starts $service with one slot, $ttl_ms and $max_run_ms; its function has $held.
+  # `work-is-replaced` takes that away by force, and offers new work.
+  service:
+    worker: &worker
+      sequences:
+        function-runs:
+          - {do: put, tube: $name, body: first, ttr_ms: $ttl_ms, retry_ms: 1}
+          - {do: work, tube: $name, concurrency: 1, max_run_ms: $max_run_ms, as: service}
+          - {event: started, as: held}
+        work-is-replaced: [{cluster: POST /v1/tubes/$name/purge}, {do: put, tube: $name, body: second}]
+        rival-gets-nothing: [{cluster: POST /v1/tubes/$name/reserve, body: {wait: $wait}, expect: {jobs: []}}]
+        rival-takes-over: [{cluster: POST /v1/tubes/$name/reserve, body: {wait: 30s}, expect: {jobs: [{failures: $failures}]}}]
+    runner: &runner
+      sequences:
+        function-runs:
+          - {do: schedule, pool: $name, task: first}
+          - {do: run, pool: $name, concurrency: 1, ttl_ms: $ttl_ms, max_run_ms: $max_run_ms, as: service}
+          - {event: started, as: held}
+        work-is-replaced: [{cluster: POST /v1/pools/$name/revoke, body: {force: true}}]
+        rival-gets-nothing:
+          - {use: new-rival}
+          - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: $wait}, expect: {tasks: []}}
+          - {use: rival-leaves}
+        rival-takes-over: [{use: rival-gets-task}, {cluster: GET /v1/pools/$name/tasks/first, expect: {failures: $failures}}]
+    election:
+      sequences:
+        function-runs: [{use: client-leads}, {set: {service: $election, held: $leader}}]
+        rival-gets-nothing: [{use: rival-is-not-elected}]
+        rival-takes-over: [{use: rival-is-elected}]
+  attempt: {worker: *worker, runner: *runner}
+  stop:
+    now:
+      sequences:
+        service-is-stopped: [{do: stop, of: $service.id, as: stop, background: true}]
+    twice:
+      sequences:
+        service-is-stopped:
+          - {do: stop, of: $service.id, grace_ms: 300000, as: stop, background: true}
+          - {do: stop, of: $service.id, grace_ms: 200, as: again, background: true}
   # The client wants all of an object, and others want a part.
   whole:
     writer:
@@ -151,3 +190,11 @@ sequences:
     - cluster: POST /v1/locks/election%2F$name/acquire
       body: {session: $rival.session, wait: 30s, note: rival}
       as: elected
+  rival-is-not-elected:
+    - {use: new-rival}
+    - {cluster: POST /v1/locks/election%2F$name/acquire, body: {session: $rival.session, wait: $wait}, expect: lock_held}
+
+  # The work of $service is free after a delay, and has $failures.
+  work-is-handed-over:
+    - {use: rival-gets-nothing, wait: 1s}
+    - {use: rival-takes-over}

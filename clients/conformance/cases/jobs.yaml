@@ -203,6 +203,20 @@
     - {do: finish, token: $job.token}
     - {event: started}
 
+- name: reserve-does-not-wait-for-the-delete
+  rule: J5
+  steps:
+    - {use: client-has-job, ttr_ms: 300000}
+    - {do: put, tube: $name, body: second}
+    - {do: put, tube: $name, body: third}
+    - {fault: hold_request, match: /delete, times: all}
+    - {do: finish, token: $job.token}
+    - {event: started, expect: {body: second}, as: job}
+    - {do: finish, token: $job.token}
+    - {no_event: started, for_ms: 500}
+    - {resume: hold_request}
+    - {event: started, expect: {body: third}}
+
 - name: stop-races-with-a-reservation
   rule: J5
   each: [transport]
@@ -228,14 +242,3 @@
     - {do: finish, token: $job.token}
     - {reply: stop}
     - {cluster: GET /v1/jobs/$job.job, expect: job_not_found}
-
-- name: job-is-released-after-its-function
-  rule: J6
-  steps:
-    - {use: client-has-job, ttr_ms: 300000}
-    - {do: stop, of: $worker.id, as: stop, background: true}
-    - {event: lost, token: $job.token}
-    - {cluster: POST /v1/tubes/$name/reserve, body: {wait: 500ms}, expect: {jobs: []}}
-    - {do: finish, token: $job.token, error: stopped}
-    - {use: rival-reserves}
-    - {reply: stop}

@@ -71,9 +71,10 @@
 - name: client-closes-its-sessions
   rule: S2
   steps:
-    - {use: client-holds, ttl_ms: 300000}
+    - {do: session, ttl_ms: 300000, as: session}
+    - {do: issue, session: $session.id, name: $name, ticket: one}
     - {do: close}
-    - {use: rival-acquires}
+    - {cluster: GET /v1/sessions/$session.session, expect: [session_not_found, session_expired]}
     - {do: put, tube: $name, body: x, expect: closed}
     - {exit: 0}
 

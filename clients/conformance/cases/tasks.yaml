@@ -162,6 +162,18 @@
     - {do: finish, token: $task.token}
     - {use: scheduled-run-is-finished}
 
+- name: scheduled-run-succeeds-after-its-lease
+  rule: T8
+  steps:
+    - {do: schedule, pool: $name, task: first, every_ms: 1000}
+    - {do: run, pool: $name, concurrency: 1, ttl_ms: 5000}
+    - {event: started, as: task}
+    - {fault: respond, match: 'keepalive|/work ', code: no_leader, times: all}
+    - {fault: count, match: /finish}
+    - {event: lost, token: $task.token}
+    - {do: finish, token: $task.token}
+    - {triggered: count}
+
 - name: endless-task-outlasts-a-stop
   rule: T8
   steps:
@@ -233,17 +245,6 @@
     - {do: stop, of: $runner.id, as: stop, background: true}
     - {use: commands-have-begun}
     - {resume: hold_response}
-    - {use: rival-gets-task}
-    - {reply: stop}
-
-- name: task-is-released-after-its-function
-  rule: T7
-  steps:
-    - {use: client-has-task, ttl_ms: 300000}
-    - {do: stop, of: $runner.id, as: stop, background: true}
-    - {event: lost, token: $task.token}
-    - {use: rival-gets-no-task}
-    - {do: finish, token: $task.token, error: stopped}
     - {use: rival-gets-task}
     - {reply: stop}
 

@@ -14,7 +14,7 @@ import {
 import { checkOptions, checkType } from "./options.js";
 import type { ConnectionOptions } from "./platform/types.js";
 import { putAll } from "./puts.js";
-import { type CallOptions, Connection } from "./rpc/connection.js";
+import { type CallOptions, CLEAN_UP_MS, Connection } from "./rpc/connection.js";
 import { type AttemptOptions, Attempts } from "./services/attempts.js";
 import { elect, type ElectionOptions, type Leader, observe } from "./services/election.js";
 import { runInSession, type RunnerOptions, type Task } from "./services/runner.js";
@@ -32,7 +32,7 @@ import {
   Session,
   type WaitOptions,
 } from "./session.js";
-import { abortable, onAbort, Scope } from "./signals.js";
+import { abortable, onAbort, Scope, sleep } from "./signals.js";
 import { now, toDuration } from "./time.js";
 import { type Resync, watch, type WatchOptions } from "./watch.js";
 
@@ -98,12 +98,11 @@ export interface TaskDefinition {
 export class Client implements AsyncDisposable {
   readonly #connection: Connection;
   readonly #sessionOptions: SessionOptions;
-  readonly #services = new Set<Service>();
+  readonly #services = new Set<ServiceLoop>();
+  /** Without those of runners and elections, which close their own. */
+  readonly #sessions = new Set<SessionState>();
   /** Ends calls of the application, while releases can still be sent. */
   readonly #closed = new AbortController();
-  /** Aborted when the client is closed, and no handler runs that could use a grant. */
-  readonly #idle = new AbortController();
-  #runningHandlers = 0;
   #closing?: Promise<void>;
   #session?: Promise<Session>;
   #isOutageReported = false;
@@ -145,11 +144,9 @@ export class Client implements AsyncDisposable {
     checkOptions("session", options);
     using scope = new Scope(options.signal, this.#closed.signal);
     const state = await SessionState.open(this.#connection, { ...options, signal: scope.signal });
-    // The sessions of runners and elections are not closed this way: their handlers must return first.
-    onAbort(
-      state.closed,
-      onAbort(this.#idle.signal, () => void state.close()),
-    );
+    this.#sessions.add(state);
+    onAbort(state.closed, () => this.#sessions.delete(state));
+    // A session whose lease has ended closes itself when its grants are released.
     onAbort(
       state.closed,
       onAbort(this.#closed.signal, () => state.lease.end(this.#closed.signal.reason)),
@@ -234,7 +231,7 @@ export class Client implements AsyncDisposable {
     checkType("handler", handler, "function");
     const [names, attempts] = [[tubes].flat(), new Attempts(options)];
     return this.#start(`the worker of "${names.join('", "')}"`, options, (loop) =>
-      work(loop, names, this.#counted(handler), attempts),
+      work(loop, names, handler, attempts),
     );
   }
 
@@ -264,20 +261,20 @@ export class Client implements AsyncDisposable {
     toDuration(retryMs);
     const attempts = new Attempts(options);
     return this.#start(`the runner of "${pool}"`, options, (loop) =>
-      loop.repeat(() => runInSession(loop, pool, this.#counted(handler), attempts, options)),
+      loop.repeat(() => runInSession(loop, pool, handler, attempts, options)),
     );
   }
 
   /**
    * Become a candidate, and call `lead` when elected. If it returns or throws, the leader resigns, and the election
-   * is done. If its signal was aborted, the client is a candidate again after it has returned.
+   * is done. After a loss, the client is a candidate again after it has returned.
    */
   election(group: string, lead: Handler<Held>, options: ElectionOptions = {}): Service {
     checkOptions("election", options);
     checkType("lead", lead, "function");
     const { signal, graceMs = 0 } = options;
     return this.#start(`the election of "${group}"`, { signal, graceMs }, (loop) =>
-      elect(loop, group, this.#counted(lead), options),
+      elect(loop, group, lead, options),
     );
   }
 
@@ -295,8 +292,10 @@ export class Client implements AsyncDisposable {
 
   /**
    * Stop all workers, runners and elections without a grace time, close all sessions, and disconnect.
-   * It waits at most 3 s for handlers, and 3 s for the cluster. Whatever is left then expires.
-   * The signals of all grants are aborted at once, but it releases none while a handler runs.
+   *
+   * It aborts the signals of all handlers and grants. It waits at most 3 s until they have ended or are released, and 3 s
+   * for the cluster. The work of a handler that still runs is released with a delay of 10 s, so that the process can end
+   * first. A session with a grant that was not released is left to expire.
    */
   close(): Promise<void> {
     return (this.#closing ??= this.#close());
@@ -307,32 +306,16 @@ export class Client implements AsyncDisposable {
   }
 
   async #close(): Promise<void> {
-    const stopped = [...this.#services].map((service) => service.stop({ graceMs: 0 }));
+    const stopped = [...this.#services].map((service) => service.close());
     this.#closed.abort(new ClosedError("the client is closed"));
-    this.#closeSessionsIfIdle();
-    await Promise.all(stopped);
+    const released = [...this.#sessions].map(({ closed }) => sleep(CLEAN_UP_MS, closed));
+    await Promise.all([...stopped, ...released]);
+    for (const { id } of this.#sessions)
+      this.#connection.report(
+        `session ${id} is left to expire`,
+        new Error("release its grants before close"),
+      );
     await this.#connection.close();
-  }
-
-  #closeSessionsIfIdle(): void {
-    if (this.#closed.signal.aborted && this.#runningHandlers === 0) this.#idle.abort();
-  }
-
-  #counted<T>(handler: Handler<T>): Handler<T> {
-    const onEnd = () => {
-      this.#runningHandlers--;
-      this.#closeSessionsIfIdle();
-    };
-    // Not async: a delayed outcome could look as if it had come after a stop.
-    return (held) => {
-      let outcome: Promise<unknown> = Promise.resolve();
-      this.#runningHandlers++;
-      try {
-        return (outcome = Promise.resolve(handler(held)));
-      } finally {
-        outcome.then(onEnd, onEnd);
-      }
-    };
   }
 
   async #changeJobs(
@@ -372,7 +355,7 @@ export class Client implements AsyncDisposable {
     this.#closed.signal.throwIfAborted();
     const service = new ServiceLoop(this.#connection, subject, options, run);
     this.#services.add(service);
-    void service.ended.then(() => this.#services.delete(service));
+    void service.released.then(() => this.#services.delete(service));
     return service;
   }
 

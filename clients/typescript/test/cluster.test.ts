@@ -54,7 +54,7 @@ test("readers in one session have their own grants, and do not pass a writer", a
   await first.release();
   assert.equal((await client.call("getLock", { name: "readers" })).holders[0]?.token, second.token);
   await second.release();
-  await writer;
+  await (await writer).release();
 });
 
 test("a revocation ends only its own grant", async () => {
@@ -65,6 +65,7 @@ test("a revocation ends only its own grant", async () => {
   assert.throws(() => revoked.token, LostError);
   await assert.rejects(revoked.release(), LostError);
   assert.equal((await client.call("checkLock", { name: "kept", token: kept.token })).valid, true);
+  await kept.release();
 });
 
 test("a grant is lost when the machine has slept for its TTL", async (t) => {
@@ -74,6 +75,7 @@ test("a grant is lost when the machine has slept for its TTL", async (t) => {
   t.mock.method(Date, "now", () => wallClock() + 600_000);
   assert.throws(() => lock.token, LostError);
   assert.equal(lock.signal.aborted, true);
+  await assert.rejects(lock.release(), LostError);
 });
 
 test("the end of a block reports a loss that no timer has noticed", async (t) => {
@@ -178,7 +180,7 @@ test("the token can be replaced, and a worker without its right fails", async ()
   await using client = new Client({ ...patient, token: async () => token, onError() {} });
   await assert.rejects(client.lock("app/a"), { code: "access_token_invalid", definite: true });
   token = "ct_app_secret";
-  await client.lock("app/a");
+  await using _lock = await client.lock("app/a");
   await assert.rejects(client.worker("other", () => {}).done, { code: "forbidden" });
 });
 
@@ -244,7 +246,7 @@ test("a negative delay means now", async () => {
   await using client = new Client(patient);
   assert.equal((await client.put("negative", "a", { delayMs: -5000 })).state, "ready");
   await (await client.lock("negative")).release({ afterMs: -5000 });
-  await client.lock("negative", { waitMs: 0 });
+  await using _lock = await client.lock("negative", { waitMs: 0 });
 });
 
 test("a failure in the client is not blamed on a node", { timeout: 20_000 }, async (t) => {
@@ -298,26 +300,18 @@ test("stop returns although handlers hang, and they keep their work", { timeout:
   assert.deepEqual((await client.call("listJobs", { tube: "hanging", state: "ready" })).jobs, []);
 });
 
-test("a handler that ignores its time limit blocks one slot", { timeout: 60_000 }, async () => {
-  await using client = new Client({ ...patient, onError() {} });
-  let calls = 0;
-  const hang = () => new Promise(() => calls++);
-  const options = { concurrency: 2, maxRunMs: 1 };
-  const services = [
-    client.worker("late", hang, options),
-    client.runner("late", hang, { ...options, retryMs: 0 }),
-  ];
-  const put = async (id: string) => {
-    await client.putTasks("late", [{ id }]);
-    return client.put("late", id, { retry: { delayMs: 0 } });
-  };
-  const { job } = await put("a");
-  await until(async () => (await client.call("getJob", { job })).state === "failed");
-  await until(async () => (await client.call("getTask", { pool: "late", task: "a" })).state === "failed");
-  assert.equal(calls, 2);
-  await put("b");
-  await Promise.all(services.map(({ done }) => assert.rejects(done, /all handlers hang/)));
-});
+for (const ending of ["returns", "throws"]) {
+  test(`a handler that blocks beyond its TTR and ${ending} is reported`, { timeout: 60_000 }, async () => {
+    const messages: string[] = [];
+    await using client = new Client({ ...patient, onError: ({ message }) => messages.push(message) });
+    await client.put(`blocks-${ending}`, "a", { ttrMs: 1000 });
+    client.worker(`blocks-${ending}`, (job) => {
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 2000);
+      return ending === "returns" || job.token;
+    });
+    await until(async () => messages.some((message) => message.startsWith("cannot end job")));
+  });
+}
 
 for (const hangs of [true, false]) {
   test(`close ${hangs ? "keeps" : "releases"} the lock of a handler that ${hangs ? "hangs" : "returns"}`, async () => {
@@ -327,7 +321,7 @@ for (const hangs of [true, false]) {
     await client.put(name, "a");
     const held = await new Promise<Held>((onLocked) =>
       client.worker(name, async () => {
-        const lock = await client.lock(name);
+        await using lock = await client.lock(name);
         onLocked(lock);
         await (hangs ? new Promise(() => {}) : lost(lock));
       }),

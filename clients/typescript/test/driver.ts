@@ -82,7 +82,8 @@ function orderOf(puts: { job: number }[]): object {
 }
 
 async function execute(command: Command, signal: AbortSignal): Promise<object | void> {
-  const { id, name, of, wait_ms: waitMs, ttl_ms: ttlMs, max_run_ms: maxRunMs, concurrency } = command;
+  const { id, name, of, wait_ms: waitMs, ttl_ms: ttlMs, concurrency } = command;
+  const maxRunMs = command.max_run_ms ?? undefined;
   const owner = sessions.get(command.session) ?? client;
   switch (command.do) {
     case "connect": {
@@ -92,6 +93,7 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
         token: command.token,
         tls,
         timeoutMs: command.timeout_ms,
+        onError: ({ message }) => print({ id, event: "reported", error: true, detail: message }),
       });
       return;
     }
@@ -107,6 +109,12 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
       return cancels.get(of)?.abort("cancelled");
     case "close":
       return client.close();
+    case "close_in_block": {
+      await using _lock = await owner.lock(name);
+      await client.close();
+      print({ id, event: "closed" });
+      return await new Promise(() => {});
+    }
     case "lock":
       return keep(id, await owner.lock(name, { waitMs, shared: command.shared, signal }));
     case "semaphore":

@@ -52,10 +52,11 @@ from coterie.client.semaphores import AsyncSemaphore
 from coterie.client.session import AsyncSession
 from coterie.client.tasks import AsyncPool
 from coterie.client.tickets import AsyncClaim, AsyncResource
+from coterie.client.workers.calls import Handler
 from coterie.client.workers.elections import AsyncElection
 from coterie.client.workers.retries import MAX_FAILURES, Retries
 from coterie.client.workers.runner import AsyncRunner, AsyncTask
-from coterie.client.workers.service import Handler, stop_services
+from coterie.client.workers.service import close_services
 from coterie.client.workers.worker import AsyncWorker, OnError
 
 _EXACT_TTLS_MAX = 16
@@ -139,7 +140,8 @@ class AsyncClient:
     async def close(self) -> None:
         """Stop workers, runners and elections, then close sessions and connections. Can be called again.
 
-        Functions in progress have the `grace` of their `run`, and requests a few seconds. Sessions opened
+        Functions in progress have the `grace` of their `run`, and requests a few seconds. The work of a
+        function that still runs is then released with a delay of 10 s. Sessions opened
         by `open_session` stay open. Afterwards, every use of the client raises a `RuntimeError`.
 
         Examples:
@@ -148,7 +150,7 @@ class AsyncClient:
             'free'
         """
         try:
-            await stop_services(self._connection)
+            await close_services(self._connection)
         finally:
             # Other tasks do the closing, and must not wait for the blocks of this one.
             previous = CALLER.set(caller())
@@ -280,8 +282,8 @@ class AsyncClient:
             ttl: the cluster ends the session this long after its last renewal.
             name: name of the session, which other clients see; by default `program@host:pid`.
             meta: further data about the session; other clients see it.
-            owner: the session is renewed until its owner ends: by default the task or thread that opens
-                it. With "process", it is renewed as long as the process refers to it.
+            owner: a task or thread with whose end the session is lost. By default, or with "process", the
+                session is renewed as long as the process refers to it.
             on_state: called with "grace", "held" or "lost" when the state changes.
 
         Examples:
@@ -352,7 +354,8 @@ class AsyncClient:
                 holds at most as many finished jobs until they are deleted.
             on_error: "release" (retry as the tube is configured) or "fail" (give the job up), or a
                 function that returns one of them.
-            max_run_time: time limit of one attempt. An attempt that takes longer has failed.
+            max_run_time: time limit of one attempt. The function is then interrupted, and an exception
+                counts as a failure. If it still runs a minute later, `run` raises an error.
             on_lost: called with a job whose reservation was lost while it was handled.
 
         Examples:
@@ -401,7 +404,8 @@ class AsyncClient:
             tick: how often the runner asks for more tasks while it is working.
             max_failures: give a task up after this many failures, or at its own limit if that is lower;
                 None: only at its own limit.
-            max_run_time: time limit of one attempt. An attempt that takes longer has failed.
+            max_run_time: time limit of one attempt. The function is then interrupted, and an exception
+                counts as a failure. If it still runs a minute later, `run` raises an error.
             on_error: called with a task and the exception it raised, or with None and an error of the
                 cluster.
 

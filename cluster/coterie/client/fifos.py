@@ -15,7 +15,14 @@ from typing import ClassVar
 
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.held import Acquirable
-from coterie.client.leases.holds import RELEASE_TIMEOUT_MS, Grant, Hold, lock_lost, others_stop
+from coterie.client.leases.holds import (
+    RELEASE_TIMEOUT_MS,
+    Grant,
+    Hold,
+    is_in_own_block,
+    lock_lost,
+    users_stop,
+)
 from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, caller
 from coterie.client.objects import BaseObject
@@ -273,7 +280,7 @@ class _TurnHold(Hold):
     async def close(self) -> None:
         """Stop its user, and then end the turn. If the user does not stop, the turn ends with its timeout."""
         self.renewer.stop()
-        is_unused = await others_stop(
+        is_unused = not is_in_own_block([self], caller()) and await users_stop(
             lambda: [self] if self.is_in_block and self.grant else [], caller(), CLOSE_TIMEOUT_MS
         )
         if is_unused and self.grant is not None:

@@ -565,7 +565,7 @@ class AsyncJob(Attempt):
 
     async def __aenter__(self) -> Self:
         self.ensure_held()
-        self.keep(asyncio.current_task())
+        self.keep()
         return await super().__aenter__()
 
     def __str__(self) -> str:

@@ -68,7 +68,7 @@ def job_for(config: Config, task: Any, call: Call) -> dict[str, Any]:
     Raises:
         TypeError, ValueError: an argument is not a JSON value.
     """
-    options = config.options_of(task)
+    options = config.options_of(task.queue_name, task.module_path)
     # The client converts subclasses of str, such as rendered templates; msgspec does not.
     body = msgspec.to_builtins(msgspec.structs.replace(call, args=[], kwargs={}))
     body |= {"args": normalize_json(call.args), "kwargs": normalize_json(call.kwargs)}

@@ -169,10 +169,10 @@ class Config:
         """Return the name of the tube of a queue."""
         return self.options.prefix + queue
 
-    def options_of(self, task: Any) -> TaskOptions:
+    def options_of(self, queue: str, path: str) -> TaskOptions:
         """Return the options of a task. Its own override those of its queue, and these the backend's."""
-        of_queue = self.options.per_queue.get(task.queue_name, {})
-        of_task = self.options.per_task.get(task.module_path, {})
+        of_queue = self.options.per_queue.get(queue, {})
+        of_task = self.options.per_task.get(path, {})
         return convert({**self._given, **of_queue, **of_task}, TaskOptions)
 
     def where(self, *keys: str) -> str:

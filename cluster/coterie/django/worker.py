@@ -2,36 +2,33 @@
 
 from __future__ import annotations
 
-import asyncio
-import threading
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
-from inspect import iscoroutinefunction
 from traceback import format_exception
 from typing import Any
 
-from asgiref.sync import async_to_sync
 from django.db import close_old_connections
 from django.utils import timezone
 
 from coterie.api.schema.durations import Length, ms_of
+from coterie.client.jobs import AsyncJob
+from coterie.client.leases.held import hold_of
 from coterie.client.rpc.connection import LOG
 from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job
+from coterie.client.sync.mixins import inner_of
+from coterie.client.workers.attempts import use_time_limits
 from coterie.client.workers.service import GRACE
 from coterie.django import results
 from coterie.django.calls import bind, call_in
 from coterie.django.compat import Status, base, normalize_json, signals, tasks
+from coterie.django.interruptions import call_task
 from coterie.django.options import Config, suggestion
-from coterie.django.time_limits import LimitedCall
 from coterie.errors import CoterieError
 
 # It doubles, so that unknown tasks soon leave the rate and the workers to the others.
 UNKNOWN_TASK_DELAY_MS = 2_000
-# In addition to the concurrency. Each of them may have a database connection.
-BLOCKED_THREADS_MAX = 10
 
 
 class TaskWorker:
@@ -53,36 +50,38 @@ class TaskWorker:
         # Import the tasks now, so that a broken module stops the worker before it takes a job.
         LOG.info("found %d tasks", len(config.tasks))
         self._config, self._client, self._sender = config, client, sender
-        # The calls that have exceeded their time limit, and whose thread has not ended.
-        self._blocked: set[LimitedCall] = set()
         self._running: set[Job] = set()
-        self._blocked_lock = threading.Lock()
-        self._blocked_max = concurrency + BLOCKED_THREADS_MAX
         self._worker = client.worker(
             *map(config.tube, queues), handle=self._handle, concurrency=concurrency
         )
+        use_time_limits(inner_of(self._worker), self._limit_ms_of)
 
     def run(self, *, signals: bool | None = None, grace: Length = GRACE) -> None:
         """Run tasks until `stop` or a signal, as `Worker.run` of the client.
 
         Raises:
-            TimeoutError: too many tasks still block their threads after their time limit.
+            RuntimeError: a task still runs a minute after its time limit.
         """
         self._worker.run(signals=signals, grace=grace)
-        if len(self._blocked) >= self._blocked_max:
-            raise TimeoutError(
-                f"{len(self._blocked)} tasks still block their threads after their TIME_LIMIT; "
-                "restart the worker"
-            )
 
     @property
     def has_running_tasks(self) -> bool:
-        """Whether a task is in progress. After `run`, another worker may get its job."""
-        return bool(self._running) or any(call.is_alive() for call in list(self._blocked))
+        """Whether a task is in progress, which is possible after `run`."""
+        return bool(self._running)
 
-    def stop(self) -> None:
-        """Start no further task; `run` returns when the running ones have ended."""
-        self._worker.stop()
+    def stop(self, *, grace: Length | None = None) -> None:
+        """Start no further task, and interrupt the running ones after `grace`, as `Worker.stop`."""
+        self._worker.stop(grace=grace)
+
+    def _limit_ms_of(self, job: AsyncJob) -> int | None:
+        try:
+            path = call_in(job.body).task
+        except ValueError:
+            # The handler gives this job up.
+            return None
+        queue = job.tube.removeprefix(self._config.options.prefix)
+        limit = self._config.options_of(queue, path).time_limit
+        return None if limit is None else ms_of(limit)
 
     def _handle(self, job: Job) -> object:
         """Return the result of a job, or release it, or give it up."""
@@ -142,17 +141,22 @@ class TaskWorker:
         job.release(delay=min(delay_ms, timeout_ms - waited_ms) / 1_000)
 
     def _attempt(self, job: Job, result: Any) -> object:
-        options = self._config.options_of(result.task)
+        task, hold = result.task, hold_of(inner_of(job))
+        options = self._config.options_of(task.queue_name, task.module_path)
+        context = [tasks.TaskContext(task_result=result)] if task.takes_context else []
         is_last = job.failures >= options.retries or job.failures + 1 == job.max_failures
         try:
+            if job.failures > options.retries:
+                self._raise_if_timed_out(job)
             signals.task_started.send(self._sender, task_result=result)
-            value = self._call(result, options.time_limit)
+            value = call_task(hold, task, *context, *result.args, **result.kwargs)
             # The work is done, and must not be repeated because of its value.
             is_last = True
             done = replace(result, status=Status.SUCCESSFUL, finished_at=timezone.now())
             stored = results.job_result(results.with_value(done, normalize_json(value)))
         except BaseException as error:
-            if not is_last:
+            # After a stop or a loss, the attempt has not failed.
+            if not is_last or (hold.interruption and hold.interruption.reason != "limit"):
                 raise
             path, traceback = results.path_of(type(error)), "".join(format_exception(error))
             errors = [base.TaskError(exception_class_path=path, traceback=traceback)]
@@ -164,31 +168,12 @@ class TaskWorker:
         self._send_finished(done)
         return stored
 
-    def _call(self, result: Any, limit: Length | None) -> object:
-        task = result.task
-        context = [tasks.TaskContext(task_result=result)] if task.takes_context else []
-        call = partial(task.call, *context, *result.args, **result.kwargs)
-        if limit is None:
-            return call()
-        limit_ms = ms_of(limit)
-        if iscoroutinefunction(task.func):
-            # It runs in yet another thread, and has to be cancelled there.
-            coroutine = task.acall(*call.args, **call.keywords)
-            call = partial(async_to_sync(asyncio.wait_for), coroutine, limit_ms / 1_000)
-        limited = LimitedCall(call)
-        try:
-            return limited.result(limit_ms)
-        except TimeoutError:
-            self._add_blocked(limited)
-            raise
-
-    def _add_blocked(self, call: LimitedCall) -> None:
-        """Stop if there are too many blocked threads, which only the end of the process can end."""
-        with self._blocked_lock:
-            if len(self._blocked) < self._blocked_max:
-                self._blocked = {one for one in (*self._blocked, call) if one.is_alive()}
-            if len(self._blocked) >= self._blocked_max:
-                self.stop()
+    def _raise_if_timed_out(self, job: Job) -> None:
+        """Raise the error of a previous attempt that hung after its time limit, and could not give the job up."""
+        with suppress(CoterieError):
+            last = self._client.tube(job.tube).job(job.id).last_error
+            if last is not None and last.type == TimeoutError.__name__:
+                raise TimeoutError(last.message)
 
     def _send_finished(self, result: Any) -> None:
         """Send the signal. An error of a receiver must not repeat the task."""

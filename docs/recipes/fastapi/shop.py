@@ -22,22 +22,31 @@ MAILS = "shop mails"
 
 
 @asynccontextmanager
-async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, AsyncClient]]:
+async def lifespan(app: FastAPI) -> AsyncIterator[dict[str, object]]:
     """Create one client for the process, in its event loop."""
     store.make_tables()
     async with AsyncClient(os.environ["COTERIE_ENDPOINTS"]) as client:
         # Admit one visitor per second, for ten minutes each. All servers use the same settings, so
         # repeating this call changes nothing.
         await client.room(SALE).set(window_size=1, window_interval="1s", active_windows=600)
-        worker = client.worker(MAILS, handle=send, concurrency=2)
-        working = asyncio.create_task(worker.run())
-        yield {"client": client}
+        worker = client.worker(MAILS, handle=send, concurrency=2, max_run_time="10s")
+        # The server handles the signals, and then ends the lifespan.
+        working = asyncio.create_task(worker.run(signals=False))
+        yield {"client": client, "working": working}
         # Finish the jobs in progress; the other servers process the waiting ones.
-        worker.stop()
+        worker.stop(grace="10s")
         await working
 
 
 app = FastAPI(lifespan=lifespan)
+
+
+@app.get("/health")
+async def health(request: Request) -> dict:
+    """Fail if the worker has failed, so that the server is restarted."""
+    if request.state.working.done():
+        raise HTTPException(503, "the worker has ended; restart the server")
+    return {"status": "ok"}
 
 
 @app.exception_handler(CoterieError)
@@ -145,6 +154,6 @@ async def welcome(request: Request, address: Annotated[str, Body(embed=True)]) -
     return {"address": address, "is_new": True, "job": put.job}
 
 
-async def send(job: AsyncJob) -> None:
+def send(job: AsyncJob) -> None:
     """Send one mail. If this server fails, another one repeats the job, so it can run twice."""
-    await asyncio.to_thread(store.put_in_outbox, job.id, job.body)
+    store.put_in_outbox(job.id, job.body)

@@ -42,7 +42,8 @@ async def main():
     print("listening on port", server.addresses[0][1])
     async with AsyncClient(os.environ["COTERIE_ENDPOINTS"]) as client:
         group, ttl = os.environ["GROUP"], os.environ["TTL"]
-        await client.election(group, name=socket.gethostname(), ttl=ttl).run(lead)
+        election = client.election(group, name=socket.gethostname(), ttl=ttl)
+        await election.run(lead, signals=True)
     await server.cleanup()
 
 

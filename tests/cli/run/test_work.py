@@ -7,11 +7,14 @@ import contextlib
 import os
 import re
 import signal
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from coterie import Client
+from coterie.cli.support import exits
 from coterie.launcher.guard import TERMINATING_SIGNALS
 from tests.cli.machine import Shell, serving
 from tests.cli.running import coterie, finish, line_of, rest_of
@@ -156,10 +159,16 @@ def test_after_the_first_signal_the_command_continues(shell: Shell) -> None:
     assert counts(shell) == ["1", "0", "0", "0"]
 
 
-def work_once(shell: Shell, kind: str, script: str) -> tuple[str, ...]:
+def work_once(
+    shell: Shell, kind: str, script: str, *options: str, ttl: str = "1m"
+) -> tuple[str, ...]:
     """Put a job or a task, and return the arguments that run a script for it."""
-    shell.run(kind, "put", "mail", "one")
-    options = ("--endpoints", shell.endpoint, "--count", "1")
+    if kind == "jobs":
+        shell.run(kind, "put", "mail", "one", "--ttr", ttl)
+    else:
+        shell.run(kind, "put", "mail", "one")
+        options += ("--ttl", ttl)
+    options += ("--endpoints", shell.endpoint, "--count", "1")
     return (kind, "work", "mail", *options, "--", "sh", "-c", script)
 
 
@@ -201,19 +210,21 @@ def test_work_is_released_if_all_processes_get_a_signal(
     assert_released(shell, kind)
 
 
-@pytest.mark.parametrize("is_guard_killed", [False, True])
-def test_work_is_released_if_background_processes_are_interrupted(
-    shell: Shell, is_guard_killed: bool
-) -> None:
+@pytest.mark.parametrize("how", ["grace", "signals", "guard killed"])
+def test_work_is_released_if_background_processes_are_interrupted(shell: Shell, how: str) -> None:
     """The command itself has already ended with exit code 0."""
-    words = work_once(shell, "jobs", "sleep 600 & echo $PPID $!")
+    words = work_once(
+        shell, "jobs", "sleep 600 & echo $PPID $!", "--grace=0" if how == "grace" else "--grace=1m"
+    )
 
     async def interrupted() -> None:
         async with coterie(*words) as process:
             guard, background = map(int, (await line_of(process)).split())
             assert process.stderr is not None
             assert b"sh has ended" in await process.stderr.readline()
-            if is_guard_killed:
+            if how == "grace":
+                process.terminate()
+            elif how == "guard killed":
                 os.kill(guard, signal.SIGKILL)
             else:
                 for pid in (process.pid, guard, background):
@@ -266,14 +277,81 @@ def test_a_command_that_completes_after_ctrl_c_is_done(shell: Shell) -> None:
     assert "there is no job 1" in shell.run("jobs", "show", "1").err
 
 
-@pytest.mark.long
-def test_an_attempt_fails_if_its_background_processes_are_stopped(shell: Shell) -> None:
-    """Although the exit code of the command is 0."""
-    shell.run("jobs", "put", "mail", "one", "--ttr", "3s")
-    words = ("--count", "1", "--on-error", "fail", "--", "sh", "-c", "sleep 600 &")
-    _, _, err = run(*work(shell, *words))
-    assert counts(shell) == ["0", "0", "0", "1"]
+def state_of(shell: Shell, kind: str) -> str:
+    """Return the state of the work of `work_once`."""
+    with Client(shell.endpoint) as client:
+        if kind == "jobs":
+            return client.tube("mail").job(1).state
+        return client.pool("mail").task("one").state
+
+
+@pytest.mark.parametrize("kind", ["jobs", "tasks"])
+@pytest.mark.parametrize("deadline", ["lease", "limit"])
+def test_a_script_that_leaves_a_process_is_not_repeated(
+    shell: Shell, kind: str, deadline: str
+) -> None:
+    """Its exit code is 0, but the process may have been a part of its work."""
+    options = ("--max-run-time", "2s") if deadline == "limit" else ()
+    ttl = "3s" if deadline == "lease" else "1m"
+    _, _, err = run(*work_once(shell, kind, "sleep 600 &", *options, ttl=ttl))
+    assert state_of(shell, kind) == "failed"
     assert 'end the script with "wait"' in err
+
+
+# It reports SIGTERM, and continues.
+STUBBORN = "trap 'echo TERM' TERM; echo $$; while :; do sleep 0.05; done"
+
+
+@pytest.mark.parametrize("kind", ["jobs", "tasks"])
+@pytest.mark.parametrize("option", ["--grace=0", "--max-run-time=1s"])
+def test_an_interrupted_command_keeps_its_work_until_a_loss(
+    tmp_path: Path, kind: str, option: str
+) -> None:
+    """The loss kills it, long before --kill-after."""
+
+    async def interrupted(words: tuple[str, ...]) -> None:
+        async with coterie(*words) as process:
+            command = int(await line_of(process))
+            if option == "--grace=0":
+                process.send_signal(signal.SIGTERM)
+            assert await line_of(process) == "TERM"
+            # A slow clean-up, which outlasts the lease and the SDK's wait for threads.
+            await asyncio.sleep(5)
+            os.kill(command, 0)
+            assert await asyncio.to_thread(state_of, shell, kind) in {"reserved", "held"}
+            await asyncio.to_thread(stack.close)
+            await asyncio.wait_for(ended(command), 30)
+            assert await process.wait() == 0
+
+    with contextlib.ExitStack() as stack:
+        shell = Shell(stack.enter_context(serving()), tmp_path)
+        words = work_once(shell, kind, STUBBORN, option, "--kill-after=50s", ttl="3s")
+        asyncio.run(interrupted(words))
+
+
+IMPATIENT = """
+import runpy
+from coterie.client.workers import supervisor
+supervisor.CLEAN_UP_S = supervisor.BLOCKED_S = 0
+runpy.run_module("coterie", run_name="__main__")
+"""
+
+
+def test_a_command_that_outlasts_the_wait_of_the_sdk_is_not_handed_over(shell: Shell) -> None:
+    words = work_once(shell, "jobs", STUBBORN, "--grace=0", "--kill-after=2s")
+    with subprocess.Popen(
+        [sys.executable, "-c", IMPATIENT, *words], stdout=subprocess.PIPE
+    ) as process:
+        assert process.stdout is not None
+        process.stdout.readline()
+        process.terminate()
+        process.communicate()
+    assert (process.returncode, state_of(shell, "jobs")) == (0, "ready")
+
+
+def test_kill_after_must_end_a_command_before_it_counts_as_blocked(shell: Shell) -> None:
+    code, _, err = run(*work_once(shell, "jobs", "true", "--max-run-time=1h", "--kill-after=1m"))
+    assert (code, "use less than 60s" in err) == (exits.USAGE, True)
 
 
 def test_background_processes_may_end_after_the_command(shell: Shell) -> None:
@@ -397,7 +475,7 @@ def test_a_command_gets_sigterm_first(shell: Shell, why: str) -> None:
     limit = {"grace": ("--grace", "0"), "max-run-time": ("--max-run-time", "1s")}.get(why, ())
     shell.run("jobs", "set", "mail", "--retry-delay", "1h")
     words = (work if limit else work_tasks)(
-        shell, *(limit or ("--retry", "1h")), "--kill-after", "1m"
+        shell, *(limit or ("--retry", "1h")), "--kill-after", "50s"
     )
 
     async def stopped() -> None:
@@ -438,7 +516,8 @@ def test_it_waits_for_a_cluster_that_is_down(kind: str) -> None:
 
 
 MODULE = """
-import os, signal
+import os, signal, threading
+from concurrent.futures import ThreadPoolExecutor
 from coterie import AsyncClient, Client
 
 def double(job):
@@ -448,6 +527,13 @@ def double(job):
 async def async_double(job):
     return double(job)
 
+def hang(job):
+    double(job)
+    # At its exit, Python waits for the threads of executors.
+    ThreadPoolExecutor().submit(threading.Event().wait).result()
+
+hanging = Client().worker("mail", handle=hang)
+async_hanging = AsyncClient().worker("mail", handle=hang)
 worker = Client().worker("mail", handle=double)
 async_worker = AsyncClient().worker("mail", handle=async_double)
 """
@@ -466,6 +552,17 @@ def test_a_worker_of_a_module(
     code, _, errors = run("worker", *f"shop:{target}".split(), "--endpoints", shell.endpoint)
     assert (code, "Traceback" in errors, "Unclosed" in errors) == (0, False, False), errors
     assert '"abab"' in shell.run("jobs", "show", "1", "--wait", "1m", "-o", "json").out
+
+
+@pytest.mark.parametrize("target", ["shop:hanging", "shop:async_hanging"])
+def test_a_worker_of_a_module_hands_over_the_job_of_a_thread_that_hangs(
+    shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, target: str
+) -> None:
+    (tmp_path / "shop.py").write_text(MODULE)
+    monkeypatch.chdir(tmp_path)
+    shell.run("jobs", "put", "mail", "ab")
+    code, _, errors = run("worker", target, "--grace=0", "--endpoints", shell.endpoint)
+    assert (code, "Traceback" in errors, state_of(shell, "jobs")) == (0, False, "delayed"), errors
 
 
 @pytest.mark.parametrize(

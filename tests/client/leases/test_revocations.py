@@ -15,7 +15,6 @@ from coterie.client.leases import lease
 from coterie.client.leases.grants import HeldBySession
 from coterie.client.rpc.requests import Request
 from coterie.client.session import AsyncSession
-from coterie.client.workers import service
 from coterie.errors import LockLost
 from coterie.testing.served_node import ServedNode
 from tests.client.network import Proxy
@@ -161,9 +160,8 @@ async def test_tasks_of_one_session_do_not_share_a_claim(
 
 @pytest.mark.parametrize("path", ["pools/x", "locks/election%2Fx", "session"])
 async def test_a_function_in_a_thread_keeps_its_grant_until_it_returns(
-    served: ServedNode, operator: AsyncClient, monkeypatch: pytest.MonkeyPatch, path: str
+    served: ServedNode, operator: AsyncClient, path: str
 ) -> None:
-    monkeypatch.setattr(service, "INTERRUPT_S", 0)
     may_end, started = threading.Event(), []
 
     def work(held: Any) -> None:

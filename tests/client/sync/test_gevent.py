@@ -19,7 +19,7 @@ REPOSITORY = Path(__file__).parents[3]
 PATCHED = """
 from gevent import monkey
 monkey.patch_all()
-import logging, os, sys
+import asyncio, logging, os, sys, threading
 import gevent
 from coterie import Client
 logging.disable()
@@ -58,7 +58,7 @@ with Client(sys.argv[1]) as client:
 
 A_SESSION_IS_LOST_WITH_ITS_GREENLET = """
 with Client(sys.argv[1]) as client:
-    session = gevent.spawn(client.session(ttl="1s").open).get()
+    session = gevent.spawn(lambda: client.session(owner=threading.current_thread()).open()).get()
     while session.state != "lost":
         gevent.sleep(0.01)
     print("lost")
@@ -73,6 +73,7 @@ with Client(sys.argv[1].replace("127.0.0.1", "localhost")) as client:
         with client.session() as session, session.lock("orders"):
             gevent.sleep(0.01)
             job.ensure_held()
+            assert asyncio._get_running_loop() is None
             print(job.body)
         worker.stop()
 

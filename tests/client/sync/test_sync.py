@@ -14,7 +14,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import pytest
 
@@ -89,7 +89,8 @@ async def test_a_session_is_lost_with_its_thread(served: ServedNode) -> None:
     reported = threading.Event()
 
     def open_and_leave(client: Client) -> Session:
-        return client.session(ttl="1s", on_state=lambda state: reported.set()).open()
+        owner = threading.current_thread()
+        return client.session(ttl="1s", owner=owner, on_state=lambda state: reported.set()).open()
 
     with Client(served.endpoint) as client:
         session = await in_thread(open_and_leave, client)
@@ -331,14 +332,21 @@ async def test_a_stop_before_the_start_takes_effect(served: ServedNode) -> None:
     await asyncio.wait_for(in_thread(run), 60)
 
 
-async def test_a_session_belongs_to_the_thread_that_opens_it(served: ServedNode) -> None:
-    """Not to the thread that created it."""
+async def test_blocks_outlast_the_thread_that_has_entered_them(served: ServedNode) -> None:
+    """FastAPI runs the two halves of a dependency in a pool, which retires idle threads."""
+
+    def dependency(client: Client) -> Iterator[list[Any]]:
+        client.tube("mail").put("welcome", ttr="1h")
+        [job] = client.tube("mail").reserve()
+        with client.session(ttl="1h") as session, session.lock("orders") as lock, job:
+            yield [session, lock, job]
+
     with Client(served.endpoint) as client:
-        session = client.session(ttl="1s")
-        await in_thread(session.open)
-        assert session.state == "lost"
-        with pytest.raises(LockLost, match="the thread that owned it has ended"):
-            _ = session.token
+        halves = dependency(client)
+        entered = await in_thread(next, halves)
+        assert [each.state for each in entered] == ["held"] * 3
+        await in_thread(list, halves)
+        assert [each.state for each in entered] == ["free"] * 3
 
 
 async def test_a_client_closed_by_another_thread_is_a_loss(served: ServedNode) -> None:

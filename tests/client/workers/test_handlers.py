@@ -14,8 +14,7 @@ from coterie import Client
 from coterie.api.tasks import ReleaseTasks
 from coterie.client.aio import AsyncClient
 from coterie.client.rpc import operations
-from coterie.client.workers import attempts, retries, service
-from coterie.errors import JobNotFound
+from coterie.client.workers import retries, supervisor
 from coterie.testing.served_node import ServedNode
 from tests.polling import until
 
@@ -161,40 +160,50 @@ async def test_tasks_that_fail_together_return_at_different_times(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-async def test_blocked_threads(
+async def test_a_blocked_thread_keeps_its_slot_while_other_work_continues(
     client: AsyncClient, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The retries of one job take no more slots. When all slots are blocked, `run` raises."""
-    monkeypatch.setattr(service, "INTERRUPT_S", 0.01)
-    monkeypatch.setattr(attempts, "BLOCKED_S", 0.01, raising=False)
-    may_end, started, errors = threading.Event(), [], []
+    monkeypatch.setattr(supervisor, "BLOCKED_S", 3_600)
+    may_end, started = threading.Event(), []
 
     def handle(held: Any) -> None:
-        started.append(name_of(held))
+        started.append(held)
         if name_of(held) != "healthy":
             may_end.wait()
 
-    def on_error(_: object, error: Exception) -> str:
-        errors.append(error)
-        return "release"
-
     await put(client, kind, "blocks")
-    options = {"concurrency": 2, "max_run_time": "200ms", "on_error": on_error}
-    if kind == "worker":
-        await client.tube("x").configure(retry_delay="1ms")
-    else:
-        options["retry"] = "1ms"
-    running = asyncio.create_task(service_of(client, kind, handle, **options).run())
+    service = service_of(client, kind, handle, concurrency=2, max_run_time="20ms")
+    running = asyncio.create_task(service.run())
     try:
-        await until(lambda: len(errors) >= 3)
+        await until(lambda: started and started[0].state == "lost")
         await put(client, kind, "healthy")
-        await until(lambda: "healthy" in started)
-        await put(client, kind, "blocks too")
-        with pytest.raises(RuntimeError, match="all its threads are blocked"):
-            await running
+        await until(lambda: len(started) > 1)
+        service.stop()
     finally:
         may_end.set()
-    assert started == ["blocks", "healthy", "blocks too"]
+    await running
+    assert {name_of(each) for each in started[1:]} == {"healthy"}
+
+
+async def test_a_function_keeps_its_slot_when_its_task_is_taken_away(client: AsyncClient) -> None:
+    may_end, started = threading.Event(), []
+    await put(client, "runner", "a", "b")
+    runner = service_of(client, "runner", lambda task: (started.append(task), may_end.wait()))
+    running = asyncio.create_task(runner.run())
+
+    async def is_nothing_assigned() -> bool:
+        return (await client.pool("x").show()).free_count == 2
+
+    try:
+        await until(lambda: started)
+        await client.call(operations.revoke_tasks("x", force=True))
+        await until(lambda: started[0].state == "lost")
+        await until(is_nothing_assigned)
+        assert len(started) == 1
+        runner.stop()
+    finally:
+        may_end.set()
+    await running
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -282,7 +291,7 @@ async def test_close_lets_functions_finish(
     running = start(worker.run)
     await until(begun.is_set)
     closing = start(own.close)
-    await until(lambda: closing.done() or getattr(worker, "_inner", worker)._stopping.is_set())
+    await until(lambda: closing.done() or getattr(worker, "_inner", worker)._is_stopped)
     may_end.set()
     await asyncio.gather(closing, running)
     assert (await client.tube("results").show()).ready == 1
@@ -337,47 +346,59 @@ async def test_a_task_outlasts_a_function_that_returns_because_renewals_fail(
     assert (task.state, task.failures) == ("free", 0)
 
 
-async def test_a_thread_that_was_told_to_stop_may_end_shortly_after_its_time_limit(
-    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
+async def test_a_leader_that_returns_because_renewals_fail_is_a_candidate_again(
+    served: ServedNode,
 ) -> None:
-    monkeypatch.setattr(service, "INTERRUPT_S", 3_600)
-    loop, may_end = asyncio.get_running_loop(), threading.Event()
+    now_ms, tokens = 0, []
 
-    def stop() -> None:
-        worker.stop(grace=0)
-        # Timers fire in their order, so the time limit is first.
-        loop.call_later(0.4, may_end.set)
+    async def lead(leadership: Any) -> None:
+        nonlocal now_ms
+        tokens.append(leadership.token)
+        while len(tokens) == 1 and leadership.state == "held":
+            now_ms += 1_000
 
-    def work(job: object) -> None:
-        loop.call_soon_threadsafe(stop)
-        may_end.wait()
+    async with AsyncClient(served.endpoint, clock=lambda: now_ms) as client:
+        await client.election("x", ttl="1h").run(lead)
+    assert len(tokens) == 2
+
+
+async def test_on_deposed_can_end_the_thread_of_a_leader(client: AsyncClient) -> None:
+    begun, deposed = threading.Event(), threading.Event()
+    election = client.election("x", on_deposed=lambda _: (election.stop(), deposed.set()))
+    running = asyncio.create_task(election.run(lambda _: (begun.set(), deposed.wait())))
+    await until(begun.is_set)
+    await client.revoke("election/x")
+    await running
+
+
+async def test_a_stopped_coroutine_has_its_token_for_the_clean_up(client: AsyncClient) -> None:
+    tokens = []
+
+    async def lead(leadership: Any) -> None:
+        election.stop()
+        try:
+            await asyncio.Future()
+        finally:
+            tokens.append(await client.check("election/x", leadership.token))
+
+    election = client.election("x")
+    await election.run(lead)
+    assert [each.valid for each in tokens] == [True]
+
+
+@pytest.mark.parametrize(("look", "ready"), [(str, 0), (repr, 0), (lambda job: job.state, 1)])
+async def test_only_a_read_of_the_state_keeps_a_stopped_block_from_finishing_its_job(
+    client: AsyncClient, look: Callable[[Any], str], ready: int
+) -> None:
+    async def work(job: Any) -> None:
+        async with job:
+            worker.stop(grace=0)
+            try:
+                await asyncio.Future()
+            except asyncio.CancelledError:
+                look(job)
 
     await put(client, "worker", "a")
-    worker = service_of(client, "worker", work, max_run_time="300ms")
-    try:
-        await worker.run()
-    finally:
-        may_end.set()
-    with pytest.raises(JobNotFound):
-        await client.call(operations.get_job(1))
-
-
-async def test_a_thread_keeps_its_job_if_the_program_cancels_all_tasks(
-    client: AsyncClient, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(service, "INTERRUPT_S", 0)
-    begun, may_end = threading.Event(), threading.Event()
-    await put(client, "worker", "a")
-    worker = service_of(client, "worker", lambda _: (begun.set(), may_end.wait()))
-    run = asyncio.create_task(worker.run())
-    try:
-        await until(begun.is_set)
-        for task in (*worker._calls, run):
-            task.cancel()
-        await until(lambda: not worker._uncancelled)
-        assert (await client.tube("x").show()).reserved == 1
-    finally:
-        may_end.set()
-        await asyncio.wait({run})
-    with pytest.raises(JobNotFound):
-        await client.call(operations.get_job(1))
+    worker = service_of(client, "worker", work)
+    await worker.run()
+    assert (await client.tube("x").show()).ready == ready

@@ -1,546 +1,214 @@
-"""Stop workers, runners and leaders with signals to real processes, and with `stop`."""
+"""Every way to stop, alone and in pairs, for each service and each kind of function.
+
+The laws:
+
+1. While a function runs, its client is open and its grant is not lost, no other client gets its work, or the
+   next job of its ordered group.
+2. The SDK interrupts a function once, so its clean-up completes.
+3. Soon after the function has ended, another client can have the work. A stop counts no failure.
+4. The outcome is that of `Case.outcomes`, and a result that the cluster has refused is reported.
+5. `run()` and `close()` end, and raise only the errors of their documentation.
+
+`make test` runs a sample, and `make long` the rest. Signals need a process, and are in `test_signals.py`.
+"""
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import os
-import signal
-import sys
-import threading
-import time
-from collections.abc import AsyncIterator, Callable
-from pathlib import Path
-from typing import Any
+import itertools
+import zlib
+from collections.abc import Iterator
+from typing import Any, NamedTuple
 
 import pytest
 
-from coterie.client.aio import AsyncClient
-from coterie.client.leases.held import hold_of
-from coterie.client.rpc.requests import Request
-from coterie.testing.served_node import ServedNode, running_node
+from coterie import AsyncClient
+from coterie.client.workers import supervisor
+from coterie.testing.served_node import ServedNode
+from tests.client.workers.stopping import GRACE_S, LIMIT_S, TTL_S, Function, Program, Rival
 from tests.polling import until
 
-REPOSITORY = Path(__file__).parents[3]
-KINDS = ("worker", "runner", "election")
-
-PROGRAM = """
-import asyncio, sys, time
-from coterie import AsyncClient, Client
-
-endpoint, variant, kind, how, grace = sys.argv[1:]
-
-def work(held):
-    print("begun", flush=True)
-    if how == "ends":
-        sys.stdin.readline()
-    while how == "asks":
-        held.ensure_held()
-        time.sleep(0.01)
-    if how == "hangs":
-        time.sleep(3_600)
-
-async def work_in_task(held):
-    print("begun", flush=True)
-    if how == "blocks":
-        time.sleep(3_600)
-    await (asyncio.to_thread(sys.stdin.readline) if how == "ends" else asyncio.sleep(3_600))
-
-def run(client, work):
-    if kind == "worker":
-        return client.worker("t", handle=work).run(grace=grace)
-    if kind == "runner":
-        runner = client.runner("p", ttl="1h")
-        runner.task(work)
-        return runner.run(grace=grace)
-    return client.election("g", ttl="1h").run(work, grace=grace)
-
-async def main():
-    async with AsyncClient(endpoint) as client:
-        await run(client, work_in_task)
-        print("returned", flush=True)
-
-if variant == "asyncio":
-    asyncio.run(main())
-else:
-    with Client(endpoint) as client:
-        run(client, work)
-        print("returned", flush=True)
-"""
+KINDS = ("worker", "runner", "schedule", "election")
+FORMS = ("coroutine", "lambda", "thread", "sync")
+# "is slow" and "hangs" outlast every time for which the SDK waits.
+ENDINGS = ("reraises", "returns", "reads state", "skips a write", "fails", "is slow", "hangs")
+# Each event, and the reason with which it interrupts a function.
+EVENTS = {
+    "drain": None,
+    "stop": "stop",
+    "grace": "stop",
+    "cancel": "stop",
+    "cancel scope": "stop",
+    "cancel all": "stop",
+    "close": "stop",
+    "cancel close": "stop",
+    "limit": "limit",
+    "revoke": "loss",
+    "revoke session": "loss",
+    "force": "loss",
+    "outage": "loss",
+}
+CLOSES = {"close", "cancel close", "cancel all"}
+# It replaces the SDK's short waits, which could end by themselves on a slow machine.
+SHORT_S = 30
+SAMPLE_EVERY = 100
 
 
-@pytest.fixture
-async def served() -> AsyncIterator[ServedNode]:
-    """A cluster with a job and a task."""
-    async with running_node() as served, AsyncClient(served.endpoint) as client:
-        await client.tube("t").put("x", ttr="1h")
-        await client.pool("p").put(["x"])
-        yield served
+class Case(NamedTuple):
+    kind: str
+    form: str
+    ending: str
+    events: tuple[str, ...]
 
+    def has(self, *events: str) -> bool:
+        return any(each in self.events for each in events)
 
-@contextlib.asynccontextmanager
-async def running(program: str, *words: str) -> AsyncIterator[asyncio.subprocess.Process]:
-    """A program that has started to work."""
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-W", "error", "-c", program, *words),
-        stdin=asyncio.subprocess.PIPE,
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.PIPE,
-        env={**os.environ, "PYTHONPATH": str(REPOSITORY / "cluster")},
-    )
-    assert process.stdout is not None
-    try:
-        assert await process.stdout.readline() == b"begun\n"
-        yield process
-    finally:
-        if process.returncode is None:
-            process.kill()
-        await process.communicate()
-
-
-async def is_held(served: ServedNode, kind: str) -> bool:
-    """Return whether the job, the task or the leadership is held."""
-    async with AsyncClient(served.endpoint) as client:
-        if kind == "worker":
-            return bool((await client.tube("t").show()).reserved)
-        if kind == "runner":
-            shown = await client.pool("p").show()
-            return bool(shown.task_count - shown.free_count)
-        return await client.election("g").leader() is not None
-
-
-async def is_interrupted(served: ServedNode, kind: str) -> bool:
-    """Return whether the job or the task is not done yet."""
-    async with AsyncClient(served.endpoint) as client:
-        if kind == "worker":
-            return bool((await client.tube("t").show()).ready)
-        return bool((await client.pool("p").show()).task_count)
-
-
-@pytest.mark.parametrize("variant", ["asyncio", "sync"])
-@pytest.mark.parametrize("kind", ["worker", "runner"])
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: number.name)
-async def test_work_in_progress_is_finished_after_a_signal(
-    served: ServedNode, variant: str, kind: str, number: signal.Signals
-) -> None:
-    """Then `run` returns."""
-    async with running(PROGRAM, served.endpoint, variant, kind, "ends", "1h") as process:
-        process.send_signal(number)
-        out, err = await process.communicate(b"go on\n")
-        assert (process.returncode, out, err) == (0, b"returned\n", b"")
-    assert not await is_held(served, kind)
-    assert not await is_interrupted(served, kind)
-
-
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("how", ["asyncio waits", "sync asks", "sync hangs"])
-async def test_work_is_released_after_the_grace_time(
-    served: ServedNode, kind: str, how: str
-) -> None:
-    """The function is cancelled, gets an error from `ensure_held()`, or is left in its thread."""
-    variant, does = how.split()
-    async with running(PROGRAM, served.endpoint, variant, kind, does, "50ms") as process:
-        process.send_signal(signal.SIGTERM)
-        out, _ = await process.communicate()
-        assert (process.returncode, out) == (0, b"returned\n")
-    assert not await is_held(served, kind)
-    if kind != "election":
-        assert await is_interrupted(served, kind)
-
-
-@pytest.mark.parametrize("variant", ["asyncio", "sync"])
-async def test_a_second_signal_ends_the_grace_time(served: ServedNode, variant: str) -> None:
-    """The work is released immediately."""
-    does = "waits" if variant == "asyncio" else "asks"
-    async with running(PROGRAM, served.endpoint, variant, "worker", does, "1h") as process:
-        process.send_signal(signal.SIGTERM)
-        # Another signal, because two of the same kind may arrive as one.
-        process.send_signal(signal.SIGINT)
-        out, _ = await process.communicate()
-        assert (process.returncode, out) == (0, b"returned\n")
-    assert await is_interrupted(served, "worker")
-
-
-async def test_a_program_with_a_blocked_event_loop_can_be_ended(served: ServedNode) -> None:
-    """The third signal has its default effect."""
-    async with running(PROGRAM, served.endpoint, "asyncio", "worker", "blocks", "1h") as process:
-        while process.returncode is None:
-            process.send_signal(signal.SIGTERM)
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(process.wait(), 0.1)
-        assert process.returncode == -signal.SIGTERM
-
-
-SEVERAL = """
-import asyncio, signal, sys
-from coterie import AsyncClient
-
-def handlers():
-    return [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
-
-async def main():
-    async with AsyncClient(sys.argv[1]) as client:
-        begun = asyncio.Barrier(3)
-
-        async def work(held):
-            await begun.wait()
-            await asyncio.sleep(3_600)
-
-        async def tell():
-            await begun.wait()
-            print("begun", flush=True)
-
-        before = handlers()
-        runner = client.runner("p")
-        runner.task(work)
-        await asyncio.gather(
-            client.worker("t", handle=work).run(grace=0), runner.run(grace=0), tell()
+    @property
+    def is_possible(self) -> bool:
+        return not (
+            (self.kind == "election" and self.has("limit"))
+            or (self.kind == "worker" and self.has("revoke", "revoke session"))
+            or (self.form == "sync" and any("cancel" in each for each in self.events))
+            or CLOSES.intersection(self.events[:-1])
+            # Here the program itself would interrupt the clean-up of the coroutine.
+            or (self.form in {"coroutine", "lambda"} and self.events[1:] == ("cancel all",))
         )
-        assert handlers() == before
-        print("returned", flush=True)
 
-asyncio.run(main())
-"""
+    @property
+    def reason(self) -> str | None:
+        reasons = EVENTS | ({"drain": "stop"} if self.kind == "election" else {})
+        return next((reasons[each] for each in self.events if reasons[each]), None)
 
+    @property
+    def is_lost(self) -> bool:
+        return any(EVENTS[each] == "loss" for each in self.events)
 
-async def test_one_signal_stops_all_services(served: ServedNode) -> None:
-    """Afterwards, the default handlers are restored."""
-    async with running(SEVERAL, served.endpoint) as process:
-        process.send_signal(signal.SIGTERM)
-        assert await process.communicate() == (b"returned\n", b"")
+    @property
+    def has_result(self) -> bool:
+        """Whether the return of the function means that its work is done."""
+        if self.kind == "election" or self.ending == "fails":
+            return False
+        has_token = self.form in {"coroutine", "lambda"} and not self.is_lost
+        is_complete = self.ending == "returns" or (self.ending == "skips a write" and has_token)
+        return self.reason is None or (is_complete and self.kind != "runner")
 
-
-HOSTED = """
-import signal, sys, time
-from coterie import LockLost, Client
-
-endpoint, kind, signals = sys.argv[1:]
-
-def work(held):
-    print("begun", flush=True)
-    try:
-        while True:
-            held.ensure_held()
-            time.sleep(0.01)
-    except LockLost:
-        print("reported", flush=True)
-        raise
-
-if signals == "own handler":
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(7))
-try:
-    with Client(endpoint) as client:
-        loop = client.worker("t", handle=work)
-        if kind == "runner":
-            loop = client.runner("p", ttl="1h")
-            loop.task(work)
-        if kind == "election":
-            client.election("g", ttl="1h").run(work, signals=signals != "off")
-        else:
-            loop.run(signals=signals != "off")
-except KeyboardInterrupt:
-    sys.exit(7)
-"""
+    def outcomes(self, *, is_handed_over: bool) -> set[str]:
+        """Return the permitted results of `Rival.outcome`."""
+        if self.kind == "election":
+            return {"again"}
+        if self.has_result and not is_handed_over and not self.has("force"):
+            return {"done"}
+        if self.is_lost:
+            # The cluster decides.
+            return {"again", "failed"}
+        has_failed = self.reason is None and not is_handed_over
+        return {"failed" if has_failed or self.reason == "limit" else "again"}
 
 
-@pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("signals", ["own handler", "off"])
-async def test_a_program_may_handle_signals_itself(
-    served: ServedNode, kind: str, signals: str
-) -> None:
-    """An exception of its handler is raised by `run`, after the work was released."""
-    async with running(HOSTED, served.endpoint, kind, signals) as process:
-        process.send_signal(signal.SIGINT if signals == "off" else signal.SIGTERM)
-        out, err = await process.communicate()
-        assert (process.returncode, out, err) == (7, b"reported\n", b"")
-    assert not await is_held(served, kind)
+def cases() -> Iterator[Any]:
+    """Yield each event with each kind of function, and each pair with each form; the endings take turns."""
+    for kind, form, length in itertools.product(KINDS, FORMS, (1, 2)):
+        for number, events in enumerate(itertools.product(EVENTS, repeat=length)):
+            turn = number + FORMS.index(form) + KINDS.index(kind)
+            endings = ENDINGS if length == 1 else [ENDINGS[turn % len(ENDINGS)]]
+            for ending in endings:
+                if (case := Case(kind, form, ending, events)).is_possible:
+                    name = "-".join((kind, form, ending, *events)).replace(" ", "_")
+                    is_long = zlib.crc32(name.encode()) % SAMPLE_EVERY
+                    yield pytest.param(case, id=name, marks=[pytest.mark.long] if is_long else [])
 
 
-BESIDE = """
-import asyncio, sys
-from coterie import AsyncClient, Client
-
-endpoint, how = sys.argv[1:]
-
-async def work(held):
-    print("begun", flush=True)
-    await asyncio.sleep(3_600)
-
-def lead(held):
-    print("begun", flush=True)
-    while True:
-        held.ensure_held()
-
-async def main():
-    async with AsyncClient(endpoint) as client:
-        if how == "task":
-            working = asyncio.create_task(client.worker("t", handle=work).run())
-            await asyncio.sleep(3_600)
-        if how == "gather":
-            await asyncio.gather(client.worker("t", handle=work).run(grace=0), asyncio.sleep(3_600))
-        while True:
-            await client.election("g").run(work)
-
-if how == "sync loop":
-    with Client(endpoint) as client:
-        election = client.election("g")
-        while True:
-            election.run(lead)
-asyncio.run(main())
-"""
+async def cause(event: str, program: Program, rival: Rival, function: Function) -> None:
+    if event in {"drain", "stop", "grace"}:
+        await program.stop({"stop": 0, "grace": GRACE_S}.get(event))
+    elif event in {"revoke", "force"}:
+        await rival.revoke(force=event == "force")
+        # A worker notices it at its next renewal.
+        await program.pass_time(10, for_leases=True)
+    elif event == "revoke session":
+        await rival.revoke_session(function.hold.session.id)
+        await program.pass_time(10, for_leases=True)
+    elif event == "outage":
+        # Cluster time stands still without a leader.
+        await program.pass_time(TTL_S, for_leases=True)
+    elif event == "limit":
+        await program.pass_time(LIMIT_S)
+    else:
+        await getattr(program, event.replace(" ", "_"))()
+    if event in {"grace", "close"} and "interrupted" not in function.steps:
+        await program.pass_time(GRACE_S)
 
 
-@pytest.mark.parametrize("how", ["task", "gather", "loop", "sync loop"])
-async def test_sigterm_ends_a_program_that_would_continue(served: ServedNode, how: str) -> None:
-    """A background task leaves the signal alone. The others release their work first."""
-    async with running(BESIDE, served.endpoint, how) as process:
-        process.send_signal(signal.SIGTERM)
-        assert await process.communicate() == (b"", b"")
-        assert process.returncode == (-signal.SIGTERM if how == "task" else 0)
-    assert await is_held(served, "worker") == (how == "task")
-    assert not await is_held(served, "election")
-
-
-FORKING = """
-import multiprocessing, signal, sys, time, warnings
-from coterie import Client
-
-warnings.simplefilter("ignore", DeprecationWarning)
-
-def work(job):
-    print("begun", flush=True)
-    for _ in range(10):
-        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(20,))
-        child.start()
-        # As `Pool` does at the end of its block.
-        child.terminate()
-        child.join()
-        print(child.exitcode)
-    worker.stop()
-
-with Client(sys.argv[1]) as client:
-    worker = client.worker("t", handle=work)
-    worker.run()
-"""
-
-
-async def test_sigterm_ends_the_children_of_a_handler(served: ServedNode) -> None:
-    """Also directly after the fork."""
-    async with running(FORKING, served.endpoint) as process:
-        assert await process.communicate() == (b"-15\n" * 10, b"")
-
-
-@pytest.mark.parametrize("cancelled", ["by stop", "with run", "before run"])
-async def test_a_task_outlasts_a_function_that_returns_when_it_is_cancelled(
-    served: ServedNode, cancelled: str
-) -> None:
-    """A program that cancels all its asyncio tasks may reach the function before `run`."""
-    begun: asyncio.Queue[asyncio.Task[object] | None] = asyncio.Queue()
-
-    async def consume(task: object) -> None:
-        begun.put_nowait(asyncio.current_task())
-        with contextlib.suppress(asyncio.CancelledError):
-            await asyncio.Event().wait()
-
+@pytest.mark.parametrize("case", list(cases()))
+async def test_stopping(served: ServedNode, monkeypatch: pytest.MonkeyPatch, case: Case) -> None:
+    for name in ("CLEAN_UP_S", "REPORT_S"):
+        monkeypatch.setattr(supervisor, name, SHORT_S)
+    served.flows = False
     async with AsyncClient(served.endpoint) as client:
-        runner = client.runner("p", ttl="1h")
-        runner.task(consume)
-        run = asyncio.create_task(runner.run())
-        call = await begun.get()
-        assert call is not None
-        if cancelled == "before run":
-            call.cancel()
-        if cancelled == "by stop":
-            runner.stop(grace=0)
-        else:
-            run.cancel()
-        await asyncio.wait({run})
-    assert await is_interrupted(served, "runner")
-    assert not await is_held(served, "runner")
-
-
-def start(
-    client: AsyncClient, kind: str, work: Callable[[Any], object], **options: Any
-) -> tuple[Any, asyncio.Task[None]]:
-    """Return a service of this kind, and the task that runs it."""
-    if kind == "election":
-        election = client.election("g", ttl="1h")
-        return election, asyncio.create_task(election.run(work))
-    if kind == "worker":
-        worker = client.worker("t", handle=work, **options)
-        return worker, asyncio.create_task(worker.run())
-    runner = client.runner("p", ttl="1h", **options)
-    runner.task(work)
-    return runner, asyncio.create_task(runner.run())
-
-
-async def survive_a_failed_task_group() -> None:
-    """Before Python 3.13, this leaves the current task marked as cancelling."""
-
-    async def fail() -> None:
-        raise OSError("expected")
-
-    with contextlib.suppress(ExceptionGroup):
-        async with asyncio.TaskGroup() as group:
-            group.create_task(fail())
-
-
-async def test_a_failed_task_group_is_not_taken_for_a_stop(served: ServedNode) -> None:
-    async def work(task: object) -> None:
-        runner.stop()
-        await survive_a_failed_task_group()
-
-    async with AsyncClient(served.endpoint) as client:
-        runner = client.runner("p", ttl="1h")
-        runner.task(work)
-        await runner.run()
-    assert not await is_interrupted(served, "runner")
-
-
-@pytest.mark.parametrize("kind", KINDS)
-async def test_a_function_is_cancelled_after_a_failed_task_group(
-    served: ServedNode, kind: str
-) -> None:
-    async def work(held: object) -> None:
-        await survive_a_failed_task_group()
-        asyncio.get_running_loop().call_soon(lambda: service.stop(grace=0))
-        await asyncio.Event().wait()
-
-    async with AsyncClient(served.endpoint) as client:
-        service, run = start(client, kind, work)
-        await run
-    assert not await is_held(served, kind)
-
-
-async def failures(client: AsyncClient, held: Any) -> int:
-    """Return how many attempts at a job or a task have failed."""
-    path = f"/v1/jobs/{held.id}" if held.kind == "job" else "/v1/pools/p/tasks/x"
-    return (await client.call(Request("GET", path))).body["failures"]
-
-
-@pytest.mark.parametrize("kind", ["worker", "runner"])
-async def test_the_time_limit_counts_after_a_failed_task_group(
-    served: ServedNode, kind: str
-) -> None:
-    calls = []
-
-    async def work(held: object) -> None:
-        calls.append(held)
-        service.stop()
-        await survive_a_failed_task_group()
-        await asyncio.Event().wait()
-
-    async with AsyncClient(served.endpoint) as client:
-        service, run = start(client, kind, work, max_run_time="100ms")
-        await run
-        assert await failures(client, *calls) == 1
-
-
-async def test_a_deposed_leader_is_a_candidate_after_a_failed_task_group(
-    served: ServedNode,
-) -> None:
-    tokens = []
-
-    async def lead(leadership: Any) -> None:
-        tokens.append(leadership.token)
-        await survive_a_failed_task_group()
-        if len(tokens) == 1:
-            await client.revoke("election/g")
-            await asyncio.Event().wait()
-
-    async with AsyncClient(served.endpoint) as client:
-        await client.election("g").run(lead)
-    assert len(tokens) == 2
-
-
-@pytest.mark.parametrize("kind", ["runner", "election"])
-@pytest.mark.parametrize(
-    "steps", ["cancel grant", "cancel session", "grant session", "grant cancel", "session cancel"]
-)
-async def test_a_revocation_does_not_end_the_wait_for_a_stopping_thread(
-    served: ServedNode, kind: str, steps: str
-) -> None:
-    calls, may_end = [], threading.Event()
-
-    def work(held: Any) -> None:
-        calls.append(hold_of(held))
-        may_end.wait()
-
-    async with AsyncClient(served.endpoint) as client:
-        _, run = start(client, kind, work)
+        rival, function = Rival(client, case.kind), Function(case.ending)
+        await rival.put()
+        program = Program(
+            served.endpoint, case.kind, case.form, function, has_limit=case.has("limit")
+        )
         try:
-            await until(lambda: calls)
-            [hold] = calls
-            for step in steps.split():
-                if step == "cancel":
-                    run.cancel()
-                elif step == "grant":
-                    path = "pools/p" if kind == "runner" else "locks/election%2Fg"
-                    await client.call(Request("POST", f"/v1/{path}/revoke", {}))
-                    await until(lambda: hold.why_lost)
-                else:
-                    await client.revoke_session(hold.session.id)
-                    await until(lambda: hold.renewer.is_revoked)
-                await until(lambda: hold.why_interrupted)
-            assert await is_held(served, kind)
-            assert hold.grant is not None
+            await until(lambda: function.steps)
+            for count, event in enumerate(case.events, 1):
+                await cause(event, program, rival, function)
+                if case._replace(events=case.events[:count]).reason:
+                    await until(lambda: "interrupted" in function.steps)
+            await until(
+                lambda: function.hold.state == "lost" or not case.is_lost or case.has(*CLOSES)
+            )
+            await check_laws(case, served, program, rival, function)
         finally:
-            may_end.set()
-            run.cancel()
-        await asyncio.wait({run})
+            await program.end()
 
 
-@pytest.mark.parametrize("kind", KINDS)
-async def test_a_thread_sees_a_stop_in_the_state(served: ServedNode, kind: str) -> None:
-    """If it returns because of that, its work is not done."""
-    states = []
-
-    def work(held: Any) -> None:
-        while not states or states[-1] == "held":
-            time.sleep(0.01)
-            states.append(held.state)
-
-    async with AsyncClient(served.endpoint) as client:
-        service, run = start(client, kind, work)
-        await until(lambda: states)
-        service.stop(grace=0)
-        await run
-    assert states[-1] == "lost"
-    assert await is_interrupted(served, kind)
-
-
-@pytest.mark.parametrize("kind", ["worker", "runner"])
-async def test_an_error_after_a_stop_is_not_a_failure(served: ServedNode, kind: str) -> None:
-    calls = []
-
-    async def work(held: object) -> None:
-        calls.append(held)
-        service.stop(grace=0)
-        try:
-            await asyncio.Event().wait()
-        finally:
-            raise OSError("the upload was aborted")
-
-    async with AsyncClient(served.endpoint) as client:
-        service, run = start(client, kind, work)
-        await run
-        assert await failures(client, *calls) == 0
-
-
-@pytest.mark.parametrize("how", [str, repr])
-async def test_a_thread_that_logs_its_job_after_a_stop_can_finish_it(
-    served: ServedNode, monkeypatch: pytest.MonkeyPatch, how: Callable[[object], str]
+async def check_laws(
+    case: Case, served: ServedNode, program: Program, rival: Rival, function: Function
 ) -> None:
-    monkeypatch.setattr("coterie.client.workers.service.INTERRUPT_S", 3_600)
-    loop = asyncio.get_running_loop()
+    is_slow = case.ending in {"is slow", "hangs"}
+    if is_slow:
+        await program.pass_time(GRACE_S + SHORT_S)
+        if any(EVENTS[each] in {"stop", "limit"} for each in case.events):
+            if not case.has(*CLOSES):
+                await program.pass_time(supervisor.BLOCKED_S)
+            await until(program.run.done)
+    if not case.has("force", *CLOSES):
+        served.node.advance(60_000)
+        assert await rival.outcome() is None, "law 1"
 
-    def work(job: Any) -> None:
-        loop.call_soon_threadsafe(lambda: worker.stop(grace=0))
-        while not hold_of(job).why_interrupted:
-            time.sleep(0.01)
-        how(job)
+    is_handed_over = case.ending == "hangs" or (is_slow and case.has(*CLOSES))
+    if is_handed_over:
+        is_overdue = program.run.done()
+        await program.close()
+        if not is_overdue:
+            await program.pass_time(GRACE_S + SHORT_S)
+        await until(program.closed.done)
+        served.node.advance(9_000)
+        assert case.has("force") or await rival.outcome() is None, "the process has 10 s to end"
+    else:
+        # Otherwise, it would compete with the rival.
+        await program.stop()
+    function.may_end.set()
+    await until(lambda: "ended" in function.steps)
+    interruptions = ["interrupted"] if case.reason else function.steps[1:-1]
+    assert function.steps == ["started", *interruptions, "ended"], "law 2"
 
-    async with AsyncClient(served.endpoint) as client:
-        worker, run = start(client, "worker", work)
-        await run
-    assert not await is_interrupted(served, "worker")
+    await until(program.run.done)
+    if not program.run.cancelled() and (error := program.run.exception()):
+        if case.kind == "election":
+            assert (type(error), case.ending) == (OSError, "fails"), "law 5"
+        else:
+            assert case.has("limit"), "law 5"
+            assert "restart the process" in str(error), "law 5"
+    elif case.events == ("limit",):
+        assert not is_slow, "a blocked function ends its service"
+    await program.until_service_has_ended()
+
+    has_to_expire = case.is_lost and (is_handed_over or case.kind == "worker")
+    served.node.advance(TTL_S * 1_000 if has_to_expire else 0)
+    # The backoff after a failure, or the rest of the 10 s.
+    served.node.advance(2_000)
+    assert await rival.outcome() in case.outcomes(is_handed_over=is_handed_over), "laws 3 and 4"
+    if case.has_result and case.has("force") and not is_handed_over:
+        assert any(program.reports), "law 4"

@@ -20,7 +20,6 @@ from coterie.client.locks import AsyncCandidacy
 from coterie.client.rpc import connection
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request, Response
-from coterie.client.workers import service
 from coterie.client.workers.runner import AsyncTask
 from coterie.errors import BadRequest, ClientClosed, LockLost, Timeout
 from coterie.testing.served_node import ServedNode
@@ -255,38 +254,6 @@ class TestWorker:
         assert [str(error) for error in logged(caplog)] == ["not finished after 20ms"]
         assert (await tube.show()).failed == 1
 
-    async def test_a_hanging_thread_counts_towards_the_concurrency(
-        self, client: AsyncClient, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        """Its job is released, but no other is started before the thread has ended."""
-        monkeypatch.setattr(service, "INTERRUPT_S", 0.01)
-        tube = client.tube("t")
-        await tube.put("hangs", ttr="1h", retry_delay="1ms")
-        begun, may_end = threading.Event(), threading.Event()
-        done: list[object] = []
-
-        def handle(job: AsyncJob) -> None:
-            begun.set()
-            if job.body == "hangs" and job.attempt == 1:
-                may_end.wait(60)
-                with pytest.raises(LockLost):
-                    job.ensure_held()
-            done.append(job.body)
-
-        worker = client.worker("t", handle=handle, max_run_time="20ms")
-        working = asyncio.create_task(worker.run())
-        await asyncio.to_thread(begun.wait, 60)
-
-        async def is_released() -> bool:
-            return bool((await tube.show()).ready)
-
-        await until(is_released)
-        assert (await tube.show()).waiting == 0
-        may_end.set()
-        await until(lambda: len(done) == 2)
-        worker.stop()
-        await working
-
     async def test_a_function_may_return_a_coroutine(self, client: AsyncClient) -> None:
         """Like a lambda that calls a coroutine function."""
         await client.tube("t").put("x")
@@ -422,7 +389,7 @@ class TestRunner:
                 if answers == 2:
                     may_end.set()
                     await has_ended.wait()
-                    while runner._calls:
+                    while runner._supervisor.attempts:
                         await asyncio.sleep(0)
                     runner.stop()
             return reply

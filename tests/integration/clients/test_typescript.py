@@ -108,7 +108,8 @@ def test_format(package: Path) -> None:
 
 
 def test_units(package: Path) -> None:
-    assert subprocess.call(["node", "--test", "dist/test/unit.test.js"], cwd=package) == 0
+    files = ["dist/test/unit.test.js", "dist/test/stopping.test.js"]
+    assert subprocess.call(["node", "--test", *files], cwd=package) == 0
 
 
 @in_module_loop

@@ -101,7 +101,7 @@ class Programs:
     """Runs programs of a recipe with a cluster.
 
     Args:
-        recipe: folder of the recipe, in which the programs run.
+        recipe: the folder in which the programs run, relative to the recipes or absolute.
         folder: for their output.
     """
 

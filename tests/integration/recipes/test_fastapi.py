@@ -7,7 +7,7 @@ import contextlib
 import signal
 import sqlite3
 from collections import Counter
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 import aiohttp
@@ -24,13 +24,23 @@ pytestmark = pytest.mark.asyncio(loop_scope="package")
 STOCK = 5
 BUYERS = 9
 MAILS = 6
+UVICORN = module("uvicorn")
+# Does not wait a minute for a handler that hangs.
+IMPATIENT_UVICORN = """
+import uvicorn
+from coterie.client.workers import supervisor
+supervisor.BLOCKED_S = 0.1
+uvicorn.main()
+"""
 
 
-async def start(programs: Programs, name: str) -> tuple[Program, str]:
+async def start(
+    programs: Programs, name: str, uvicorn: Sequence[str] = UVICORN
+) -> tuple[Program, str]:
     """A server and its address."""
     server = await programs.start(
         name,
-        *module("uvicorn", "shop:app", "--port", "0"),
+        *(*uvicorn, "shop:app", "--port", "0"),
         SHOP_DATABASE=str(programs.folder / "shop.db"),
     )
     return server, (await server.until_printed(r"running on (http://127\.0\.0\.1:\d+)")).group(1)
@@ -61,6 +71,33 @@ async def test_two_servers_are_one_shop(cluster: Cluster, tmp_path: Path) -> Non
         two[0].signal(signal.SIGTERM)
         await two[0].ended()
         assert "Application shutdown complete" in two[0].output
+
+
+async def test_the_health_check_fails_if_a_handler_hangs(cluster: Cluster, tmp_path: Path) -> None:
+    """The job stays reserved until the server is stopped."""
+    async with (
+        running(cluster, "fastapi", tmp_path) as programs,
+        AsyncClient(programs.endpoints) as client,
+        _visitor() as http,
+    ):
+        tube = client.tube("shop mails")
+        server, url = await start(programs, "one", ("python", "-c", IMPATIENT_UVICORN))
+
+        async def is_unhealthy() -> bool:
+            async with http.get(f"{url}/health") as response:
+                return response.status != 200
+
+        assert not await is_unhealthy()
+        with contextlib.closing(sqlite3.connect(tmp_path / "shop.db")) as db:
+            db.execute("BEGIN EXCLUSIVE")
+            put = await tube.put("ann@example.com")
+            await until(is_unhealthy, "a failed health check")
+            assert "restart the process" in server.output
+            assert (await tube.job(put.job)).state == "reserved"
+            server.signal(signal.SIGTERM)
+            await server.ended()
+        assert (await tube.job(put.job)).failures == 1
+        await tube.cancel(put.job)
 
 
 async def _sell_out(http: aiohttp.ClientSession, urls: list[str]) -> None:

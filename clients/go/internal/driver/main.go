@@ -9,6 +9,7 @@ import (
 	"encoding/json"
 	"errors"
 	"log"
+	"log/slog"
 	"os"
 	"slices"
 	"strings"
@@ -151,6 +152,15 @@ func execute(ctx context.Context, c command) (object, error) {
 	case "close":
 		client.Close()
 		return nil, nil
+	case "close_in_block":
+		lock, err := from.Lock(ctx, c.Name)
+		if err != nil {
+			return nil, err
+		}
+		defer lock.Release()
+		client.Close()
+		send(object{"id": c.ID, "event": "closed"})
+		select {}
 	case "lock":
 		if c.Shared {
 			return granted(from.RLock(ctx, c.Name, wait))
@@ -282,8 +292,18 @@ func execute(ctx context.Context, c command) (object, error) {
 	return nil, nil
 }
 
+// A reporter sends the event reported for the warnings and errors of the library.
+type reporter struct{ id int64 }
+
+func (r reporter) Write(line []byte) (int, error) {
+	text := string(line)
+	send(object{"id": r.id, "event": "reported", "error": strings.Contains(text, "level=ERROR"), "detail": text})
+	return len(line), nil
+}
+
 func connect(c command) (err error) {
 	config := coterie.Config{Endpoints: c.Endpoints, Timeout: c.Timeout.duration()}
+	config.Logger = slog.New(slog.NewTextHandler(reporter{c.ID}, &slog.HandlerOptions{Level: slog.LevelWarn}))
 	if token, ok := c.Token.(string); ok {
 		config.Token = func() (string, error) { return token, nil }
 	}

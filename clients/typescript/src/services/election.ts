@@ -3,8 +3,9 @@ import { operation } from "../operations.js";
 import type { Connection } from "../rpc/connection.js";
 import { type SessionOptions, SessionState } from "../session-state.js";
 import { Session } from "../session.js";
+import { sleep } from "../signals.js";
 import { watch } from "../watch.js";
-import type { Handler, ServiceLoop, ServiceOptions } from "./service.js";
+import { type Handler, HANDOVER_DELAY, type ServiceLoop, type ServiceOptions } from "./service.js";
 
 export interface ElectionOptions extends ServiceOptions, Pick<SessionOptions, "ttlMs" | "name"> {
   /** A text that observers see, such as the address of this process. */
@@ -37,9 +38,24 @@ export async function elect(
     const grant = await session.lock(lockOf(group), { note, signal });
     const lease = { signal: grant.signal, isHeld: () => !session.signal.aborted && !grant.signal.aborted };
     const hold = new Hold(lease, `the leadership of "${group}"`, [grant.token]);
-    const ending = await loop.call(hold, lead, hold.expose({}));
-    if (!ending?.isHeld) throw hold.signal.reason;
-    if ("error" in ending) loop.fail(ending.error);
+    const ending = await loop.call(hold, lead, hold.expose({}), { stop: loop.stopping });
+    if (ending.is === "running" && !lease.isHeld()) {
+      // It was lost, perhaps after a stop. The cluster would not delay its release, so let it expire.
+      await sleep(Infinity, loop.connection.closed);
+    } else if (ending.is === "running") {
+      const release = {
+        name: lockOf(group),
+        session: session.secret,
+        token: hold.tokens[0],
+        after: HANDOVER_DELAY,
+      };
+      // Closing the session without this release would free the lock at once.
+      await loop.connection
+        .persist(operation("releaseLock", release))
+        .catch(() => sleep(Infinity, loop.connection.closed));
+    }
+    if (ending.reason) throw hold.signal.reason;
+    if (ending.is === "thrown") loop.fail(ending.error);
     resigned.abort();
   }, resigned.signal);
 }

@@ -1,4 +1,4 @@
-import type { AssignedTask, TaskToken } from "../api.js";
+import type { AssignedTask, RefusedTask, TaskToken } from "../api.js";
 import { isProblem } from "../errors.js";
 import type { Held, Hold } from "../lease.js";
 import { fromPayload, type Operation, operation } from "../operations.js";
@@ -13,7 +13,7 @@ import {
   type Outcome,
   PermanentError,
 } from "./attempts.js";
-import type { Handler, ServiceLoop } from "./service.js";
+import { type Handler, HANDOVER_DELAY, type ServiceLoop } from "./service.js";
 
 const TICK_MS = 1000;
 const RETRY_MAX_MS = 300_000;
@@ -55,10 +55,12 @@ export async function runInSession<Data>(
   const target = { pool, session: session.secret };
   /** By token. A task stays here until a response no longer lists it, so that it is not started twice. */
   const started = new Map<number, { hold: Hold; isRunning: boolean; ended: Promise<void> }>();
+  /** The tokens in the last response. */
+  let listed = new Set<number>();
 
   async function update(signal: AbortSignal): Promise<void> {
-    // Handlers that were told to stop still take their slots.
-    const stopping = [...started.values()].filter(({ hold, isRunning }) => isRunning && !hold.isHeld());
+    // The cluster does not count tasks that it has taken away, but their handlers still take slots.
+    const stopping = [...started].filter(([token, { isRunning }]) => isRunning && !listed.has(token));
     const limit = loop.stopping.aborted ? 0 : attempts.free(stopping.length);
     const wait = started.size > 0 ? undefined : "10s";
     try {
@@ -79,9 +81,9 @@ export async function runInSession<Data>(
   }
 
   function assign(tasks: AssignedTask[]): void {
-    const tokens = new Set(tasks.map(({ token }) => token));
+    listed = new Set(tasks.map(({ token }) => token));
     for (const [token, { hold, isRunning }] of started) {
-      if (tokens.has(token)) continue;
+      if (listed.has(token)) continue;
       if (isRunning) hold.lose("it was removed, or is for another runner");
       else started.delete(token);
     }
@@ -118,15 +120,27 @@ export async function runInSession<Data>(
         ? await attempts.run(loop, hold, handler, task, { mayBeEndless: slot === null })
         : { is: "failed", error: new Error(`${failures} attempts have failed`) };
     if (outcome.is === "failed") connection.report(`${hold.subject} has failed`, outcome.error);
-    session.drop(hold);
     const ended = session.release(endOf(assigned, outcome), -assigned.token);
-    await settled(session.cleanUp(hold.subject, ended), ttlMs);
+    if (outcome.is === "done") {
+      const report = (why: unknown) => connection.report(`cannot end ${hold.subject}; it may run again`, why);
+      ended.then(({ refused }) => refused.forEach(({ code }) => report(code)), report);
+    }
+    // Closing the session before the response would drop the outcome, and free the task at once.
+    await settled(session.cleanUp(hold.subject, ended), outcome.is === "running" ? Infinity : ttlMs);
+    session.drop(hold);
   }
 
-  function endOf({ id, token, failures }: AssignedTask, outcome: Outcome): Operation {
+  function endOf(
+    { id, token, failures }: AssignedTask,
+    outcome: Outcome,
+  ): Operation<{ refused: RefusedTask[] }> {
     const request = { ...target, tasks: [{ id, token }] };
     if (outcome.is === "done") return operation("finishTasks", request);
     if (outcome.is === "postponed") return operation("releaseTasks", { ...request, delay: outcome.delay });
+    if (outcome.is === "running") {
+      const error = outcome.error && attemptError(outcome.error, connection.platform.processName);
+      return operation("releaseTasks", { ...request, error, delay: HANDOVER_DELAY });
+    }
     return operation("releaseTasks", {
       ...request,
       error: attemptError(outcome.error, connection.platform.processName),

@@ -1,11 +1,16 @@
-import { isTemporary, LostError } from "../errors.js";
+import { ClosedError, isError, isTemporary, LostError } from "../errors.js";
 import type { Hold } from "../lease.js";
 import { checkOptions } from "../options.js";
 import { CLEAN_UP_MS, type Connection } from "../rpc/connection.js";
-import { onAbort, Scope, sleep } from "../signals.js";
+import { onAbort, Scope, settled, sleep } from "../signals.js";
 import { after } from "../time.js";
+import { PostponeError } from "./attempts.js";
 
 const PAUSE_MS = 500;
+/** How long a handler may continue after its time limit, before its service fails. */
+const BLOCKED_AFTER_MS = 60_000;
+/** The time for the process to end, if a handler still runs when its client is closed. */
+export const HANDOVER_DELAY = "10s";
 
 /** A worker, a runner or an election. It continues through outages until it is stopped. */
 export interface Service extends AsyncDisposable {
@@ -16,7 +21,8 @@ export interface Service extends AsyncDisposable {
   readonly done: Promise<void>;
   /**
    * Start nothing new, and wait until the handlers in progress have returned. After `graceMs`, abort their signals, and
-   * wait only 3 s more. A handler keeps its work until it returns, or the client is closed. Do not await this in a handler.
+   * wait only 3 s more. The signal of a leader is aborted at once. A handler keeps its work until it returns, or the
+   * client is closed. Do not await this in a handler.
    */
   stop(options?: { graceMs?: number }): Promise<void>;
 }
@@ -24,22 +30,32 @@ export interface Service extends AsyncDisposable {
 export interface ServiceOptions {
   /** Stops it, as `stop()` does. */
   signal?: AbortSignal;
-  /** How long handlers may continue after it was stopped. Default: 25,000; for an election, 0. */
+  /** The default of `stop()`. Default: 25,000; for an election, 0. */
   graceMs?: number;
 }
 
 export type Handler<T> = (held: T) => unknown;
 
-/** What a handler has returned or thrown, and whether it still held its grant then. */
-export type Ending = ({ result: unknown } | { error: unknown }) & { isHeld: boolean };
+/** Why a handler was first interrupted. */
+type Reason = "stop" | "limit" | "loss";
+
+/** How the call of a handler has ended. It is still `running` if the close of the client has stopped waiting. */
+export type Ending = { reason?: Reason } & (
+  { is: "returned"; result: unknown } | { is: "thrown"; error: unknown } | { is: "skipped" | "running" }
+);
 
 /** The life cycle that all services share. */
 export class ServiceLoop implements Service {
   readonly done: Promise<void>;
   /** Resolved with `done`. It is never rejected, so waiting for it does not hide a failure from the program. */
   readonly ended: Promise<void>;
+  /** Resolved when it has released all its work, which can be later than `ended`. */
+  readonly released: Promise<void>;
   readonly #stopping = new AbortController();
   readonly #interrupted = new AbortController();
+  readonly #handingOver = new AbortController();
+  /** The holds of the handlers in progress that are not blocked. */
+  readonly #awaited = new Set<Hold>();
   readonly #graceTimers: (() => void)[] = [];
   readonly #graceMs: number;
   #failure?: { error: unknown };
@@ -60,8 +76,8 @@ export class ServiceLoop implements Service {
       };
       onAbort(this.#interrupted.signal, () => this.#graceTimers.push(after(CLEAN_UP_MS, giveUp)));
     });
-    const running = run(this).catch((error: unknown) => this.fail(error));
-    this.ended = Promise.race([running, overdue]).then(() => {
+    this.released = run(this).catch((error: unknown) => this.fail(error));
+    this.ended = Promise.race([this.released, overdue]).then(() => {
       this.#hasEnded = true;
       unsubscribe?.();
       for (const cancel of this.#graceTimers) cancel();
@@ -85,11 +101,19 @@ export class ServiceLoop implements Service {
     return this.stop();
   }
 
+  /** Stop now, and wait a short time. Then begin to release the work of the handlers that still run. */
+  async close(): Promise<void> {
+    this.#beginStop(0);
+    await settled(this.released, CLEAN_UP_MS);
+    this.#handingOver.abort();
+    void this.connection.cleanUp(`stop ${this.subject}`, this.released);
+  }
+
   /** End the service for good, and reject `done`. */
-  fail(error: unknown): void {
+  fail(error: unknown, graceMs = 0): void {
     if (!this.#failure) this.connection.report(`${this.subject} has failed`, error);
     this.#failure ??= { error };
-    this.#beginStop(0);
+    this.#beginStop(graceMs);
   }
 
   /** Repeat a step until the service is stopped or `ended` is aborted. Pause after outages and losses. */
@@ -110,18 +134,67 @@ export class ServiceLoop implements Service {
     }
   }
 
-  /** Call a handler, unless its grant is lost or the service is stopping. The hold ends with the call. */
-  async call<T>(hold: Hold, handler: Handler<T>, held: T): Promise<Ending | undefined> {
-    const unsubscribe = onAbort(this.#interrupted.signal, () => hold.lose(`${this.subject} was stopped`));
-    try {
-      if (!hold.isHeld() || this.stopping.aborted) return undefined;
-      return { result: await handler(held), isHeld: hold.isHeld() };
-    } catch (error) {
-      return { error, isHeld: hold.isHeld() };
-    } finally {
-      unsubscribe();
-      hold.lose("its handler has returned");
-    }
+  /**
+   * Call a handler, unless its grant is lost or the service is stopping. Return when the grant may be released: `stop`,
+   * the time limit and a loss only abort the signal of the handler.
+   */
+  async call<T>(
+    hold: Hold,
+    handler: Handler<T>,
+    held: T,
+    { maxRunMs = Infinity, stop = this.#interrupted.signal } = {},
+  ): Promise<Ending> {
+    let reason: Reason | undefined;
+    const firstReason = () => (reason ??= hold.isHeld() ? undefined : "loss");
+    const interrupt = (by: Reason, why: string) => {
+      reason = firstReason() ?? by;
+      hold.lose(why);
+    };
+    const run = async (): Promise<Ending> => {
+      if (firstReason() || this.stopping.aborted) return { is: "skipped", reason };
+      try {
+        return { is: "returned", result: await handler(held), reason: firstReason() };
+      } catch (error) {
+        // Such an error does not count as a failure, so it would leave no trace.
+        if (firstReason() && reason !== "limit" && !isOrderly(error))
+          this.connection.report(`the handler of ${hold.subject} has failed after its interruption`, error);
+        return { is: "thrown", error, reason };
+      }
+    };
+    const cancels = [
+      onAbort(stop, () => interrupt("stop", `${this.subject} was stopped`)),
+      after(maxRunMs, () => {
+        cancels.push(after(BLOCKED_AFTER_MS, () => this.#onBlocked(hold)));
+        interrupt("limit", `not finished after ${maxRunMs} ms`);
+      }),
+    ];
+    this.#awaited.add(hold);
+    const ending = await new Promise<Ending>((resolve) => {
+      cancels.push(onAbort(this.#handingOver.signal, () => resolve({ is: "running", reason })));
+      void run().then(resolve);
+    });
+    for (const cancel of cancels) cancel();
+    hold.lose("its handler has returned");
+    this.#stopAwaiting(hold);
+    if (ending.is === "running")
+      this.connection.report(
+        `the handler of ${hold.subject} still runs after close`,
+        new Error("end the process, because another one can get its work soon"),
+      );
+    // The cluster does not delay the release of a revoked grant, so let it expire.
+    if (ending.is === "running" && reason === "loss") await sleep(Infinity, this.connection.closed);
+    return ending;
+  }
+
+  #onBlocked(hold: Hold): void {
+    this.fail(new Error(`${hold.subject} is blocked after maxRunMs; restart the process`), this.#graceMs);
+    this.#stopAwaiting(hold);
+  }
+
+  /** End a failed service when only blocked handlers are left. */
+  #stopAwaiting(hold: Hold): void {
+    this.#awaited.delete(hold);
+    if (this.#failure && this.#awaited.size === 0) this.#beginStop(0);
   }
 
   #beginStop(graceMs: number): void {
@@ -130,4 +203,12 @@ export class ServiceLoop implements Service {
     if (graceMs <= 0) this.#interrupted.abort();
     else this.#graceTimers.push(after(graceMs, () => this.#interrupted.abort()));
   }
+}
+
+/** Return whether an error is expected from a handler whose signal was aborted. */
+function isOrderly(error: unknown): boolean {
+  if (!isError(error)) return false;
+  if ("suppressed" in error && "error" in error) return isOrderly(error.error) && isOrderly(error.suppressed);
+  const types = [LostError, ClosedError, PostponeError];
+  return error.name === "AbortError" || types.some((type) => error instanceof type);
 }

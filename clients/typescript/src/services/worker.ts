@@ -7,7 +7,7 @@ import { poll } from "../rpc/waits.js";
 import { settled } from "../signals.js";
 import { now } from "../time.js";
 import { attemptError, type Attempts, type Outcome, PermanentError } from "./attempts.js";
-import type { Handler, ServiceLoop } from "./service.js";
+import { type Handler, HANDOVER_DELAY, type ServiceLoop } from "./service.js";
 
 const WAIT_MS = 10_000;
 const RESERVE_MAX = 100;
@@ -44,11 +44,17 @@ export async function work<Body>(
 ): Promise<void> {
   const { connection } = loop;
   const running = new Set<Promise<void>>();
+  /** The reservations of those whose handlers have succeeded. */
+  const deleting = new Set<Reservation>();
+  /** The requests that end attempts. In an outage, they outlast their slots. */
+  const ends = new Set<Promise<unknown>>();
   const { processName = "page" } = connection.platform;
   const worker = /:\d{4,}$/.test(processName) ? processName : processName + START;
 
   async function reserve(signal: AbortSignal): Promise<void> {
-    const limit = Math.min(attempts.free(running.size), RESERVE_MAX);
+    // Each slot may have one delete in progress, which can share a log entry with the next reserve.
+    const busy = running.size - Math.min(deleting.size, attempts.free(0));
+    const limit = Math.min(attempts.free(busy), RESERVE_MAX);
     if (limit === 0) return attempts.ended.sleep(Infinity, signal);
     try {
       const { body, firstSentAt } = await poll(connection, {
@@ -61,6 +67,7 @@ export async function work<Body>(
       for (const reservation of body.jobs) {
         const attempt = process(reservation, firstSentAt).finally(() => {
           running.delete(attempt);
+          deleting.delete(reservation);
           attempts.ended.wake();
         });
         running.add(attempt);
@@ -97,7 +104,10 @@ export async function work<Body>(
         maxFailures,
       });
       const outcome = await attempts.run(loop, hold, handler, job);
-      if (outcome.is === "failed") {
+      if (outcome.is === "done") {
+        deleting.add(reservation);
+        attempts.ended.wake();
+      } else if (outcome.is === "failed") {
         const isLast =
           outcome.error instanceof PermanentError || (maxFailures > 0 && failures + 1 >= maxFailures);
         connection.report(`${subject} ${isLast ? "has failed" : "is retrying"}`, outcome.error);
@@ -105,7 +115,13 @@ export async function work<Body>(
       end = endOf(reservation, outcome);
       detailed = detailedEndOf(reservation, outcome);
     }
-    const ended = finish(subject, end, detailed).finally(() => lease?.lose("the attempt has ended"));
+    const ended = finish(subject, end, detailed)
+      .catch((error: unknown) => connection.report(`cannot end ${subject}; it may run again`, error))
+      .finally(() => {
+        lease?.lose("the attempt has ended");
+        ends.delete(ended);
+      });
+    ends.add(ended);
     await settled(connection.cleanUp(`finish ${subject}`, ended), CLEAN_UP_MS);
   }
 
@@ -137,6 +153,10 @@ export async function work<Body>(
   function endOf({ job, token }: Reservation, outcome: Outcome, traceback?: string): Operation {
     if (outcome.is === "done") return operation("deleteJob", { job, token });
     if (outcome.is === "postponed") return operation("releaseJob", { job, token, delay: outcome.delay });
+    if (outcome.is === "running") {
+      const error = outcome.error && attemptError(outcome.error, worker);
+      return operation("releaseJob", { job, token, error, delay: HANDOVER_DELAY });
+    }
     const request = { job, token, error: attemptError(outcome.error, worker), traceback };
     return operation(outcome.error instanceof PermanentError ? "failJob" : "releaseJob", request);
   }
@@ -174,4 +194,5 @@ export async function work<Body>(
 
   await loop.repeat(reserve);
   await Promise.all(running);
+  await Promise.allSettled(ends);
 }

@@ -5,14 +5,13 @@ The client's worker and runner decide when a command starts or has to stop.
 
 from __future__ import annotations
 
-import contextlib
 import json
 import logging
 import os
 import shutil
 import signal
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Literal, NoReturn
 
 import click
@@ -50,13 +49,14 @@ SIGNAL_SPREAD_MS = 1_000
 
 STOPPING_HELP = """
 On SIGTERM or Ctrl-C, no new commands are started, and running ones can continue for --grace. Then, or
-on a second signal, they are stopped, and other workers get their work. A command that has to stop gets
+on a second signal, they are stopped, and only then do other workers get their work. A command gets
 SIGTERM, and SIGKILL after --kill-after, or earlier if another worker could get its work. Under systemd,
 set KillMode=mixed; otherwise, commands get SIGTERM at once, and their work runs again. SIGHUP and SIGQUIT
 have the same effect as SIGTERM.
 
 End a script with "wait" if it starts background processes. Otherwise, they are stopped within one TTR of
-the job or TTL of the worker, and the attempt has then failed.
+the job or TTL of the worker, or at --max-run-time. The work has then failed. If the exit code was 0, it is
+not retried automatically.
 """
 
 EPILOG = f"""
@@ -137,7 +137,7 @@ def command(tube: str, on_error: Literal["release", "fail"], **common: Any) -> N
                 "COTERIE_FENCING_TOKEN": str(job.token),
                 "COTERIE_ATTEMPT": str(job.attempt),
             }
-            await commands.run(job, environ, job.raw_body)
+            await commands.run(job, environ, job.raw_body, job.fail)
 
         return client.worker(tube, handle=handle, on_error=on_error, **limits)
 
@@ -166,14 +166,20 @@ def work(
     import asyncio
 
     from coterie.client.rpc.clock import now_ms
-    from coterie.client.workers.signals import on_signals
+    from coterie.client.workers.service import wait_for_functions
+    from coterie.client.workers.signals import is_repeated, on_signals
+    from coterie.client.workers.supervisor import BLOCKED_S
 
+    if run_ms is not None and kill_ms >= BLOCKED_S * 1_000:
+        raise click.UsageError(
+            f"--kill-after is too long for --max-run-time; use less than {BLOCKED_S:g}s, after which "
+            "a command counts as blocked"
+        )
     if shutil.which(command[0]) is None:
         exit_with(exits.USAGE, f"{name}: {command[0]}: command not found")
     handler = logging.StreamHandler()
     handler.setFormatter(_OneLineFormatter())
     logging.getLogger("coterie").addHandler(handler)
-    signals: list[None] = []
 
     async def run() -> None:
         async with async_client(endpoints) as client:
@@ -195,7 +201,6 @@ def work(
             commands.on_last = worker.stop
 
             def on_signal() -> None:
-                signals.append(None)
                 # Completed work has to be reported within the grace time.
                 commands.linger_until_ms = now_ms() + min(SIGNAL_SPREAD_MS, grace_ms // 2)
 
@@ -203,11 +208,15 @@ def work(
                 if signal.getsignal(number) is signal.SIG_DFL:
                     signal.signal(number, lambda *_: signal.raise_signal(signal.SIGTERM))
             with on_signals(on_signal):
-                await worker.run(grace=grace_ms / 1_000)
+                try:
+                    await worker.run(signals=True, grace=grace_ms / 1_000)
+                finally:
+                    # The close would hand their work over, but a command can outlast this process.
+                    await wait_for_functions(worker)
 
     with exits.on_error(name):
         asyncio.run(run())
-    exit_with(exits.INTERRUPTED if len(signals) > 1 else exits.DONE)
+    exit_with(exits.INTERRUPTED if is_repeated() else exits.DONE)
 
 
 class _OneLineFormatter(logging.Formatter):
@@ -246,19 +255,28 @@ class CommandRunner:
         self.on_last: Callable[[], object] = lambda: None
         self.linger_until_ms = 0
 
-    async def run(self, held: Attempt, environ: Mapping[str, str], data: object) -> None:
+    async def run(
+        self,
+        held: Attempt,
+        environ: Mapping[str, str],
+        data: object,
+        give_up: Callable[..., Awaitable[object]],
+    ) -> None:
         """Run the command, and return when it and all processes it started have ended.
 
         Args:
             held: the job or task.
             environ: additional variables.
             data: standard input of the command.
+            give_up: called with `error`; ends the attempt without a retry.
 
         Raises:
             CommandFailed: the exit code was not 0, or the command or its background processes were stopped.
+            CancelledError: an interruption has stopped the command.
         """
         import asyncio
 
+        from coterie.client.leases.held import hold_of
         from coterie.client.rpc.clock import now_ms
         from coterie.launcher import processes
 
@@ -288,29 +306,35 @@ class CommandRunner:
                     )
                 )
                 try:
-                    returncode = await asyncio.shield(running)
-                except processes.Stopped:
-                    raise CommandFailed(
-                        f"the command was stopped, because {held} was not renewed in time"
-                    ) from None
+                    await asyncio.wait({running})
                 except asyncio.CancelledError:
                     kill_at_ms = now_ms() + self._kill_ms
                     guarded.update_deadlines()
-                    # The work stays held until the command has ended.
-                    while not running.done():
-                        with contextlib.suppress(asyncio.CancelledError, processes.Stopped):
-                            await asyncio.shield(running)
-                    raise
+                try:
+                    # A later loss cancels nothing, but the guard gets it from `deadlines`.
+                    returncode = await running
+                except processes.Stopped:
+                    if kill_at_ms is not None:
+                        raise asyncio.CancelledError from None
+                    raise CommandFailed(
+                        f"the command was stopped, because {held} was not renewed in time"
+                    ) from None
         if guarded.was_interrupted:
             # Many programs exit with 0 after a signal, although their work is not complete.
             await held.release()
         elif returncode != 0:
             raise CommandFailed(f"the command {processes.ending_of(returncode)}")
         elif guarded.stopped_processes:
-            raise CommandFailed(
+            error = CommandFailed(
                 "the command left background processes, which were stopped: "
                 f'{guarded.stopped_processes}; end the script with "wait"'
             )
+            if (interruption := hold_of(held).interruption) and interruption.reason != "limit":
+                # The processes have not had all their time.
+                raise error
+            # They may have been a part of the work, or only a tunnel. A retry would end in the same way.
+            await give_up(error=error)
+            logging.getLogger("coterie").error("%s was given up: %s", held, error)
 
 
 def _input_of(data: object) -> bytes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -102,7 +103,7 @@ def command(
             }
             if task.slot_ms is not None:
                 environ["COTERIE_SLOT_MS"] = str(task.slot_ms)
-            await commands.run(task, environ, task.data)
+            await commands.run(task, environ, task.data, partial(task.release, final=True))
 
         name = process_name(f"coterie tasks work {pool}")
         limits |= {"retry": retry_ms / 1_000, "max_failures": max_failures or None}

@@ -7,12 +7,15 @@ import logging
 import os
 import pkgutil
 import sys
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import click
 
 from coterie.cli.support import exits
 from coterie.cli.support.options import Duration, child_environ, cluster_options, setting
+from coterie.errors import ClientClosed
 
 EPILOG = """
 \b
@@ -22,7 +25,8 @@ Examples:
 
 The module is imported from the current folder or the Python path, so coterie must be installed in the
 environment of your program. On SIGTERM or Ctrl-C, no new work is started, and running handlers can
-continue for --grace.
+continue for --grace. Then they are interrupted. If a thread does not end, the process exits, and other
+workers get its work 10 s later.
 
 Exit codes: see coterie --help
 """
@@ -50,15 +54,15 @@ def command(
     grace_ms: int,
     endpoints: tuple[str, ...],
 ) -> None:
-    """Run a worker, runner or election of the Python SDK until SIGTERM or Ctrl-C.
+    """Run a worker or runner of the Python SDK until SIGTERM or Ctrl-C.
 
-    ATTRIBUTE is the result of client.worker(…), client.runner(…) or client.election(…), of the sync or the
+    ATTRIBUTE is the result of client.worker(…) or client.runner(…), of the sync or the
     asyncio client. With --tube, it is a function that handles a job.
     """
-    import asyncio
-
     from coterie.client.aio import AsyncClient
-    from coterie.client.sync.client import Client
+    from coterie.client.sync.client import Client, Runner, Worker
+    from coterie.client.workers.runner import AsyncRunner
+    from coterie.client.workers.worker import AsyncWorker
 
     if concurrency is not None and not tubes:
         raise click.UsageError("--concurrency needs --tube")
@@ -69,14 +73,43 @@ def command(
     if tubes and callable(found):
         client = AsyncClient() if inspect.iscoroutinefunction(found) else Client()
         found = client.worker(*tubes, handle=found, concurrency=concurrency or 1)
-    elif tubes or not type(found).__module__.startswith("coterie.") or not hasattr(found, "run"):
+    elif tubes or not isinstance(found, Worker | Runner | AsyncWorker | AsyncRunner):
         raise click.UsageError(
-            f"{target} is a {type(found).__name__}; expected a worker, a runner or an election, or "
+            f"{target} is a {type(found).__name__}; expected a worker, a runner, or "
             "a function together with --tube"
         )
     with exits.on_error("coterie worker"):
-        if inspect.iscoroutine(running := found.run(signals=True, grace=grace_ms / 1_000)):
-            asyncio.run(running)
+        _run(found, grace_ms)
+
+
+def _run(service: Any, grace_ms: int) -> None:
+    """Run a service of either client, and make sure that none of its functions continues afterwards."""
+    import asyncio
+
+    from coterie.client.sync.mixins import run_with
+    from coterie.client.workers.exiting import exit_soon
+    from coterie.client.workers.service import close_if_functions_run
+
+    run = partial(service.run, signals=True, grace=grace_ms / 1_000)
+    is_async = inspect.iscoroutinefunction(run)
+    # The exit code of Python after an exception.
+    code = 1
+    with asyncio.Runner() as loop:
+        try:
+            if is_async:
+                loop.run(run())
+            else:
+                run()
+            code = exits.DONE
+        finally:
+            # The module may have closed its client.
+            with suppress(ClientClosed):
+                if is_async:
+                    has_functions = loop.run(close_if_functions_run(service))
+                else:
+                    has_functions = run_with(service, close_if_functions_run)
+                if has_functions:
+                    exit_soon(code)
 
 
 def _imported(target: str) -> Any:

@@ -7,7 +7,7 @@ however it ends: a release also cancels a wait, and an acquire that is still on 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from functools import partial
 from http import HTTPStatus
 from typing import Any, TypeVar, cast
@@ -79,6 +79,16 @@ class NumberedHold(Hold):
             raise lock_lost(self.kind, self.name, token, outcome.detail)
         if self.why_lost is not None or (outcome is not None and outcome.body.get("revoked")):
             raise lock_lost(self.kind, self.name, token, self.why_lost or "it was revoked")
+
+    async def hand_over(self, release_later: Callable[[], Awaitable[object]]) -> None:
+        """Release it with a delay, because its user continues. If that fails, its session is left to expire."""
+        self.session.unfinished.add(self)
+        # The release of a lost hold would have no delay.
+        if self.state in {"held", "grace"}:
+            await release_later()
+            # The close of the session ends the wait without a response.
+            if not self.renewer.is_stopped:
+                self.session.unfinished.discard(self)
 
     async def release_number(self, after_ms: int = 0) -> Response | Refused | None:
         """End the hold in any state; return the outcome if it arrives soon.

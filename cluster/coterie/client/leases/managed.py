@@ -50,7 +50,7 @@ class ManagedSession:
             if state == "lost" and (lost := reference()) is not None:
                 lost.connection.until_closed(lost.close_when_unused())
 
-        lease = self._new_lease(owner="process", on_state=on_state)
+        lease = self._new_lease(on_state=on_state)
         # The session must end if the client is garbage-collected.
         reference = weakref.ref(lease)
         await lease.open(None)

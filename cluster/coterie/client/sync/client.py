@@ -74,10 +74,11 @@ from coterie.client.sync.mixins import (
 from coterie.client.tasks import AsyncPool
 from coterie.client.tickets import AsyncClaim, AsyncOffer, AsyncResource, Ticket
 from coterie.client.workers.attempts import AttemptService
+from coterie.client.workers.calls import Handler
 from coterie.client.workers.elections import AsyncElection, Leader
 from coterie.client.workers.retries import MAX_FAILURES
 from coterie.client.workers.runner import AsyncRunner, AsyncTask
-from coterie.client.workers.service import GRACE, Handler, Service
+from coterie.client.workers.service import GRACE, Service
 from coterie.client.workers.worker import AsyncWorker, OnError
 
 
@@ -190,11 +191,6 @@ class Task(SyncAttempt):
     def slot_ms(self) -> int | None:
         """Scheduled time in ms since 1970, or None if the task has no schedule."""
         return self._inner.slot_ms
-
-    @property
-    def state(self) -> State:
-        """`held`, `grace`, `lost` or `free`, by the local clock."""
-        return self._inner.state
 
     def done(self) -> None:
         """Finish the task.
@@ -953,8 +949,8 @@ class Client(ClientMixin):
             ttl: the cluster ends the session this long after its last renewal.
             name: name of the session, which other clients see; by default `program@host:pid`.
             meta: further data about the session; other clients see it.
-            owner: the session is renewed until its owner ends: by default the task or thread that opens
-                it. With "process", it is renewed as long as the process refers to it.
+            owner: a task or thread with whose end the session is lost. By default, or with "process", the
+                session is renewed as long as the process refers to it.
             on_state: called with "grace", "held" or "lost" when the state changes.
 
         Examples:
@@ -1026,7 +1022,8 @@ class Client(ClientMixin):
                 holds at most as many finished jobs until they are deleted.
             on_error: "release" (retry as the tube is configured) or "fail" (give the job up), or a
                 function that returns one of them.
-            max_run_time: time limit of one attempt. An attempt that takes longer has failed.
+            max_run_time: time limit of one attempt. The function is then interrupted, and an exception
+                counts as a failure. If it still runs a minute later, `run` raises an error.
             on_lost: called with a job whose reservation was lost while it was handled.
 
         Examples:
@@ -1083,7 +1080,8 @@ class Client(ClientMixin):
             tick: how often the runner asks for more tasks while it is working.
             max_failures: give a task up after this many failures, or at its own limit if that is lower;
                 None: only at its own limit.
-            max_run_time: time limit of one attempt. An attempt that takes longer has failed.
+            max_run_time: time limit of one attempt. The function is then interrupted, and an exception
+                counts as a failure. If it still runs a minute later, `run` raises an error.
             on_error: called with a task and the exception it raised, or with None and an error of the
                 cluster.
 
@@ -2394,15 +2392,15 @@ class Worker(SyncAttemptService):
         """Process jobs until `stop`, SIGTERM or SIGINT, then finish the jobs in progress.
 
         Args:
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
-                if this is the main program, not a background task. A second signal ends the grace time.
-            grace: time that handlers have after a signal or `client.close()`, before their jobs are
-                released.
+            signals: whether SIGTERM and SIGINT stop it, unless the program handles them itself. With True,
+                this method then returns. The default is the same for `Client`; with asyncio, the signal
+                ends the program afterwards. A second signal ends the grace time.
+            grace: time that functions have after a signal or `client.close()`, before they are interrupted.
 
         Raises:
             Refused: the cluster has refused a request for good.
-            RuntimeError: all threads are blocked although `max_run_time` has passed, or an earlier `run`
-                was stopped.
+            RuntimeError: a function still runs a minute after `max_run_time`, or an earlier `run` was
+                stopped or has not ended.
 
         Examples:
             >>> def send(job):
@@ -2571,15 +2569,15 @@ class Runner(RunnerMixin, SyncAttemptService):
         """Process tasks until `stop`, SIGTERM or SIGINT, then finish those in progress.
 
         Args:
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
-                if this is the main program, not a background task. A second signal ends the grace time.
-            grace: time that functions have after a signal or `client.close()`, before their tasks are
-                released.
+            signals: whether SIGTERM and SIGINT stop it, unless the program handles them itself. With True,
+                this method then returns. The default is the same for `Client`; with asyncio, the signal
+                ends the program afterwards. A second signal ends the grace time.
+            grace: time that functions have after a signal or `client.close()`, before they are interrupted.
 
         Raises:
             Refused: the cluster has refused a request for good.
-            RuntimeError: all threads are blocked although `max_run_time` has passed, or an earlier `run`
-                was stopped.
+            RuntimeError: a function still runs a minute after `max_run_time`, or an earlier `run` was
+                stopped or has not ended.
 
         Examples:
             >>> counts = client.pool("imports").put(["orders"])
@@ -2644,16 +2642,16 @@ class Election(SyncService):
         raised here. When the leader is deposed, this method waits for the next election.
 
         Args:
-            lead: a function that is called with the leadership. When the leader is deposed or should
-                stop, `ensure_held()` and `token` of the leadership raise `LockLost`, and a coroutine function
-                is cancelled.
-            signals: stop on SIGTERM and SIGINT, unless the program handles them itself; by default, only
-                if this is the main program, not a background task.
-            grace: time that a function in a thread has after a signal or `client.close()`.
+            lead: a function that is called with the leadership. It is interrupted when the leader is deposed
+                or should stop. After a stop, it stays the leader until it has ended.
+            signals: whether SIGTERM and SIGINT stop it, unless the program handles them itself. With True,
+                this method then returns. The default is the same for `Client`; with asyncio, the signal
+                ends the program afterwards. A second signal ends the grace time.
+            grace: time for which this method waits for `lead` after a signal or `client.close()`.
 
         Raises:
             Refused: the cluster has refused a request for good.
-            RuntimeError: an earlier `run` was stopped.
+            RuntimeError: an earlier `run` was stopped, or has not ended.
 
         Examples:
             >>> def lead(leadership):

@@ -248,7 +248,7 @@ class _Background:
                         "event loop; use threads, processes or gevent"
                     )
                 loop = asyncio.new_event_loop()
-                if not _is_gevent():
+                if not is_gevent():
                     # A Thread of gevent would not be a real thread, so the current one runs the loop.
                     self._thread = threading.Thread(
                         target=self._serve, args=(loop,), name="coterie client", daemon=True
@@ -346,21 +346,21 @@ def _start_thread(function: Callable[[], object]) -> None:
     locked. This function is a single step.
     """
     start = _thread.start_new_thread
-    if _is_gevent():
+    if is_gevent():
         start = sys.modules["gevent.monkey"].get_original("_thread", "start_new_thread")
         # If the first two hubs of a process are created at the same time, they deadlock.
         sys.modules["gevent"].get_hub()
     start(function, ())
 
 
-def _is_gevent() -> bool:
+def is_gevent() -> bool:
     """Return whether gevent has replaced `threading`."""
     gevent = sys.modules.get("gevent.monkey")
     return gevent is not None and gevent.is_module_patched("threading")
 
 
 def _greenlet() -> object:
-    return sys.modules["gevent"].getcurrent() if _is_gevent() else None
+    return sys.modules["gevent"].getcurrent() if is_gevent() else None
 
 
 class Closing:

@@ -14,6 +14,7 @@ from typing import Any
 from coterie.api.schema.durations import Length, ms_of
 from coterie.client.leases.held import Attempt
 from coterie.client.rpc.connection import LOG
+from coterie.client.workers.supervisor import first_of
 from coterie.errors import CoterieError
 
 MAX_FAILURES = 25
@@ -52,14 +53,14 @@ class Suspects:
     """Lets one suspect at a time run alone.
 
     Args:
-        calls: the attempts in progress.
+        attempts: the attempts in progress.
 
     Attributes:
         suspicions: one for each attempt that may be a suspect. No new task is requested until they are done.
     """
 
-    def __init__(self, calls: set[asyncio.Task[Any]]):
-        self._calls = calls
+    def __init__(self, attempts: set[asyncio.Task[Any]]):
+        self._attempts = attempts
         self.suspicions: set[asyncio.Future[None]] = set()
         # That of the last suspect that was to run alone.
         self._alone: asyncio.Future[None] | None = None
@@ -71,10 +72,15 @@ class Suspects:
         suspicion.add_done_callback(self.suspicions.discard)
         return suspicion
 
+    def dismiss(self) -> None:
+        """End all suspicions, because the runner takes no more tasks with this session."""
+        for suspicion in self.suspicions:
+            suspicion.cancel()
+
     async def may_start(
         self, held: Attempt, suspicion: asyncio.Future[None], check: Callable[[], Awaitable[bool]]
     ) -> bool:
-        """Let a suspect wait until it is alone; return False if another one is to run alone first.
+        """Let a suspect wait until it is alone; return False if another one is to run alone first, or after `dismiss`.
 
         Args:
             check: asks the cluster whether it is a suspect.
@@ -92,9 +98,12 @@ class Suspects:
         self._alone = suspicion
         LOG.warning("%s runs alone, because the worker of its last attempt has disappeared", held)
         asyncio.get_running_loop().call_later(SUSPECT_ALONE_S, suspicion.cancel)
-        if others := self._calls - {asyncio.current_task()}:
-            _, running = await asyncio.wait(others, timeout=SUSPECT_WAIT_S)
-            if running:
+        if others := self._attempts - {asyncio.current_task()}:
+            alone = asyncio.gather(*others, return_exceptions=True)
+            await first_of({alone, suspicion}, SUSPECT_WAIT_S)
+            if suspicion.done():
+                return False
+            if not alone.done():
                 # It cannot be alone.
                 suspicion.cancel()
         return True

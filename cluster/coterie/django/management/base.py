@@ -30,7 +30,7 @@ class BackendCommand(BaseCommand):
             )
         try:
             self.handle_backend(backend, options)
-        except (CoterieError, TimeoutError, ValueError) as error:
+        except (CoterieError, ValueError) as error:
             raise CommandError(str(error)) from error
 
     def handle_backend(self, backend: CoterieBackend, options: dict[str, Any]) -> None:

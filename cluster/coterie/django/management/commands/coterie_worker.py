@@ -2,26 +2,16 @@
 
 from __future__ import annotations
 
-import multiprocessing
-import os
-import threading
 from argparse import ArgumentParser
 from typing import Any
 
+from django.core.management.base import CommandError
+
+from coterie.client.workers.exiting import exit_soon
 from coterie.client.workers.service import GRACE
 from coterie.django.backend import CoterieBackend
 from coterie.django.declarations import Declarations
 from coterie.django.management.base import BackendCommand
-
-# How long the process may take to exit while tasks are still running.
-EXIT_S = 0.5
-
-
-def _exit_now(code: int) -> None:
-    """End this process, and the process pools of its tasks."""
-    for child in multiprocessing.active_children():
-        child.kill()
-    os._exit(code)
 
 
 class Command(BackendCommand):
@@ -52,9 +42,9 @@ class Command(BackendCommand):
         try:
             worker.run(signals=True, grace=options["grace"])
             code = 0
+        except RuntimeError as error:
+            raise CommandError(str(error)) from error
         finally:
-            # At its exit, Python would wait for the threads of async tasks and of executors.
             if worker.has_running_tasks and self._called_from_command_line:
-                deadline = threading.Timer(EXIT_S, _exit_now, [code])
-                deadline.daemon = True
-                deadline.start()
+                backend.client.close()
+                exit_soon(code)

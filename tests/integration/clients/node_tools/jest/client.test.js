@@ -5,8 +5,9 @@ beforeEach(() => (client = new Client()));
 afterEach(() => client.close());
 
 test("a lock is exclusive", async () => {
-  await client.lock("jest");
+  const lock = await client.lock("jest");
   const error = await client.lock("jest", { waitMs: 0 }).catch((error) => error);
+  await lock.release();
   expect(isProblem(error, "lock_held")).toBe(true);
 });
 

@@ -1,0 +1,196 @@
+"""One call of a function of the program, in a task or thread of its own.
+
+An interruption of its hold cancels a coroutine function. A thread cannot be cancelled. Instead,
+`ensure_held()` and `token` of the function's argument raise `LockLost`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable
+from contextvars import copy_context
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
+
+from coterie.client.leases.held import Held, hold_of
+from coterie.client.leases.holds import Reason
+from coterie.client.leases.renewer import CALLER
+from coterie.client.rpc.running_attempt import wake
+from coterie.client.workers.threads import Threads
+from coterie.errors import LockLost
+
+W = TypeVar("W")
+Handler: TypeAlias = Callable[[W], object]
+"""A function of the program that is called with a job, a task or a leadership."""
+
+
+def checked(handler: Handler[W]) -> Handler[W]:
+    """Return a handler.
+
+    Raises:
+        TypeError: it is a generator function, so a call would not run its code.
+    """
+    if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
+        raise TypeError(f"{handler!r} is a generator function, which would never run; remove yield")
+    return handler
+
+
+def check_result(handler: Handler[Any], result: object) -> None:
+    """Raise `TypeError` if a handler has returned code that nothing will run."""
+    if inspect.iscoroutine(result):
+        result.close()
+    elif not (inspect.isgenerator(result) or inspect.isasyncgen(result)):
+        return
+    raise TypeError(f"{handler!r} returned {result!r}, which has not run; run it in the function")
+
+
+class FunctionCall:
+    """A call of a handler, and the facts that decide its outcome.
+
+    Attributes:
+        held: the argument of the handler.
+        hold: the hold of that argument.
+        is_running: the handler has not ended.
+        result: the value that it has returned.
+    """
+
+    is_running = True
+    result: Any = None
+    _error: BaseException | None = None
+
+    def __init__(self, handler: Handler[Any], held: Held):
+        self._handler, self.held, self.hold = handler, held, hold_of(held)
+        self._context = copy_context()
+        self._woken: asyncio.Future[None] = self.hold.renewer.loop.create_future()
+
+    @property
+    def reason(self) -> Reason | None:
+        """The reason for its interruption."""
+        return None if self.hold.interruption is None else self.hold.interruption.reason
+
+    @property
+    def has_completed(self) -> bool:
+        """Whether the handler has returned, without a warning from `state` or `token` that its work may be incomplete."""
+        return not self.is_running and self._error is None and not self.hold.has_warned
+
+    @property
+    def failure(self) -> Exception | None:
+        """The error of the attempt. The exception that has interrupted the handler is not one."""
+        error = None if self.is_running else self._error
+        if self.reason == "limit":
+            assert self.hold.interruption is not None
+            late = TimeoutError(self.hold.interruption.why)
+            late.__cause__ = error
+            return late
+        if error is None or (self.reason and isinstance(error, asyncio.CancelledError | LockLost)):
+            return None
+        # A StopIteration cannot be raised in a task.
+        if isinstance(error, Exception) and not isinstance(error, StopIteration):
+            return error
+        event = f"raised {type(error).__name__}: {error}"
+        if isinstance(error, asyncio.CancelledError):
+            event = "awaited something that was cancelled"
+        wrapped = RuntimeError(f"{self._handler!r} {event}")
+        wrapped.__cause__ = error
+        return wrapped
+
+    def start(self, threads: Threads) -> None:
+        """Start the handler with a copy of the current context variables, unless it is interrupted already."""
+        self.hold.on_interrupt.append(self._on_interrupt)
+        self.hold.renewer.listen(self, self.check_loss)
+        try:
+            self.held.ensure_held()
+            if inspect.iscoroutinefunction(self._handler):
+                self._start_task(self._handler(self.held))
+            else:
+                threads.start(partial(self._context.run, self._run_in_thread), self._on_thread_end)
+        except Exception as error:  # noqa: BLE001 - such as a wrong signature; it is the outcome
+            self._error = error
+            self._end()
+
+    async def wait(self) -> None:
+        """Return when the handler has ended, or `stop_waiting` was called."""
+        if self._woken.cancelled():
+            self._woken = self._woken.get_loop().create_future()
+        if self.is_running:
+            await self._woken
+
+    def stop_waiting(self) -> None:
+        """End `wait`, although the handler may continue."""
+        wake(self._woken)
+
+    def interrupt(self, reason: Reason, why: str) -> None:
+        """Interrupt the handler, unless it has ended."""
+        has_ended = not self.is_running or (self.hold.task is not None and self.hold.task.done())
+        # The cancellation of all tasks may have reached the handler first, unless that has caused it.
+        if not has_ended or (self._is_loop_ending and not isinstance(self._error, SystemExit)):
+            self.hold.interrupt(reason, why)
+
+    def check_loss(self, _: object = None) -> None:
+        """Interrupt the handler if its grant is lost."""
+        if self.hold.state == "lost":
+            self.hold.interrupt("loss", str(self.hold.loss()))
+
+    @property
+    def _is_loop_ending(self) -> bool:
+        """Whether the program has just cancelled all tasks. Nothing else cancels the task in `wait`."""
+        return self._woken.cancelled()
+
+    def _on_interrupt(self) -> None:
+        task, interruption = self.hold.task, self.hold.interruption
+        assert interruption is not None
+        if task is None or self._is_loop_ending:
+            return
+        if task is not asyncio.current_task():
+            task.cancel(interruption.why)
+        elif self.reason != "loss":
+            # It may return before its next `await`. A loss that it has found itself raises `LockLost`.
+            task.get_loop().call_soon(task.cancel, interruption.why)
+
+    def _run_in_thread(self) -> None:
+        # Tasks that the handler starts do not work for the thread that has called `run`.
+        CALLER.set(None)
+        try:
+            self.result = self._handler(self.held)
+        except BaseException as error:  # noqa: BLE001 - it is the outcome
+            self._error = error
+
+    def _on_thread_end(self) -> None:
+        if inspect.isawaitable(self.result):
+            # Such as the result of a lambda that calls a coroutine function.
+            task, self.result = self._start_task(self.result), None
+            if self.reason is not None:
+                task.cancel()
+        else:
+            self._end()
+
+    def _start_task(self, awaitable: Awaitable[Any]) -> asyncio.Task[Any]:
+        coroutine = awaitable if inspect.iscoroutine(awaitable) else _awaited(awaitable)
+        # Not with the loop's task factory: an eager task would run before it can be interrupted.
+        task = self.hold.task = asyncio.Task(coroutine, context=self._context)
+        task.add_done_callback(self._on_task_end)
+        return task
+
+    def _on_task_end(self, task: asyncio.Task[Any]) -> None:
+        try:
+            self.result = task.result()
+        except BaseException as error:  # noqa: BLE001 - it is the outcome
+            self._error = error
+        self._end()
+
+    def _end(self) -> None:
+        try:
+            check_result(self._handler, self.result)
+        except TypeError as error:
+            self._error = error
+        # The handler reads the clock, so it may have noticed a loss before the timer.
+        self.check_loss()
+        self.hold.renewer.unlisten(self)
+        self.hold.on_interrupt.clear()
+        self.is_running = False
+        self.stop_waiting()
+
+
+async def _awaited(awaitable: Awaitable[W]) -> W:
+    return await awaitable

@@ -1,0 +1,124 @@
+"""A stop, a time limit and a loss interrupt a running task once, and its job ends after it."""
+
+from __future__ import annotations
+
+import itertools
+import queue
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+from django.core.management import CommandError, call_command
+
+from coterie.client.rpc import operations
+from coterie.client.workers import supervisor
+from coterie.django.backend import _shared_client
+from coterie.django.compat import signals
+from coterie.testing.virtual import VirtualCluster
+from tests.django.working import finished, until, working
+from tests.polling import DEADLINE_S
+
+REASONS = ("stop", "limit", "loss")
+
+
+@pytest.fixture(params=["spin", "hang"])
+def task(request: pytest.FixtureRequest, shop: Any) -> Any:
+    """Return a task that runs until it is interrupted, and then waits for `may_end`."""
+    shop.may_end.clear()
+    while not shop.steps.empty():
+        shop.steps.get()
+    return getattr(shop, request.param)
+
+
+@pytest.fixture
+def reported() -> Iterator[list[str]]:
+    """Collect the statuses of the signal `task_finished`."""
+    statuses = []
+
+    def receive(task_result: Any, **_: object) -> None:
+        statuses.append(task_result.status)
+
+    signals.task_finished.connect(receive)
+    yield statuses
+    signals.task_finished.disconnect(receive)
+
+
+@pytest.mark.parametrize("ending", ["raises", "returns"])
+@pytest.mark.parametrize(
+    "reasons", [*zip(REASONS), *itertools.permutations(REASONS, 2)], ids=" ".join
+)
+def test_the_first_interruption_decides(
+    shop: Any,
+    make: Any,
+    coterie: VirtualCluster,
+    task: Any,
+    reported: list[str],
+    reasons: tuple[str, ...],
+    ending: str,
+) -> None:
+    limit = "2s" if "limit" in reasons else "1h"
+    backend, client = make(TIME_LIMIT=limit, TTR="2s"), coterie.client()
+    tube = client.tube("shop/default")
+    task.enqueue(ending == "returns")
+    with working(backend) as worker:
+        try:
+            assert shop.steps.get(timeout=DEADLINE_S) == "started"
+            for reason in reasons:
+                if reason == "stop":
+                    worker.stop(grace=0)
+                elif reason == "loss":
+                    client.call(operations.fail_job(1, force=True))
+                if reason == reasons[0]:
+                    assert shop.steps.get(timeout=DEADLINE_S) == "interrupted"
+            # This wait includes the next renewal, and the time limit.
+            with pytest.raises(queue.Empty):
+                shop.steps.get(timeout=2.2 if "limit" in reasons[1:] else 1)
+            assert tube.job(1).state == ("failed" if "loss" in reasons else "reserved")
+        finally:
+            shop.may_end.set()
+        assert shop.steps.get(timeout=DEADLINE_S) == "cleaned up"
+    until(lambda: tube.job(1).state != "reserved" and not worker.has_running_tasks)
+    job = tube.job(1)
+    if "loss" in reasons:
+        assert job.state == "failed"
+        assert "FAILED" not in reported or reasons[0] == "limit"
+    elif ending == "returns":
+        assert (job.state, reported) == ("done", ["SUCCESSFUL"])
+    elif reasons[0] == "stop":
+        assert (job.state, job.failures, reported) == ("ready", 0, [])
+    else:
+        assert (job.state, job.failures, reported) == ("failed", 1, ["FAILED"])
+
+
+def test_a_time_limit_uses_retries_and_spares_the_next_task(
+    shop: Any, make: Any, coterie: VirtualCluster, task: Any
+) -> None:
+    options = {"TIME_LIMIT": "200ms", "RETRIES": 1, "RETRY_DELAY": "1ms"}
+    backend = make(TIME_LIMIT="1m", PER_TASK={task.module_path: options})
+    shop.may_end.set()
+    with working(backend):
+        result = task.enqueue()
+        until(lambda: backend.get_result(result.id).errors)
+        assert backend.get_result(shop.double.enqueue(1).id, wait="1m").return_value == 2
+        coterie.advance("1s")
+    assert (finished(backend, result).status, result.attempts) == ("FAILED", 2)
+    assert result.errors[0].exception_class is TimeoutError
+    assert finished(backend, shop.fail.enqueue()).errors[0].exception_class is shop.OutOfStock
+
+
+def test_a_task_that_hangs_after_its_time_limit_ends_the_worker(
+    shop: Any, make: Any, coterie: VirtualCluster, task: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(supervisor, "BLOCKED_S", 0.1)
+    backend, result = make(TIME_LIMIT="1s"), task.enqueue()
+    try:
+        with pytest.raises(CommandError, match="restart the process"):
+            call_command("coterie_worker", grace="0s")
+        assert backend.get_result(result.id).status == "RUNNING"
+        backend.client.close()
+    finally:
+        shop.may_end.set()
+    # It has no retry, so the next worker does not start it again.
+    _shared_client.cache_clear()
+    coterie.advance("10s")
+    assert finished(make(), result).errors[0].exception_class is TimeoutError

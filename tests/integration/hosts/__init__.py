@@ -1,0 +1,1 @@
+"""The SDK inside of programs that own the process, its signals and its threads."""
