@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import multiprocessing
 import os
+import sys
 import threading
 
 # How long the process may take to exit by itself.
@@ -18,8 +18,10 @@ def exit_soon(code: int) -> None:
     """
 
     def exit_now() -> None:
-        for child in multiprocessing.active_children():
-            child.kill()
+        # A program that has process pools has imported this module.
+        if multiprocessing := sys.modules.get("multiprocessing"):
+            for child in multiprocessing.active_children():
+                child.kill()
         os._exit(code)
 
     deadline = threading.Timer(EXIT_S, exit_now)
