@@ -19,7 +19,7 @@ from coterie.client.rpc.process_name import process_name
 from coterie.client.sync.client import Client, Job
 from coterie.client.sync.mixins import inner_of
 from coterie.client.workers.attempts import use_time_limits
-from coterie.client.workers.service import GRACE
+from coterie.client.workers.service import GRACE, has_functions
 from coterie.django import results
 from coterie.django.calls import bind, call_in
 from coterie.django.compat import Status, base, normalize_json, signals, tasks
@@ -50,7 +50,6 @@ class TaskWorker:
         # Import the tasks now, so that a broken module stops the worker before it takes a job.
         LOG.info("found %d tasks", len(config.tasks))
         self._config, self._client, self._sender = config, client, sender
-        self._running: set[Job] = set()
         self._worker = client.worker(
             *map(config.tube, queues), handle=self._handle, concurrency=concurrency
         )
@@ -67,7 +66,7 @@ class TaskWorker:
     @property
     def has_running_tasks(self) -> bool:
         """Whether a task is in progress, which is possible after `run`."""
-        return bool(self._running)
+        return has_functions(inner_of(self._worker))
 
     def stop(self, *, grace: Length | None = None) -> None:
         """Start no further task, and interrupt the running ones after `grace`, as `Worker.stop`."""
@@ -107,11 +106,9 @@ class TaskWorker:
             worker_ids=results.worker_ids(self._earlier_attempts(job) + 1, process_name()),
         )
         close_old_connections()
-        self._running.add(job)
         try:
             return self._attempt(job, result)
         finally:
-            self._running.discard(job)
             close_old_connections()
 
     def _earlier_attempts(self, job: Job) -> int:

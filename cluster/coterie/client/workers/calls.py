@@ -123,7 +123,7 @@ class FunctionCall:
     def interrupt(self, reason: Reason, why: str) -> None:
         """Interrupt the handler, unless it has ended."""
         has_ended = not self.is_running or (self.hold.task is not None and self.hold.task.done())
-        # The cancellation of all tasks may have reached the handler first, unless that has caused it.
+        # The cancellation of all tasks may have reached the handler first. Its own `sys.exit` is a failure.
         if not has_ended or (self._is_loop_ending and not isinstance(self._error, SystemExit)):
             self.hold.interrupt(reason, why)
 
