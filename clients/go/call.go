@@ -35,10 +35,6 @@ type Response struct {
 func Call[R any](ctx context.Context, c *Client, op api.Operation[R]) (*R, error) {
 	request, result := op.Request()
 	response, err := c.Do(ctx, request)
-	// The hold of an acquire still waits, which must not look like a grant.
-	for err == nil && response.Status == http.StatusAccepted {
-		response, err = c.Do(ctx, request)
-	}
 	return decode(response, err, result)
 }
 

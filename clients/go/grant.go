@@ -181,9 +181,9 @@ func (s *Session) poll(ctx context.Context, w want, grant *Grant) (result *grant
 		case hasCode(err, api.ErrWithdrawn):
 		case hasCode(err, api.ErrHoldEnded), isOccupied && isCapped:
 			return nil, false, errHoldOver
-		case err != nil:
+		case err != nil && !hasCode(err, api.ErrStillWaiting):
 			return nil, !isOccupied && (mayExist || !isDefinite(err) || hasCode(err, api.ErrRevoked)), err
-		case response.Status != http.StatusAccepted:
+		case err == nil && response.Status == http.StatusOK:
 			result, err = decode(response, nil, new(granted))
 			return result, true, err
 		case w.left() == 0:

@@ -124,7 +124,7 @@ func TestABurstOfAcquiresIsLimitedButAllCanWait(t *testing.T) {
 					queued.Done()
 				}
 				if body, _ := io.ReadAll(request.Body); strings.Contains(string(body), `"poll":"0ms"`) {
-					return http.StatusAccepted, "{}"
+					return http.StatusConflict, `{"status": 409, "code": "still_waiting", "definite": false, "retryable": true}`
 				}
 				queued.Wait()
 			}

@@ -6,6 +6,8 @@ import (
 	"errors"
 	"sync"
 	"time"
+
+	"coterie/api"
 )
 
 const (
@@ -84,7 +86,7 @@ func (w *window) wait(ctx context.Context, p *place, timeout time.Duration) (tim
 
 func wasServed(err error) bool {
 	problem, ok := asError(err)
-	return !ok || problem.isFinal()
+	return !ok || problem.isFinal() || problem.Code == api.ErrStillWaiting
 }
 
 func (w *window) leave(p *place, wasServed bool) {

@@ -80,13 +80,10 @@ def _wait(hold: int | None, wait_ms: int, fault: Any, fault_ms: int) -> tuple[Ex
                 step = call.failed(step, "late", "", now_ms)
             elif asked_ms < whole_ms:
                 now_ms += asked_ms
-                step = call.answered(step, 202, {}, b"{}", now_ms)
+                step = call.answered(step, 409, {}, problem("still_waiting"), now_ms)
             else:
                 now_ms += asked_ms
                 step = call.answered(step, 409, {}, problem("lock_held"), now_ms)
-        if isinstance(step, Done):
-            poll = steps.send(step.response)
-            continue
         assert isinstance(step, Failed)
         try:
             poll = steps.throw(step.error)

@@ -65,11 +65,28 @@ async def test_further_polls_write_nothing_and_get_the_grant(case: Case) -> None
         await case.acquire(hold, wait="30d", poll=0)
     index = case.api.node.machine.index
     waiting = await case.acquire(2, wait="30d", poll="1ms")
-    assert (waiting.status, waiting.body["position"]) == (202, 1)
+    assert (waiting.status, waiting.body["position"]) == (409, 1)
     polling = await case.poll(2)
     assert case.api.node.machine.index == index
     await case.release(1)
     assert ((await polling).status, case.polls()) == (200, 0)
+
+
+async def test_a_hold_that_waits_is_neither_a_success_nor_a_refusal(case: Case) -> None:
+    for more in {"wait": "1h", "poll": 0}, {"wait": "1h", "poll": "1ms"}, {}:
+        waiting = await case.acquire(2, **more)
+        assert (waiting.status, waiting.code) == (409, "still_waiting")
+        assert (waiting.body["definite"], waiting.body["retryable"]) == (False, True)
+    counted = case.api.gateway._context.route_metrics.values()
+    assert [sum(one._statuses.get(status, 0) for one in counted) for status in (202, 409)] == [3, 0]
+
+
+async def test_a_batch_does_not_continue_without_the_grant(api: Api) -> None:
+    case = await prepare(api, "lock")
+    await case.acquire(2, wait="1h", poll=0)
+    acquire = {"call": "POST /v1/locks/x/acquire", "session": case.session, "hold": 2}
+    commands = [acquire, {"call": "POST /v1/tubes/mail/jobs", "body": "x"}]
+    assert (await api.post("/v1/batch", {"commands": commands, "atomic": True})).status >= 400
 
 
 async def test_a_closed_connection_ends_only_the_poll(case: Case) -> None:

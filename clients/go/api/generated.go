@@ -200,7 +200,8 @@ type AcquireLocks struct {
 	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
 	// a number can be repeated at any time
 	Hold *int64 `json:"hold,omitzero"`
-	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
+	// with hold: respond with 409 still_waiting after this time, while the hold keeps its position;
+	// default: 1h
 	Poll *time.Duration `json:"poll,omitzero"`
 }
 
@@ -257,7 +258,8 @@ type AcquireLock struct {
 	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
 	// a number can be repeated at any time
 	Hold *int64 `json:"hold,omitzero"`
-	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
+	// with hold: respond with 409 still_waiting after this time, while the hold keeps its position;
+	// default: 1h
 	Poll *time.Duration `json:"poll,omitzero"`
 }
 
@@ -510,7 +512,8 @@ type AcquireSemaphore struct {
 	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
 	// a number can be repeated at any time
 	Hold *int64 `json:"hold,omitzero"`
-	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
+	// with hold: respond with 409 still_waiting after this time, while the hold keeps its position;
+	// default: 1h
 	Poll *time.Duration `json:"poll,omitzero"`
 }
 
@@ -730,7 +733,8 @@ type ClaimTicket struct {
 	// number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with
 	// a number can be repeated at any time
 	Hold *int64 `json:"hold,omitzero"`
-	// with hold: respond with 202 after this time, while the hold keeps its position; default: 1h
+	// with hold: respond with 409 still_waiting after this time, while the hold keeps its position;
+	// default: 1h
 	Poll *time.Duration `json:"poll,omitzero"`
 }
 
@@ -2993,6 +2997,15 @@ type HoldTimes struct {
 	P90Ms *int64 `json:"p90_ms"`
 }
 
+// HoldWaiting is a schema of the API. The hold waits at this position, from 1, for at most
+// `ends_in_ms`. Repeat the request, or release the hold.
+type HoldWaiting struct {
+	Hold     int64 `json:"hold"`
+	Position int64 `json:"position"`
+	// milliseconds
+	EndsInMs int64 `json:"ends_in_ms"`
+}
+
 // Holder is a schema of the API. A session, and the token of its grant.
 type Holder struct {
 	Session string `json:"session"`
@@ -4982,6 +4995,9 @@ const ErrUpgradeNotFinished Code = "upgrade_not_finished"
 
 // ErrNodesNotUpgraded is the code of a problem document.
 const ErrNodesNotUpgraded Code = "nodes_not_upgraded"
+
+// ErrStillWaiting is the code of a problem document. Its details are a [HoldWaiting].
+const ErrStillWaiting Code = "still_waiting"
 
 // ErrWrongCluster is the code of a problem document.
 const ErrWrongCluster Code = "wrong_cluster"

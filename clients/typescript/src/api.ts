@@ -286,6 +286,13 @@ export type RoleNotFound = {
 export type AccessTokenNotFound = {
   id: string;
 };
+/** The hold waits at this position, from 1, for at most `ends_in_ms`. Repeat the request, or release the hold. */
+export type HoldWaiting = {
+  hold: number;
+  position: number;
+  /** milliseconds */
+  ends_in_ms: number;
+};
 /** `field` is the invalid part of the request. */
 export type BadRequestReason = {
   field: string;
@@ -358,13 +365,6 @@ export type SessionExpiring = {
 /** The node is shutting down. `nodes`: base URLs of other nodes; may be empty. */
 export type NodeDraining = {
   nodes: Array<string>;
-};
-/** The hold waits at this position, from 1, for at most `ends_in_ms`. Repeat the request. */
-export type HoldWaiting = {
-  hold: number;
-  position: number;
-  /** milliseconds */
-  ends_in_ms: number;
 };
 /** Open a session; it expires `ttl` after its last keepalive. `name` and `meta` are shown to people who look for the holder of something. */
 export type OpenSessionBody = {
@@ -510,7 +510,7 @@ export type AcquireLocksBody = {
   priority?: number;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
   hold?: number | null;
-  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  /** with hold: respond with 409 still_waiting after this time, while the hold keeps its position; default: 1h */
   poll?: string | null;
 };
 /** One of several locks to acquire. */
@@ -574,7 +574,7 @@ export type AcquireLockBody = {
   ttl?: string | null;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
   hold?: number | null;
-  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  /** with hold: respond with 409 still_waiting after this time, while the hold keeps its position; default: 1h */
   poll?: string | null;
 };
 /** The session holds the lock under this fencing token. */
@@ -740,7 +740,7 @@ export type AcquireSemaphore = {
   ttl?: string | null;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
   hold?: number | null;
-  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  /** with hold: respond with 409 still_waiting after this time, while the hold keeps its position; default: 1h */
   poll?: string | null;
 };
 /** The session holds these units under a fencing token of their own. */
@@ -878,7 +878,7 @@ export type ClaimBody = {
   note?: string | null;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
   hold?: number | null;
-  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  /** with hold: respond with 409 still_waiting after this time, while the hold keeps its position; default: 1h */
   poll?: string | null;
 };
 /** The session holds the ticket under `token`; `data` and `labels` are from its issuer. `issuer` is empty for a permanent ticket. If the claim has a `count`, `tickets` lists all of them, and the other members are those of the first. */
@@ -2405,7 +2405,7 @@ export type AcquireLocksCommand = {
   priority?: number;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
   hold?: number | null;
-  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  /** with hold: respond with 409 still_waiting after this time, while the hold keeps its position; default: 1h */
   poll?: string | null;
 };
 /** Release several locks: end a `hold` in any state, or all or none of `locks`. */
@@ -2433,7 +2433,7 @@ export type AcquireLockCommand = {
   ttl?: string | null;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
   hold?: number | null;
-  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  /** with hold: respond with 409 still_waiting after this time, while the hold keeps its position; default: 1h */
   poll?: string | null;
 };
 /** Release a lock: end a `hold` in any state, or the grant with `token`. */
@@ -2490,7 +2490,7 @@ export type AcquireSemaphoreCommand = {
   ttl?: string | null;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
   hold?: number | null;
-  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  /** with hold: respond with 409 still_waiting after this time, while the hold keeps its position; default: 1h */
   poll?: string | null;
 };
 /** Release units: end a `hold` in any state, or the grant with `token`. */
@@ -2564,7 +2564,7 @@ export type ClaimTicketCommand = {
   note?: string | null;
   /** number of the hold in its session: 1 for the first acquire, 2 for the next, and so on. Requests with a number can be repeated at any time */
   hold?: number | null;
-  /** with hold: respond with 202 after this time, while the hold keeps its position; default: 1h */
+  /** with hold: respond with 409 still_waiting after this time, while the hold keeps its position; default: 1h */
   poll?: string | null;
 };
 /** Release tickets: end a `hold` in any state, or the claim of `ticket` with `token`. */
@@ -3065,6 +3065,9 @@ export type UpgradeNotFinishedProblem = ProblemDocument & {
 export type NodesNotUpgradedProblem = ProblemDocument & {
   code?: "nodes_not_upgraded";
 };
+export type StillWaitingProblem = ProblemDocument & HoldWaiting & {
+  code?: "still_waiting";
+};
 export type WrongClusterProblem = ProblemDocument & {
   code?: "wrong_cluster";
 };
@@ -3278,6 +3281,7 @@ export interface Problems {
   "not_leader": NotLeaderProblem;
   "upgrade_not_finished": UpgradeNotFinishedProblem;
   "nodes_not_upgraded": NodesNotUpgradedProblem;
+  "still_waiting": StillWaitingProblem;
   "wrong_cluster": WrongClusterProblem;
   "too_large": TooLargeProblem;
   "unsupported_media_type": UnsupportedMediaTypeProblem;
@@ -3427,7 +3431,7 @@ export interface Operations {
   acquireLocks: {
     call: "POST /v1/locks/acquire";
     request: {} & AcquireLocksBody;
-    response: LocksGranted | HoldWaiting;
+    response: LocksGranted;
   };
   /** Release several locks: end a `hold` in any state, or all or none of `locks`. */
   releaseLocks: {
@@ -3442,7 +3446,7 @@ export interface Operations {
       /** 1..200 bytes of UTF-8, percent-encoded */
       name: string;
     } & AcquireLockBody;
-    response: LockGranted | HoldWaiting;
+    response: LockGranted;
   };
   /** Release a lock: end a `hold` in any state, or the grant with `token`. */
   releaseLock: {
@@ -3585,7 +3589,7 @@ export interface Operations {
       /** 1..200 bytes of UTF-8, percent-encoded */
       name: string;
     } & AcquireSemaphore;
-    response: UnitsGranted | HoldWaiting;
+    response: UnitsGranted;
   };
   /** Release units: end a `hold` in any state, or the grant with `token`. */
   releaseSemaphore: {
@@ -3684,7 +3688,7 @@ export interface Operations {
       /** 1..200 bytes of UTF-8, percent-encoded */
       name: string;
     } & ClaimBody;
-    response: TicketClaimed | HoldWaiting;
+    response: TicketClaimed;
   };
   /** Release tickets: end a `hold` in any state, or the claim of `ticket` with `token`. */
   releaseTicket: {

@@ -91,7 +91,7 @@ export function isTemporary(error: unknown): boolean {
 
 /** Return whether the state machine has refused a request. All copies of the request then have this outcome. */
 export function isRefusal(error: unknown): boolean {
-  if (!(error instanceof ProblemError)) return false;
+  if (!(error instanceof ProblemError) || error.code === "still_waiting") return false;
   const byOneNode = isProblem(error, "not_found", "wrong_cluster", "upgrade_not_finished");
   return !byOneNode && [404, 409, 410].includes(error.problem.status);
 }

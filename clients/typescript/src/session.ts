@@ -1,4 +1,4 @@
-import type { ClaimedTicket, HoldWaiting, TicketClaimed } from "./api.js";
+import type { ClaimedTicket, TicketClaimed } from "./api.js";
 import { CoterieError, isProblem, isRefusal, LostError, messageOf, UnavailableError } from "./errors.js";
 import type { Held, Hold } from "./lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "./operations.js";
@@ -100,7 +100,7 @@ type HoldName = { session: string; hold: number };
 /** The requests for one kind of hold. */
 interface Kind<Granted> {
   subject: string;
-  acquire(members: HoldName & { wait?: string; poll?: string }): Operation<Granted | HoldWaiting>;
+  acquire(members: HoldName & { wait?: string; poll?: string }): Operation<Granted>;
   release(members: HoldName & { after?: string }): Operation<object>;
 }
 
@@ -287,8 +287,10 @@ export class Session implements AsyncDisposable {
         const sending = isInBurst
           ? state.connection.call(poll, options, state.connection.acquireWindow)
           : state.connection.send(poll, options);
-        const { body } = await (hasWaited ? sending : state.connection.countAcquire(sending));
-        if ("token" in body) {
+        const body: Granted | undefined = await grantOf(
+          hasWaited ? sending : state.connection.countAcquire(sending),
+        );
+        if (body?.token !== undefined) {
           if (!hold.isHeld() || signal.aborted) break;
           state.use(
             hold,
@@ -367,6 +369,16 @@ function refusePart(parts = 1): (part: unknown) => number {
     if (part === undefined || parts <= 1) return 0;
     throw new TypeError(`release takes no arguments; acquire the ${parts} units or tickets separately`);
   };
+}
+
+/** Return the response to a poll, or nothing if its hold still waits. */
+async function grantOf<Granted>(poll: Promise<{ body: Granted }>): Promise<Granted | undefined> {
+  try {
+    return (await poll).body;
+  } catch (error) {
+    if (isProblem(error, "still_waiting")) return undefined;
+    throw error;
+  }
 }
 
 function isDefinite(error: unknown): boolean {

@@ -28,19 +28,29 @@ WasRevoked = Annotated[
 Poll = Annotated[
     Any,
     length_of(
-        "with hold: respond with 202 after this time, while the hold keeps its position; default: 1h"
+        "with hold: respond with 409 still_waiting after this time, while the hold keeps its position; "
+        "default: 1h"
     ),
 ]
 
 
 class HoldWaiting(Outcome, frozen=True, tag=186):
-    """The hold waits at this position, from 1, for at most `ends_in_ms`. Repeat the request."""
+    """The hold waits at this position, from 1, for at most `ends_in_ms`. Repeat the request, or release the hold."""
 
-    http_statuses: ClassVar[tuple[int, ...]] = (202,)
+    # Not a `Refusal`, because the hold is in the queue. Its response is a problem document all the same: a
+    # client that checks only for 2xx would take it for a grant.
+    code: ClassVar[str] = "still_waiting"
 
     hold: int
     position: int
     ends_in_ms: Ms
+
+    def detail(self) -> str:
+        """Return the message of its problem document."""
+        return (
+            f"hold {self.hold} still waits at position {self.position}; repeat the request to get "
+            "the grant, or release the hold to leave the queue"
+        )
 
 
 class HoldEnded(Refusal, frozen=True, tag=187):

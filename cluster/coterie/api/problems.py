@@ -64,6 +64,7 @@ _GENERAL: Final[Mapping[str, ProblemType]] = {
         409, "The cluster still has the feature level of an earlier version", False, True
     ),
     "nodes_not_upgraded": ProblemType(409, "Not all nodes have the new version", False, True),
+    "still_waiting": ProblemType(409, "The hold still waits", True, False),
     "wrong_cluster": ProblemType(409, "The node belongs to another cluster", False, True),
     "too_large": ProblemType(413, "The body is too large", False, True),
     "unsupported_media_type": ProblemType(415, "Unsupported media type", False, True),

@@ -16,7 +16,7 @@ from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapProp
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.requests import Request, Response
-from coterie.errors import CoterieError, Refused
+from coterie.errors import CoterieError, Refused, StillWaiting
 
 _CALL = Connection.call
 _BUCKETS_S = (0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30)
@@ -71,6 +71,8 @@ def instrument(
         started = time.perf_counter()
         try:
             return await _CALL(connection, request, **options)
+        except StillWaiting:
+            raise
         except BaseException as error:
             labels["error.type"] = (
                 error.code if isinstance(error, CoterieError) else type(error).__name__

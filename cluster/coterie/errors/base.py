@@ -17,6 +17,7 @@ Every error states whether the operation certainly did not happen.
     └── Indefinite              it may have happened; repeat it with the same Idempotency-Key
         ├── Timeout             no response arrived in time
         ├── ConnectionLost      the connection was closed before the response
+        ├── StillWaiting        a hold is still in its queue; only `call` and `send` raise this
         └── LockLost            another client may hold the lock; earlier work may have been done
 
 In case of doubt, an error is indefinite.
@@ -198,6 +199,20 @@ class Internal(Indefinite):
     """An internal error of the node."""
 
     code = "internal"
+
+
+class StillWaiting(Indefinite):
+    """A poll has ended, and its hold can still be granted. Repeat the acquire, or release the hold.
+
+    Attributes:
+        position: its position in the queue, from 1.
+    """
+
+    code = "still_waiting"
+
+    def __init__(self, detail: str, *, position: int):
+        super().__init__(detail)
+        self.position = position
 
 
 class LockLost(Indefinite):

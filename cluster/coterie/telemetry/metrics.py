@@ -166,7 +166,7 @@ class _RouteCollector(Collector):
             CounterMetricFamily(
                 "coterie_http_requests",
                 "HTTP responses, by route and status; 499: the client disconnected before the "
-                "response.",
+                "response; 202: a hold still waits, which is sent as 409.",
                 labels=("method", "route", "status"),
             ),
             HistogramMetricFamily(

@@ -194,7 +194,8 @@ async def test_a_hold_outlasts_the_access_token_of_a_poll(
     releases = [ReleaseLock(str(theirs["session"]), "l", token)] if is_granted else []
     api.node.carry_out(Batch((DeleteToken("old"), *releases)))
     assert (await poll).code == "withdrawn"
-    assert (await new.call(acquire, hold | {"poll": 0})).status == (200 if is_granted else 202)
+    polled = await new.call(acquire, hold | {"poll": 0})
+    assert polled.body.get("code") == (None if is_granted else "still_waiting")
 
 
 async def test_one_pass_covers_many_changes() -> None:

@@ -50,7 +50,9 @@ async def test_no_later_hold_overtakes(cluster: Cluster) -> None:
             waits.append((driver, driver.send(command), path, first))
             await until(partial(has_waited, path, 0), "the library waits")
             later = {"session": session, "hold": next(numbers), "wait": "1h", "poll": 0}
-            assert (await ask("POST", f"{path}/{verb}", later | part)).status == 202
+            assert (await ask("POST", f"{path}/{verb}", later | part)).body[
+                "code"
+            ] == "still_waiting"
         for step, nodes in enumerate([*([name] for name in NAMES), NAMES, (), ()], 1):
             if nodes:
                 await cluster.kill(*nodes)

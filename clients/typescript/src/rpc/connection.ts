@@ -184,6 +184,7 @@ export class Connection {
       }
 
       if (isDropped(failure)) throw failure;
+      if (isProblem(failure, "still_waiting")) this.#served++;
       if (failure instanceof ProblemError && failure.definite) definiteErrors++;
       otherClusters = isProblem(failure, "wrong_cluster") ? otherClusters + 1 : 0;
       // A node that serves other calls is only busy, and new connections would add to the load.

@@ -25,7 +25,7 @@ from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origi
 import msgspec
 
 from coterie.api import limits
-from coterie.api.holds import HoldEnded, HoldMismatch, Poll
+from coterie.api.holds import HoldEnded, HoldMismatch, HoldWaiting, Poll
 from coterie.api.revocations import Revoke, Revoked, RevokeStatus, TooManyGrants
 from coterie.api.schema import durations
 from coterie.api.schema.base import (
@@ -133,13 +133,16 @@ def write(
         refusals = (*refusals, HoldEnded, Revoked)
     if "wait_ms" in command.__struct_fields__:
         query, refusals = (WAIT, *query), (*refusals, Withdrawn)
+    codes = [refusal.code for refusal in refusals]
+    if _acquires_hold(command):
+        codes.append(HoldWaiting.code)
     return Operation(
         method=method,
         path=path,
         summary=summary or (command.__doc__ or "").partition("\n")[0],
         command=command,
         response=outcome,
-        codes=tuple(dict.fromkeys(refusal.code for refusal in refusals)),
+        codes=tuple(dict.fromkeys(codes)),
         body=_body_of(command, path) if body is None else body,
         query=query,
         body_bytes_max=body_bytes_max,

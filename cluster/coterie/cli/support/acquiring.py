@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Mapping, Sequence
-from http import HTTPStatus
 
 from coterie.cli.support.handles import Handle
 from coterie.cli.support.waiting import showing_wait
@@ -17,7 +16,7 @@ from coterie.client.leases.keepalives import RenewedSession, renew_session, rene
 from coterie.client.leases.session import CLOSE_TIMEOUT_MS, open_session
 from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.requests import Response
-from coterie.errors import CoterieError, HoldEnded, Revoked, SessionExpired
+from coterie.errors import CoterieError, HoldEnded, Revoked, SessionExpired, StillWaiting
 
 WAITING_TTL_MS = 10_000
 
@@ -92,8 +91,9 @@ async def _wait(
             response = await connection.long_poll(
                 handle.acquire_request(max(0, until_ms - connection.clock()))
             )
-            if response.status != HTTPStatus.ACCEPTED:
-                return response, await extend(connection, handle)
+            return response, await extend(connection, handle)
+        except StillWaiting:
+            pass
         except HoldEnded:
             continue
         except Revoked as error:

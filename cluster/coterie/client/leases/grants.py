@@ -19,7 +19,6 @@ from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import CancelScope, OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.rpc.backoff import Backoff
-from coterie.client.rpc.polls import STILL_WAITING
 from coterie.client.rpc.requests import ApiRequest, Response, text_of
 from coterie.client.rpc.window import RELEASES_MAX
 from coterie.errors import (
@@ -29,6 +28,7 @@ from coterie.errors import (
     LockLost,
     Refused,
     Revoked,
+    StillWaiting,
     Timeout,
 )
 from coterie.errors.refusals import NODE_CODES
@@ -320,13 +320,14 @@ class HeldBySession(Acquirable):
         )
         try:
             response = await self._connection.long_poll(request, on_no_hold=hold.mark_unsent)
-            if response.status != STILL_WAITING:
-                grant = self._grant_in(request.decode(response))
-                # Renewals may have failed during the wait: do not start work in the grace time.
-                await renewer.until_held()
-                if hold.why_lost is None:
-                    hold.begin(grant, self._on_state)
-                    return hold
+            grant = self._grant_in(request.decode(response))
+            # Renewals may have failed during the wait: do not start work in the grace time.
+            await renewer.until_held()
+            if hold.why_lost is None:
+                hold.begin(grant, self._on_state)
+                return hold
+        except StillWaiting:
+            pass
         except HoldEnded:
             session.forget(number, hold)
             return None

@@ -38,6 +38,7 @@ from coterie.errors import (
     IdempotencyKeyReused,
     Indefinite,
     Refused,
+    StillWaiting,
     WrongCluster,
 )
 
@@ -188,7 +189,7 @@ class Connection:
                 transport, request, timeout_ms, policy, replacements, may_overlap=not place.follows
             )
             was_served = True
-        except Refused:
+        except (Refused, StillWaiting):
             was_served = True
             raise
         finally:
@@ -286,9 +287,9 @@ class Connection:
                         response = await self.call(poll, timeout_ms=timeout_ms)
                     else:
                         response = await self.call_or_undo(poll, undo, timeout_ms=timeout_ms)
-                except Indefinite:
-                    raise
                 except CoterieError as error:
+                    if isinstance(error, Indefinite) and not isinstance(error, StillWaiting):
+                        raise
                     poll = polls.throw(error)
                 else:
                     poll = polls.send(response)

@@ -270,7 +270,7 @@ class Exchange(msgspec.Struct, eq=False):
         Args:
             index: log position of the outcome; None if the response is not that of an outcome.
         """
-        self._count(response.status, index)
+        self._count(response.counted_status or response.status, index)
         self.client.send(
             self, response, self.context.node.applied_index if index is None else index
         )

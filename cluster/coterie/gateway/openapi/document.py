@@ -13,7 +13,6 @@ import msgspec
 
 from coterie.api import channel, watch
 from coterie.api.contract import URGENT_CALLS
-from coterie.api.holds import HoldWaiting
 from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.primitives import PRIMITIVES
 from coterie.api.problems import KINDS
@@ -22,7 +21,6 @@ from coterie.api.schema.operations import WAIT
 from coterie.gateway import replies
 from coterie.gateway.operations.parsing import KEY_LENGTH_MAX
 from coterie.gateway.operations.route import Backup, Local, Read, Route, Stream, Write
-from coterie.gateway.replies.derived import struct_of
 from coterie.gateway.routes.batch import is_allowed
 
 _EVENTS: Final = "text/event-stream"
@@ -55,7 +53,7 @@ def document(routes: Iterable[Route], version: str) -> bytes:
     """
     all_routes = tuple(routes)
     structs: list[type[msgspec.Struct]] = [ProblemDocument, *replies.REASONS.values()]
-    structs += [*watch.MESSAGES.values(), *channel.PUSHES.values(), struct_of(HoldWaiting)]
+    structs += [*watch.MESSAGES.values(), *channel.PUSHES.values()]
     for route in all_routes:
         structs.append(route.body)
         if route.answer is not None:
@@ -270,12 +268,6 @@ def _responses(
     elif isinstance(route, Backup):
         success["content"] = {"application/octet-stream": {}}
     responses: dict[str, Any] = {str(status): success for status in (route.status, *route.also)}
-    if "poll" in route.body.__struct_fields__:
-        responses["202"] = {
-            "description": HoldWaiting.__doc__,
-            "headers": {"Coterie-Cluster": _CLUSTER, "Coterie-Index": _INDEX},
-            "content": _content(schema_of[struct_of(HoldWaiting)]),
-        }
     by_status: dict[int, list[str]] = {}
     for code in dict.fromkeys((*route.all_codes, *(() if route.is_open else replies.ACCESS_CODES))):
         by_status.setdefault(KINDS[code].status, []).append(code)

@@ -8,6 +8,7 @@ from typing import Final
 import msgspec
 
 from coterie.api.contract import OUTCOMES
+from coterie.api.holds import HoldWaiting
 from coterie.api.problems import REFUSALS
 from coterie.api.schema.base import Outcome
 from coterie.gateway.replies import base, batch
@@ -55,6 +56,7 @@ __all__ = [
 
 REASONS: Final[Mapping[str, type[msgspec.Struct]]] = {
     **{code: struct_of(*refusals) for code, refusals in REFUSALS.items()},
+    HoldWaiting.code: struct_of(HoldWaiting),
     **base.REASONS,
     **batch.REASONS,
 }
@@ -65,13 +67,18 @@ def from_outcome(outcome: Outcome) -> Response:
     """Return the response of an outcome.
 
     Raises:
-        Problem: the outcome is a refusal.
+        Problem: the outcome is a refusal, or a hold still waits.
     """
     return _TABLE[type(outcome)](outcome)
 
 
+def _still_waiting(waiting: HoldWaiting) -> Response:
+    raise Problem(waiting.code, waiting.detail(), msgspec.structs.asdict(waiting))
+
+
 _TABLE: Final[Mapping[type[Outcome], Reply]] = {
     **{outcome: reply_of(outcome) for outcome in OUTCOMES},
+    HoldWaiting: _still_waiting,
     # The response to a batch consists of those to its commands.
     **batch.replies(from_outcome),
 }

@@ -8,6 +8,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from coterie.api.hints import hint_of
+from coterie.api.holds import HoldWaiting
 from coterie.api.problems import KINDS
 from coterie.api.schema.fields import Octets
 from coterie.errors import CoterieError, Refused
@@ -22,6 +23,9 @@ TYPE_PREFIX: Final = "urn:coterie:problem:"
 
 ABANDONED_STATUS: Final = 499
 """Status in the metrics and the audit log if the client disconnects before the response."""
+
+WAITING_STATUS: Final = 202
+"""Status of `still_waiting` in the metrics and the audit log, where a healthy queue must not look like refusals."""
 
 CLUSTER_HEADER: Final = "Coterie-Cluster"
 STALE_HEADER: Final = "Coterie-Stale-Ms"
@@ -48,6 +52,7 @@ class Response(msgspec.Struct, frozen=True, gc=False):
         location: path of a new object.
         raw: encoded body and its content type, instead of `body`.
         fields: further header fields.
+        counted_status: status for the metrics and the audit log, if it differs.
     """
 
     status: int
@@ -56,6 +61,7 @@ class Response(msgspec.Struct, frozen=True, gc=False):
     location: str | None = None
     raw: tuple[bytes, str] | None = None
     fields: tuple[tuple[str, str], ...] = ()
+    counted_status: int | None = None
 
 
 class Problem(Exception):
@@ -115,7 +121,8 @@ class Problem(Exception):
         if self.kind.retry_after_s is not None and "Retry-After" not in self.headers:
             fields += (("Retry-After", str(self.kind.retry_after_s)),)
         raw = encode(self.document(), is_cbor), PROBLEM_CBOR if is_cbor else PROBLEM_JSON
-        return Response(self.status, raw=raw, fields=fields)
+        counted = WAITING_STATUS if self.code == HoldWaiting.code else None
+        return Response(self.status, raw=raw, fields=fields, counted_status=counted)
 
 
 class BadRequestReason(msgspec.Struct, frozen=True):
