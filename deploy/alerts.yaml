@@ -128,6 +128,14 @@ groups:
             Without valid certificates, the nodes cannot connect to each other, and clients cannot connect to the
             nodes. Replace the files; running nodes load them.
 
+      - alert: CoterieAccessTokenExpires
+        expr: min by (job, id, principal) (coterie_access_token_expires_seconds)
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The access token {{ $labels.id }} of {{ $labels.principal }} ends at {{ $value | humanizeTimestamp }}.
+          description: Give its clients a new one (coterie tokens create), and then delete it.
+
       - alert: CoterieFollowerLags
         expr: coterie_peer_lag_entries > 10000 and on (job, instance) coterie_raft_is_leader == 1
         for: 2m

@@ -97,7 +97,7 @@ func ExampleClient_Claim() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	offer, err := provider.Issue(ctx, "gpus", "gpu-1", "10.0.0.7:9000")
+	offer, err := provider.Issue(ctx, "gpus", "host7-gpu1", "10.0.0.7:9000")
 	if err != nil {
 		log.Fatal(err)
 	}
@@ -113,7 +113,7 @@ func ExampleClient_Claim() {
 	<-claim.Context().Done()
 	fmt.Println(errors.Is(claim.Err(), coterie.ErrLost))
 	// Output:
-	// gpu-1 10.0.0.7:9000
+	// host7-gpu1 10.0.0.7:9000
 	// true
 }
 

@@ -2,7 +2,7 @@
 
 __version__ = "0.5.0.dev0"
 
-FORMAT = 14
+FORMAT = 15
 """The version of data folders, backups and the peer protocol. A node refuses all others.
 
 Raising it is a break without a rolling upgrade. From the first published release on, changes get a feature level
@@ -25,6 +25,7 @@ LAST_COMMITS = {
     11: "37dc3b9e",
     12: "c5a19069",
     13: "231e0420",
+    14: "5bc25bdc",
 }
 """For earlier formats, the last commit that reads them."""
 

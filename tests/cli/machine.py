@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Any
 
 from click.testing import CliRunner
 
@@ -28,11 +29,15 @@ STARTS_WITHIN_S = 60.0
 
 
 @contextmanager
-def serving(*, skips_waits: bool = False) -> Iterator[str]:
+def serving(
+    *, skips_waits: bool = False, wall_ms: int | None = None, **settings: Any
+) -> Iterator[str]:
     """Run the node, and yield its address.
 
     Args:
         skips_waits: while a request waits, cluster time jumps to the next deadline.
+        wall_ms: the wall clock of the state machine; the gateway has the real one.
+        settings: those of the gateway.
     """
     started = threading.Event()
     places: list[str] = []
@@ -40,8 +45,8 @@ def serving(*, skips_waits: bool = False) -> Iterator[str]:
     ending = asyncio.Event()
 
     async def serve() -> None:
-        node = LocalNode()
-        gateway = Gateway(node, GatewaySettings(linger_ms=20), clock=monotonic)
+        node = LocalNode(wall_ms=wall_ms)
+        gateway = Gateway(node, GatewaySettings(linger_ms=20, **settings), clock=monotonic)
         await gateway.start("127.0.0.1", 0)
         host, port = gateway.addresses[0]
         places.append(f"{host}:{port}")

@@ -82,7 +82,10 @@ def test_the_examples_of_wrapper_commands_work(name: str, shell: Shell, tmp_path
     (tmp_path / "Makefile").write_text("deploy test:\n\ttest $(COTERIE_FENCING_TOKEN) -gt 0\n")
     lines = main.get_command(click.Context(main), name).epilog.splitlines()
     shell.line("SESSION=$(coterie sessions open -o name)")
-    shell.line("coterie resources issue gpus gpu-1 --data /dev/gpu1 --session $SESSION")
+    for gpu in "01":
+        shell.line(
+            f"coterie resources issue gpus {gpu} --label host=$(hostname) --session $SESSION"
+        )
     for phone in ("pixel-7", "pixel-8"):
         shell.line(f"coterie resources issue phones {phone} --permanent --label os=android")
     for line in (line for line in lines if line.startswith("  coterie ")):

@@ -119,6 +119,16 @@ tests:
         expr: *firing_by_job
         exp_samples: [{labels: '{alertname="CoterieCertificateExpired", job="coterie"}', value: 1}]
 
+  - name: an access token expires
+    interval: 1m
+    input_series:
+      - {series: 'coterie_access_token_expires_seconds{job="coterie", instance="n1", id="a7", principal="cron"}', values: "900x10"}
+      - {series: 'coterie_access_token_expires_seconds{job="coterie", instance="n2", id="a7", principal="cron"}', values: "900x10"}
+    promql_expr_test:
+      - eval_time: 2m
+        expr: *firing_by_job
+        exp_samples: [{labels: '{alertname="CoterieAccessTokenExpires", job="coterie"}', value: 1}]
+
   - name: the work of users is in trouble
     interval: 1m
     input_series:

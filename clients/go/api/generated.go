@@ -2287,7 +2287,8 @@ func (o ListDeadlocks) Request() (Request, *Deadlocks) {
 	return Request{Method: "GET", Path: "/v1/deadlocks", Operation: "listDeadlocks"}.with(param{"consistency", o.Consistency}), new(Deadlocks)
 }
 
-// ListWarnings is the operation GET /v1/warnings. List the tubes, pools and locks that need attention.
+// ListWarnings is the operation GET /v1/warnings. List the tubes, pools, locks and access tokens that
+// need attention.
 type ListWarnings struct {
 	// only names with this prefix
 	Prefix string `json:"-"`
@@ -2516,8 +2517,8 @@ func (o AdmissionRateRule) MarshalJSON() ([]byte, error) {
 	}{plain(o), duration(o.Per)})
 }
 
-// AffectedObject is a schema of the API. A tube, pool or lock. The reason of the warning says what
-// `value` is.
+// AffectedObject is a schema of the API. A tube, pool, lock or access token. The reason of the warning
+// says what `value` is.
 type AffectedObject struct {
 	Name  string `json:"name"`
 	Value int64  `json:"value"`
@@ -3607,10 +3608,15 @@ type PoolView struct {
 
 // PrincipalView is a schema of the API. Who sends the request. `principal` is empty if access control
 // is off and there is no token.
+//
+// `expires_ms`: the end of its token in milliseconds since 1970, or null. `expires_soon`: the token is
+// in the last quarter of its lifetime, and in its last 14 days; false for JWTs.
 type PrincipalView struct {
-	Principal string   `json:"principal"`
-	Roles     []string `json:"roles"`
-	Rights    []string `json:"rights"`
+	Principal   string   `json:"principal"`
+	Roles       []string `json:"roles"`
+	Rights      []string `json:"rights"`
+	ExpiresMs   *int64   `json:"expires_ms"`
+	ExpiresSoon bool     `json:"expires_soon"`
 }
 
 // QueueFull is a schema of the API. A limit of the cluster is reached.
@@ -4799,6 +4805,8 @@ type WantedLock struct {
 // of a pool that were given up. `schedule_late`: milliseconds for which a scheduled run has had no
 // worker, from 5 minutes. `tube_behind`: milliseconds for which a job has been ready, from 10 minutes.
 // `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for elections.
+// `token_expires`: milliseconds since the expiry of an access token; negative during the last quarter
+// of its lifetime, at most 14 days. Tokens for a day or less are left out.
 type WarningGroup struct {
 	Reason string           `json:"reason"`
 	Count  int64            `json:"count"`

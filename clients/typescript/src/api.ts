@@ -2086,11 +2086,13 @@ export type TokenView = {
   roles: Array<string>;
   expires_ms: number | null;
 };
-/** Who sends the request. `principal` is empty if access control is off and there is no token. */
+/** Who sends the request. `principal` is empty if access control is off and there is no token. `expires_ms`: the end of its token in milliseconds since 1970, or null. `expires_soon`: the token is in the last quarter of its lifetime, and in its last 14 days; false for JWTs. */
 export type PrincipalView = {
   principal: string;
   roles: Array<string>;
   rights: Array<string>;
+  expires_ms: number | null;
+  expires_soon: boolean;
 };
 /** The shares at one node; only the pool `memory-bytes` is the same at all nodes. `rate`: requests per second that the client may send to each node, or null. */
 export type UsageView = {
@@ -2191,13 +2193,13 @@ export type Warnings = {
   warnings: Array<WarningGroup>;
   incomplete: Array<string>;
 };
-/** The number of objects with the same problem, and the five with the highest values. `tube_failing`: jobs that need another attempt, in a tube whose recent attempts have mostly failed, or in which many jobs keep failing. `jobs_failed`: jobs of a tube that were given up. `workers_dying`: suspects of a tube, which are jobs whose workers have died twice. `schedule_failing`: schedules of a pool whose last three attempts have failed. `runs_failed`: runs of a pool that were given up. `schedule_late`: milliseconds for which a scheduled run has had no worker, from 5 minutes. `tube_behind`: milliseconds for which a job has been ready, from 10 minutes. `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for elections. */
+/** The number of objects with the same problem, and the five with the highest values. `tube_failing`: jobs that need another attempt, in a tube whose recent attempts have mostly failed, or in which many jobs keep failing. `jobs_failed`: jobs of a tube that were given up. `workers_dying`: suspects of a tube, which are jobs whose workers have died twice. `schedule_failing`: schedules of a pool whose last three attempts have failed. `runs_failed`: runs of a pool that were given up. `schedule_late`: milliseconds for which a scheduled run has had no worker, from 5 minutes. `tube_behind`: milliseconds for which a job has been ready, from 10 minutes. `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for elections. `token_expires`: milliseconds since the expiry of an access token; negative during the last quarter of its lifetime, at most 14 days. Tokens for a day or less are left out. */
 export type WarningGroup = {
-  reason: "jobs_failed" | "lock_wait" | "runs_failed" | "schedule_failing" | "schedule_late" | "tube_behind" | "tube_failing" | "workers_dying";
+  reason: "jobs_failed" | "lock_wait" | "runs_failed" | "schedule_failing" | "schedule_late" | "token_expires" | "tube_behind" | "tube_failing" | "workers_dying";
   count: number;
   worst: Array<AffectedObject>;
 };
-/** A tube, pool or lock. The reason of the warning says what `value` is. */
+/** A tube, pool, lock or access token. The reason of the warning says what `value` is. */
 export type AffectedObject = {
   name: string;
   value: number;
@@ -4516,7 +4518,7 @@ export interface Operations {
     };
     response: Deadlocks;
   };
-  /** List the tubes, pools and locks that need attention. */
+  /** List the tubes, pools, locks and access tokens that need attention. */
   listWarnings: {
     call: "GET /v1/warnings";
     request: {

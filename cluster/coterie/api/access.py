@@ -45,6 +45,13 @@ ROLES_PER_PRINCIPAL_MAX = 100
 
 TOKENS_MAX = 100_000
 
+NOTICE_DIVISOR: Final = 4
+NOTICE_MS_MAX: Final = 14 * 86_400_000
+"""The warning before the expiry of a token lasts for a part of its lifetime, so that a new token never has one."""
+
+SHORT_TOKEN_MS: Final = 86_400_000
+"""Tokens for at most this time are meant to expire, like that of one build. Operators get no warning."""
+
 
 BUILT_IN_ROLES: Final = {"admin": ("admin *",), "reader": ("read *",)}
 """Roles that exist unless they are set to other rights."""
@@ -251,11 +258,17 @@ class TokenPage(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class PrincipalView(msgspec.Struct, frozen=True):
-    """Who sends the request. `principal` is empty if access control is off and there is no token."""
+    """Who sends the request. `principal` is empty if access control is off and there is no token.
+
+    `expires_ms`: the end of its token in milliseconds since 1970, or null. `expires_soon`: the token is in the
+    last quarter of its lifetime, and in its last 14 days; false for JWTs.
+    """
 
     principal: str
     roles: tuple[str, ...]
     rights: tuple[str, ...]
+    expires_ms: int | None
+    expires_soon: bool
 
 
 class ShareView(msgspec.Struct, frozen=True):

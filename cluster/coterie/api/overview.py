@@ -18,11 +18,12 @@ WarningReason: TypeAlias = Literal[
     "schedule_late",
     "tube_behind",
     "lock_wait",
+    "token_expires",
 ]
 
 
 class AffectedObject(msgspec.Struct, frozen=True):
-    """A tube, pool or lock. The reason of the warning says what `value` is."""
+    """A tube, pool, lock or access token. The reason of the warning says what `value` is."""
 
     name: str
     value: int
@@ -37,7 +38,8 @@ class WarningGroup(msgspec.Struct, frozen=True):
     whose last three attempts have failed. `runs_failed`: runs of a pool that were given up. `schedule_late`:
     milliseconds for which a scheduled run has had no worker, from 5 minutes. `tube_behind`: milliseconds for which a
     job has been ready, from 10 minutes. `lock_wait`: milliseconds for which the first waiter has waited, from 1
-    minute; not for elections.
+    minute; not for elections. `token_expires`: milliseconds since the expiry of an access token; negative during
+    the last quarter of its lifetime, at most 14 days. Tokens for a day or less are left out.
     """
 
     reason: WarningReason
@@ -116,7 +118,7 @@ OPERATIONS = (
         "GET /v1/warnings",
         Warnings,
         query=(PREFIX,),
-        summary="List the tubes, pools and locks that need attention.",
+        summary="List the tubes, pools, locks and access tokens that need attention.",
     ),
     read(
         "GET /v1/workers",

@@ -474,8 +474,10 @@ class NoTicketFree(Occupied, frozen=True, tag=47):
     matching: int | None = None
 
     def detail(self) -> str:
+        if not self.tickets:
+            return f'resource "{self.name}" has no tickets; check its name, or start its provider'
         what = "no free ticket" if self.ticket is None else f'no free ticket "{self.ticket}"'
-        why = f"{self.claimed} of its {self.tickets} are claimed" if self.tickets else "it has none"
+        why = f"{self.claimed} of its {self.tickets} are claimed"
         if self.matching is not None:
             what = "too few free tickets" if self.ticket is None else what
             why += f", {self.matching} can serve this claim (by labels, and not drained)"
@@ -490,6 +492,8 @@ class NoTicketFree(Occupied, frozen=True, tag=47):
         advice = self._advice(self.queue_length, self.position)
         if self.matching is not None and self.holder is None and not self.queue_length:
             advice = "check the labels, the count and the drains, or wait for more tickets"
+        elif self.ticket is not None and self.holder is None and not self.queue_length:
+            advice = "check the name of the ticket, or start its provider"
         return f'resource "{self.name}" has {what}: {why}; {advice}'
 
 

@@ -421,6 +421,18 @@ class AsyncTube(BaseObject):
             operations.pause_tube(self.name, for_ms=ms_of(length, "length"))
         )
 
+    async def resume(self) -> None:
+        """End a pause.
+
+        Examples:
+            >>> put = await client.tube("mail").put("welcome")
+            >>> await client.tube("mail").pause("10m")
+            >>> await client.tube("mail").resume()
+            >>> (await client.tube("mail").show()).paused
+            False
+        """
+        await self.pause(0)
+
     async def purge(
         self,
         *,

@@ -11,12 +11,27 @@ from coterie.client.leases.managed import ManagedSession
 from coterie.client.leases.renewer import OnState
 from coterie.client.leases.session import SESSION_ENDED, SessionLease
 from coterie.client.rpc import operations
+from coterie.client.rpc.connection import Connection
 from coterie.client.rpc.requests import ApiRequest
 from coterie.client.rpc.responses import SemaphoreSet, SemaphoreView, UnitsGranted
 from coterie.errors import Refused, SemaphoreNotFound
 
 # Refusals that mean that the session does not hold the units any more.
 NOT_HELD = SESSION_ENDED | {"not_holder", "stale_token"}
+
+
+async def ensure_semaphore(connection: Connection, name: str, limit: int, until_ms: int) -> int:
+    """Create a semaphore unless it exists, and return its limit.
+
+    An existing limit is never changed, because programs that disagree would undo each other.
+    """
+    send, timeout_until = connection.send, connection.timeout_until
+    try:
+        read = operations.get_semaphore(name)
+        return (await send(read, timeout_ms=timeout_until(until_ms))).limit
+    except SemaphoreNotFound:
+        create = operations.set_semaphore(name, limit=limit, only_new=True)
+        return (await send(create, timeout_ms=timeout_until(until_ms))).limit
 
 
 class AsyncUnits(HeldBySession):
@@ -78,16 +93,9 @@ class AsyncUnits(HeldBySession):
             raise ValueError(f"units: {units}; use 1 or more, and at most {self.units}")
 
     async def _prepare(self, until_ms: int) -> None:
-        """Create the semaphore. Never change its limit: programs that disagree would undo each other."""
         if self._limit is None:
             return
-        send, timeout_until = self._connection.send, self._connection.timeout_until
-        try:
-            read = operations.get_semaphore(self.name)
-            limit = (await send(read, timeout_ms=timeout_until(until_ms))).limit
-        except SemaphoreNotFound:
-            create = operations.set_semaphore(self.name, limit=self._limit, only_new=True)
-            limit = (await send(create, timeout_ms=timeout_until(until_ms))).limit
+        limit = await ensure_semaphore(self._connection, self.name, self._limit, until_ms)
         if limit != self._limit:
             raise ValueError(
                 f'limit: {self._limit!r}, but semaphore "{self.name}" has the limit {limit}; omit the '

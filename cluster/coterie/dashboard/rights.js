@@ -3,7 +3,7 @@
 const VERBS = ["read", "use", "admin"];
 
 /** @type {Api.Reads["/v1/whoami"]} */
-export const identity = { principal: "", roles: [], rights: [] };
+export const identity = { principal: "", roles: [], rights: [], expires_ms: null, expires_soon: false };
 
 /**
  * Return whether the user has a right, such as `use jobs/mail`.

@@ -48,13 +48,50 @@ def test_steps_run_under_one_hold(
     step = f"coterie {run} {option} -- sh -c 'exit $COTERIE_FENCING_TOKEN'"
     for _ in range(2):
         assert shell.line(step).code == session["holds"][0]["token"]
-    assert shell.line(f"coterie {run} x --wait 0 -- true").code == 75
+    other = Shell(shell.endpoint, shell.folder)
+    assert other.line(f"coterie {run} x --wait 0 -- true").code == 75
     assert shell.line(f"coterie {group} release {option}").code == 0
     assert shell.line(f"coterie {group} {verb} x").code == 0
     assert shell.line(step).code == 76
     assert shell.line(f"coterie {group} release {option}").code == 3
     assert shell.line(f"coterie {group} {verb} x --ttl 1m").code == 1
     assert len(shown(shell, "sessions list")["sessions"]) == 2
+
+
+@pytest.mark.parametrize("acquire", ["acquire x", "acquire-all w x"])
+def test_a_step_may_name_the_lock_of_its_handle(shell: Shell, acquire: str) -> None:
+    shell.line(f"COTERIE_HOLD=$(coterie locks {acquire} --ttl 10m -o name)")
+    step = "coterie lock x --wait 1h --ttl 5m -- sh -c 'test $COTERIE_LOCK = x'"
+    assert shell.line(step).code == 0
+    assert shell.line("coterie lock other -- true").code == 0
+    assert shell.line("coterie locks acquire x").code == 1
+    shell.line("coterie locks release")
+    assert shell.line(step).code == 76
+
+
+@pytest.mark.parametrize(
+    ("group", "acquire", "run"),
+    [
+        ("locks", "acquire x --mode shared", "lock"),
+        ("semaphores", "acquire x", "semaphore"),
+        ("resources", "claim x", "claim"),
+    ],
+)
+def test_a_command_does_not_wait_for_its_caller(
+    shell: Shell, group: str, acquire: str, run: str
+) -> None:
+    granted = shown(shell, f"{group} {acquire} --ttl 10m")
+    for variable, field in ("COTERIE_SESSION_ID", "id"), ("COTERIE_HOLD", "handle"):
+        shell.variables = {variable: granted[field]}
+        ran = shell.line(f"coterie {run} x --wait 1h --quiet -- true")
+        assert (ran.code, '"x" is held by the' in ran.err) == (77, True)
+    assert shell.line(f"coterie {group} release x").code == 0
+
+
+def test_a_step_can_get_a_further_ticket(shell: Shell) -> None:
+    shell.line("coterie resources issue x u")
+    shell.line("COTERIE_HOLD=$(coterie resources claim x --ticket t --ttl 10m -o name)")
+    assert shell.line("coterie claim x -- sh -c 'test $COTERIE_TICKET = u'").code == 0
 
 
 @each_kind

@@ -326,7 +326,7 @@ class TestSemaphoreAndClaim:
         with serving() as endpoint:
             environ = clean_environ(COTERIE_ENDPOINTS=endpoint)
             code, _, err = await finish("semaphore", "s", "--", "echo", "ran", environ=environ)
-            assert (code, "semaphore" in err) == (75, True)
+            assert (code, "semaphore" in err) == (77, True)
             await finish("semaphores", "set", "s", "--limit", "3", environ=environ)
             script = 'echo "$COTERIE_SEMAPHORE $COTERIE_UNITS"; cat'
             words = ("semaphore", "s", "-n", "2", "--note", "report 7", "--", "sh", "-c", script)

@@ -168,8 +168,8 @@ async def test_a_revocation_ends_the_provider_and_its_command(lab: Lab) -> None:
     [
         (("a", "--", "sh", "-c", "exit 7"), 7, 'offering "a"'),
         (("a", "--", "/no/such/command"), 127, "command not found"),
-        (("a", "fixed", "--", "false"), 75, "is permanent"),
-        (("a", "=x"), 75, "ticket: expected"),
+        (("a", "fixed", "--", "false"), 77, "is permanent"),
+        (("a", "=x"), 77, "ticket: expected"),
         (("a", "a"), 2, "only once"),
         (("a", "--label", "os"), 2, "is not NAME=VALUE"),
         (("a", "--label", "os=a", "--label", "os=b"), 2, '"os" has two values'),

@@ -31,7 +31,7 @@ async def test_a_refusal_has_its_exit_code(command: str, part: str, code: str) -
         node.gate = refusing(part, code)
         environ = clean_environ(COTERIE_ENDPOINTS=node.endpoint)
         status, _, err = await finish(*command.split(), environ=environ)
-    assert (status, code in err, "cannot reach" in err) == (75, True, False), err
+    assert (status, code in err, "cannot reach" in err) == (77, True, False), err
 
 
 async def test_a_worker_logs_a_refusal() -> None:

@@ -239,15 +239,26 @@ async def forgets_await(_: object) -> Awaitable[None]:
     return asyncio.sleep(0)
 
 
-@pytest.mark.parametrize("handle", [generator, async_generator])
-async def test_generator_functions_are_refused(client: AsyncClient, handle: Any) -> None:
+@pytest.mark.parametrize(
+    ("handle", "message"),
+    [
+        (generator, "generator function"),
+        (async_generator, "generator function"),
+        ({"a": print}, "expected one function"),
+        (lambda: None, "must take one argument"),
+        (lambda to, text: None, "must take one argument"),
+    ],
+)
+async def test_a_handler_that_cannot_work_is_refused(
+    client: AsyncClient, handle: Any, message: str
+) -> None:
     """By all services of both clients."""
     with Client() as sync:
         for each in (client, sync):
             for kind in KINDS:
-                with pytest.raises(TypeError, match="generator function"):
+                with pytest.raises(TypeError, match=message):
                     service_of(each, kind, handle)
-            with pytest.raises(TypeError, match="generator function"):
+            with pytest.raises(TypeError, match=message):
                 await each.election("x").run(handle)
 
 

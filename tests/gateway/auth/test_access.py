@@ -123,7 +123,7 @@ async def test_every_operation_needs_its_right(make_api: MakeApi) -> None:
     """
     api, root = await guarded(make_api)
     nobody = await client(root, "nobody")
-    eve = await client(root, "eve", *(f"admin {kind}/eve-" for kind in KINDS))
+    eve = await client(root, "eve", "admin */eve-")
     # The token of an operation replaces that of the handshake.
     channel = await ChannelClient.open(api, headers=root.headers)
     tried = set(OWN)

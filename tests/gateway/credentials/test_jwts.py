@@ -6,6 +6,7 @@ import json
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import ANY
 
 import jwt
 import pytest
@@ -93,6 +94,8 @@ async def test_the_subject_has_the_role_of_its_name(
         "principal": ROLE,
         "roles": [ROLE],
         "rights": ["use locks/mail"],
+        "expires_ms": ANY,
+        "expires_soon": False,
     }
     session = Session.of(
         (await node.call(token, "POST /v1/sessions", {"ttl": "30s"})).body["session"]

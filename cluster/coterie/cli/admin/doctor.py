@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from coterie.api.access import BUILT_IN_ROLES
+from coterie.api.schema.durations import roughly
 from coterie.cli.admin.serve import add_settings, config_option
 from coterie.cli.support import exits
 from coterie.cli.support.options import (
@@ -170,6 +171,8 @@ async def examine(
         and set(config.fronts) - settings.FRONTS_WITHOUT_ROLE
     ):
         findings += _front_role(config, states, timeout_ms)
+    if ready := [url for url, state in states.items() if state.ready]:
+        findings += _access_tokens(ready, timeout_ms)
     findings += await _clocks({each.node: url for url, each in states.items()}, timeout_ms)
     return findings
 
@@ -187,6 +190,24 @@ def _front_role(config: settings.Config, urls: Iterable[str], timeout_ms: int) -
         return [checks.Finding("front role", "warning", f"cannot read the role: {error.detail}")]
     roles = BUILT_IN_ROLES | {each["role"]: each["rights"] for each in page.body["roles"]}
     return checks.front_rights(config, roles.get(role))
+
+
+def _access_tokens(urls: Sequence[str], timeout_ms: int) -> list[Finding]:
+    """Return a warning for each of the first tokens that should be replaced."""
+    from coterie.cli.admin.checks import Finding
+
+    try:
+        groups = blocking_client(urls, timeout_ms).call(operations.list_warnings()).body["warnings"]
+    except CoterieError:
+        return []  # The other checks report why.
+    hint, findings = "give its clients a new one (coterie tokens create), and delete it", []
+    for token in (
+        one for group in groups if group["reason"] == "token_expires" for one in group["worst"]
+    ):
+        length = roughly(abs(token["value"]))
+        when = f"expires in {length}" if token["value"] < 0 else f"expired {length} ago"
+        findings.append(Finding("access token", "warning", f'"{token["name"]}" {when}', hint))
+    return findings
 
 
 def _own_url(config: settings.Config) -> str:

@@ -12,7 +12,7 @@ from coterie.client.rpc import operations
     Verb(
         name="whoami",
         operation=operations.get_identity,
-        columns=("principal", "roles", "rights"),
+        columns=("principal", "roles", "rights", "expires_ms"),
         id_field="principal",
         details="The principal is empty if the cluster has no access control and you have no token.",
         examples=("coterie whoami",),

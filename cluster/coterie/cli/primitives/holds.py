@@ -1,4 +1,9 @@
-"""The verbs that acquire and release: with a session of the user, or with `--ttl` and a handle."""
+"""The verbs that acquire and release locks, units and tickets.
+
+Each has two forms. With `--session`, it sends one request, like all other verbs. With `--ttl`, the acquire opens a
+session of its own and prints a handle, which the release takes with `--hold`. The `variant` of a verb looks at the
+options, and returns the verb for the second form if they ask for it.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +19,14 @@ import click
 from coterie.api.schema.durations import spell
 from coterie.api.schema.fields import TTL_MS_MAX, TTL_MS_MIN
 from coterie.cli.support.completion import NameSource
-from coterie.cli.support.handles import VARIABLE, Handle, HoldKind, parse_handle, refuse_handles
+from coterie.cli.support.handles import (
+    VARIABLE,
+    Handle,
+    HoldKind,
+    inherited_handle,
+    parse_handle,
+    refuse_handles,
+)
 from coterie.cli.support.options import async_client, echo_err, exit_with
 from coterie.cli.support.strict import refuse_option
 from coterie.cli.support.verbs import (
@@ -101,7 +113,7 @@ def _with_ttl(kind: HoldKind, verb: Verb, values: FieldValues) -> Verb:
         ]
 
     def undo(client: BlockingClient, response: FieldValues) -> None:
-        # Nobody has the handle. If this fails, the hold ends with its TTL.
+        # The handle could not be printed. If this fails, the hold ends with its TTL.
         with suppress(CoterieError):
             client.call(parse_handle(response["handle"], kind).close_request())
 
@@ -161,11 +173,15 @@ def _acquire(
 def _with_handle(
     kind: HoldKind, needed: tuple[CliParameter, ...], verb: Verb, values: FieldValues
 ) -> Verb:
-    """Return the verb for --hold. NAME takes precedence over a handle from the environment."""
+    """Return the verb for --hold. Another NAME, or --token, takes precedence over a handle from the environment."""
     refuse_handles(values["name"])
     text = values.pop("hold")
-    if text is None or values["name"] is not None:
+    if values["name"] is not None:
         refuse_option("--hold", "cannot be used together with NAME")
+        held = inherited_handle()
+        if not held or (held.kind, held.name) != (kind, values["name"]) or values["token"]:
+            text = None
+    if text is None:
         for each in needed:
             if values[each.name] is None:
                 missing = (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -93,6 +94,13 @@ def with_rate(values: dict[str, Any]) -> dict[str, Any]:
     return with_retry(values) | {
         "rate": (per or None) if limit is None else {"limit": limit, **per}
     }
+
+
+def _awaiting_success(verb: Verb, values: dict[str, Any]) -> Verb:
+    """Return the verb for `show`. A script that waits for a job must not continue without its result."""
+    if values["wait"] is None:
+        return verb
+    return replace(verb, success=lambda job: job["state"] == "done")
 
 
 _RESERVE = "set -- $(coterie jobs reserve mail --wait 5s)"
@@ -209,13 +217,14 @@ GROUP = PrimitiveCommand(
             parameters=(
                 option(
                     "wait",
-                    "Wait at most this long until the job is done, cancelled or failed.",
+                    "Wait at most this long until the job is done, cancelled or failed; exit code 1 unless it is done.",
                     kind="time",
                     location="query",
                 ),
             ),
             id_field="job",
             examples=("coterie jobs show $JOB",),
+            variant=_awaiting_success,
         ),
         Verb(
             name="tubes",
@@ -268,7 +277,16 @@ GROUP = PrimitiveCommand(
             operation=operations.pause_tube,
             parameters=(CliParameter(name="for", kind="time", is_required=True, metavar="TIME"),),
             columns=("tube", "paused", "resumes_in_ms"),
-            examples=("coterie jobs pause mail 10m", "coterie jobs pause mail 0"),
+            examples=("coterie jobs pause mail 10m",),
+        ),
+        Verb(
+            name="resume",
+            summary="End the pause of a tube.",
+            operation=operations.pause_tube,
+            parameters=(part("tube", TUBES),),
+            make_body=lambda _: {"for": 0},
+            columns=("tube", "paused"),
+            examples=("coterie jobs resume mail",),
         ),
         Verb(
             name="delete",

@@ -108,7 +108,7 @@ GROUP = PrimitiveCommand(
             columns=("name", "ticket", "token", "session", "created", "claimant"),
             id_field="ticket",
             examples=(
-                "coterie resources issue gpus gpu-1 --data 10.0.0.7:9000",
+                "coterie resources issue gpus host7-gpu1 --data 10.0.0.7:9000",
                 "coterie resources issue phones pixel-7 --permanent --label os=android",
             ),
         ),
@@ -132,13 +132,13 @@ GROUP = PrimitiveCommand(
             success="valid",
             columns=("valid", "current_token"),
             id_field="current_token",
-            examples=("coterie resources check gpus gpu-1 --token $TOKEN",),
+            examples=("coterie resources check gpus host7-gpu1 --token $TOKEN",),
         ),
         Verb(
             name="ticket",
             operation=operations.get_ticket,
             id_field="ticket",
-            examples=("coterie resources ticket gpus gpu-1",),
+            examples=("coterie resources ticket gpus host7-gpu1",),
         ),
         Verb(
             name="show",
@@ -165,14 +165,14 @@ GROUP = PrimitiveCommand(
             operation=operations.release_ticket,
             columns=("released",),
             examples=(
-                "coterie resources release gpus gpu-1 --token $TOKEN",
+                "coterie resources release gpus host7-gpu1 --token $TOKEN",
                 'coterie resources release --hold "$HOLD"',
             ),
         ),
         revoke_verb(
             "resource",
             operation=operations.revoke_claim,
-            examples=('coterie resources revoke gpus --ticket gpu-1 --reason "new driver"',),
+            examples=('coterie resources revoke gpus --ticket host7-gpu1 --reason "new driver"',),
         ),
         Verb(
             name="drain",
@@ -182,13 +182,13 @@ GROUP = PrimitiveCommand(
             details='The drain lasts until "coterie resources resume" or "coterie resources remove --admin", '
             "also while the provider is away.",
             columns=("name", "ticket", "drained", "claimant"),
-            examples=("coterie resources drain gpus gpu-1",),
+            examples=("coterie resources drain gpus host7-gpu1",),
         ),
         Verb(
             name="resume",
             operation=operations.resume_ticket,
             columns=("name", "ticket", "drained", "claimant"),
-            examples=("coterie resources resume gpus gpu-1",),
+            examples=("coterie resources resume gpus host7-gpu1",),
         ),
         Verb(
             name="remove",
@@ -202,7 +202,7 @@ GROUP = PrimitiveCommand(
             details='To end only the claim, use "coterie resources revoke".',
             columns=("removed", "claimant"),
             examples=(
-                "coterie resources remove gpus gpu-1",
+                "coterie resources remove gpus host7-gpu1",
                 "coterie resources remove phones pixel-7 --admin",
             ),
         ),

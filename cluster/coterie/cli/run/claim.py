@@ -18,9 +18,12 @@ from coterie.client.rpc.responses import ClaimedTicket, TicketClaimed
 EPILOG = """
 \b
 Examples:
-  coterie claim gpus -- sh -c './train --device "$COTERIE_DATA"'
+  coterie claim gpus --label host=$(hostname) -- sh -c './train --device $COTERIE_DATA'
+  coterie claim gpus --label host=$(hostname) --count 2 -- ./train
   coterie claim phones --ticket pixel-7 --wait 10m -- make test
   coterie claim phones --label os=android --count 2 -- make test
+
+The command runs on this host. Without a label, its tickets can be those of any hosts.
 
 The command gets COTERIE_RESOURCE, COTERIE_TICKET, COTERIE_DATA (the ticket's data, if it has any),
 COTERIE_SESSION_ID and COTERIE_FENCING_TOKEN. With --count, these describe the first ticket; COTERIE_TICKETS has all
@@ -29,6 +32,7 @@ names, separated by spaces, and COTERIE_TICKET_N, COTERIE_DATA_N and COTERIE_FEN
 The claim is revoked when an issuer removes its ticket or ends.
 
 Handles, deadlines, background processes and exit codes are those of a lock: coterie lock --help
+The exit code is 77, not 75, if the resource has too few matching tickets even without other clients.
 
 To offer tickets: coterie provide --help. To claim and release by hand: coterie resources --help
 """

@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shlex
 import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any
+
+import click
 
 from coterie.api.sessions import id_of
 from coterie.cli.support import acquiring, exits
@@ -23,7 +26,7 @@ from coterie.client.leases.renewer import LeaseRenewer, Owner
 from coterie.client.leases.session import SESSION_ENDED
 from coterie.client.rpc.channel import Push
 from coterie.client.rpc.connection import Connection
-from coterie.errors import CoterieError, HoldEnded, LockLost, Occupied, Refused, Revoked
+from coterie.errors import CoterieError, HoldEnded, LockLost, Refused, Revoked
 from coterie.launcher.processes import Deadlines, Guarded, Stopped, exit_code_of
 
 FORWARDED = (
@@ -84,6 +87,7 @@ class HoldingRun:
     Attributes:
         handle: what to hold. If it has a session already, it is neither acquired nor released.
         at_least_ms: other clients get the lock no earlier than this after the start of the command.
+        limit: the limit of a semaphore, which is created if it does not exist.
         environ: environment of the command.
         variables: returns more environment variables, given the name and the response with the grant.
         is_quiet: print nothing if another client holds it.
@@ -99,6 +103,7 @@ class HoldingRun:
     variables: Callable[[str, Any], Mapping[str, str]]
     wait_ms: int
     at_least_ms: int | None = None
+    limit: int | None = None
     session_name: str
     is_quiet: bool
     log: Callable[[str], None]
@@ -143,6 +148,8 @@ class HoldingRun:
         connection, handle = self.connection, self.handle
         request = handle.acquire_request(0)
         if is_own:
+            if self.limit is not None:
+                await self._ensure_semaphore(self.limit)
             # Without the arguments: they may be secrets, and every client can list sessions.
             meta = {
                 "command": self.command[0][:200],
@@ -167,6 +174,17 @@ class HoldingRun:
         hold.begin(Grant(token, granted), self._on_state)
         hold.renewer.start()
         return hold
+
+    async def _ensure_semaphore(self, limit: int) -> None:
+        from coterie.client.semaphores import ensure_semaphore
+
+        connection, name = self.connection, self.handle.name
+        found = await ensure_semaphore(connection, name, limit, connection.clock())
+        if found != limit:
+            raise click.UsageError(
+                f'--limit is {limit}, but semaphore "{name}" has the limit {found}; omit the option, or '
+                f"run: coterie semaphores set {shlex.quote(name)} --limit {limit}"
+            )
 
     async def _finish(self, is_own: bool, token: int, began_ms: int) -> None:
         """Release the hold, or renew it for the next step. Raise an error if it was lost."""
@@ -193,17 +211,17 @@ class HoldingRun:
     def _failed(self, error: CoterieError) -> int:
         """Print an error, and return its exit code."""
         subject = f'{self.handle.kind} "{self.handle.name}"'
-        code, message = exits.not_acquired(error)
+        code, message = exits.not_acquired(error, self.handle.wanted.get("count") or 1)
         if isinstance(error, LockLost):
             code, message = exits.LOST, error.detail
         elif error.code in _LOST:
             why = "it was released" if isinstance(error, HoldEnded) else error.detail
             code, message = exits.LOST, f"{subject} is lost: {why}"
-        elif not self.handle.session:
+        elif not self.handle.session and self.limit is None:
             message = f"cannot open a session: {message}"
         elif not isinstance(error, Refused):
             message = f"cannot acquire {subject}: {error.detail}"
-        if not (self.is_quiet and isinstance(error, Occupied)):
+        if not (self.is_quiet and code == exits.HELD_BY_OTHERS):
             self.log(message)
         return code
 

@@ -10,7 +10,14 @@ import click
 
 from coterie.cli.primitives.locks import LOCKS
 from coterie.cli.support.completion import completer
-from coterie.cli.support.handles import VARIABLE, Handle, HoldKind, parse_handle, refuse_handles
+from coterie.cli.support.handles import (
+    VARIABLE,
+    Handle,
+    HoldKind,
+    inherited_handle,
+    parse_handle,
+    refuse_handles,
+)
 from coterie.cli.support.options import (
     Duration,
     Wait,
@@ -43,6 +50,7 @@ Examples:
 
 To hold a lock over several commands, get a handle from "coterie locks acquire NAME --ttl 10m -o name", and pass
 it with --hold or in COTERIE_HOLD instead of NAME. The lock is then renewed and guarded, but not released.
+If NAME is the lock of the handle in COTERIE_HOLD, that handle is used too.
 
 The command gets COTERIE_LOCK, COTERIE_SESSION_ID and COTERIE_FENCING_TOKEN. The token increases with every grant:
 send it with every write, and let the receiver reject smaller ones.
@@ -62,8 +70,9 @@ continues without the lock.
 \b
 Exit codes: that of the command, 128 + N if signal N ended it, or
    69  the cluster is unreachable; the command did not start
-   75  the lock was not acquired in time; the command did not start
+   75  another client has the lock; the command did not start
    76  the lock was lost or revoked; the command was stopped
+   77  another refusal, such as an expired token; the command did not start
   126  the command is not executable
   127  command not found
 
@@ -157,6 +166,10 @@ def hold(
         refuse_handles(name)
         refuse_option("--hold", "replaces the name; use: --hold HANDLE -- COMMAND")
         handle = Handle(kind, name, wanted, ttl_ms)
+        # Not for units and tickets: their name can also ask for further ones.
+        if kind == "lock" and (held := inherited_handle()) and held.has_lock(name, wanted["mode"]):
+            refuse_option("--at-least", f"has no effect on the lock of {VARIABLE}")
+            handle = held
 
     import asyncio
 
@@ -205,6 +218,6 @@ def command(name: str, shared: bool, note: str | None, **options: Any) -> None:
         "lock",
         name,
         {"mode": "shared" if shared else None, "note": note},
-        lambda held, _: {"COTERIE_LOCK": held},
+        lambda held, _: {"COTERIE_LOCK": name or held},
         **options,
     )

@@ -45,8 +45,11 @@ if TYPE_CHECKING:
 EPILOG = """
 \b
 Examples:
-  coterie provide gpus gpu-0=0 gpu-1=1 --label model=a100
+  coterie provide gpus $(hostname)-0=0 $(hostname)-1=1 --label host=$(hostname)
   coterie provide phones pixel-7=10.0.0.7:5037 --label os=android -- adb -a server nodaemon
+
+The names of tickets are global: a provider on another host takes over those with the same names. So put the
+host into them, and into a label, with which a claim can ask for the devices of one host.
 
 DATA is for the client that claims the ticket, such as an address. With COMMAND, the tickets are offered until
 it ends or is asked to stop: it gets SIGINT, SIGTERM and SIGHUP, and must end its own children. Without,
@@ -62,8 +65,8 @@ If the session expires, for example in a long outage, the tickets are offered ag
 \b
 Exit codes: 0, or that of COMMAND, 128 + N if signal N ended it, or
    69  the cluster is unreachable; COMMAND did not start
-   75  the cluster refused a ticket; COMMAND did not start
    76  the session was revoked; COMMAND got SIGTERM
+   77  the cluster refused the session or a ticket; COMMAND did not start
   126  COMMAND is not executable
   127  COMMAND not found
 

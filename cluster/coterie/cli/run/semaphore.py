@@ -14,15 +14,14 @@ from coterie.cli.support.options import setting
 EPILOG = """
 \b
 Examples:
-  coterie semaphores set downloads --limit 3    # once: 3 units in all
-  coterie semaphore downloads -- ./download.sh
+  coterie semaphore downloads --limit 3 -- ./download.sh    # three at a time
   coterie semaphore downloads -n 2 --wait 10m -- ./download.sh --fast
 
 The command gets COTERIE_SEMAPHORE, COTERIE_UNITS, COTERIE_SESSION_ID and COTERIE_FENCING_TOKEN.
 
 Handles, deadlines, background processes and exit codes are those of a lock: coterie lock --help
 
-To set limits, and to acquire and release by hand: coterie semaphores --help
+To change limits, and to acquire and release by hand: coterie semaphores --help
 """
 
 
@@ -34,6 +33,12 @@ To set limits, and to acquire and release by hand: coterie semaphores --help
 )
 @click.argument("name", shell_complete=completer(SEMAPHORES))
 @setting("-n --units", click.IntRange(1), 1, "Number of units.")
+@setting(
+    "--limit",
+    click.IntRange(1),
+    None,
+    "Units in all: create the semaphore if necessary, and fail if it has another limit.",
+)
 @note_option
 @holding_options
 def command(name: str, units: int, note: str | None, **options: Any) -> None:

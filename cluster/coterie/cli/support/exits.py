@@ -14,7 +14,7 @@ import click
 
 from coterie.api.hints import hint_of
 from coterie.client.rpc.retry import is_refusal
-from coterie.errors import CoterieError, Refused
+from coterie.errors import CoterieError, LockHeld, NoTicketFree, Refused, SemaphoreFull
 
 DONE = 0
 REFUSED = 1
@@ -26,8 +26,9 @@ INTERRUPTED = 130
 
 # Of the commands that run another one, whose own codes are usually small. From sysexits.h and the shell.
 NOT_REACHED = 69
-NOT_ACQUIRED = 75
+HELD_BY_OTHERS = 75
 LOST = 76
+NOT_ALLOWED = 77
 NOT_EXECUTABLE = 126
 NO_COMMAND = 127
 
@@ -57,11 +58,28 @@ def code_of(error: CoterieError, *, is_read: bool = False) -> int:
     return UNAVAILABLE if error.definite or is_read else UNKNOWN
 
 
-def not_acquired(error: CoterieError) -> tuple[int, str]:
-    """Return the exit code and the message for a request that failed before the start of a command."""
+def not_acquired(error: CoterieError, count: int = 1) -> tuple[int, str]:
+    """Return the exit code and the message for a request that failed before the start of a command.
+
+    Args:
+        count: the number of tickets that were requested.
+    """
+    if _is_held_by_others(error, count):
+        return HELD_BY_OTHERS, message_of(error)
     if is_refusal(error):
-        return NOT_ACQUIRED, message_of(error)
+        return NOT_ALLOWED, message_of(error)
     return NOT_REACHED, f"cannot reach the cluster: {message_of(error)}"
+
+
+def _is_held_by_others(error: CoterieError, count: int) -> bool:
+    """Return whether an acquire would succeed without the other clients. Timers treat this as a success."""
+    match error:
+        case SemaphoreFull():
+            return error.units <= error.limit
+        case NoTicketFree():
+            usable = error.tickets if error.matching is None else error.matching
+            return count <= usable and (error.ticket is None or error.holder is not None)
+    return isinstance(error, LockHeld)
 
 
 def message_of(error: CoterieError) -> str:

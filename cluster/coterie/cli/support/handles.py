@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import os
 from typing import Any, Literal, NamedTuple
 
 import click
@@ -57,6 +58,14 @@ class Handle(msgspec.Struct, array_like=True):
         """Return the handle for the user. It needs no quotes in a shell or in YAML."""
         return _PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
 
+    def has_lock(self, name: str, mode: str | None) -> bool:
+        """Return whether it is for this lock, in this mode or a stronger one. None is exclusive."""
+        own = [{**self.wanted, "name": self.name}] if self.kind == "lock" else []
+        return any(
+            lock["name"] == name and (mode == "shared" or lock.get("mode") != "shared")
+            for lock in self.wanted.get("locks", own)
+        )
+
     def acquire_request(self, wait_ms: int) -> ApiRequest[Any]:
         """Return the request that creates the hold, or returns its state."""
         return self._request(_PRIMITIVES[self.kind].acquire, wait_ms=wait_ms, **self.wanted)
@@ -84,6 +93,11 @@ def parse_handle(text: str, kind: HoldKind) -> Handle:
             param_hint=f"--hold or {VARIABLE}",
         )
     return handle
+
+
+def inherited_handle() -> Handle | None:
+    """Return the handle in the environment, if there is a valid one."""
+    return _decode(os.environ.get(VARIABLE, ""))
 
 
 def refuse_handles(*names: object) -> None:

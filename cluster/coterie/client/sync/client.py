@@ -2161,6 +2161,18 @@ class Tube(TubeMixin):
         """
         self._portal.run(self._inner.pause(length))
 
+    def resume(self) -> None:
+        """End a pause.
+
+        Examples:
+            >>> put = client.tube("mail").put("welcome")
+            >>> client.tube("mail").pause("10m")
+            >>> client.tube("mail").resume()
+            >>> (client.tube("mail").show()).paused
+            False
+        """
+        self._portal.run(self._inner.resume())
+
     def purge(
         self,
         *,

@@ -29,8 +29,19 @@ def checked(handler: Handler[W]) -> Handler[W]:
     """Return a handler.
 
     Raises:
-        TypeError: it is a generator function, so a call would not run its code.
+        TypeError: it cannot be called with one argument, or it is a generator function, whose code would not run.
     """
+    if not callable(handler):
+        raise TypeError(
+            f"invalid handler: {handler!r:.100}; expected one function, which can choose another by job.name"
+        )
+    try:
+        # A decorator may supply further arguments.
+        inspect.signature(handler, follow_wrapped=False).bind(None)
+    except TypeError as error:
+        raise TypeError(f"{handler!r} must take one argument, such as the job: {error}") from None
+    except ValueError:
+        pass  # Some built-in functions have no signature.
     if inspect.isgeneratorfunction(handler) or inspect.isasyncgenfunction(handler):
         raise TypeError(f"{handler!r} is a generator function, which would never run; remove yield")
     return handler

@@ -28,7 +28,14 @@ const REASONS = {
   schedule_late: ["Late run", "warning", "pool", {}, (ms) => `has a run that is ${duration(ms)} late`],
   tube_behind: ["Behind", "warning", "tube", { state: "ready" }, (ms) => `is ${duration(ms)} behind`],
   lock_wait: ["Long wait", "warning", "lock", {}, (ms) => `has had a waiter for ${duration(ms)}`],
+  token_expires: ["Token expiry", "warning", "token", {}, expiryText],
 };
+
+/** @param {number} ms the time since the expiry */
+function expiryText(ms) {
+  const when = ms < 0 ? `expires in ${duration(-ms)}` : `expired ${duration(ms)} ago`;
+  return `${when}; give its clients a new one, and delete it`;
+}
 
 /** @type {import("../route.js").Page} */
 export async function overview(reader) {
@@ -129,11 +136,11 @@ function deadlockLines(deadlocks) {
  */
 function warningLines({ reason, count: total, worst }) {
   const [label, tone, page, params, text] = REASONS[reason];
-  const kind = { tube: "Tube", pool: "Pool", lock: "Lock" }[page];
+  const kind = { tube: "Tube", pool: "Pool", lock: "Lock", token: "Access token" }[page];
   /** @type {Content[]} */
   const texts = worst.map(({ name, value }) => [
     `${kind} `,
-    link(name, page, { name, ...params }),
+    page === "token" ? name : link(name, page, { name, ...params }),
     ` ${text(value)}`,
   ]);
   if (total > worst.length) texts.push(`And ${count(total - worst.length, `more ${page}`)}`);

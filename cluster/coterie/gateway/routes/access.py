@@ -19,17 +19,21 @@ from coterie.gateway.operations.derived import command_maker, routes
 from coterie.gateway.operations.parsing import ParsedRequest, bad_request, check_name
 from coterie.gateway.operations.route import Lane, ReadContext
 from coterie.gateway.operations.views import page_of
+from coterie.host import clock
 from coterie.shares import ROOT
 
-# The routes.
-
+_WITHOUT_NAMES = {"backups", "cluster"}
 _token_of = command_maker(SetToken, "/v1/tokens/{id}")
 
 
-def whoami(_: ReadContext, request: ParsedRequest) -> PrincipalView:
+def whoami(context: ReadContext, request: ParsedRequest) -> PrincipalView:
     """Return the principal of the request."""
     principal = request.principal
-    return PrincipalView(principal.name, principal.roles, principal.rights)
+    token = context.machine.access.tokens.names.get(principal.token_id)
+    is_soon = token is not None and token.is_near_expiry(clock.wall_ms())
+    return PrincipalView(
+        principal.name, principal.roles, principal.rights, principal.expires_ms, is_soon
+    )
 
 
 def usage(context: ReadContext, request: ParsedRequest) -> UsageView:
@@ -43,11 +47,19 @@ def _set_role(request: ParsedRequest) -> SetRole:
     body, named = SetRole.settings.split(request.body)
     for at, right in enumerate(body.rights or ()):
         check_name(right, f"rights[{at}]")
-        kind = right.partition(" ")[2].partition("/")[0]
+        kind, _, prefix = right.partition(" ")[2].partition("/")
         if kind not in (*KINDS, "*"):
             raise bad_request(
                 f"rights[{at}]", f'"{kind}" is unknown; use * or one of: {", ".join(KINDS)}'
             )
+        if "*" in prefix:
+            meant = right.removesuffix(prefix[prefix.index("*") :])
+            raise bad_request(
+                f"rights[{at}]",
+                f'"{prefix}" is a prefix, which has no wildcards; "{meant}" allows all names that begin like this',
+            )
+        if prefix and kind in _WITHOUT_NAMES:
+            raise bad_request(f"rights[{at}]", f'"{kind}" has no names; remove "/{prefix}"')
     role = check_name(request.path["role"], "role")
     return SetRole(role, body.rights, body.rate, body.memory_limit, named)
 

@@ -132,6 +132,10 @@ def _lacking(want: WantedObject, context: ReadContext) -> Problem | None:
     if isinstance(outcome, SemaphoreFull) and outcome.limit < outcome.units:
         detail = f'semaphore "{name}" is closed until its limit is raised'
         return Problem("semaphore_full", detail)
+    if isinstance(outcome, NoTicketFree) and (
+        0 in {outcome.tickets, outcome.matching} or not want.obstacles
+    ):
+        return problem_of(outcome)
     if not isinstance(outcome, Refusal) or isinstance(outcome, _IN_THE_WAY):
         return None
     return problem_of(outcome)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections.abc import Iterator, Mapping
+from itertools import islice
 from operator import attrgetter
 
 import msgspec
@@ -12,8 +13,10 @@ import msgspec
 from coterie.config.certificates import Certificates
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.lanes import RequestLimits
+from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.gateway.operations.route import Lane
 from coterie.gateway.operations.usage import Usage
+from coterie.host import clock
 from coterie.net.limits import BUFFERS, UNSENT, Limits
 from coterie.node.api import NodeApi
 from coterie.node.capacity import measure_storage
@@ -25,6 +28,9 @@ from coterie.telemetry.metrics import MetricValue
 
 _SHARES_MAX = 10
 """Principals of each pool that have their own series."""
+
+_TOKENS_MAX = 100
+"""Access tokens near their expiry that have a series."""
 
 
 def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
@@ -106,6 +112,7 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
         "Scheduled runs that were skipped because they were too late.",
         node.machine.tasks.slots.missed,
     )
+    yield from _token_metrics(node)
     yield MetricValue("coterie_requests_under_way", "Requests in progress.", node.in_progress)
     yield MetricValue(
         "coterie_requests_parked", "Requests that wait, for example for a lock.", node.parked
@@ -120,6 +127,15 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
     for kind, count in counts.items():
         meaning = f"Since the start of the process: {_words(kind)}."
         yield _counter(f"coterie_node_{kind}", meaning, count)
+
+
+def _token_metrics(node: NodeApi) -> Iterator[MetricValue]:
+    name, tokens = "coterie_access_token_expires_seconds", node.machine.access.tokens
+    meaning = "Expiry time of an access token that should be replaced, in seconds since 1970."
+    yield MetricValue(name, meaning, None)
+    for id, expires_ms in islice(tokens.expiring(clock.wall_ms(), STEPS_MAX).items(), _TOKENS_MAX):
+        labels = {"id": id, "principal": tokens.names[id].principal}
+        yield MetricValue(name, meaning, expires_ms / 1000, labels)
 
 
 def storage_metrics(engine: Engine, disk: OsDisk) -> Iterator[MetricValue]:

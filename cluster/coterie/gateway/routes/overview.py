@@ -84,6 +84,10 @@ def show_warnings(context: ReadContext, request: ParsedRequest) -> Warnings:
         # The candidates of an election wait for as long as its leader lives.
         if not lock.name.startswith(ELECTION):
             check("lock_wait", lock.name, now_ms - lock.queue[0][2].since_ms)
+    if request.principal.may("read", "access", ""):
+        for id, expires_ms in context.machine.access.tokens.expiring(wall_ms, STEPS_MAX).items():
+            if id.startswith(request.query["prefix"]):
+                found["token_expires"][id] = wall_ms - expires_ms
     examined = {"tubes": len(tubes), "pools": len(pools), "locks": len(locks)}
     return Warnings(
         [_group(reason, found[reason]) for reason in get_args(WarningReason) if reason in found],

@@ -11,8 +11,11 @@ from sortedcontainers import SortedDict, SortedList
 from coterie.api import limits
 from coterie.api.access import (
     BUILT_IN_ROLES,
+    NOTICE_DIVISOR,
+    NOTICE_MS_MAX,
     ROLES_MAX,
     ROLES_PER_PRINCIPAL_MAX,
+    SHORT_TOKEN_MS,
     TOKENS_MAX,
     AccessTokenNotFound,
     DeleteRole,
@@ -56,6 +59,7 @@ class AccessToken(Record):
 
     Attributes:
         removed_ms: cluster time at which it is removed. By wall time, a wrong clock could remove valid tokens.
+        ttl_ms: its whole lifetime. A backup of 0.4.0 does not have it, so the default is long.
     """
 
     id: str
@@ -64,6 +68,12 @@ class AccessToken(Record):
     roles: tuple[str, ...]
     expires_ms: int | None
     removed_ms: int | None = None
+    ttl_ms: int = limits.WALL_MS_MAX
+
+    def is_near_expiry(self, wall_ms: int) -> bool:
+        """Return whether it expires soon, or has expired recently."""
+        notice_ms = min(self.ttl_ms // NOTICE_DIVISOR, NOTICE_MS_MAX)
+        return self.expires_ms is not None and abs(self.expires_ms - wall_ms) <= notice_ms
 
 
 class Roles:
@@ -108,6 +118,8 @@ class AccessTokens:
     def __init__(self, accounts: Accounts) -> None:
         self.names: SortedDict[str, AccessToken] = SortedDict()
         self.removals: SortedList[tuple[int, str]] = SortedList()
+        # The same without short tokens, of which there can be very many.
+        self._long_lived: SortedList[tuple[int, str]] = SortedList()
         self._numbers: Counter[str] = Counter()
         self._accounts = accounts
         self._ceilings = accounts.ceilings
@@ -135,7 +147,18 @@ class AccessTokens:
         size = text_bytes(token.principal, *token.roles)
         self._accounts.change(ROOT, "access tokens", sign, sign * size)
         if token.removed_ms is not None:
-            (self.removals.add if sign > 0 else self.removals.remove)((token.removed_ms, token.id))
+            change, entry = (
+                SortedList.add if sign > 0 else SortedList.remove,
+                (token.removed_ms, token.id),
+            )
+            change(self.removals, entry)
+            if token.ttl_ms > SHORT_TOKEN_MS:
+                change(self._long_lived, entry)
+
+    def expiring(self, wall_ms: int, examined_max: int) -> dict[str, int]:
+        """Return `expires_ms` by id of the tokens that an operator should replace; the earliest first."""
+        tokens = (self.names[id] for _, id in self._long_lived.islice(stop=examined_max))
+        return {one.id: one.expires_ms for one in tokens if one.is_near_expiry(wall_ms)}
 
     def _keep_roles(self, last: AccessToken) -> None:
         """Keep the ceiling of a principal for the objects that it leaves."""
@@ -221,7 +244,16 @@ class Access(Primitive):
             return QueueFull("roles of a principal", ROLES_PER_PRINCIPAL_MAX)
         ends_ms = min(self._core.wall_ms + command.ttl_ms, limits.WALL_MS_MAX)
         expires_ms = ends_ms if command.ttl_ms else None
-        self._store(AccessToken(id, command.digest, command.principal, command.roles, expires_ms))
+        self._store(
+            AccessToken(
+                id,
+                command.digest,
+                command.principal,
+                command.roles,
+                expires_ms,
+                ttl_ms=command.ttl_ms,
+            )
+        )
         self.revision += 1
         return TokenSet(id, command.principal, command.roles, expires_ms)
 
