@@ -280,11 +280,7 @@ class BackupExchange(Exchange, eq=False):
             backup.on_sent()
         finally:
             try:
-                backup.kill()
-                # Waiting for the process itself would block the event loop while it releases its memory.
-                with contextlib.suppress(BackupInvalid):
-                    while await _read_backup(backup, loop):
-                        pass
+                await _kill_backup(backup, loop)
             finally:
                 backup.close()
 
@@ -326,6 +322,19 @@ def _headers(context: Context, content_type: str | None, index: int) -> dict[str
         headers[replies.CLUSTER_HEADER] = cluster_id
     headers["Coterie-Index"] = str(index)
     return headers
+
+
+async def _kill_backup(backup: BackupStream, loop: asyncio.AbstractEventLoop) -> None:
+    """Stop the process of a backup, and reap it, also if the caller is cancelled meanwhile."""
+    backup.kill()
+    try:
+        # Waiting for the process itself would block the event loop while it releases its memory.
+        with contextlib.suppress(BackupInvalid):
+            while await _read_backup(backup, loop):
+                pass
+    except asyncio.CancelledError:
+        await _kill_backup(backup, loop)
+        raise
 
 
 async def _read_backup(backup: BackupStream, loop: asyncio.AbstractEventLoop) -> bytes:

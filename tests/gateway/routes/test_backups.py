@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 from collections.abc import Callable
 
 import aiohttp
 import pytest
 from structlog.testing import capture_logs
 
-from coterie.storage.backups import BackupReader
+from coterie.storage.backups import BackupReader, BackupStream
 from coterie.wire import snapshot
 from tests.gateway.conftest import Api, MakeApi
 from tests.gateway.solo_node import SoloNode
@@ -67,6 +68,30 @@ async def test_a_client_that_disconnects_ends_its_backup(
 
     await until(is_free)
     assert api.node.status().nodes[0].backup_at_ms is not None
+
+
+async def test_the_process_is_reaped_if_a_write_notices_the_disconnect_first(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The request is then cancelled while it waits for the end of the process."""
+    backups: list[BackupStream] = []
+    read = BackupStream.read
+
+    def read_and_disconnect(backup: BackupStream) -> bytes | None:
+        if backups:
+            return read(backup)
+        backups.append(backup)
+        for connection in api.gateway._limits:
+            connection.force_close()
+        return b"data"
+
+    monkeypatch.setattr(snapshot, "save", lambda _: signal.pause())
+    monkeypatch.setattr(BackupStream, "read", read_and_disconnect)
+    with pytest.raises(aiohttp.ClientError):
+        await api.get("/v1/cluster/backup")
+    await until(lambda: not backups[0].is_open)
+    with pytest.raises(ChildProcessError):
+        os.waitpid(backups[0]._pid, 0)
 
 
 async def restored(api: Api) -> None:
