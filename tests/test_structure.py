@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import gc
+import re
 import sys
 from collections.abc import Iterator, Mapping
 from functools import cache
@@ -135,6 +136,20 @@ def test_there_are_no_import_cycles() -> None:
         TopologicalSorter(imports).prepare()
     except CycleError as error:
         pytest.fail(" is imported by ".join(error.args[1]))
+
+
+def test_the_typescript_client_has_no_import_cycles() -> None:
+    """Imports of types count too."""
+    folder = (ROOT / "clients" / "typescript" / "src").resolve()
+    imports: dict[Path, list[Path]] = {}
+    for path in folder.rglob("*.ts"):
+        text = path.read_text(encoding="utf-8")
+        names = re.findall(r'"(\.\.?/[^"]+)\.js"', text)
+        imports[path] = [(path.parent / f"{name}.ts").resolve() for name in names]
+        if '"#platform"' in text:
+            imports[path] += folder.glob("platform/*.ts")
+    assert folder / "client.ts" in imports[folder / "index.ts"]
+    TopologicalSorter(imports).prepare()
 
 
 def test_only_tests_import_tests() -> None:

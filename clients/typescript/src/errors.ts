@@ -1,4 +1,5 @@
 import type { ProblemDocument, Problems } from "./api.js";
+import { toDuration } from "./time.js";
 
 /** The base class of all errors of this library, except those for invalid arguments. */
 export class CoterieError extends Error {
@@ -57,6 +58,20 @@ export class ClosedError extends CoterieError {
 
   constructor(message: string) {
     super(message, { code: "closed", definite: false, retryable: false });
+  }
+}
+
+/** Throw this in a handler to give its job or task up now. */
+export class PermanentError extends Error {
+  override name = "PermanentError";
+}
+
+/** Throw this in a handler to get another attempt after a delay. This does not count as a failure. */
+export class PostponeError extends Error {
+  override name = "PostponeError";
+
+  constructor(readonly delayMs: number) {
+    super(`postponed by ${toDuration(delayMs)}`);
   }
 }
 

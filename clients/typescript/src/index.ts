@@ -16,6 +16,8 @@ export {
   isLost,
   isProblem,
   LostError,
+  PermanentError,
+  PostponeError,
   ProblemError,
   UnavailableError,
 } from "./errors.js";
@@ -23,7 +25,7 @@ export type { Held } from "./lease.js";
 export type { OperationName, RequestOf, ResponseOf } from "./operations.js";
 export { PutIncompleteError } from "./puts.js";
 export type { CallOptions } from "./rpc/connection.js";
-export { type AttemptOptions, PermanentError, PostponeError } from "./services/attempts.js";
+export type { AttemptOptions } from "./services/attempts.js";
 export type { ElectionOptions, Leader } from "./services/election.js";
 export type { RunnerOptions, Task } from "./services/runner.js";
 export type { Handler, Service } from "./services/service.js";

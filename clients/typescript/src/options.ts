@@ -1,19 +1,7 @@
 /** Checks of options at run time: JavaScript has no compiler that refuses a misspelt one. */
 
-import type { ChangeJobsOptions, ClientOptions, PutManyOptions, PutOptions } from "./client.js";
-import type { CallOptions } from "./rpc/connection.js";
-import type { AttemptOptions } from "./services/attempts.js";
-import type { ElectionOptions } from "./services/election.js";
-import type { RunnerOptions } from "./services/runner.js";
-import type { SessionOptions } from "./session-state.js";
-import type { ClaimOptions, IssueOptions, LockOptions, SemaphoreOptions } from "./session.js";
-import type { WatchOptions } from "./watch.js";
-
-/** The compiler refuses a list that lacks an option of the interface. */
-type Names<Options> = Record<keyof Options, 1>;
-
-const call = { signal: 1, timeoutMs: 1, idempotencyKey: 1, token: 1 } satisfies Names<CallOptions>;
-const queue = { waitMs: 1, signal: 1, priority: 1, note: 1 } as const;
+const call = { signal: 1, timeoutMs: 1, idempotencyKey: 1, token: 1 };
+const queue = { waitMs: 1, signal: 1, priority: 1, note: 1 };
 const job = {
   priority: 1,
   delayMs: 1,
@@ -24,8 +12,8 @@ const job = {
   replace: 1,
   name: 1,
   retry: 1,
-} as const;
-const worker = { signal: 1, graceMs: 1, concurrency: 1, maxRunMs: 1 } satisfies Names<AttemptOptions>;
+};
+const worker = { signal: 1, graceMs: 1, concurrency: 1, maxRunMs: 1 };
 
 const OPTIONS = {
   Client: {
@@ -35,19 +23,19 @@ const OPTIONS = {
     timeoutMs: 1,
     session: 1,
     onError: 1,
-  } satisfies Names<ClientOptions>,
-  "the client's session": { ttlMs: 1, name: 1 } satisfies Names<Required<ClientOptions>["session"]>,
-  tls: { ca: 1, cert: 1, key: 1 } satisfies Names<Required<ClientOptions>["tls"]>,
+  },
+  "the client's session": { ttlMs: 1, name: 1 },
+  tls: { ca: 1, cert: 1, key: 1 },
   call,
-  session: { ttlMs: 1, name: 1, signal: 1 } satisfies Names<SessionOptions>,
-  lock: { ...queue, shared: 1 } satisfies Names<LockOptions>,
-  semaphore: { ...queue, units: 1 } satisfies Names<SemaphoreOptions>,
-  claim: { ...queue, ticket: 1, labels: 1, count: 1 } satisfies Names<ClaimOptions>,
-  issue: { labels: 1, signal: 1 } satisfies Names<IssueOptions>,
-  put: { ...job, key: 1, ...call } satisfies Names<PutOptions>,
-  putMany: { ...job, keys: 1, signal: 1, timeoutMs: 1, token: 1 } satisfies Names<PutManyOptions>,
-  "retryJobs and purgeJobs": { signal: 1, timeoutMs: 1, token: 1 } satisfies Names<ChangeJobsOptions>,
-  retry: { maxFailures: 1, delayMs: 1, delayMaxMs: 1 } satisfies Names<Required<PutOptions>["retry"]>,
+  session: { ttlMs: 1, name: 1, signal: 1 },
+  lock: { ...queue, shared: 1 },
+  semaphore: { ...queue, units: 1 },
+  claim: { ...queue, ticket: 1, labels: 1, count: 1 },
+  issue: { labels: 1, signal: 1 },
+  put: { ...job, key: 1, ...call },
+  putMany: { ...job, keys: 1, signal: 1, timeoutMs: 1, token: 1 },
+  "retryJobs and purgeJobs": { signal: 1, timeoutMs: 1, token: 1 },
+  retry: { maxFailures: 1, delayMs: 1, delayMaxMs: 1 },
   worker,
   runner: {
     ...worker,
@@ -56,16 +44,24 @@ const OPTIONS = {
     only: 1,
     retryMs: 1,
     maxFailures: 1,
-  } satisfies Names<RunnerOptions>,
-  election: { signal: 1, graceMs: 1, ttlMs: 1, name: 1, value: 1 } satisfies Names<ElectionOptions>,
+  },
+  election: { signal: 1, graceMs: 1, ttlMs: 1, name: 1, value: 1 },
   release: { afterMs: 1 },
   stop: { graceMs: 1 },
   observe: { signal: 1 },
-  watch: { path: 1, prefix: 1, session: 1, after: 1, signal: 1 } satisfies Names<WatchOptions>,
+  watch: { path: 1, prefix: 1, session: 1, after: 1, signal: 1 },
 };
 
+type Lists = typeof OPTIONS;
+
+/** The lists with exactly these names, so that the compiler refuses one that differs from its interface. */
+type ListOf<Names> = {
+  [Of in keyof Lists]: [Names, keyof Lists[Of]] extends [keyof Lists[Of], Names] ? Of : never;
+}[keyof Lists];
+
 /** Throw a `TypeError` for an option that would be ignored or misread. */
-export function checkOptions(of: keyof typeof OPTIONS, options: unknown = {}): void {
+export function checkOptions<Options>(of: ListOf<keyof Options>, options: Options | undefined): void {
+  if (options === undefined) return;
   const known = Object.keys(OPTIONS[of]);
   if (Object.prototype.toString.call(options) !== "[object Object]")
     throw new TypeError(`invalid options of ${of}; expected an object with any of: ${known.join(", ")}`);

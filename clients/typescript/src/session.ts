@@ -357,8 +357,9 @@ export class Session implements AsyncDisposable {
 function afterMsOf(options: unknown): number {
   // Other arguments may come from the use as a callback, and must not prevent the release.
   if (!Object.keys(options ?? {}).some((name) => name.startsWith("after"))) return 0;
-  checkOptions("release", options);
-  const { afterMs = 0 } = options as { afterMs?: number };
+  const given = options as { afterMs?: number };
+  checkOptions("release", given);
+  const { afterMs = 0 } = given;
   if (afterMs <= AFTER_MAX_MS) return Math.max(0, afterMs);
   throw new RangeError(`invalid afterMs: ${afterMs}; expected at most 30 days in milliseconds`);
 }

@@ -56,6 +56,22 @@ async def test_commonjs(project: Callable[[str], Path], module: str) -> None:
     assert await output_of(f"{build} && {run}", project("commonjs")) == "true true"
 
 
+async def test_bundles_of_esbuild(project: Callable[[str], Path]) -> None:
+    """They need no `node_modules`, contain one copy of the client, and leave no global `require`."""
+    folder = project("esbuild")
+    bundles = {
+        "bundle.mjs": "--format=esm",
+        "minified.mjs": "--format=esm --minify",
+        "bundle.cjs": "--format=cjs",
+    }
+    build = "npx esbuild main.mjs --bundle --platform=node --target=node20"
+    for name, options in bundles.items():
+        await output_of(f"{build} {options} --outfile={name}", folder)
+    shutil.rmtree(folder / "node_modules")
+    for name in bundles:
+        assert await output_of(f"node {name}", folder) == "true true false"
+
+
 async def test_jest(project: Callable[[str], Path]) -> None:
     await output_of("npx jest --testTimeout 60000", project("jest"))
 

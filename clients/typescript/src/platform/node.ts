@@ -3,7 +3,7 @@ import http from "node:http";
 import https from "node:https";
 import { hostname } from "node:os";
 import { createSecureContext } from "node:tls";
-import { restoreEnvironment } from "./ws-addon.js"; // before ws
+import { restoreEnvironment } from "./before-ws.js";
 import { WebSocket } from "ws";
 import { locally, messageOf } from "../errors.js";
 import { onAbort } from "../signals.js";

@@ -1,18 +1,12 @@
 import type { AssignedTask, RefusedTask, TaskToken } from "../api.js";
-import { isProblem } from "../errors.js";
+import { isProblem, PermanentError } from "../errors.js";
 import type { Held, Hold } from "../lease.js";
 import { fromPayload, type Operation, operation } from "../operations.js";
 import { CLEAN_UP_MS } from "../rpc/connection.js";
 import { type SessionOptions, SessionState } from "../session-state.js";
 import { Scope, settled, sleep } from "../signals.js";
 import { backoffMs, toDuration } from "../time.js";
-import {
-  attemptError,
-  type AttemptOptions,
-  type Attempts,
-  type Outcome,
-  PermanentError,
-} from "./attempts.js";
+import { attemptError, type AttemptOptions, type Attempts, type Outcome } from "./attempts.js";
 import { type Handler, HANDOVER_DELAY, type ServiceLoop } from "./service.js";
 
 const TICK_MS = 1000;

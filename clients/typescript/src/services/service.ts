@@ -1,10 +1,9 @@
-import { ClosedError, isError, isTemporary, LostError } from "../errors.js";
+import { ClosedError, isError, isTemporary, LostError, PostponeError } from "../errors.js";
 import type { Hold } from "../lease.js";
 import { checkOptions } from "../options.js";
 import { CLEAN_UP_MS, type Connection } from "../rpc/connection.js";
 import { onAbort, Scope, settled, sleep } from "../signals.js";
 import { after } from "../time.js";
-import { PostponeError } from "./attempts.js";
 
 const PAUSE_MS = 500;
 /** How long a handler may continue after its time limit, before its service fails. */

@@ -1,12 +1,12 @@
 import type { Reservation, Reserved } from "../api.js";
-import { isError, isProblem, stackOf } from "../errors.js";
+import { isError, isProblem, PermanentError, stackOf } from "../errors.js";
 import { type Held, Hold, intervalMs, Lease } from "../lease.js";
 import { fromPayload, type Operation, operation, toPayload } from "../operations.js";
 import { CLEAN_UP_MS, type Result } from "../rpc/connection.js";
 import { poll } from "../rpc/waits.js";
 import { settled } from "../signals.js";
 import { now } from "../time.js";
-import { attemptError, type Attempts, type Outcome, PermanentError } from "./attempts.js";
+import { attemptError, type Attempts, type Outcome } from "./attempts.js";
 import { type Handler, HANDOVER_DELAY, type ServiceLoop } from "./service.js";
 
 const WAIT_MS = 10_000;
