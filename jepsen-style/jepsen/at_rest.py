@@ -64,6 +64,7 @@ KEPT: Final[Mapping[str, str]] = {
     "_Calls": "_atomic _by_operation _seals",
     # A client.
     "AsyncClient": "_sessions",
+    "LazyHttp": "_threads",
     "Slots": "_free",
     "Transport": "_alarms[] _channels polls[] _http_until",
 }

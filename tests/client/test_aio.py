@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from coterie.api.sessions import id_of
 from coterie.client.aio import AsyncClient
-from coterie.client.rpc import connection, transport
+from coterie.client.rpc import connection, http_pool
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.requests import Request
 from coterie.client.rpc.retry import Policy
@@ -284,7 +284,7 @@ async def test_a_response_without_a_json_object_is_an_indefinite_error(body: byt
 
 async def test_an_endless_response_is_cancelled(monkeypatch: pytest.MonkeyPatch) -> None:
     """Before it fills the memory."""
-    monkeypatch.setattr(transport, "RESPONSE_BYTES_MAX", 100_000)
+    monkeypatch.setattr(http_pool, "RESPONSE_BYTES_MAX", 100_000)
     sent = 0
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -280,4 +280,4 @@ async def test_a_burst_does_not_fall_back_to_http(
         await until(lambda: served.node.machine.core.parked == 6)
         for task in tasks:
             task.cancel()
-    assert transport._http is None
+    assert transport.http._pool is None

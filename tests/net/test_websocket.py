@@ -71,8 +71,14 @@ def test_invalid_frames(data: bytes, code: int) -> None:
     assert raised.value.code == code
 
 
-def test_frames_are_masked_without_the_function_of_aiohttp(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_frames_are_unmasked_without_the_function_of_aiohttp(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setitem(sys.modules, "aiohttp._websocket.helpers", None)
-    frame = runpy.run_path(websocket.__file__)["frame"]
+    reader = runpy.run_path(websocket.__file__)["FrameReader"](1_000)
     for payload in (b"", b"x", bytes(range(200))):
-        assert frame(websocket.TEXT, payload, b"\x01\x80\x00\xff") == masked(0x81, payload)
+        assert websocket.frame(websocket.TEXT, payload, b"\x01\x80\x00\xff") == masked(
+            0x81, payload
+        )
+        reader.feed(masked(0x81, payload))
+        assert reader.next() == (websocket.TEXT, payload)

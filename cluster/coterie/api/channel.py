@@ -5,13 +5,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Annotated, Final
 
 import msgspec
 
 from coterie.api.schema.fields import Ms
-from coterie.api.watch import WatchEvent
 
 PATH: Final = "/v1/channel"
 
@@ -70,11 +68,3 @@ class NodeDraining(msgspec.Struct, frozen=True):
     """The node is shutting down. `nodes`: base URLs of other nodes; may be empty."""
 
     nodes: list[str]
-
-
-PUSHES: Final[Mapping[str, type[msgspec.Struct]]] = {
-    "expiring": SessionExpiring,
-    "draining": NodeDraining,
-    **dict.fromkeys(("expired", "closed", "revoked", "removed", "lost"), WatchEvent),
-}
-"""The data of the pushes with the id 0, by name."""

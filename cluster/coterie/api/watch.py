@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from coterie.api.channel import NodeDraining, SessionExpiring
 from coterie.api.limits import NAME_BYTES_MAX, SESSION_ID_LENGTH_MAX
 from coterie.api.primitives import COLLECTIONS
 from coterie.api.schema.fields import SESSION_ID_SCHEMA, Token
@@ -92,6 +93,13 @@ MESSAGES: Final[Mapping[str, type[msgspec.Struct]]] = {
     "*": WatchEvent,
 }
 """The data of the messages of a watch, by name. The name of an event is its `what`."""
+
+PUSHES: Final[Mapping[str, type[msgspec.Struct]]] = {
+    "expiring": SessionExpiring,
+    "draining": NodeDraining,
+    **dict.fromkeys(("expired", "closed", "revoked", "removed", "lost"), WatchEvent),
+}
+"""The data of a channel's pushes with the id 0, by name."""
 
 
 class EventPage(msgspec.Struct, frozen=True):

@@ -9,20 +9,9 @@ import base64
 import hashlib
 import re
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from typing import Final
-
-try:
-    # In Python, masking takes longer than parsing the JSON. The name is private, so it may disappear.
-    from aiohttp._websocket.helpers import websocket_mask
-except ImportError:
-
-    def websocket_mask(mask: bytes, data: bytearray) -> None:
-        """Mask or unmask data in place."""
-        size = len(data)
-        masks = int.from_bytes((mask * (size // 4 + 1))[:size])
-        data[:] = (int.from_bytes(data) ^ masks).to_bytes(size)
-
 
 # Opcodes.
 CONTINUATION: Final = 0
@@ -114,11 +103,29 @@ def accept(fields: Mapping[bytes, bytes], subprotocols: Sequence[str]) -> dict[s
     return response
 
 
+def _mask(mask: bytes, data: bytearray) -> None:
+    """Mask or unmask data in place."""
+    size = len(data)
+    masks = int.from_bytes((mask * (size // 4 + 1))[:size])
+    data[:] = (int.from_bytes(data) ^ masks).to_bytes(size)
+
+
+@cache
+def _fastest_mask() -> Callable[[bytes, bytearray], None]:
+    """Return the function with which a node unmasks. For a client, it is not worth the import of aiohttp."""
+    try:
+        # In Python, masking takes longer than parsing the JSON. The name is private, so it may disappear.
+        from aiohttp._websocket.helpers import websocket_mask  # noqa: PLC0415
+    except ImportError:
+        return _mask
+    return websocket_mask
+
+
 def frame(opcode: int, payload: bytes, mask: bytes = b"") -> bytes:
     """Return a whole message as one frame. A client needs four random bytes as `mask`."""
     size, masked = len(payload), 0
     if mask:
-        websocket_mask(mask, data := bytearray(payload))
+        _mask(mask, data := bytearray(payload))
         payload, masked = mask + data, _MASKED
     if size < 126:
         return struct.pack("!BB", _FINAL | opcode, masked | size) + payload
@@ -205,7 +212,7 @@ class FrameReader:
             return None
         data = buffer[start:end]
         if is_masked:
-            websocket_mask(bytes(buffer[at:start]), data)
+            _fastest_mask()(bytes(buffer[at:start]), data)
         payload = bytes(data)
         del buffer[:end]
         if is_final and opcode != CONTINUATION:

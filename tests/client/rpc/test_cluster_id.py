@@ -11,6 +11,7 @@ import pytest
 
 from coterie.api.sessions import OpenSession
 from coterie.client.aio import AsyncClient
+from coterie.client.rpc import lazy_http
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.events import Event, Resync
@@ -63,6 +64,8 @@ async def ab(
     """Two endpoints, of the clusters "one" and "two"."""
     if request.param == "http":
         monkeypatch.setenv("COTERIE_NO_CHANNEL", "1")
+    # With channels, the endpoints are then compared without aiohttp, as in most programs.
+    monkeypatch.setattr(lazy_http, "_should_defer_import", lambda: True)
     a, b = Address(), Address()
     await a.start("one")
     await b.start("two")

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from coterie.client.aio import AsyncClient
-from coterie.client.rpc import channel, operations, polls, retry, transport
+from coterie.client.rpc import channel, http_pool, operations, polls, retry
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.events import Event
 from coterie.client.rpc.retry import Policy
@@ -145,7 +145,7 @@ async def test_both_ends_notice_within_half_a_minute_if_the_other_one_is_gone(
         ends.append(sock)
 
     monkeypatch.setattr(HttpConnection, "connection_made", served)
-    monkeypatch.setattr(transport, "keep_alive", kept)
+    monkeypatch.setattr(http_pool, "keep_alive", kept)
     monkeypatch.setattr(channel, "keep_alive", kept)
     async with AsyncClient(node.http, policy=LONG_TIMEOUTS) as client:
         await client.cluster()

@@ -13,6 +13,7 @@ import socket
 import ssl
 import threading
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import cast
 from urllib.parse import unquote, urlsplit
@@ -144,7 +145,7 @@ class BlockingClient:
         deadline_ms = now_ms() + timeout_ms + request.wait_ms + request.later_ms
         call = Call(request, self._endpoints, self._policy, deadline_ms)
         ended: SimpleQueue[tuple[Send, RawResponse | AttemptFailed]] = SimpleQueue()
-        # The attempts in progress by endpoint, each with the lock for `_exchange`.
+        # The attempts in progress by endpoint, each with the lock for `exchange`.
         running: dict[str, tuple[Send, threading.Lock]] = {}
         step = call.begin(now_ms())
         while not isinstance(step, Done | Failed):
@@ -185,53 +186,54 @@ class BlockingClient:
         sending: threading.Lock,
     ) -> None:
         try:
-            ended.put((step, self._exchange(step, sending)))
+            ended.put((step, exchange(step, self._tls, None, sending)))
         except AttemptFailed as broken:
             ended.put((step, broken))
 
-    def _exchange(self, step: Send, sending: threading.Lock) -> RawResponse:
-        """Send one HTTP request on a new connection, and read the response.
 
-        Args:
-            sending: if the caller acquires it first, the request is never sent.
+def exchange(
+    step: Send, tls: ssl.SSLContext | None, token: str | Path | None, sending: threading.Lock
+) -> RawResponse:
+    """Send one HTTP request on a new connection, and read the response.
 
-        Raises:
-            AttemptFailed: the response is missing or incomplete.
-        """
-        until_ms = now_ms() + step.timeout_ms
-        url = urlsplit(step.endpoint)
-        connection = http.client.HTTPConnection(url.netloc)
-        try:
-            connected = connect(step.endpoint, self._tls, step.connect_ms, _left_s(until_ms))
-            connection.sock = connected
-            connected.settimeout(_left_s(until_ms))
-            if not sending.acquire(blocking=False):
-                raise AttemptFailed("unsent", "no connection in time")
-            fields = authorization() | step.headers
-            headers = {name: value.encode() for name, value in fields.items()}
-            connection.request(step.request.method, step.request.path, step.body, headers)
-            response = connection.getresponse()
-            body = b""
-            while part := response.read1(65_536):
-                body += part
-                if len(body) > RESPONSE_BYTES_MAX:
-                    raise AttemptFailed(
-                        "lost", f"the response is larger than {RESPONSE_BYTES_MAX} bytes"
-                    )
-                # Since Python 3.13, reading the last part can close the socket.
-                if not response.isclosed():
-                    connected.settimeout(_left_s(until_ms))
-            if response.length:
+    Args:
+        sending: if the caller acquires it first, the request is never sent.
+
+    Raises:
+        AttemptFailed: the response is missing or incomplete.
+    """
+    until_ms = now_ms() + step.timeout_ms
+    url = urlsplit(step.endpoint)
+    connection = http.client.HTTPConnection(url.netloc)
+    try:
+        connected = connect(step.endpoint, tls, step.connect_ms, _left_s(until_ms))
+        connection.sock = connected
+        connected.settimeout(_left_s(until_ms))
+        if not sending.acquire(blocking=False):
+            raise AttemptFailed("unsent", "no connection in time")
+        fields = authorization(token) | step.headers
+        headers = {name: value.encode() for name, value in fields.items()}
+        connection.request(step.request.method, step.request.path, step.body, headers)
+        response = connection.getresponse()
+        body = b""
+        while part := response.read1(65_536):
+            body += part
+            if len(body) > RESPONSE_BYTES_MAX:
                 raise AttemptFailed(
-                    "lost", "the connection was closed in the middle of the response"
+                    "lost", f"the response is larger than {RESPONSE_BYTES_MAX} bytes"
                 )
-        except TimeoutError as error:
-            raise AttemptFailed("late", f"no response within {roughly(step.timeout_ms)}") from error
-        except (OSError, http.client.HTTPException, ValueError) as error:
-            raise AttemptFailed("lost", _reason(error)) from error
-        finally:
-            connection.close()
-        return response.status, cast("Mapping[str, str]", response.headers), body
+            # Since Python 3.13, reading the last part can close the socket.
+            if not response.isclosed():
+                connected.settimeout(_left_s(until_ms))
+        if response.length:
+            raise AttemptFailed("lost", "the connection was closed in the middle of the response")
+    except TimeoutError as error:
+        raise AttemptFailed("late", f"no response within {roughly(step.timeout_ms)}") from error
+    except (OSError, http.client.HTTPException, ValueError) as error:
+        raise AttemptFailed("lost", _reason(error)) from error
+    finally:
+        connection.close()
+    return response.status, cast("Mapping[str, str]", response.headers), body
 
 
 def connect(
@@ -273,7 +275,8 @@ def _connect_to_host(host: str, port: int, timeout_s: float) -> socket.socket:
     *others, last = resolver.resolve(host, timeout_s)
     for ip in others:
         with contextlib.suppress(OSError):
-            return socket.create_connection((ip, port), timeout_s)
+            # An address that does not respond must leave time for the others.
+            return socket.create_connection((ip, port), timeout_s / (len(others) + 1))
     return socket.create_connection((last, port), timeout_s)
 
 
@@ -302,7 +305,7 @@ def _left_s(until_ms: int) -> float:
 
 
 def _reason(error: Exception) -> str:
-    """Return the reason for an error, in the same words as `transport.py`."""
+    """Return the reason for an error, in the same words as `http_pool.py`."""
     if isinstance(error, http.client.RemoteDisconnected):
         return "Server disconnected"
     if isinstance(error, http.client.BadStatusLine):

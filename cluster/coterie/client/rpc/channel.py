@@ -215,7 +215,7 @@ class Channel(asyncio.Protocol):
             if self.cluster_id is not None:
                 fields[CLUSTER] = self.cluster_id
             request = websocket.handshake(PATH, self._key, JSON, fields)
-            tls = (self._tls or _default_tls()) if url.scheme == "https" else None
+            tls = (self._tls or default_tls()) if url.scheme == "https" else None
             stream = await self._open_stream(url.hostname or "", url.port or 443, tls)
             keep_alive(stream.get_extra_info("socket"))
             stream.write(request)
@@ -393,7 +393,8 @@ def _fits_window(sent: Send, item_bytes: int) -> bool:
 
 
 @cache
-def _default_tls() -> ssl.SSLContext:
+def default_tls() -> ssl.SSLContext:
+    """Return the settings that trust the authorities of the system."""
     return ssl.create_default_context()
 
 

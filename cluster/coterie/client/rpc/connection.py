@@ -15,9 +15,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iter
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, cast
 
-import aiohttp
 import msgspec
-from yarl import URL
 
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
@@ -29,7 +27,7 @@ from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import SLOT, ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import CLUSTER, Call, Endpoints, Policy, error_of, problem_in
 from coterie.client.rpc.slots import Slots
-from coterie.client.rpc.transport import Subscriber, Transport, read_body
+from coterie.client.rpc.transport import Subscriber, Transport
 from coterie.client.rpc.window import ACQUIRES_MAX, place_of
 from coterie.errors import (
     ClientClosed,
@@ -385,6 +383,12 @@ class Connection:
         silent_ms: int = 12_000,
     ) -> AsyncGenerator[WatchItem, None]:
         """Yield events as they happen; see `AsyncClient.watch`."""
+        pool = await self._transport().http.pool()
+        import aiohttp  # noqa: PLC0415 - see `lazy_http.py`
+        from yarl import URL  # noqa: PLC0415
+
+        from coterie.client.rpc.http_pool import read_body  # noqa: PLC0415
+
         stream = EventStream(after, nodes=len(self._endpoints))
         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
         cluster = self._endpoints.cluster
@@ -405,7 +409,7 @@ class Connection:
             polls, watch, began = transport.polls[endpoint], object(), transport.loop.time()
             try:
                 async with asyncio.timeout(self._policy.attempt_ms / 1_000):
-                    opening = await transport.pool().get(
+                    opening = await pool.get(
                         url,
                         headers=authorization(self._token) | expected,
                         timeout=timeout,

@@ -15,7 +15,7 @@ class RunningAttempt(msgspec.Struct, eq=False):
 
     Attributes:
         began, due: loop time of its start, and of its timeout.
-        withdraw: while it is on a channel, cancels it by its `id`, and returns whether it was sent.
+        withdraw: while it is on a channel or in a thread, cancels it by its `id`, and returns whether it was sent.
         has_connected: its task has got an HTTP connection, so it may have been sent.
         result: None while it is in progress. An exception is raised in the caller.
         woken: the caller waits for this future, which gets the attempt.
@@ -43,11 +43,8 @@ class RunningAttempt(msgspec.Struct, eq=False):
         if self.result is None:
             if self.task is not None:
                 self.task.cancel()
-                if not self.has_connected:
-                    how = "unsent"
-            elif self.withdraw is not None and not self.withdraw(self.id):
-                how = "unsent"
-            self.end(AttemptFailed(how, why))
+            was_sent = self.has_connected if self.withdraw is None else self.withdraw(self.id)
+            self.end(AttemptFailed(how if was_sent else "unsent", why))
 
 
 def wake(woken: asyncio.Future[None]) -> None:

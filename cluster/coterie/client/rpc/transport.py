@@ -1,4 +1,4 @@
-"""The connections of an asyncio client: channels where they work, and HTTP through aiohttp otherwise.
+"""The connections of an asyncio client: channels where they work, and HTTP otherwise.
 
 `retry.py` decides which node to ask, and whether to repeat a request. This module does the I/O. A request
 on a channel has no task and no timer of its own, because they would cost more than the rest of the call.
@@ -7,30 +7,22 @@ on a channel has no task and no timer of its own, because they would cost more t
 from __future__ import annotations
 
 import asyncio
-import io
 import math
 import os
-import socket
 import ssl
 import weakref
 from collections import defaultdict
 from collections.abc import Callable
-from contextlib import nullcontext
-from contextvars import ContextVar
 from pathlib import Path
 from typing import Any, Final, Protocol
 
-import aiohttp
-from yarl import URL
-
 from coterie.api.schema.durations import roughly
 from coterie.client.rpc import operations
-from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.channel import Channel, ChannelCallbacks, Push
 from coterie.client.rpc.environment import hosts_of, proxy_for
+from coterie.client.rpc.lazy_http import LazyHttp
 from coterie.client.rpc.requests import Response
 from coterie.client.rpc.retry import (
-    RESPONSE_BYTES_MAX,
     AttemptFailed,
     Call,
     Endpoints,
@@ -44,17 +36,12 @@ from coterie.client.rpc.running_attempt import RunningAttempt, wake
 from coterie.client.rpc.window import Window
 from coterie.errors import ClientClosed
 from coterie.net import resolver
-from coterie.net.keepalive import keep_alive
 
 # How long a node is asked over HTTP after a channel to it has not worked.
 HTTP_ONLY_S: Final = 30.0
 # Calls whose time limits end within the same tick share a timer.
 TICK_S: Final = 0.01
-# Over HTTP, each poll needs a connection. If thousands of TLS handshakes ran at once, all would time out.
-CONNECTING_POLLS_MAX: Final = 8
 _CHANNEL_PATHS: Final = ("/v1/", operations.get_liveness.path)
-# The attempt that the current task sends over HTTP.
-_ATTEMPT: Final[ContextVar[RunningAttempt]] = ContextVar("attempt")
 
 
 class Subscriber(Protocol):
@@ -88,9 +75,10 @@ class Transport:
             weakref.WeakValueDictionary()
         )
         self._clock = clock
-        self._http: aiohttp.ClientSession | None = None
         self._channels: defaultdict[str, list[Channel]] = defaultdict(list)
         self._uses_channels = not os.environ.get("COTERIE_NO_CHANNEL")
+        needs_http = not self._uses_channels or any(map(proxy_for, endpoints))
+        self.http = LazyHttp(tls, token, is_needed=needs_http)
         # A channel that is closed now has worked.
         self._has_had_channel = False
         # Loop time, by endpoint.
@@ -118,8 +106,7 @@ class Transport:
         channels = [channel for some in self._channels.values() for channel in some]
         for channel in channels:
             channel.close("the client was closed")
-        if self._http is not None:
-            await self._http.close()
+        await self.http.close()
         for channel in channels:
             await asyncio.wait((channel.opening, channel.closed))
 
@@ -314,7 +301,7 @@ class Transport:
     def _send_http(self, running: RunningAttempt) -> None:
         """Send a request over HTTP, in the time that is left."""
         left_s = max(0.001, running.due - self.loop.time())
-        # aiohttp has the timer now.
+        # The task has the timer now.
         running.withdraw, running.due = None, math.inf
         # Not with the loop's task factory: an eager task could fail before the caller waits.
         running.task = asyncio.Task(self._request(running, left_s), loop=self.loop)
@@ -328,54 +315,16 @@ class Transport:
         return {each.sent.endpoint: each.result for each in attempts}
 
     async def _request(self, running: RunningAttempt, left_s: float) -> None:
-        sent = running.sent
-        _ATTEMPT.set(running)
         result: RawResponse | AttemptFailed | Exception = AttemptFailed(
             "lost", "the request was cancelled"
         )
         try:
-            async with self.pool().request(
-                sent.request.method,
-                # Encoded already: aiohttp would decode quoted slashes and dots in names.
-                URL(sent.endpoint + sent.request.path, encoded=True),
-                headers=authorization(self._token) | sent.headers,
-                # aiohttp warns of more than a megabyte in one piece.
-                data=io.BytesIO(sent.body) if sent.body and len(sent.body) > 2**20 else sent.body,
-                timeout=aiohttp.ClientTimeout(total=left_s, sock_connect=sent.connect_ms / 1_000),
-                allow_redirects=False,
-                proxy=proxy_for(sent.endpoint),
-            ) as response:
-                result = response.status, response.headers, await read_body(response)
-        except (aiohttp.ClientError, OSError) as error:
-            result = _failure_of(running, error)
+            result = await self.http.send(running, left_s)
         except Exception as error:  # noqa: BLE001 - raised in the caller
             result = error
         finally:
             if running.result is None:
                 running.end(result)
-
-    def pool(self) -> aiohttp.ClientSession:
-        """Return the pool of HTTP connections."""
-        if self._is_closed:
-            raise ClientClosed
-        if self._http is None:
-            # Every call has its own time limit, and no call should wait for a free connection.
-            self._http = aiohttp.ClientSession(
-                connector=_Connector(
-                    limit=0,
-                    ssl=True if self._tls is None else self._tls,
-                    socket_factory=_socket,
-                    resolver=_Resolver(),
-                    use_dns_cache=False,
-                ),
-                timeout=aiohttp.ClientTimeout(total=None),
-                # Proxies may set cookies; the API does not use them.
-                cookie_jar=aiohttp.DummyCookieJar(),
-            )
-            # aiohttp would repeat a DELETE by itself, and the error of the second attempt would say that
-            # nothing was sent.
-            self._http._retry_connection = False
-        return self._http
 
 
 def _keep_resolving(owner: weakref.ref[Transport], hosts: list[str]) -> None:
@@ -383,52 +332,6 @@ def _keep_resolving(owner: weakref.ref[Transport], hosts: list[str]) -> None:
     transport = owner()
     if transport is not None and not transport.is_closed and resolver.refresh(hosts):
         transport.loop.call_later(resolver.REFRESH_S, _keep_resolving, owner, hosts)
-
-
-class _Resolver(aiohttp.abc.AbstractResolver):
-    """Passes the lookups of aiohttp to `net/resolver.py`."""
-
-    async def resolve(
-        self, host: str, port: int = 0, family: socket.AddressFamily = socket.AF_UNSPEC
-    ) -> list[aiohttp.abc.ResolveResult]:
-        running = _ATTEMPT.get(None)
-        timeout_s = None if running is None else running.sent.connect_ms / 1_000
-        return [
-            {
-                "hostname": host,
-                "host": ip,
-                "port": port,
-                "family": socket.AF_INET6 if ":" in ip else socket.AF_INET,
-                "proto": 0,
-                "flags": socket.AI_NUMERICHOST | socket.AI_NUMERICSERV,
-            }
-            for ip in await resolver.resolve_async(host, timeout_s)
-        ]
-
-    async def close(self) -> None:
-        pass
-
-
-class _Connector(aiohttp.TCPConnector):
-    """Lets polls connect in turns, and notes when an attempt gets its connection.
-
-    A timeout or a cancellation does not show whether it had one.
-    """
-
-    def __init__(self, **options: Any) -> None:
-        super().__init__(**options)
-        self._turns: defaultdict[str, asyncio.Semaphore] = defaultdict(
-            lambda: asyncio.Semaphore(CONNECTING_POLLS_MAX)
-        )
-
-    async def connect(self, *args: Any, **options: Any) -> aiohttp.connector.Connection:
-        if (running := _ATTEMPT.get(None)) is None:
-            return await super().connect(*args, **options)
-        sent = running.sent
-        async with self._turns[sent.endpoint] if sent.request.wait_ms else nullcontext():
-            connection = await super().connect(*args, **options)
-        running.has_connected = True
-        return connection
 
 
 def _ended(attempts: list[RunningAttempt], now: float) -> RunningAttempt | None:
@@ -439,49 +342,3 @@ def _ended(attempts: list[RunningAttempt], now: float) -> RunningAttempt | None:
         if running.result is not None:
             return running
     return None
-
-
-def _socket(address: tuple[Any, ...]) -> socket.socket:
-    family, kind, protocol, _, _ = address
-    made = socket.socket(family, kind, protocol)
-    keep_alive(made)
-    return made
-
-
-async def read_body(response: aiohttp.ClientResponse) -> bytes:
-    """Return the body of a response.
-
-    Raises:
-        ConnectionError: the body is larger than a node's can be.
-    """
-    parts: list[bytes] = []
-    size = 0
-    async for part in response.content.iter_any():
-        size += len(part)
-        if size > RESPONSE_BYTES_MAX:
-            raise ConnectionError(f"the response is larger than {RESPONSE_BYTES_MAX} bytes")
-        parts.append(part)
-    return b"".join(parts)
-
-
-def _reason(error: Exception) -> str:
-    """Return a short reason for an error. The caller adds the address."""
-    if isinstance(error, aiohttp.ClientHttpProxyError):
-        return f"HTTPS_PROXY: {error.status} {error.message}"
-    if not isinstance(error, aiohttp.ClientConnectorError) or isinstance(
-        error, aiohttp.ClientSSLError
-    ):
-        return str(error)
-    prefix = "HTTPS_PROXY: " if isinstance(error, aiohttp.ClientProxyConnectionError) else ""
-    if isinstance(error.os_error, resolver.NotResolved):
-        return prefix + str(error.os_error)
-    number = error.os_error.errno
-    reason = os.strerror(number) if number else error.os_error.strerror
-    return prefix + (reason.lower() if reason else str(error))
-
-
-def _failure_of(running: RunningAttempt, error: Exception) -> AttemptFailed:
-    """Return how an attempt over HTTP has failed."""
-    if not running.has_connected:
-        return AttemptFailed("unsent", _reason(error) or "no connection in time")
-    return AttemptFailed("late" if isinstance(error, TimeoutError) else "lost", _reason(error))

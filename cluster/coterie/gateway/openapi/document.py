@@ -11,7 +11,7 @@ from urllib.parse import parse_qs, unquote
 
 import msgspec
 
-from coterie.api import channel, watch
+from coterie.api import watch
 from coterie.api.contract import URGENT_CALLS
 from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.primitives import PRIMITIVES
@@ -53,7 +53,7 @@ def document(routes: Iterable[Route], version: str) -> bytes:
     """
     all_routes = tuple(routes)
     structs: list[type[msgspec.Struct]] = [ProblemDocument, *replies.REASONS.values()]
-    structs += [*watch.MESSAGES.values(), *channel.PUSHES.values()]
+    structs += [*watch.MESSAGES.values(), *watch.PUSHES.values()]
     for route in all_routes:
         structs.append(route.body)
         if route.answer is not None:
@@ -83,7 +83,7 @@ def document(routes: Iterable[Route], version: str) -> bytes:
                 for tag in dict.fromkeys(route.tag for route in all_routes)
             ],
             "paths": _for_generators(paths),
-            "x-coterie-pushes": {name: schema_of[kind] for name, kind in channel.PUSHES.items()},
+            "x-coterie-pushes": {name: schema_of[kind] for name, kind in watch.PUSHES.items()},
             # A token is needed only with access control.
             "security": [{}, {"accessToken": []}],
             "components": {
