@@ -10,15 +10,17 @@ from __future__ import annotations
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from coterie.testing.isolation import allow_endpoints
     from coterie.testing.processes import CannotStart, ProcessCluster
     from coterie.testing.virtual import VirtualCluster
 
-__all__ = ["CannotStart", "ProcessCluster", "VirtualCluster"]
+__all__ = ["CannotStart", "ProcessCluster", "VirtualCluster", "allow_endpoints"]
 
 _HOMES = {
     "CannotStart": "coterie.testing.processes",
     "ProcessCluster": "coterie.testing.processes",
     "VirtualCluster": "coterie.testing.virtual",
+    "allow_endpoints": "coterie.testing.isolation",
 }
 
 

@@ -13,12 +13,15 @@ from typing import TYPE_CHECKING
 import pytest
 
 if TYPE_CHECKING:
+    from contextlib import AbstractContextManager
+
     from coterie.testing.processes import ProcessCluster
     from coterie.testing.virtual import VirtualCluster
 
 NODES_DEFAULT = "3"
 LOG_LEVEL_DEFAULT = "info"
 SCOPES = ("session", "package", "module", "class", "function")
+FIXTURES = frozenset({"coterie", "coterie_cluster", "coterie_fresh_cluster"})
 MARKS = ("coterie_nodes", "coterie_log_level", "coterie_access")
 LINES_SHOWN = 200
 
@@ -87,7 +90,7 @@ def coterie() -> Iterator[VirtualCluster]:
     _check_platform("coterie")
     from coterie.testing.virtual import VirtualCluster  # noqa: PLC0415 - keeps the start of pytest fast
 
-    with VirtualCluster() as cluster:
+    with VirtualCluster() as cluster, _isolated(cluster.url):
         yield cluster
 
 
@@ -110,7 +113,10 @@ def coterie_cluster(
 
     Settings: `coterie_nodes`, `coterie_log_level`, `coterie_access`, `coterie_cluster_scope`.
     """
-    with _processes("coterie_cluster", tmp_path_factory, request.config, None) as cluster:
+    with (
+        _processes("coterie_cluster", tmp_path_factory, request.config, None) as cluster,
+        _isolated(*cluster.urls),
+    ):
         request.config.stash[_SHARED] = cluster
         yield cluster
         del request.config.stash[_SHARED]
@@ -124,11 +130,23 @@ def coterie_fresh_cluster(
 
     Marks: `coterie_nodes(5)`, `coterie_log_level("debug")`, `coterie_access(True)`.
     """
-    with _processes(
-        "coterie_fresh_cluster", tmp_path_factory, request.config, request.node
-    ) as cluster:
+    with (
+        _processes(
+            "coterie_fresh_cluster", tmp_path_factory, request.config, request.node
+        ) as cluster,
+        _isolated(*cluster.urls),
+    ):
         _of_test(request.node)[cluster] = 0
         yield cluster
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """Also isolate those fixtures of a test that begin before ours, or end after them."""
+    if FIXTURES.isdisjoint(getattr(item, "fixturenames", ())):
+        return (yield)
+    with _isolated():
+        return (yield)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -165,6 +183,12 @@ def pytest_runtest_makereport(
     if call.when == "teardown":
         _of_test(item).clear()
     return report
+
+
+def _isolated(*defaults: str) -> AbstractContextManager[None]:
+    from coterie.testing.isolation import isolated  # noqa: PLC0415 - keeps the start of pytest fast
+
+    return isolated(*defaults)
 
 
 def _log_of(cluster: ProcessCluster, since: int) -> str:

@@ -35,6 +35,7 @@ from coterie.client.sync.portal import Closing, Portal
 from coterie.config.values import Address
 from coterie.launcher import cluster as local
 from coterie.launcher.logs import readable
+from coterie.testing.isolation import allow_endpoints
 
 if TYPE_CHECKING:
     import ssl
@@ -372,6 +373,7 @@ class ProcessCluster(Closing):
                 on_line=self._on_line,
                 access=self._access,
             )
+            self._reserved_ports.enter_context(allow_endpoints(*cluster.endpoints))
             try:
                 cluster.prepare(log_level=self._log_level)
                 await _start_quietly(cluster)

@@ -41,6 +41,7 @@ from coterie.client.sync.portal import Closing, Portal
 from coterie.gateway.server import NATIVE_ROUTES, Gateway, GatewaySettings
 from coterie.testing.clients import ClientLink, VirtualAsyncClient, VirtualClient
 from coterie.testing.faults import Faults
+from coterie.testing.isolation import allow_endpoints
 from coterie.testing.local_node import LocalNode
 from coterie.testing.server import QuickGateway
 
@@ -103,6 +104,8 @@ class VirtualCluster(Closing):
         except BaseException:
             self._portal.close()
             raise
+        self._allowed = contextlib.ExitStack()
+        self._allowed.enter_context(allow_endpoints(self._url))
 
     def close(self) -> None:
         """Close the remaining sync clients, then the node. May be called again.
@@ -118,6 +121,7 @@ class VirtualCluster(Closing):
             self._run(self._stop())
         finally:
             self._portal.close()
+            self._allowed.close()
 
     # Clients.
 

@@ -24,7 +24,7 @@ from coterie.api.schema.durations import roughly
 from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.environment import hosts_of, proxy_for, shuffled
+from coterie.client.rpc.environment import check_allowed, hosts_of, proxy_for, shuffled
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import ApiRequest, R, Request, Response
 from coterie.client.rpc.retry import (
@@ -103,6 +103,7 @@ class BlockingClient:
     def _call(self, request: Request, timeout_ms: int) -> Response:
         """Send a request to the known cluster, as `Connection.call` does."""
         msgspec.json.encode(request.body)  # In the thread of an attempt, an error would be retried.
+        check_allowed(self._endpoints)
         cluster = self._endpoints.cluster
         replacements = cluster.replacements
         if cluster.needs_comparison and not request.is_read:

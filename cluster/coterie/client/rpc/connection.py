@@ -21,7 +21,7 @@ from coterie.client.rpc import operations
 from coterie.client.rpc.authorization import authorization
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
-from coterie.client.rpc.environment import endpoints_and_tls, proxy_for, shuffled
+from coterie.client.rpc.environment import check_allowed, endpoints_and_tls, proxy_for, shuffled
 from coterie.client.rpc.events import EventStream, WatchItem
 from coterie.client.rpc.polls import polls_of
 from coterie.client.rpc.requests import SLOT, ApiRequest, R, Request, Response
@@ -231,6 +231,7 @@ class Connection:
         may_overlap: bool = True,
     ) -> Response:
         endpoints = self._endpoints
+        check_allowed(endpoints)
         if endpoints.cluster.needs_comparison and not request.is_read:
             await self._compare_endpoints()
         now_ms = self.clock()
@@ -394,6 +395,7 @@ class Connection:
         cluster = self._endpoints.cluster
         replacements, is_logged = cluster.replacements, False
         while True:
+            check_allowed(self._endpoints)
             await self._find_node()
             if replacements != cluster.replacements:
                 replacements = cluster.replacements

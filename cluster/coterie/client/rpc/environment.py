@@ -10,9 +10,30 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, parse_endpoints
+from coterie.errors import WrongCluster
 
 if TYPE_CHECKING:
     import ssl
+
+ALLOWED_VARIABLE = "COTERIE_TEST_ENDPOINTS"
+
+allowed_endpoints: frozenset[str] | None = None
+"""In a test, the only base URLs that clients may use; see `testing/isolation.py`."""
+if ALLOWED_VARIABLE in os.environ:
+    allowed_endpoints = frozenset(os.environ[ALLOWED_VARIABLE].split(","))
+
+
+def check_allowed(urls: Iterable[str]) -> None:
+    """Raise `WrongCluster` if a test must not use one of these base URLs."""
+    if allowed_endpoints is None:
+        return
+    for url in urls:
+        if url not in allowed_endpoints:
+            raise WrongCluster(
+                f"{url} is not a test cluster, and a pytest fixture of Coterie is active; replace this client "
+                "and the objects that it has returned, as in monkeypatch.setattr(shop, 'client', coterie.client()), "
+                "or use coterie.testing.allow_endpoints"
+            )
 
 
 def endpoints_and_tls(
