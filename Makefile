@@ -265,6 +265,9 @@ lock: ## write the lock files again from pyproject.toml (needs uv; ARGS=--upgrad
 		--constraint requirements/dev.lock --output-file requirements/test.lock
 	$(LOCK) $(ARGS) --group docs --constraint requirements/dev.lock --output-file requirements/docs.lock
 	$(LOCK) $(ARGS) --group mutants --constraint requirements/dev.lock --output-file requirements/mutants.lock
+	$(LOCK) pyproject.toml --all-extras --no-deps --resolution lowest | \
+		$(LOCK) $(ARGS) pyproject.toml --all-extras --group test --constraint - \
+		--output-file requirements/lowest.lock
 
 .PHONY: clean
 clean: ## remove the environment, built tools, data of `make run` and every cache
@@ -309,7 +312,9 @@ $(RUNTIME): requirements/build.lock requirements/run.lock pyproject.toml
 $(TESTING): requirements/test.lock $(RUNTIME)
 $(DOCS): requirements/docs.lock $(RUNTIME)
 $(VENV)/.mutants: requirements/mutants.lock $(READY)
-$(TESTING) $(DOCS) $(VENV)/.mutants:
+# It replaces locked versions, so tests/test_installing.py makes it in another VENV.
+$(VENV)/.lowest: requirements/lowest.lock $(RUNTIME)
+$(TESTING) $(DOCS) $(VENV)/.mutants $(VENV)/.lowest:
 	@echo "installing $<"
 	@$(INSTALL) && "$$@" --require-hashes --no-build-isolation --requirement $<
 	@touch $@

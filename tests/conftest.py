@@ -72,7 +72,9 @@ hypothesis.settings.load_profile("coterie")
 os.environ["COTERIE_NO_SHUFFLE"] = "1"
 
 # If rich is installed, structlog takes up to a second to draw a traceback.
-structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
+structlog.get_config()["processors"][-1] = structlog.dev.ConsoleRenderer(
+    colors=False, exception_formatter=structlog.dev.plain_traceback
+)
 
 # Shells start background jobs with these signals ignored, and child processes inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

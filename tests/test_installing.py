@@ -1,4 +1,4 @@
-"""Install Coterie from a checkout with the oldest supported pip, and from its wheel."""
+"""Install Coterie from a checkout with the oldest supported pip and dependencies, and from its wheel."""
 
 from __future__ import annotations
 
@@ -157,3 +157,40 @@ def test_the_wheel_alone_runs_a_node_and_the_sdk(tmp_path: Path) -> None:
     )
     assert run(python, "use.py").startswith("token ")
     assert run(tmp_path / "env" / "bin" / "coterie", "--version").startswith("coterie")
+
+
+# They use each dependency, also in the processes of a real cluster.
+WITH_LOWEST_VERSIONS = (
+    "api",
+    "cli/admin/test_serve.py",
+    "cli/primitives",
+    "cli/support",
+    "cli/test_examples.py",
+    "cli/test_main.py",
+    "client/test_both_clients.py",
+    "config",
+    "fronts/test_gate.py",
+    "gateway/credentials",
+    "gateway/openapi",
+    "gateway/operations",
+    "gateway/routes",
+    "gateway/test_object_metrics.py",
+    "integration/test_kills.py",
+    "net",
+    "node/test_metrics.py",
+    "node/test_schedules.py",
+    "telemetry",
+    "wire/test_cbor.py",
+    "wire/test_commands.py",
+    "wire/test_snapshot.py",
+)
+
+
+def test_the_lowest_versions_of_the_dependencies_work(tmp_path: Path) -> None:
+    environment = tmp_path / "env"
+    install = ["make", f"VENV={environment}", f"PYTHON={sys.executable}", environment / ".lowest"]
+    subprocess.run(install, cwd=ROOT, check=True)
+    pytest = [environment / "bin/python", "-m", "pytest", "--quiet", "-m", "not long"]
+    subprocess.run(
+        [*pytest, *(f"tests/{path}" for path in WITH_LOWEST_VERSIONS)], cwd=ROOT, check=True
+    )

@@ -21,6 +21,7 @@ ALL_LOCKS = (
     *PARTS,
     "requirements/dev.lock",
     "requirements/oldest-pip.lock",
+    "requirements/lowest.lock",
     "requirements/mutants.lock",
 )
 PIN = re.compile(r"(?P<name>[a-z0-9-]+)==(?P<version>[^ ;]+)(?P<marker> ; [^\\]+)? \\")
@@ -42,13 +43,17 @@ def test_the_locks_agree(lock: str) -> None:
 
 
 def test_the_runtime_lock_covers_the_project() -> None:
-    """It has all dependencies of pyproject.toml, including extras."""
+    """It has all dependencies of pyproject.toml, including extras. The lowest lock has their bounds."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     extras = project["optional-dependencies"].values()
     wanted = [*project["dependencies"], *(line for extra in extras for line in extra)]
     assert {name_of(line) for line in wanted} <= pins("requirements/deploy.lock").keys()
     assert set(map(name_of, project["dependencies"])) <= pins("requirements/run.lock").keys()
     assert "pysyncobj==0.3.17" in wanted
+    lowest = pins("requirements/lowest.lock")
+    for line in wanted:
+        bound = re.split("[=,;]+", line)[1]
+        assert lowest[name_of(line)] in {bound, f"{bound}.0"}
 
 
 def pins(lock: str) -> dict[str, str]:

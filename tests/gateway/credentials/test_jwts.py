@@ -118,6 +118,7 @@ async def test_invalid_jwts_are_refused(node: Node, provider: Provider, tmp_path
     for token, reason in (
         (provider.sign(exp=now - 60), "has expired"),
         (provider.sign(exp=None), 'missing the "exp" claim'),
+        (provider.sign(exp=[]), "invalid JWT"),
         (provider.sign(nbf=now + 60), "not yet valid"),
         (provider.sign(aud="other"), "Audience doesn't match"),
         (provider.sign(aud=None), 'missing the "aud" claim'),
@@ -191,7 +192,13 @@ async def test_renewed_keys_replace_the_old_ones(node: Node, provider: Provider)
     old = provider.sign()
     assert (await node.call(old)).status == 200
     assert not node.issuer.renew()
-    for text in ("", "[]", "{}", '{"keys": [{"kty": "oct", "k": "AAAA"}]}'):
+    for text in (
+        "",
+        "[]",
+        "{}",
+        '{"keys": [{"kty": "RSA", "n": 1, "e": 1}]}',
+        '{"keys": [{"kty": "oct", "k": "AAAA"}]}',
+    ):
         provider.file.write_text(text, encoding="utf-8")
         with pytest.raises(ConfigError, match="expected a readable JWKS file"):
             node.issuer.renew()

@@ -123,7 +123,7 @@ def optional_fields(kind: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
     """Yield the optional fields of a body, at any depth."""
     for inner in get_args(kind):
         yield from optional_fields(inner, path)
-    for field in msgspec.structs.fields(kind) if isinstance(kind, msgspec.StructMeta) else ():
+    for field in msgspec.structs.fields(kind) if isinstance(kind, type(msgspec.Struct)) else ():
         if not field.required:
             yield (*path, field.name), field
         yield from optional_fields(field.type, (*path, field.name))

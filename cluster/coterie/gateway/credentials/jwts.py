@@ -89,7 +89,8 @@ class JwtIssuers:
                 leeway=SKEW_MS_MAX / 1000,
                 options={"require": ["exp", "sub"]},
             )
-        except (jwt.PyJWTError, RecursionError) as error:
+        # PyJWT before 2.15 raises the last two for malformed claims.
+        except (jwt.PyJWTError, RecursionError, TypeError) as error:
             # The message may contain parts of the JWT.
             reason = str(error)[:100].encode(errors="replace").decode()
             raise ValueError(
@@ -102,6 +103,6 @@ class JwtIssuers:
 def _keys_in(text: str) -> dict[str | None, jwt.PyJWK]:
     try:
         found = jwt.PyJWKSet.from_json(text).keys
-    except (AttributeError, ValueError, jwt.PyJWTError):
+    except (AttributeError, TypeError, ValueError, jwt.PyJWTError):
         return {}
     return {key.key_id: key for key in found if key.algorithm_name in ALGORITHMS}
