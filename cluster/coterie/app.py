@@ -36,6 +36,7 @@ from coterie.gateway.server import Gateway, GatewaySettings
 from coterie.gateway.trends import SAMPLE_MS
 from coterie.host.clock import SKEW_MS_MAX, monotonic, wall_ms
 from coterie.host.memory import ResidentMemory, available_bytes
+from coterie.net.aiohttp_internals import UnsupportedAiohttp, check_aiohttp
 from coterie.node.capacity import LOG_PART, MEMORY_MIN, measure_storage
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
@@ -88,9 +89,10 @@ def serve(config: Config) -> int:
         log.warning(warning)
     try:
         check_library()
+        check_aiohttp()
         check_format(config.data)
         disk = OsDisk(config.data)
-    except (EngineFault, OtherFormat, DiskLocked, OSError) as error:
+    except (EngineFault, UnsupportedAiohttp, OtherFormat, DiskLocked, OSError) as error:
         log.error("cannot start", reason=str(error))
         return EXIT_DATA
     except DiskFailed as error:

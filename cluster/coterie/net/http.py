@@ -3,7 +3,7 @@
 aiohttp parses requests and writes responses. It does not limit the size of a whole head, nor the memory of
 all connections. A `HttpConnection` therefore passes data to aiohttp in portions: first a head, then its body if
 the handler reads it, and the next request only after the response. aiohttp alone decides what the data
-means.
+means. List each undocumented name of aiohttp that is used here in `aiohttp_internals.py`.
 """
 
 from __future__ import annotations
