@@ -340,7 +340,7 @@ def _put_order(
     api: Api, order: int, name: str | None, error: str = "", *, is_final: bool = True
 ) -> int:
     """Put a task of Django, let an attempt fail if there is an `error`, and return its id."""
-    call = {"task": name, "args": ["eur"], "kwargs": {"order": order}, "secret": "f" * 32}
+    call = {"task": name, "args": ["eur"], "kwargs": {"order": order}}
     job = api.node.carry_out(PutJob("shop", json.dumps(call).encode(), None, name=name)).job
     if error:
         token = api.node.carry_out(ReserveJob(job)).reservation.token
@@ -433,6 +433,18 @@ async def test_ids_suspects_and_blocked_jobs_on_a_phone(api: Api, page: Page) ->
     await expect(page.locator("td:first-child a")).to_have_text(["#2"])
     await visit(page, f"job?id={django_id}", "Job #2")
     await expect(main).to_contain_text("This job is a suspect")
+
+
+async def test_a_result_id_names_a_job_by_its_key(api: Api, page: Page) -> None:
+    for digit in "abc":
+        api.node.carry_out(PutJob("shop/mail", b"", key=digit * 32))
+    await page.goto(f"{_url(api)}#/tube?name=shop/mail")
+    for label, digit, job in (("Job id", "a", "#1"), ("Search arguments", "b", "#2")):
+        await page.get_by_label(label).fill(f"shop~mail:{digit * 32}")
+        await expect(page.locator("td:first-child a")).to_have_text([job])
+        await page.get_by_label(label).clear()
+        await expect(page.locator("td:first-child a")).to_have_count(3)
+    await visit(page, f"job?id=shop~mail:{'c' * 32}", "Job #3")
 
 
 async def test_settings_that_others_have_changed_are_kept(shop: Shop, page: Page) -> None:

@@ -13,7 +13,7 @@ from coterie.testing.virtual import VirtualCluster
 
 
 @pytest.fixture(scope="session")
-def shop() -> ModuleType:
+def shop(tmp_path_factory: pytest.TempPathFactory) -> ModuleType:
     """Set up Django, and return the module of the tasks."""
     # `make check` loads this file, and does not install Django.
     import django
@@ -23,6 +23,13 @@ def shop() -> ModuleType:
         USE_TZ=True,
         TIME_ZONE="Asia/Tokyo",
         SECRET_KEY="secret",
+        DATABASES={
+            name: {
+                "ENGINE": "django.db.backends.sqlite3",
+                "NAME": tmp_path_factory.mktemp(name) / "db",
+            }
+            for name in ("default", "other")
+        },
         INSTALLED_APPS=["coterie.django"],
         TASKS={"default": {"BACKEND": "coterie.django.CoterieBackend"}},
     )
@@ -33,6 +40,8 @@ def shop() -> ModuleType:
 @pytest.fixture
 def make(shop: ModuleType, coterie: VirtualCluster) -> Iterator[Callable[..., Any]]:
     """Return a function that sets the default backend, with some options."""
+    from django.db import connections
+
     from coterie.django.backend import CoterieBackend, _shared_client
 
     def make(**options: object) -> Any:
@@ -42,5 +51,6 @@ def make(shop: ModuleType, coterie: VirtualCluster) -> Iterator[Callable[..., An
         return backend
 
     yield make
+    connections.close_all()
     _shared_client((coterie.url,), None, None).close()
     _shared_client.cache_clear()

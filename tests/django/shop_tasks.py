@@ -12,6 +12,7 @@ from decimal import Decimal
 from functools import wraps
 from typing import Any
 
+from django.db import transaction
 from django.utils.html import format_html
 
 from coterie.django.compat import tasks
@@ -60,6 +61,13 @@ def value(kind: str) -> object:
 @tasks.task
 def leave() -> None:
     sys.exit(3)
+
+
+@tasks.task
+def invert(number: int) -> float:
+    with transaction.atomic():
+        add.using(queue_name="mail").enqueue(number)
+        return 1 / number
 
 
 def with_price(function: Any) -> Any:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 from collections.abc import Iterator
 from datetime import timedelta
@@ -20,8 +21,8 @@ from coterie.testing.virtual import VirtualCluster
 from tests.django.working import finished, until, working
 
 
-def job_of(result: Any) -> int:
-    return int(result.id.partition("-")[0])
+def key_of(result: Any) -> str:
+    return result.id.partition(":")[2]
 
 
 @pytest.fixture
@@ -37,7 +38,9 @@ def test_a_task_and_its_result(shop: Any, make: Any, coterie: VirtualCluster) ->
     backend, result = make(), shop.add.enqueue(1, second=2)
     assert shop.add.get_result(result.id) == result
     assert (result.status, result.attempts, result.task) == ("READY", 0, shop.add)
-    assert coterie.client().tube("shop/default").job(job_of(result)).name == shop.add.module_path
+    assert (
+        coterie.client().tube("shop/default").job(key=key_of(result)).name == shop.add.module_path
+    )
     finished(backend, result)
     assert (result.status, result.return_value, result.attempts) == ("SUCCESSFUL", 3, 1)
     assert result.enqueued_at <= result.started_at <= result.finished_at
@@ -86,7 +89,7 @@ def test_retries_of_a_task_override_those_of_its_queue(
     result, tube = shop.fail.enqueue(), coterie.client().tube("shop/default")
     with working(backend):
         until(lambda: tube.show().retrying)
-    assert tube.job(job_of(result)).time_left_ms >= 30 * 60_000
+    assert tube.job(key=key_of(result)).time_left_ms >= 30 * 60_000
     assert backend.get_result(result.id).status == "READY"
     coterie.advance("1h")
     assert (finished(backend, result).status, result.attempts) == ("FAILED", 2)
@@ -140,7 +143,7 @@ def test_priority_and_time(shop: Any, make: Any, coterie: VirtualCluster) -> Non
     deferred = shop.add.using(run_after=later, priority=50).enqueue(0)
     low, high = (shop.add.using(priority=one).enqueue(1) for one in (-1, 1))
     jobs = coterie.client().tube("shop/default").reserve(limit=9)
-    assert [job.id for job in jobs] == [job_of(high), job_of(low)]
+    assert [job.key for job in jobs] == [key_of(high), key_of(low)]
     assert shop.add.get_result(low.id).status == "RUNNING"
     task = shop.add.get_result(deferred.id).task
     assert (task.run_after, task.priority) == (later, 50)
@@ -159,14 +162,18 @@ def test_the_group_is_the_value_of_an_argument(
         shop.double.enqueue(9),
         shop.leave.enqueue(),
     ]
-    groups = [coterie.client().tube("shop/default").job(job_of(result)).group for result in results]
+    groups = [
+        coterie.client().tube("shop/default").job(key=key_of(result)).group for result in results
+    ]
     assert groups == ["7", "8", None, "ann", "nobody", "9", None]
 
 
 def test_any_value_can_be_a_group(shop: Any, make: Any, coterie: VirtualCluster) -> None:
     make(GROUP_ARGUMENT="tenant")
     results = [shop.add.enqueue(1, tenant=value) for value in ("", "a\nb", "x" * 300, "")]
-    groups = [coterie.client().tube("shop/default").job(job_of(result)).group for result in results]
+    groups = [
+        coterie.client().tube("shop/default").job(key=key_of(result)).group for result in results
+    ]
     assert (len(set(groups)), groups[0]) == (3, groups[3])
 
 
@@ -199,12 +206,13 @@ def test_signals(shop: Any, make: Any) -> None:
 
 def test_result_ids_cannot_be_guessed(shop: Any, make: Any, coterie: VirtualCluster) -> None:
     backend, first, second = make(), shop.add.enqueue(1), shop.add.enqueue(1)
-    assert len(first.id) < 64
-    secret = first.id.partition("-")[2]
-    body = {"task": shop.add.module_path, "secret": secret}
-    foreign = coterie.client().tube("default").put(body).job
-    guesses = [f"{job}-{secret}" for job in (job_of(second), foreign, 99, 0, "9" * 30)]
-    for id in ("", "x", 123, str(job_of(first)), f"{job_of(first)}-", *guesses):
+    assert re.fullmatch("shop~default:[0-9a-f]{32}", first.id)
+    assert first.id != second.id
+    key = key_of(first)
+    coterie.client().tube("default").put(shop.add.module_path, key=key)
+    coterie.client().tube("shop/default").put(shop.add.module_path, key="ann")
+    guesses = [start + key for start in ("default:", "shop~mail:", "\0:", "1-", "9" * 30 + "-", "")]
+    for id in ("", "x", 123, "1", "1-", "shop~default:", "shop~default:ann", *guesses):
         with pytest.raises(exceptions.TaskResultDoesNotExist):
             backend.get_result(id, wait="1h")
 
@@ -215,7 +223,7 @@ def test_jobs_with_the_same_body_have_unrelated_ids(
     """Such as those of a schedule."""
     backend, tube = make(), coterie.client().tube("shop/default")
     with working(backend):
-        puts = tube.put_many([shop.own_id.module_path] * 2, keep="1h")
+        puts = tube.put_many([shop.own_id.module_path] * 2, keys=[None, "ann"], keep="1h")
         ids = [tube.job(put.job, wait="1m").result["value"] for put in puts]
     assert [backend.get_result(id).return_value for id in ids] == ids
     assert len({id.partition("-")[2] for id in ids}) == 2
@@ -226,12 +234,12 @@ def test_a_job_causes_no_import(shop: Any, make: Any, coterie: VirtualCluster, s
     bodies = [
         {"task": "os.getpid"},
         f"{script}.x",
-        {"task": f"{script}.x", "secret": "0" * 32},
+        {"task": f"{script}.x"},
         [1],
     ]
-    jobs = [put.job for put in tube.put_many(bodies)]
+    jobs = [put.job for put in tube.put_many(bodies, keys=[None, None, "0" * 32, None])]
     with pytest.raises(exceptions.TaskResultDoesNotExist):
-        backend.get_result(f"{jobs[2]}-{'0' * 32}")
+        backend.get_result(f"shop~default:{'0' * 32}")
     with working(backend):
         assert [tube.job(job, wait="1m").state for job in jobs] == ["failed"] * 4
     result = finished(backend, shop.fail.enqueue(text=f"\n{script}.OutOfStock: forged"))

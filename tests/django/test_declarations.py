@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 from datetime import UTC, datetime
 from decimal import Decimal
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -49,6 +50,18 @@ def start_worker(backend: Any) -> None:
         ({"TIME_LIMIT": "soon"}, "TIME_LIMIT", "30s"),
         ({"KEEP": None}, "KEEP", "30s"),
         ({"MODULES": ["no_module"]}, "no_module", "MODULES"),
+        ({"MODULES": [".tasks"]}, "MODULES", "shop.jobs"),
+        ({"PREFIX": "shop\n"}, "invalid name", "PREFIX"),
+        ({"PREFIX": "shop~"}, "invalid name", '"~"'),
+        ({"PREFIX": "x" * 190}, "default.schedules", "200 bytes"),
+        ({"ENDPOINTS": "redis://cache:6379"}, "invalid endpoint", "host:port"),
+        ({"ENDPOINTS": []}, "no endpoints", "host:port"),
+        ({"TLS": True}, "TLS", "SSLContext"),
+        ({"TLS": "missing.pem"}, "certificate", "option"),
+        ({"TOKEN": b"secret"}, "TOKEN", "text"),
+        ({"TOKEN": "two\nlines"}, "TOKEN", "one line"),
+        ({"TOKEN": Path("missing")}, "missing", "option"),
+        ({"ENQUEUE_ON_COMMIT": "no"}, "ENQUEUE_ON_COMMIT", "tutorial"),
         ({"GROUP_ARGUMENT": "tenat"}, "tenat", '"tenant"'),
         ({"PER_QUEUE": {"mial": {}}}, 'unknown queue "mial"', '"mail"'),
         ({"PER_QUEUE": {"mail": {"PER": "1m"}}}, "PER requires RATE", "tutorial"),
@@ -72,13 +85,33 @@ def start_worker(backend: Any) -> None:
 def test_a_mistake_is_found_without_a_cluster(
     make: Any, options: dict[str, object], problem: str, hint: str
 ) -> None:
-    make(ENDPOINTS="nowhere.invalid:1", **options)
+    make(**{"ENDPOINTS": "nowhere.invalid:1"} | options)
     (error,) = checks.run_checks()
     assert error.obj.startswith('TASKS["default"]["OPTIONS"]')
     assert problem in error.msg
     assert hint in error.hint
     with pytest.raises(CommandError, match=error.id):
         apply()
+
+
+def test_a_broken_import_is_reported_with_file_and_line(
+    make: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "broken_tasks.py").write_text("\nimport broken_helper")
+    (tmp_path / "broken_helper.py").write_text("from os import nothing")
+    monkeypatch.syspath_prepend(tmp_path)
+    make(MODULES=["broken_tasks"])
+    with pytest.raises(
+        CommandError, match=r'broken_tasks.py", line 2\n.*broken_helper.py", line 1'
+    ):
+        apply()
+
+
+def test_ids_above_the_limit_of_django_work_with_a_warning(shop: Any, make: Any) -> None:
+    for length, warnings in ((63, []), (64, ["coterie.W001"])):
+        make(PREFIX="x" * (length - 40))
+        assert len(shop.add.get_result(shop.add.enqueue(1).id).id) == length
+        assert [one.id for one in checks.run_checks()] == warnings
 
 
 def test_a_deployment_makes_the_cluster_match(make: Any, coterie: VirtualCluster) -> None:

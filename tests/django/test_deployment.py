@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+import asyncio
+import json
+import re
+from contextlib import ExitStack
 from pathlib import Path
+from typing import Any
 
 import pytest
+from aiohttp import web
 
 from coterie.testing import ProcessCluster
+from tests.django.projects import Project
 from tests.django.working import until
+from tests.docs.pages import PAGES
 
 SETTINGS = """
 SECRET_KEY = "secret"
@@ -63,46 +66,17 @@ def refund(customer, number):
 """
 
 
-class Release:
+class Release(Project):
     """One version of the project, in its own folder."""
 
     def __init__(self, folder: Path, cluster: ProcessCluster, settings: str, tasks: str) -> None:
         (folder / "shop").mkdir(parents=True)
         for name, text in {"__init__": "", "settings": settings, "tasks": tasks}.items():
             (folder / f"shop/{name}.py").write_text(text)
-        self._folder = folder
-        self._variables = os.environ | {
-            "COTERIE_ENDPOINTS": ",".join(cluster.urls),
-            "DJANGO_SETTINGS_MODULE": "shop.settings",
-        }
-
-    def manage(self, *arguments: str) -> list[str]:
-        """Run a command, and return the lines of its output."""
-        with self._start(*arguments) as process:
-            output = process.communicate()[0]
-        assert process.returncode == 0
-        return output.splitlines()
+        super().__init__(folder, "shop.settings", cluster.urls)
 
     def shell(self, code: str) -> list[str]:
         return self.manage("shell", "-v", "0", "-c", f"from shop.tasks import *\n{code}")
-
-    @contextmanager
-    def worker(self, *options: str) -> Iterator[None]:
-        """Run a worker, which must end cleanly on SIGTERM."""
-        with self._start("coterie_worker", "--concurrency", "4", *options) as process:
-            try:
-                assert process.stdout is not None
-                assert process.stdout.readline().startswith("Running")
-                yield
-            finally:
-                process.terminate()
-        assert process.returncode == 0
-
-    def _start(self, *arguments: str) -> subprocess.Popen[str]:
-        command = [sys.executable, "-m", "django", *arguments]
-        return subprocess.Popen(
-            command, cwd=self._folder, env=self._variables, stdout=subprocess.PIPE, text=True
-        )
 
 
 def test_nothing_is_lost_overlaps_or_stays_blocked(
@@ -136,7 +110,7 @@ def test_nothing_is_lost_overlaps_or_stays_blocked(
             "    print(refund.enqueue(customer, 3).id)\n"
             "    for n in range(4, 20): print(book.enqueue(customer, n).id)"
         )
-        until(lambda: tube.job(int(ids[3].partition("-")[0])).releases)
+        until(lambda: tube.job(key=ids[3].partition(":")[2]).releases)
         assert (log("ann"), log("bob")) == (["1", "2"], [])
         new_workers.enter_context(new.worker())
         old_workers.close()
@@ -228,3 +202,33 @@ def test_an_interrupted_transaction_does_not_fail_the_next_task(
     with release.worker("--concurrency", "1"):
         job = coterie_fresh_cluster.client().tube("default").job(2, wait="1m")
     assert (job.state, job.last_error) == ("done", None)
+
+
+@pytest.mark.coterie_nodes(1)
+async def test_a_failed_task_reaches_sentry_with_the_lines_of_the_tutorial(
+    coterie_fresh_cluster: ProcessCluster,
+    tmp_path: Path,
+    aiohttp_raw_server: Any,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    errors = []
+
+    async def receive(request: web.BaseRequest) -> web.Response:
+        for item in map(json.loads, (await request.read()).splitlines()):
+            errors.extend(item.get("exception", {}).get("values", ()))
+        return web.Response()
+
+    def fail_a_task() -> None:
+        lines = re.findall(r"import logging\n[^`]+", (PAGES / "tutorials/django.md").read_text())[0]
+        settings = SETTINGS + 'del OPTIONS["SCHEDULES"]\n' + lines
+        release = Release(tmp_path / "shop", coterie_fresh_cluster, settings, TASKS)
+        release.shell("book.enqueue('ann', -1)")
+        with release.worker():
+            coterie_fresh_cluster.client().tube("default").job(1, wait="1m")
+            until(lambda: errors)
+
+    sentry = await aiohttp_raw_server(receive)
+    monkeypatch.setenv("SENTRY_DSN", f"http://key@127.0.0.1:{sentry.port}/1")
+    await asyncio.to_thread(fail_a_task)
+    (error,) = errors
+    assert (error["type"], error["stacktrace"]["frames"][-1]["function"]) == ("ValueError", "book")

@@ -16,13 +16,34 @@ import { html } from "./ui.js";
 export const RETRIED_STATES = ["failed", "retrying", "delayed"];
 export const FAILURE_STATES = "failed,retrying";
 
-const DJANGO_ID = /^\s*\d+-[0-9a-f]{32}\s*$/;
+// The two forms of a result id of Django; see client/rpc/result_ids.py.
+const KEYED_ID = /^\s*(.+):([0-9a-f]{32})\s*$/;
+const SIGNED_ID = /^\s*\d+-[0-9a-f]{32}\s*$/;
 
 /**
- * Return the id in `123`, in `#123`, or in the id of a result of Django.
+ * Return the id in `123`, in `#123`, or in the result id of a scheduled task.
  * @param {string} text
  */
-export const jobId = (text) => (DJANGO_ID.test(text) ? text.split("-")[0] : text).trim().replace(/^#/, "");
+const jobId = (text) => (SIGNED_ID.test(text) ? text.split("-")[0] : text).trim().replace(/^#/, "");
+
+/** Return the tube and the key in a result id, or null. */
+function keyedJob(text = "") {
+  const found = KEYED_ID.exec(text);
+  return found && { tube: found[1].replaceAll("~", "/"), key: found[2] };
+}
+
+/**
+ * Return the id of the job that a job id or a result id names.
+ * @param {Reader} reader
+ * @param {string} text
+ */
+export async function findJobId(reader, text) {
+  const keyed = keyedJob(text);
+  if (!keyed) return jobId(text);
+  const { jobs } = await reader.get("/v1/tubes/{tube}/jobs", keyed);
+  if (!jobs.length) throw new Problem(404, `tube "${keyed.tube}" has no job with key "${keyed.key}"`);
+  return String(jobs[0].job);
+}
 
 /**
  * Return the selector in the address of a tube, in which `name` is that of the tube.
@@ -30,7 +51,10 @@ export const jobId = (text) => (DJANGO_ID.test(text) ? text.split("-")[0] : text
  * @returns {Selector}
  */
 export function selectorOf({ name: tube = "", state, named: name, error, search, key, id }) {
-  if (!id && search && DJANGO_ID.test(search)) [id, search] = [search, undefined];
+  const keyed = keyedJob(id || search);
+  const isOwn = keyed?.tube === tube;
+  if (!id && search && (isOwn || SIGNED_ID.test(search))) [id, search] = [search, undefined];
+  if (isOwn && !key) [key, id] = [keyed.key, undefined];
   return { tube, state, name, error, search, key, id: id?.split(",").map(jobId).join(",") };
 }
 

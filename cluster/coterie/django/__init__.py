@@ -7,5 +7,6 @@ It uses `django.tasks` with Django 6 or later, and the package django-tasks with
 """
 
 from coterie.django.backend import CoterieBackend
+from coterie.django.transactions import EnqueueFailed
 
-__all__ = ["CoterieBackend"]
+__all__ = ["CoterieBackend", "EnqueueFailed"]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import secrets
 import sys
 from collections.abc import Mapping, Sequence
@@ -17,13 +16,16 @@ from django.utils.crypto import constant_time_compare
 from coterie.api.schema.durations import Length
 from coterie.client.jobs import with_payloads
 from coterie.client.rpc import operations
+from coterie.client.rpc.responses import JobView
+from coterie.client.rpc.result_ids import KEY_LENGTH, KeyedJob, job_in
 from coterie.client.sync.client import Client
 from coterie.django import compat, results
-from coterie.django.calls import Call, job_for
+from coterie.django.calls import Call, put_request
 from coterie.django.discovery import HINT
-from coterie.django.options import Config
+from coterie.django.options import TUBE_HINT, Config, is_tube_name
+from coterie.django.transactions import PendingTask, open_transactions
 from coterie.django.worker import TaskWorker
-from coterie.errors import Forbidden, JobNotFound
+from coterie.errors import JobNotFound
 
 # By id. Django makes a backend for each thread, and a live server test has several threads.
 _TEST_RESULTS: dict[str, Any] = {}
@@ -66,26 +68,32 @@ class CoterieBackend(compat.BaseTaskBackend):
         return hasattr(state, "saved_data") and not self.config.options.cluster_in_tests
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
-        """Put a job for a task, and return its `TaskResult`.
+        """Put a job for a task, and return its `TaskResult`. In a transaction, put it after the commit.
 
         Raises:
-            InvalidTask: workers would not find the task.
+            InvalidTask: workers would not find the task, or the name of its queue is invalid.
+            TypeError, ValueError: the cluster would refuse the arguments.
         """
         self.validate_task(task)
         config, path, at = self.config, task.module_path, task.run_after
         if path not in config.tasks:
             raise compat.InvalidTask(f'workers cannot find the task "{path}"; {HINT}')
+        if not is_tube_name(tube := config.tube(task.queue_name)):
+            raise compat.InvalidTask(f"invalid name of a tube: {tube!r}; {TUBE_HINT}")
+        job = KeyedJob(tube, secrets.token_hex(KEY_LENGTH // 2))
+        call = Call(path, list(args), dict(kwargs), at, timezone.now())
+        request = put_request(config, task, call, job)
         if self._is_isolated:
             kind = compat.ImmediateBackend if at is None else compat.DummyBackend
             result = kind(self.alias, {"QUEUES": self.queues}).enqueue(task, args, kwargs)
             return _TEST_RESULTS.setdefault(result.id, result)
-        call = Call(path, list(args), dict(kwargs), at, timezone.now(), secrets.token_hex(16))
-        put = self.client.tube(config.tube(task.queue_name)).put(
-            **job_for(config, task, call),
-            at=at if at is None or at.tzinfo else timezone.make_aware(at),
-        )
-        result = results.new_result(config, task, put.job, call)
-        compat.signals.task_enqueued.send(type(self), task_result=result)
+        # An invalid option of the client must raise before the commit.
+        client, result = self.client, results.new_result(config, task, str(job), call)
+        if config.options.enqueue_on_commit and (transactions := open_transactions()):
+            PendingTask(self, request, result, transactions).register()
+        else:
+            request.decode(client.call(request))
+            compat.signals.task_enqueued.send(type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str, *, wait: Length = 0) -> Any:
@@ -98,14 +106,13 @@ class CoterieBackend(compat.BaseTaskBackend):
         if self._is_isolated:
             if result_id in _TEST_RESULTS:
                 return _TEST_RESULTS[result_id]
-        # The id may come from a URL, and be that of any job in the cluster.
-        elif found := re.fullmatch("([1-9][0-9]{0,17})-[0-9a-f]{32}", str(result_id)):
-            result = self._stored_result(int(found[1]), 0)
-            if result and constant_time_compare(result.id, result_id):
-                if wait and not result.is_finished:
-                    result = self._stored_result(int(found[1]), wait)
-                if result:
-                    return result
+        else:
+            with suppress(JobNotFound):
+                if job := self._job_of(str(result_id)):
+                    if wait:
+                        job = self.client.tube(job.tube).job(job.job, wait=wait)
+                    with suppress(LookupError, ValueError):
+                        return results.stored_result(self.config, job)
         raise compat.exceptions.TaskResultDoesNotExist(result_id)
 
     def worker(self, queues: Sequence[str], concurrency: int = 1) -> TaskWorker:
@@ -116,14 +123,12 @@ class CoterieBackend(compat.BaseTaskBackend):
         """
         return TaskWorker(self.config, self.client, type(self), queues, concurrency)
 
-    def _stored_result(self, id: int, wait: Length) -> Any:
-        """Return the `TaskResult` of a job; None if it is not a task of this backend."""
-        with suppress(JobNotFound, Forbidden):
-            # The id of a result does not name its queue.
-            request = operations.get_job(id)
-            job = with_payloads(request.decode(self.client.call(request)))
-            if wait:
-                job = self.client.tube(job.tube).job(id, wait=wait)
-            with suppress(LookupError, ValueError):
-                return results.stored_result(self.config, job)
+    def _job_of(self, result_id: str) -> JobView | None:
+        """Return the job of a result. The id may come from a URL, and name any job in the cluster."""
+        match job_in(result_id):
+            case KeyedJob(tube, key) if self.config.queue_of(tube) is not None:
+                return self.client.tube(tube).job(key=key)
+            case int(id) if constant_time_compare(results.signed_id(id), result_id):
+                request = operations.get_job(id)
+                return with_payloads(request.decode(self.client.call(request)))
         return None

@@ -9,14 +9,24 @@ from datetime import datetime
 from typing import Any
 
 import msgspec
+from django.utils import timezone
 
-from coterie.api.limits import NAME_BYTES_MAX
+from coterie.api.jobs import HTTP_BODY_BYTES_MAX
+from coterie.api.limits import NAME_BYTES_MAX, WALL_MS_MAX
 from coterie.api.schema.converting import convert
+from coterie.api.schema.durations import ms_of
+from coterie.client.rpc import operations
+from coterie.client.rpc.payloads import payload_of
+from coterie.client.rpc.requests import ApiRequest
+from coterie.client.rpc.responses import JobPut
+from coterie.client.rpc.result_ids import KeyedJob
 from coterie.django.compat import normalize_json
-from coterie.django.options import Config
+from coterie.django.options import Config, is_name
 
 # The cluster can count the death of a worker as a failure, and the task must run again even without RETRIES.
 WORKER_DEATHS_MAX = 25
+# The cluster refuses JSON with more levels.
+JSON_DEPTH_MAX = 100
 
 
 class Call(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -24,7 +34,6 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
 
     Attributes:
         task: the path of the function.
-        secret: the random part of the result's id.
         fits_signature: the function accepted the arguments in the process that made the call. If it does
             not in a worker, that has another version of the function.
     """
@@ -34,7 +43,6 @@ class Call(msgspec.Struct, frozen=True, omit_defaults=True):
     kwargs: dict[str, Any] = {}
     run_after: datetime | None = None
     enqueued_at: datetime | None = None
-    secret: str | None = None
     fits_signature: bool = True
 
 
@@ -58,16 +66,17 @@ def bind(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str,
 def _group_name(value: str) -> str:
     """Return a value, or its digest if it is not a valid name."""
     data = value.encode(errors="surrogatepass")
-    is_valid = value.isprintable() and 0 < len(data) <= NAME_BYTES_MAX
-    return value if is_valid else hashlib.sha256(data).hexdigest()
+    return value if is_name(value) else hashlib.sha256(data).hexdigest()
 
 
-def job_for(config: Config, task: Any, call: Call) -> dict[str, Any]:
-    """Return the arguments of `Tube.put` for a call.
+def job_for(config: Config, task: Any, call: Call) -> tuple[object, dict[str, Any]]:
+    """Return the body of the job for a call, as a copy, and its settings as views have them.
 
     Raises:
-        TypeError, ValueError: an argument is not a JSON value.
+        TypeError, ValueError: an argument is not a JSON value, or the cluster would refuse the job.
     """
+    if not is_name(call.task):
+        raise ValueError(f'the path "{call.task}" is too long; use at most {NAME_BYTES_MAX} bytes')
     options = config.options_of(task.queue_name, task.module_path)
     # The client converts subclasses of str, such as rendered templates; msgspec does not.
     body = msgspec.to_builtins(msgspec.structs.replace(call, args=[], kwargs={}))
@@ -78,14 +87,59 @@ def job_for(config: Config, task: Any, call: Call) -> dict[str, Any]:
         # Django does not refuse such a call, and a decorator may supply the missing arguments.
         arguments, body["fits_signature"] = body["kwargs"], False
     group = arguments.get(options.group_argument or "")
-    return {
-        "body": body,
+    if depth_of(body) > JSON_DEPTH_MAX:
+        raise ValueError(f"the arguments are too deep; a job has at most {JSON_DEPTH_MAX} levels")
+    return payload_of(body), {
         "name": task.module_path,
         "priority": -int(task.priority),
         "group": None if group is None else _group_name(str(group)),
-        "ttr": options.ttr,
-        "keep": options.keep,
-        "max_failures": options.retries + WORKER_DEATHS_MAX,
-        "retry_delay": options.retry_delay,
-        "retry_delay_max": options.retry_delay_max,
+        "ttr_ms": ms_of(options.ttr),
+        "keep_ms": ms_of(options.keep),
+        "retry": {
+            "max_failures": options.retries + WORKER_DEATHS_MAX,
+            "delay_ms": optional_ms(options.retry_delay),
+            "delay_max_ms": optional_ms(options.retry_delay_max),
+        },
     }
+
+
+def put_request(config: Config, task: Any, call: Call, job: KeyedJob) -> ApiRequest[JobPut]:
+    """Return the request that puts the job for a call.
+
+    Raises:
+        TypeError, ValueError: the cluster would refuse it, which is too late after a commit.
+    """
+    body, settings = job_for(config, task, call)
+    if (size := len(msgspec.json.encode(body))) > HTTP_BODY_BYTES_MAX:
+        raise ValueError(
+            f"the arguments are too large: the job has {size} bytes, and at most "
+            f"{HTTP_BODY_BYTES_MAX} fit; store them elsewhere, and pass their key"
+        )
+    if (at := call.run_after) is not None:
+        at = at if at.tzinfo else timezone.make_aware(at)
+        if not 0 <= at.timestamp() * 1_000 <= WALL_MS_MAX:
+            raise ValueError(f"invalid run_after: {at}; expected a time between 1970 and 9999")
+    return operations.put_job(job.tube, body=body, key=job.key, at=at, **as_request(settings))
+
+
+def depth_of(value: object) -> int:
+    """Return the number of levels of a JSON value."""
+    items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
+    return 1 + max(map(depth_of, items), default=0)
+
+
+def optional_ms(length: Any) -> int | None:
+    """Return a duration of the settings in milliseconds; None if it is not set."""
+    return None if length is None else ms_of(length)
+
+
+def as_request(members: dict[str, Any]) -> dict[str, Any]:
+    """Return members of a view as those of a request, which has the duration `x` for `x_ms`."""
+    request: dict[str, Any] = {}
+    for name, value in members.items():
+        if name.endswith("_ms"):
+            request[name.removesuffix("_ms")] = None if value is None else f"{value}ms"
+        else:
+            is_nested = isinstance(value, dict) and name != "data"
+            request[name] = as_request(value) if is_nested else value
+    return request

@@ -6,6 +6,7 @@ import inspect
 import re
 from collections.abc import Iterator
 from difflib import get_close_matches
+from traceback import walk_tb
 from typing import Any
 
 import msgspec
@@ -13,12 +14,25 @@ from django.core import checks
 
 from coterie.api.limits import NAME_BYTES_MAX, TASK_DATA_BYTES_MAX
 from coterie.api.schema.fields import TEXT_PATTERN
+from coterie.client.rpc.authorization import authorization
+from coterie.client.rpc.environment import endpoints_and_tls
+from coterie.client.rpc.result_ids import KEY_LENGTH
 from coterie.django.backend import CoterieBackend
 from coterie.django.calls import bind
 from coterie.django.compat import tasks
 from coterie.django.declarations import Item, schedule_for
 from coterie.django.discovery import HINT
-from coterie.django.options import Config, InvalidOption, ScheduleOptions, suggestion
+from coterie.django.options import (
+    TUBE_HINT,
+    Config,
+    InvalidOption,
+    ScheduleOptions,
+    is_tube_name,
+    suggestion,
+)
+
+# Django documents this limit, so applications may have columns of this size. It does not enforce it.
+RESULT_ID_LENGTH_MAX = 63
 
 
 def check_backends(**_: object) -> list[Any]:
@@ -38,11 +52,14 @@ def _error(number: int, where: str, problem: str, hint: str) -> Any:
 
 
 def _check(config: Config) -> Iterator[Any]:
+    yield from _check_client(config)
+    yield from _check_names(config)
     try:
         known = list(config.tasks.values())
     except ImportError as error:
         hint = 'correct MODULES, or the imports of the module "tasks" of an app'
-        yield _error(2, config.where("MODULES"), f"cannot import the tasks: {error}", hint)
+        problem = f"cannot import the tasks: {error}{_import_chain(error)}"
+        yield _error(2, config.where("MODULES"), problem, hint)
         return
     yield from _check_group(config.where(), config.options.group_argument, known)
     for queue, of_queue in config.per_queue.items():
@@ -57,6 +74,46 @@ def _check(config: Config) -> Iterator[Any]:
             yield _unknown_task(config, where, path)
     for name, schedule in config.schedules.items():
         yield from _check_schedule(config, name, schedule)
+
+
+def _import_chain(error: ImportError) -> str:
+    """Return the file and the line of each import that has led to an error."""
+    return "".join(
+        f'\n\tFile "{frame.f_code.co_filename}", line {line}'
+        for frame, line in walk_tb(error.__traceback__)
+        if frame.f_code.co_name == "<module>"
+    )
+
+
+def _check_client(config: Config) -> Iterator[Any]:
+    options, file_hint = config.options, "correct the option, or its variable in the environment"
+    try:
+        endpoints_and_tls(options.endpoints, options.tls)
+    except ValueError as error:
+        problem, _, hint = str(error).partition("; ")
+        yield _error(1, config.where("ENDPOINTS"), problem, hint)
+    except OSError as error:
+        yield _error(8, config.where("TLS"), f"cannot read a certificate: {error}", file_hint)
+    try:
+        authorization(options.token)
+    except (OSError, ValueError) as error:
+        yield _error(8, config.where("TOKEN"), f"cannot read the token: {error}", file_hint)
+
+
+def _check_names(config: Config) -> Iterator[Any]:
+    where, tubes = config.where("PREFIX"), [*map(config.tube, config.known_queues)]
+    for name in (*tubes, config.tube(f"{config.alias}.schedules")):
+        if not is_tube_name(name):
+            yield _error(1, where, f"invalid name of a tube or pool: {name!r}", TUBE_HINT)
+            return
+    most = RESULT_ID_LENGTH_MAX - len(":") - KEY_LENGTH
+    if len(tube := max(tubes, key=len)) > most:
+        yield checks.Warning(
+            f'the result ids of "{tube}" have more than {RESULT_ID_LENGTH_MAX} characters',
+            hint=f"if you store them, use at most {most} characters for PREFIX and queue together",
+            obj=where,
+            id="coterie.W001",
+        )
 
 
 def _unknown_task(config: Config, where: str, path: str) -> Any:

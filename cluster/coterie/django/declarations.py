@@ -15,10 +15,9 @@ import msgspec
 from coterie.api.schema.durations import ms_of
 from coterie.client.rpc import operations
 from coterie.client.rpc.connection import LOG
-from coterie.client.rpc.payloads import payload_of
 from coterie.client.rpc.responses import TaskView
 from coterie.client.sync.client import Client
-from coterie.django.calls import Call, job_for
+from coterie.django.calls import Call, as_request, job_for, optional_ms
 from coterie.django.options import Config, ScheduleOptions
 from coterie.errors import CoterieError, Forbidden, PoolNotFound, Refused
 
@@ -117,7 +116,7 @@ class Declarations:
         elif value is None:
             self._schedules.remove(item.name)
         else:
-            self._schedules.put([{"id": item.name, **_as_request(value)}])
+            self._schedules.put([{"id": item.name, **as_request(value)}])
 
     def _current(self) -> dict[Item, Any]:
         found: dict[Item, Any] = {
@@ -163,29 +162,18 @@ def schedule_for(config: Config, schedule: ScheduleOptions) -> dict[str, Any]:
         TypeError, ValueError: an argument is not a JSON value.
     """
     task = scheduled_task(config, schedule)
-    job = job_for(config, task, Call(schedule.task, schedule.args, schedule.kwargs))
+    body, settings = job_for(config, task, Call(schedule.task, schedule.args, schedule.kwargs))
     cron, zone = schedule.cron_and_zone()
     return {
-        # As it comes back from the cluster, where all keys are texts.
-        "data": payload_of(job["body"]),
+        "data": body,
         "schedule": {
-            "every_ms": _ms(schedule.every),
+            "every_ms": optional_ms(schedule.every),
             "cron": cron,
             "timezone": zone,
             "overlap": schedule.overlap,
-            "jitter_ms": _ms(schedule.jitter),
+            "jitter_ms": optional_ms(schedule.jitter),
         },
-        "job": {
-            "tube": config.tube(task.queue_name),
-            **{name: job[name] for name in ("name", "priority", "group")},
-            "ttr_ms": _ms(job["ttr"]),
-            "keep_ms": _ms(job["keep"]),
-            "retry": {
-                "max_failures": job["max_failures"],
-                "delay_ms": _ms(job["retry_delay"]),
-                "delay_max_ms": _ms(job["retry_delay_max"]),
-            },
-        },
+        "job": {"tube": config.tube(task.queue_name), **settings},
     }
 
 
@@ -195,10 +183,6 @@ def _group_limit(limit: int | None, *, blocks: bool | None) -> dict[str, Any]:
 
 def _rate(limit: int, per_ms: int) -> dict[str, object]:
     return {"rate": limit, "per": f"{per_ms}ms"}
-
-
-def _ms(length: Any) -> int | None:
-    return None if length is None else ms_of(length)
 
 
 def _matches(declared: Any, current: Any) -> bool:
@@ -212,15 +196,3 @@ def _matches(declared: Any, current: Any) -> bool:
             for name, value in declared.items()
         )
     return bool(declared == current)
-
-
-def _as_request(members: dict[str, Any]) -> dict[str, Any]:
-    """Return members of a view as those of a request, which has the duration `x` for `x_ms`."""
-    request: dict[str, Any] = {}
-    for name, value in members.items():
-        if name.endswith("_ms"):
-            request[name.removesuffix("_ms")] = None if value is None else f"{value}ms"
-        else:
-            is_nested = isinstance(value, dict) and name != "data"
-            request[name] = _as_request(value) if is_nested else value
-    return request

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
 from functools import cached_property
+from pathlib import Path
+from ssl import SSLContext
 from typing import Annotated, Any, ClassVar, TypeVar
 
 import msgspec
@@ -13,6 +15,7 @@ from django.core.exceptions import ImproperlyConfigured
 from msgspec import Meta
 
 from coterie.api.jobs import GroupLimit, RateLimit
+from coterie.api.limits import NAME_BYTES_MAX
 from coterie.api.schema.converting import convert
 from coterie.api.schema.durations import ms_of
 from coterie.api.tasks import OverlapRule
@@ -21,6 +24,10 @@ from coterie.django.discovery import find_tasks
 from coterie.node.schedules import parse_cron
 
 S = TypeVar("S", bound="Section")
+
+TUBE_HINT = (
+    f'use 1 to {NAME_BYTES_MAX} bytes for PREFIX and queue together, printable and without "~"'
+)
 
 
 class InvalidOption(ImproperlyConfigured):
@@ -38,6 +45,16 @@ def suggestion(name: object, known: Iterable[str]) -> str:
     if close:
         return f'did you mean "{next(one for one in names if one.lower() == close[0])}"?'
     return f"use one of: {', '.join(names)}"
+
+
+def is_name(text: str) -> bool:
+    """Return whether a text is printable, and has the length of a name in the cluster."""
+    return text.isprintable() and 0 < len(text.encode()) <= NAME_BYTES_MAX
+
+
+def is_tube_name(text: str) -> bool:
+    """Return whether a tube with this name can be part of a result id, in which `~` means `/`."""
+    return is_name(text) and "~" not in text
 
 
 class Section(msgspec.Struct, frozen=True, rename="upper"):
@@ -128,10 +145,22 @@ class Options(TaskOptions, frozen=True):
     prefix: str = ""
     modules: tuple[str, ...] = ()
     unknown_task_timeout: Any = "15m"
+    enqueue_on_commit: bool = True
     cluster_in_tests: bool = False
     per_queue: dict[str, Any] = {}
     per_task: dict[str, Any] = {}
     schedules: dict[str, Any] = {}
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if not isinstance(self.tls, SSLContext | str | Path | None):
+            raise ValueError("invalid TLS; expected an SSLContext, or the file of a CA")
+        is_text = isinstance(self.token, str) and self.token.strip().isprintable()
+        if not (is_text or isinstance(self.token, Path | None)):
+            raise ValueError("invalid TOKEN; expected one line of text, or the Path of a file")
+        for name in self.modules:
+            if not all(name.split(".")):
+                raise ValueError(f'invalid name in MODULES: "{name}"; expected one like shop.jobs')
 
 
 class Config:
@@ -168,6 +197,12 @@ class Config:
     def tube(self, queue: str) -> str:
         """Return the name of the tube of a queue."""
         return self.options.prefix + queue
+
+    def queue_of(self, tube: str) -> str | None:
+        """Return the queue of a tube; None if the tube does not belong to this backend."""
+        queue = tube.removeprefix(self.options.prefix)
+        is_own = is_tube_name(tube) and self.tube(queue) == tube and self.allows(queue)
+        return queue if is_own else None
 
     def options_of(self, queue: str, path: str) -> TaskOptions:
         """Return the options of a task. Its own override those of its queue, and these the backend's."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import secrets
 import zlib
 from collections.abc import Iterator
@@ -20,14 +21,15 @@ from coterie.api.limits import JOB_RESULT_BYTES_MAX
 from coterie.api.schema.converting import convert
 from coterie.client.rpc.payloads import result_of
 from coterie.client.rpc.responses import JobView, LastError
+from coterie.client.rpc.result_ids import KEY_LENGTH, RANDOM_KEY, KeyedJob
 from coterie.client.sync.client import Job
-from coterie.django.calls import Call, call_in
+from coterie.django.calls import JSON_DEPTH_MAX, Call, call_in, depth_of
 from coterie.django.compat import Status, base, tasks
 from coterie.django.discovery import HINT
 from coterie.django.options import Config
 
-# The cluster refuses JSON with more than 100 levels.
-DEPTH_MAX = 90
+# A deeper result is compressed.
+DEPTH_MAX = JSON_DEPTH_MAX - 10
 
 _STATUS = {
     "ready": Status.READY,
@@ -49,23 +51,25 @@ class Returned(msgspec.Struct, frozen=True):
     finished_at: datetime | None = None
 
 
-def result_id(job: int, call: Call) -> str:
-    """Return the id of a task's result, which cannot be guessed from the id of its job."""
-    secret = call.secret
-    if secret is None:
-        # All jobs of a schedule have the same body.
-        try:
-            secret = salted_hmac(__name__, str(job), algorithm="sha256").hexdigest()[:32]
-        except ImproperlyConfigured:  # There is no SECRET_KEY.
-            secret = secrets.token_hex(16)
-    return f"{job}-{secret}"
+def result_id(tube: str, key: str | None, job: int) -> str:
+    """Return the id of a task's result, which cannot be guessed."""
+    return str(KeyedJob(tube, key)) if key and re.fullmatch(RANDOM_KEY, key) else signed_id(job)
 
 
-def new_result(config: Config, task: Any, job: int, call: Call) -> Any:
+def signed_id(job: int) -> str:
+    """Return the result id of a job that has no random key, such as that of a schedule."""
+    try:
+        signature = salted_hmac(__name__, str(job), algorithm="sha256").hexdigest()
+    except ImproperlyConfigured:  # There is no SECRET_KEY.
+        signature = secrets.token_hex(KEY_LENGTH)
+    return f"{job}-{signature[:KEY_LENGTH]}"
+
+
+def new_result(config: Config, task: Any, id: str, call: Call) -> Any:
     """Return the `TaskResult` of a task that has not started."""
     return tasks.TaskResult(
         task=task,
-        id=result_id(job, call),
+        id=id,
         status=Status.READY,
         enqueued_at=call.enqueued_at,
         started_at=None,
@@ -85,8 +89,7 @@ def task_of(config: Config, job: Job | JobView, call: Call) -> Any:
     Raises:
         LookupError: this process does not have the task, or the tube is not a queue of the backend.
     """
-    queue = job.tube.removeprefix(config.options.prefix)
-    if config.tube(queue) != job.tube or not config.allows(queue):
+    if (queue := config.queue_of(job.tube)) is None:
         raise LookupError(f'tube "{job.tube}" is not one of the QUEUES of the backend')
     if call.task not in config.tasks:
         raise LookupError(f"unknown task {call.task!r}; {HINT}")
@@ -107,7 +110,7 @@ def job_result(result: Any) -> object:
     times = result.started_at, result.finished_at
     returned = msgspec.to_builtins(Returned(None, result.worker_ids[-1], *times))
     returned["value"] = result.return_value
-    if _depth(returned) < DEPTH_MAX:
+    if depth_of(returned) < DEPTH_MAX:
         with suppress(ValueError):
             return result_of(returned)
     compressed = zlib.compress(json.dumps(returned, separators=(",", ":")).encode())
@@ -117,11 +120,6 @@ def job_result(result: Any) -> object:
             f"{JOB_RESULT_BYTES_MAX} fit; store it elsewhere, and return its key"
         )
     return compressed
-
-
-def _depth(value: object) -> int:
-    items = value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    return 1 + max(map(_depth, items), default=0)
 
 
 def stored_result(config: Config, job: JobView) -> Any:
@@ -147,7 +145,7 @@ def stored_result(config: Config, job: JobView) -> Any:
     if status == Status.FAILED and error is not None:
         finished_at = max(started_at or enqueued_at, _moment(error.at_ms))
     result = replace(
-        new_result(config, task, job.job, call),
+        new_result(config, task, result_id(job.tube, job.key, job.job), call),
         status=status,
         enqueued_at=min(enqueued_at, started_at or enqueued_at),
         started_at=started_at,

@@ -96,9 +96,9 @@ class TaskWorker:
         except (LookupError, TypeError) as error:
             self._postpone(job, error)
             return None
-        now = timezone.now()
+        id, now = results.result_id(job.tube, job.key, job.id), timezone.now()
         result = replace(
-            results.new_result(self._config, task, job.id, call),
+            results.new_result(self._config, task, id, call),
             status=Status.RUNNING,
             enqueued_at=call.enqueued_at or now,
             started_at=now,

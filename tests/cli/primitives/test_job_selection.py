@@ -8,7 +8,7 @@ import pytest
 from coterie import Client
 from tests.cli.machine import Shell
 
-SECRET = "f" * 32
+RANDOM = "f" * 32
 
 
 @pytest.fixture(autouse=True)
@@ -18,7 +18,7 @@ def jobs(shell: Shell) -> None:
     with Client(shell.endpoint) as client:
         tube = client.tube("mail")
         for order, kind in enumerate([KeyError, OSError, KeyError], 4711):
-            call = {"task": name, "secret": SECRET, "args": ["ann"], "kwargs": {"order": order}}
+            call = {"task": name, "args": ["ann"], "kwargs": {"order": order}}
             tube.put(call, name=name)
             [job] = tube.reserve()
             try:
@@ -36,7 +36,7 @@ def test_find_a_job_read_its_traceback_and_retry_its_kind(shell: Shell) -> None:
     shell.variables["COLUMNS"] = "80"
     [_, row] = shell.line("coterie jobs list mail --search 4711 -o table").out.splitlines()
     assert row == """1    failed  shop.tasks.send_invoice  "ann", order=4711  KeyError: 'address'"""
-    shown = shell.line(f"coterie jobs show 1-{SECRET} -o table").out
+    shown = shell.line(f"coterie jobs show 1-{RANDOM} -o table").out
     assert '\n    raise kind("address")' in shown
     assert '\ntraceback\t    raise kind("address")' in shell.line("coterie jobs show 1").out
     groups = shell.line("coterie jobs failures mail")
@@ -49,7 +49,17 @@ def test_a_delayed_job_is_retried_only_if_it_is_named(shell: Shell) -> None:
     assert shell.line("coterie jobs retry mail").out == "mail\t3\n"
     ran = shell.line("coterie jobs retry mail")
     assert (ran.code, "has 3 ready, 1 delayed" in ran.err) == (1, True)
-    assert shell.line(f"coterie jobs retry mail --id 4-{SECRET}").out == "mail\t1\n"
+    assert shell.line(f"coterie jobs retry mail --id 4-{RANDOM}").out == "mail\t1\n"
+
+
+def test_a_result_id_names_a_job_by_its_key(shell: Shell) -> None:
+    id = f"shop~mail:{RANDOM}"
+    assert shell.line(f"coterie jobs show {id}").code == 3
+    shell.line(f"coterie jobs put shop/mail x --job-key {RANDOM} --delay 1h --keep 1h")
+    assert shell.line(f"coterie jobs purge mail --id {id}").code == 3
+    assert shell.line(f"coterie jobs retry shop/mail --id {id}").out == "shop/mail\t1\n"
+    for verb in ("cancel", "show", "show --stale", "list shop/mail --id"):
+        assert shell.line(f"coterie jobs {verb} {id} -o name").out == "5\n"
 
 
 def test_a_wrong_selector_changes_nothing(shell: Shell) -> None:

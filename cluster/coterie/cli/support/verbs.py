@@ -44,9 +44,10 @@ from coterie.cli.support.session_names import add_session_names
 from coterie.cli.support.waiting import showing_wait
 from coterie.client.rpc import batches, operations
 from coterie.client.rpc.requests import Operation, Request, Response, ResponseBody
+from coterie.client.rpc.result_ids import KeyedJob, job_in
 from coterie.client.rpc.retry import error_of
 from coterie.client.rpc.slots import new_slot
-from coterie.errors import BatchRefused, CoterieError, RateLimited
+from coterie.errors import BatchRefused, CoterieError, JobNotFound, RateLimited
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
@@ -333,11 +334,26 @@ def _type_of(kind: Kind) -> Any:
     return Duration() if kind == "time" else click.STRING
 
 
-def _job_id(text: str) -> int:
-    """Return the id of a job, also from the result id of a Django task."""
-    if found := re.fullmatch("([0-9]{1,19})(-[0-9a-f]{32})?", text):
-        return int(found[1])
+def _job_id(text: str) -> KeyedJob | int:
+    """Return the id of a job, or the job that the result id of a Django task names."""
+    if re.fullmatch("[0-9]{1,19}", text):
+        return int(text)
+    if job := job_in(text):
+        return job
     raise click.BadParameter(f'invalid job id "{text}"; expected a positive integer such as 17')
+
+
+def _with_job_ids(client: BlockingClient, value: Any, is_stale: bool) -> Any:
+    """Return the value of a parameter with the id of each job that it names by its key."""
+    if isinstance(value, KeyedJob):
+        consistency = "stale" if is_stale else None
+        request = operations.list_jobs(value.tube, key=value.key, consistency=consistency)
+        if not (jobs := client.send(request).jobs):
+            raise JobNotFound(f'tube "{value.tube}" has no job with key "{value.key}"', status=404)
+        return jobs[0].job
+    if isinstance(value, tuple):
+        return tuple(_with_job_ids(client, one, is_stale) for one in value)
+    return value
 
 
 def _execute(
@@ -353,6 +369,12 @@ def _execute(
     """Send the requests, print the responses, and exit."""
     command = click.get_current_context().command_path
     form = rendering.format_of(output)
+    client = blocking_client(endpoints, timeout_ms)
+    try:
+        for name in (one.name for one in verb.parameters if one.kind == "job"):
+            values[name] = _with_job_ids(client, values[name], is_stale)
+    except CoterieError as error:
+        exit_with(exits.code_of(error, is_read=True), exits.describe(error, form, command=command))
     if verb.variant is not None:
         verb = verb.variant(verb, values)
     if verb.prepare is not None:
@@ -360,7 +382,6 @@ def _execute(
     key = None if verb.is_read or verb.is_repeatable else request_key or new_slot()
     requests = list(_requests(verb, values, key, is_stale))
     responses: list[FieldValues] = []
-    client = blocking_client(endpoints, timeout_ms)
     reminder_text = f"{command}: no response yet; trying for {roughly(timeout_ms)}"
     reminder = threading.Timer(SILENCE_S, echo_err, [reminder_text])
     reminder.daemon = True

@@ -11,7 +11,7 @@ import {
   RETRIED_STATES,
   conditionsOf,
   describe,
-  jobId,
+  findJobId,
   purgeAll,
   retryAll,
   selectorOf,
@@ -266,7 +266,7 @@ function argumentsOf({ name, body }, search = "") {
 
 /** @type {Page} */
 export async function job(reader, { id = "" }) {
-  const job = await reader.get("/v1/jobs/{job}", { job: jobId(id) });
+  const job = await reader.get("/v1/jobs/{job}", { job: await findJobId(reader, id) });
   const { last_error: error, tube } = job;
   const group = { name: job.name ?? "", error: error?.type ?? "" };
   const hasFailed = FAILURE_STATES.split(",").includes(job.state);
