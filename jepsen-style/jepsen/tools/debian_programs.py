@@ -25,6 +25,7 @@ PACKAGES = {
     "nginx": "nginx",
     "caddy": "caddy",
     "haproxy": "haproxy",
+    "pg_ctl": "postgresql",
 }
 
 # Starts Chromium with the libraries and fonts that were unpacked beside it.
@@ -46,12 +47,19 @@ name=$(basename "$0")
 root=$(cd "$(dirname "$0")/../$name" && pwd)
 LD_LIBRARY_PATH=$(echo "$root"/usr/lib/*-linux-*):$root/usr/lib exec "$root/usr/sbin/$name" "$@"
 """
+POSTGRES = """#!/bin/sh
+root=$(cd "$(dirname "$0")/../pg_ctl" && pwd)
+for program in "$root"/usr/lib/postgresql/*/bin/pg_ctl; do
+    LD_LIBRARY_PATH=$(echo "$root"/usr/lib/*-linux-*) exec "$program" "$@"
+done
+"""
 # Programs that need their dependencies: the script that starts each, and a further package.
 SCRIPTS = {
     "chromium": (CHROMIUM, "fonts-liberation"),
     "redis-server": (REDIS, "redis-tools"),
     "nginx": (SERVER, "nginx-common"),
     "haproxy": (SERVER, "haproxy"),
+    "pg_ctl": (POSTGRES, "^postgresql-[0-9]+$"),
 }
 
 
