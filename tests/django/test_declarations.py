@@ -57,10 +57,8 @@ def start_worker(backend: Any) -> None:
         ({"ENDPOINTS": "redis://cache:6379"}, "invalid endpoint", "host:port"),
         ({"ENDPOINTS": []}, "no endpoints", "host:port"),
         ({"TLS": True}, "TLS", "SSLContext"),
-        ({"TLS": "missing.pem"}, "certificate", "option"),
         ({"TOKEN": b"secret"}, "TOKEN", "text"),
         ({"TOKEN": "two\nlines"}, "TOKEN", "one line"),
-        ({"TOKEN": Path("missing")}, "missing", "option"),
         ({"ENQUEUE_ON_COMMIT": "no"}, "ENQUEUE_ON_COMMIT", "tutorial"),
         ({"GROUP_ARGUMENT": "tenat"}, "tenat", '"tenant"'),
         ({"PER_QUEUE": {"mial": {}}}, 'unknown queue "mial"', '"mail"'),
@@ -92,6 +90,12 @@ def test_a_mistake_is_found_without_a_cluster(
     assert hint in error.hint
     with pytest.raises(CommandError, match=error.id):
         apply()
+
+
+@pytest.mark.parametrize("option", ["TLS", "TOKEN"])
+def test_a_missing_secret_is_a_warning(make: Any, option: str) -> None:
+    make(ENDPOINTS="nowhere.invalid:1", **{option: Path("missing")})
+    assert [(one.id, option in one.obj) for one in checks.run_checks()] == [("coterie.W002", True)]
 
 
 def test_a_broken_import_is_reported_with_file_and_line(

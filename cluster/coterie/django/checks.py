@@ -86,18 +86,24 @@ def _import_chain(error: ImportError) -> str:
 
 
 def _check_client(config: Config) -> Iterator[Any]:
-    options, file_hint = config.options, "correct the option, or its variable in the environment"
+    options = config.options
     try:
         endpoints_and_tls(options.endpoints, options.tls)
     except ValueError as error:
         problem, _, hint = str(error).partition("; ")
         yield _error(1, config.where("ENDPOINTS"), problem, hint)
     except OSError as error:
-        yield _error(8, config.where("TLS"), f"cannot read a certificate: {error}", file_hint)
+        yield _unreadable(config.where("TLS"), f"cannot read a certificate: {error}")
     try:
         authorization(options.token)
     except (OSError, ValueError) as error:
-        yield _error(8, config.where("TOKEN"), f"cannot read the token: {error}", file_hint)
+        yield _unreadable(config.where("TOKEN"), f"cannot read the token: {error}")
+
+
+def _unreadable(where: str, problem: str) -> Any:
+    """Return only a warning: an error would stop `migrate` on machines that do not have these secrets."""
+    hint = "correct the option, or its variable in the environment"
+    return checks.Warning(problem, hint=hint, obj=where, id="coterie.W002")
 
 
 def _check_names(config: Config) -> Iterator[Any]:
