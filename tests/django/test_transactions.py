@@ -13,7 +13,7 @@ from unittest import mock
 import pytest
 from asgiref.sync import async_to_sync
 from django import test
-from django.db import transaction
+from django.db import connections, transaction
 from django.db.transaction import atomic, on_commit
 
 from coterie import Client
@@ -204,3 +204,23 @@ def test_an_outage_costs_one_whole_timeout(
         with pytest.raises(EnqueueFailed, match="but 101 "):
             atomic(lambda: [*map(shop.add.enqueue, range(101))])()
     assert [call.kwargs["timeout_ms"] for call in spy.mock_calls] == [None, OUTAGE_TIMEOUT_MS]
+
+
+@pytest.mark.coterie_nodes(1)
+@pytest.mark.coterie_access(True)
+def test_a_callback_that_cannot_enqueue_does_not_stop_the_others(
+    shop: Any, make: Any, coterie_fresh_cluster: ProcessCluster
+) -> None:
+    """Wagtail deletes files in this way."""
+    cluster, refused = coterie_fresh_cluster, shop.add.using(queue_name="mail")
+    # No task has waited for a commit of this connection.
+    connections["default"] = connections.create_connection("default")
+    with make(
+        ENDPOINTS=cluster.urls, TOKEN=cluster.token("use jobs/shop/default")
+    ).client as client:
+        with pytest.raises(EnqueueFailed, match="committed, but 2 "), atomic():  # noqa: PT012
+            on_commit(lambda: refused.enqueue(1))
+            on_commit(lambda: refused.enqueue(2), robust=True)
+            on_commit(lambda: refused.enqueue(3))
+            on_commit(lambda: shop.add.enqueue(4))
+        assert client.tube("shop/default").show().ready == 1

@@ -2,8 +2,10 @@
 
 from django.apps import AppConfig
 from django.core import checks
+from django.db.backends.signals import connection_created
 
 from coterie.django.checks import check_backends
+from coterie.django.transactions import watch_commits
 
 
 class CoterieConfig(AppConfig):
@@ -13,5 +15,7 @@ class CoterieConfig(AppConfig):
     label = "coterie"
 
     def ready(self) -> None:
-        """Register the checks. django-tasks would call those of a backend only if it is an installed app."""
+        """Register the checks, and watch the commits of all databases."""
+        connection_created.connect(watch_commits)
+        # django-tasks would call the checks of a backend only if it is an installed app.
         checks.register(check_backends)

@@ -23,7 +23,7 @@ from coterie.django import compat, results
 from coterie.django.calls import Call, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
-from coterie.django.transactions import PendingTask, open_transactions
+from coterie.django.transactions import CURRENT_COMMIT, PendingTask, open_transactions
 from coterie.django.worker import TaskWorker
 from coterie.errors import JobNotFound
 
@@ -91,6 +91,8 @@ class CoterieBackend(compat.BaseTaskBackend):
         client, result = self.client, results.new_result(config, task, str(job), call)
         if config.options.enqueue_on_commit and (transactions := open_transactions()):
             PendingTask(self, request, result, transactions).register()
+        elif commit := CURRENT_COMMIT.get():
+            commit.put([PendingTask(self, request, result, set())])
         else:
             request.decode(client.call(request))
             compat.signals.task_enqueued.send(type(self), task_result=result)

@@ -1,13 +1,16 @@
 """Put the tasks of a transaction after its commit, so that workers see its rows.
 
-Each task is a callback of `on_commit`, which Django drops at a rollback, also of a savepoint. But Django skips
+Each task is a callback of `on_commit`, which Django drops at a rollback, also of an inner block. But Django skips
 all callbacks after one that raises, and each of them would wait for an unreachable cluster. So the tasks
 are taken from that list at the commit and put together, and an error is raised after the other callbacks.
+The same applies to the error of a task that such a callback enqueues.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -58,7 +61,7 @@ class PendingTask:
         """Put the task when the last of these connections has committed."""
         for connection in self.waits_for:
             connection.on_commit(_OnCommit(self, connection))
-            connection.run_and_clear_commit_hooks = partial(_run_callbacks, connection)
+            watch_commits(connection)
 
 
 @dataclass
@@ -70,7 +73,13 @@ class _OnCommit:
 
     def __call__(self) -> None:
         """Put the task alone. `captureOnCommitCallbacks` calls this; a commit does not."""
-        _put_committed([self])
+        Commit().put(self.completed_tasks())
+
+    def completed_tasks(self) -> list[PendingTask]:
+        """Note the commit, and return the task unless it waits for another one."""
+        was_last = self.task.waits_for == {self.connection}
+        self.task.waits_for.discard(self.connection)
+        return [self.task] if was_last else []
 
 
 def open_transactions() -> set[Any]:
@@ -87,63 +96,89 @@ def open_transactions() -> set[Any]:
     }
 
 
-def _run_callbacks(connection: Any) -> None:
-    """Put the tasks, and then let Django run the other callbacks."""
-    entries = connection.run_on_commit
-    connection.run_on_commit = [one for one in entries if not isinstance(one[1], _OnCommit)]
-    try:
-        _put_committed([one[1] for one in entries if isinstance(one[1], _OnCommit)])
-    finally:
-        type(connection).run_and_clear_commit_hooks(connection)
+def watch_commits(connection: Any, **_: object) -> None:
+    """Let a `Commit` run the callbacks of each transaction of a connection."""
+    connection.run_and_clear_commit_hooks = lambda: Commit().run_callbacks(connection)
 
 
-def _put_committed(callbacks: list[_OnCommit]) -> None:
-    """Put the tasks that wait for no other commit. Try all of them before raising `EnqueueFailed`."""
-    # A missing right for one tube would refuse a whole batch.
-    by_queue: defaultdict[tuple[Any, str], list[PendingTask]] = defaultdict(list)
-    for callback in callbacks:
-        task = callback.task
-        if task.waits_for == {callback.connection}:
-            by_queue[task.backend, task.result.task.queue_name].append(task)
-        task.waits_for.discard(callback.connection)
-    failures: list[tuple[Any, CoterieError]] = []
-    timeouts_ms: dict[Client, int] = {}
-    for (backend, _), tasks in by_queue.items():
-        outcomes = _send(backend.client, [task.request for task in tasks], timeouts_ms)
-        for task, outcome in zip(tasks, outcomes, strict=True):
-            result = task.result
-            if isinstance(outcome, CoterieError):
-                text = "cannot enqueue %s (%s) after its commit: %s"
-                LOG.error(text, result.task.module_path, result.id, outcome)
-                failures.append((result, outcome))
+class Commit:
+    """The puts that follow one commit."""
+
+    def __init__(self) -> None:
+        self._failures: list[tuple[Any, CoterieError]] = []
+        self._unreachable: set[Client] = set()
+
+    def run_callbacks(self, connection: Any) -> None:
+        """Put the tasks, let Django run the other callbacks, and only then raise `EnqueueFailed`."""
+        entries, connection.run_on_commit, tasks = connection.run_on_commit, [], []
+        for savepoints, callback, is_robust in entries:
+            if isinstance(callback, _OnCommit):
+                tasks += callback.completed_tasks()
             else:
-                signals.task_enqueued.send_robust(type(backend), task_result=result)
-    if failures:
-        raise EnqueueFailed(failures) from failures[0][1]
-
-
-def _send(client: Client, requests: list[Request], timeouts_ms: dict[Client, int]) -> list[object]:
-    """Send requests in batches, and return the response or the error of each.
-
-    Args:
-        timeouts_ms: the shorter timeouts of the clients that have had an outage; it is updated.
-    """
-    outcomes: list[object] = []
-    for commands in batches.split(requests):
-        batch = operations.run_batch(commands=commands)
+                # Django only logs the errors of a robust callback.
+                guarded = callback if is_robust else partial(self._defer_failure, callback)
+                connection.run_on_commit.append((savepoints, guarded, is_robust))
+        previous = CURRENT_COMMIT.set(self)
         try:
+            self._defer_failure(partial(self.put, tasks))
+            type(connection).run_and_clear_commit_hooks(connection)
+        finally:
+            connection.run_on_commit = []
+            CURRENT_COMMIT.reset(previous)
+        if self._failures:
+            raise EnqueueFailed(self._failures) from self._failures[0][1]
+
+    def _defer_failure(self, callback: Callable[[], object]) -> None:
+        try:
+            callback()
+        except EnqueueFailed as error:
+            self._failures += error.failures
+
+    def put(self, tasks: list[PendingTask]) -> None:
+        """Put tasks. Try all of them, and log each failure, before raising `EnqueueFailed`."""
+        # A missing right for one tube would refuse a whole batch.
+        by_queue: defaultdict[tuple[Any, str], list[PendingTask]] = defaultdict(list)
+        for task in tasks:
+            by_queue[task.backend, task.result.task.queue_name].append(task)
+        failures: list[tuple[Any, CoterieError]] = []
+        for (backend, _), of_queue in by_queue.items():
+            outcomes = self._send(backend.client, [task.request for task in of_queue])
+            for task, outcome in zip(of_queue, outcomes, strict=True):
+                result = task.result
+                if isinstance(outcome, CoterieError):
+                    text = "cannot enqueue %s (%s) after its commit: %s"
+                    # The arguments may be private, so they are not in the message.
+                    extra = {"task_args": result.args, "task_kwargs": result.kwargs}
+                    LOG.error(text, result.task.module_path, result.id, outcome, extra=extra)
+                    failures.append((result, outcome))
+                else:
+                    signals.task_enqueued.send_robust(type(backend), task_result=result)
+        if failures:
+            raise EnqueueFailed(failures) from failures[0][1]
+
+    def _send(self, client: Client, requests: list[Request]) -> list[object]:
+        """Send requests in batches, and return the response or the error of each."""
+        outcomes: list[object] = []
+        for commands in batches.split(requests):
+            batch = operations.run_batch(commands=commands)
+            timeout_ms = OUTAGE_TIMEOUT_MS if client in self._unreachable else None
             try:
-                response = client.call(batch, timeout_ms=timeouts_ms.get(client))
-            except RateLimited:
-                if client in timeouts_ms:
-                    raise
-                response = client.call(batch, timeout_ms=batches.RATE_PAUSE_MS_MAX)
-            outcomes += batches.results_of(response, len(commands))
-            timeouts_ms.pop(client, None)
-        except CoterieError as error:
-            outcomes += [error] * len(commands)
-            if not isinstance(error, Refused):
-                timeouts_ms[client] = OUTAGE_TIMEOUT_MS
-        except OSError as error:
-            outcomes += [Definite(f"cannot read the access token: {error}")] * len(commands)
-    return outcomes
+                try:
+                    response = client.call(batch, timeout_ms=timeout_ms)
+                except RateLimited:
+                    if timeout_ms is not None:
+                        raise
+                    response = client.call(batch, timeout_ms=batches.RATE_PAUSE_MS_MAX)
+                outcomes += batches.results_of(response, len(commands))
+                self._unreachable.discard(client)
+            except CoterieError as error:
+                outcomes += [error] * len(commands)
+                if not isinstance(error, Refused):
+                    self._unreachable.add(client)
+            except OSError as error:
+                outcomes += [Definite(f"cannot read the access token: {error}")] * len(commands)
+        return outcomes
+
+
+CURRENT_COMMIT: ContextVar[Commit | None] = ContextVar("commit", default=None)
+"""The commit whose callbacks are running."""
