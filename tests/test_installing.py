@@ -14,6 +14,8 @@ import zipfile
 from importlib import metadata
 from pathlib import Path
 
+import pytest
+
 from coterie.gateway.routes.dashboard import FOLDER
 
 ROOT = Path(__file__).parents[1]
@@ -186,11 +188,12 @@ WITH_LOWEST_VERSIONS = (
 )
 
 
+@pytest.mark.timeout(1_800)
 def test_the_lowest_versions_of_the_dependencies_work(tmp_path: Path) -> None:
     environment = tmp_path / "env"
     install = ["make", f"VENV={environment}", f"PYTHON={sys.executable}", environment / ".lowest"]
     subprocess.run(install, cwd=ROOT, check=True)
-    pytest = [environment / "bin/python", "-m", "pytest", "--quiet", "-m", "not long"]
+    command = [environment / "bin/python", "-m", "pytest", "--quiet", "-m", "not long"]
     subprocess.run(
-        [*pytest, *(f"tests/{path}" for path in WITH_LOWEST_VERSIONS)], cwd=ROOT, check=True
+        [*command, *(f"tests/{path}" for path in WITH_LOWEST_VERSIONS)], cwd=ROOT, check=True
     )

@@ -16,7 +16,7 @@ from coterie.gateway.credentials.principals import Principals, root_token
 from coterie.host.clock import wall_ms
 from tests.cli.machine import Shell, serving
 from tests.cli.primitives.test_revoke import prepare, shown, start
-from tests.cli.running import line_of
+from tests.cli.running import clean_environ, coterie, line_of, rest_of
 from tests.gateway.auth.test_access import SECRET
 from tests.polling import until
 
@@ -81,6 +81,7 @@ def test_a_missing_right_is_not_a_held_lock(root: Shell) -> None:
     [
         ("use locks/deploy/*", '"use locks/deploy/" allows'),
         ("use */team-*/x*", '"use */team-" allows'),
+        ("use locks/a,use jobs/b", "several rights"),
         ("read cluster/n1", 'remove "/n1"'),
     ],
 )
@@ -149,6 +150,27 @@ def test_resume_ends_the_pause_of_a_tube(shell: Shell) -> None:
     for line, code in ("pause mail 1h", 1), ("resume mail", 0):
         assert shell.line(f"coterie jobs {line}").code == 0
         assert shell.line("coterie jobs reserve mail").code == code
+    assert "has no jobs or workers" in shell.line("coterie jobs resume typo").err
+
+
+def test_a_skipped_run_is_not_a_success(shell: Shell) -> None:
+    shell.line("coterie tasks schedule reports weekly --every 7d")
+    assert [shell.line("coterie tasks run reports weekly").code for _ in range(2)] == [0, 1]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("words", "code"), [("lock backup", 76), ("provide lab a", 77)])
+async def test_a_command_that_loses_its_token_ends_with_the_reason(
+    root: Shell, words: str, code: int
+) -> None:
+    root.line('coterie roles set cron "use *"')
+    environ = clean_environ(COTERIE_ENDPOINTS=root.endpoint, **with_token(root, "900d").variables)
+    command = ("--ttl", "5s", "--", "sh", "-c", "echo ready; exec sleep 600")
+    async with coterie(*words.split(), *command, environ=environ) as process:
+        assert await line_of(process) == "ready"
+        root.line("coterie tokens delete a7")
+        status, _, err = await rest_of(process)
+    assert (status, "access token" in err) == (code, True), err
 
 
 @pytest.mark.long

@@ -58,7 +58,13 @@ def test_a_result_id_names_a_job_by_its_key(shell: Shell) -> None:
     shell.line(f"coterie jobs put shop/mail x --job-key {RANDOM} --delay 1h --keep 1h")
     assert shell.line(f"coterie jobs purge mail --id {id}").code == 3
     assert shell.line(f"coterie jobs retry shop/mail --id {id}").out == "shop/mail\t1\n"
-    for verb in ("cancel", "show", "show --stale", "list shop/mail --id"):
+    for verb in (
+        "cancel",
+        "show",
+        "show --stale",
+        "list shop/mail --id",
+        "list shop/mail --state cancelled --search",
+    ):
         assert shell.line(f"coterie jobs {verb} {id} -o name").out == "5\n"
 
 

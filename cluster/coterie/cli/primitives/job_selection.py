@@ -30,6 +30,7 @@ from coterie.client.rpc.job_selection import (
     find_ids,
     purge_jobs,
 )
+from coterie.client.rpc.result_ids import KeyedJob, job_in
 
 if TYPE_CHECKING:
     from coterie.client.rpc.blocking import BlockingClient
@@ -75,6 +76,9 @@ def _selector(values: FieldValues) -> Selector:
         for name in ("key", "name", "error", "search")
         if values[name] is not None
     }
+    # The result id of a Django task is not in its job, but its key is.
+    if isinstance(job := job_in(texts.get("search", "")), KeyedJob) and job.tube == values["tube"]:
+        texts["search"] = job.key
     try:
         return Selector(values["tube"], values["id"] or ANY, values["state"] or ANY, **texts)
     except ValueError as error:

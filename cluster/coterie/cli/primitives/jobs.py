@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -25,6 +26,10 @@ from coterie.cli.support.verbs import (
     with_json_data,
 )
 from coterie.client.rpc import operations
+from coterie.errors import CoterieError
+
+if TYPE_CHECKING:
+    from coterie.client.rpc.blocking import BlockingClient
 
 TUBES = NameSource(operations.list_tubes.path, "tubes", "tube")
 _JOBS = part("job", is_many=True)
@@ -101,6 +106,15 @@ def _awaiting_success(verb: Verb, values: dict[str, Any]) -> Verb:
     if values["wait"] is None:
         return verb
     return replace(verb, success=lambda job: job["state"] == "done")
+
+
+def _note_empty_tube(client: BlockingClient, values: dict[str, Any], _: object) -> str:
+    """Return a hint at a typo. It cannot be an error, because every name is a tube."""
+    with suppress(CoterieError):
+        tube = client.call(operations.get_tube(values["tube"])).body
+        if not any(tube[name] for name in (*STATES, "waiting")):
+            return f'Tube "{values["tube"]}" has no jobs or workers. For the names of tubes, run: coterie jobs tubes'
+    return ""
 
 
 _RESERVE = "set -- $(coterie jobs reserve mail --wait 5s)"
@@ -277,6 +291,7 @@ GROUP = PrimitiveCommand(
             operation=operations.pause_tube,
             parameters=(CliParameter(name="for", kind="time", is_required=True, metavar="TIME"),),
             columns=("tube", "paused", "resumes_in_ms"),
+            footer=_note_empty_tube,
             examples=("coterie jobs pause mail 10m",),
         ),
         Verb(
@@ -286,6 +301,7 @@ GROUP = PrimitiveCommand(
             parameters=(part("tube", TUBES),),
             make_body=lambda _: {"for": 0},
             columns=("tube", "paused"),
+            footer=_note_empty_tube,
             examples=("coterie jobs resume mail",),
         ),
         Verb(

@@ -301,6 +301,8 @@ GROUP = PrimitiveCommand(
         Verb(
             name="run",
             operation=operations.run_task,
+            details="The exit code is 1 if the run is skipped, because an earlier one has not ended.",
+            success=lambda response: response["run"] != "skipped",
             columns=("run",),
             examples=("coterie tasks run reports weekly",),
         ),

@@ -13,6 +13,7 @@ import signal
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import click
@@ -46,6 +47,9 @@ class HandleHold(Hold):
 
     Its renewals never name a revocation: the session has no other hold to save, and other users of the handle
     must notice it too.
+
+    Attributes:
+        failure: the error of the last renewal; empty after a success.
     """
 
     def __init__(self, connection: Connection, handle: Handle, lease: Lease) -> None:
@@ -61,6 +65,7 @@ class HandleHold(Hold):
         super().__init__(handle.kind, handle.name, renewer)
         self._connection = connection
         self._handle = handle
+        self.failure = ""
         connection.lose_with_cluster(renewer)
         connection.subscribe(renewer.name, self)
 
@@ -77,6 +82,10 @@ class HandleHold(Hold):
                 if grant["kind"] == "session" or grant["hold"] == self._handle.number:
                     self.revoke(grant["reason"], force=grant["force"])
             raise
+        except CoterieError as error:
+            self.failure = error.detail
+            raise
+        self.failure = ""
         return Renewal(renewed.expires_in_ms, renewed.sent_ms)
 
 
@@ -171,7 +180,7 @@ class HoldingRun:
         token = max(each.token for each in getattr(granted, "locks", [granted]))
         lease = Lease(handle.ttl_ms, sent_ms=renewed.sent_ms, expires_in_ms=renewed.expires_in_ms)
         hold = HandleHold(connection, handle, lease)
-        hold.begin(Grant(token, granted), self._on_state)
+        hold.begin(Grant(token, granted), partial(self._on_state, hold))
         hold.renewer.start()
         return hold
 
@@ -204,6 +213,8 @@ class HoldingRun:
             # The command has ended within the lease, so its exit code counts.
             if after_ms:
                 self.log(f"cannot keep the lock after the command: {error.detail}")
+            elif isinstance(error, Refused):
+                self.log(f"the {handle.kind} stays held until its TTL is over: {error.detail}")
             return
         if released.body.get("revoked"):
             raise lock_lost(handle.kind, handle.name, token, "it was revoked")
@@ -225,9 +236,10 @@ class HoldingRun:
             self.log(message)
         return code
 
-    def _on_state(self, state: LeaseState) -> None:
+    def _on_state(self, hold: HandleHold, state: LeaseState) -> None:
         if state == "grace":
-            self.log("cannot renew the session; stopping the command")
+            cause = f" ({hold.failure})" if hold.failure else ""
+            self.log(f"cannot renew the session{cause}; stopping the command")
         elif state == "held":
             self.log("the session was renewed again")
         self.guarded.update_deadlines()

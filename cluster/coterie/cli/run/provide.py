@@ -34,6 +34,7 @@ from coterie.cli.support.options import (
 from coterie.cli.support.verbs import payload
 from coterie.client.leases.session import SESSION_ENDED
 from coterie.client.rpc import operations, requests
+from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.process_name import process_name
 from coterie.errors import CoterieError, NotFound, NotIssuer, Refused, Revoked
 from coterie.launcher.processes import exit_code_of
@@ -66,12 +67,13 @@ If the session expires, for example in a long outage, the tickets are offered ag
 Exit codes: 0, or that of COMMAND, 128 + N if signal N ended it, or
    69  the cluster is unreachable; COMMAND did not start
    76  the session was revoked; COMMAND got SIGTERM
-   77  the cluster refused the session or a ticket; COMMAND did not start
+   77  refused at the start, or access was denied for a whole TTL
   126  COMMAND is not executable
   127  COMMAND not found
 
 For a ticket that needs no provider: coterie resources issue --permanent
 """
+_ACCESS_DENIED = {"access_token_invalid", "access_token_missing", "forbidden"}
 _COMMAND = f"{__name__}.command"
 
 
@@ -223,7 +225,7 @@ class Run:
         return self._keep_offering()
 
     def _keep_offering(self) -> int:
-        failure = None
+        failure, offered_ms = None, now_ms()
         while True:
             is_signalled = False
             with suppress(Empty):
@@ -238,19 +240,26 @@ class Run:
                     _log("stopping; no further claim gets the tickets")
                 self._provider.offer()
             except Revoked as error:
-                _log(exits.message_of(error))
-                self._on_signal(signal.SIGTERM)
-                while self._ends.get() is None:
-                    pass
-                return exits.LOST
+                return self._stop(error, exits.LOST)
             except CoterieError as error:
+                # Until the tickets have ended, a new token in its file can save them.
+                if error.code in _ACCESS_DENIED and now_ms() > offered_ms + self._provider.ttl_ms:
+                    return self._stop(error, exits.NOT_ALLOWED)
                 if failure != error.code:
                     _log(f"{error.detail}; trying again")
                 failure = error.code
             else:
                 if failure:
                     _log("the tickets are offered again")
-                failure = None
+                failure, offered_ms = None, now_ms()
+
+    def _stop(self, error: CoterieError, code: int) -> int:
+        """Report an error, end the command, and return `code`."""
+        _log(exits.message_of(error))
+        self._on_signal(signal.SIGTERM)
+        while self._ends.get() is None:
+            pass
+        return code
 
     def _wait_for(self, child: subprocess.Popen[bytes]) -> None:
         self._ends.put(exit_code_of(child.wait()))

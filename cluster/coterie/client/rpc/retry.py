@@ -609,7 +609,10 @@ class Call(msgspec.Struct, eq=False):
 
 def is_refusal(error: CoterieError) -> bool:
     """Return whether the cluster has refused a request, also for lack of capacity."""
-    return isinstance(error, Refused | Overloaded | MemoryFull | DiskFull)
+    # A wait that loses its right ends with an indefinite error.
+    return (
+        isinstance(error, Refused | Overloaded | MemoryFull | DiskFull) or error.code == "forbidden"
+    )
 
 
 def error_of(status: int, problem: dict[str, object] | None, endpoint: str) -> CoterieError:

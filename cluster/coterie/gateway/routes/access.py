@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from coterie.api.access import (
     OPERATIONS,
     SHARES_SHOWN_MAX,
@@ -47,21 +49,25 @@ def _set_role(request: ParsedRequest) -> SetRole:
     body, named = SetRole.settings.split(request.body)
     for at, right in enumerate(body.rights or ()):
         check_name(right, f"rights[{at}]")
-        kind, _, prefix = right.partition(" ")[2].partition("/")
-        if kind not in (*KINDS, "*"):
-            raise bad_request(
-                f"rights[{at}]", f'"{kind}" is unknown; use * or one of: {", ".join(KINDS)}'
-            )
-        if "*" in prefix:
-            meant = right.removesuffix(prefix[prefix.index("*") :])
-            raise bad_request(
-                f"rights[{at}]",
-                f'"{prefix}" is a prefix, which has no wildcards; "{meant}" allows all names that begin like this',
-            )
-        if prefix and kind in _WITHOUT_NAMES:
-            raise bad_request(f"rights[{at}]", f'"{kind}" has no names; remove "/{prefix}"')
+        if mistake := _mistake_in(right):
+            raise bad_request(f"rights[{at}]", mistake)
     role = check_name(request.path["role"], "role")
     return SetRole(role, body.rights, body.rate, body.memory_limit, named)
+
+
+def _mistake_in(right: str) -> str | None:
+    """Return why a right would not allow the objects that it seems to; None if it does."""
+    kind, _, prefix = right.partition(" ")[2].partition("/")
+    if kind not in (*KINDS, "*"):
+        return f'"{kind}" is unknown; use * or one of: {", ".join(KINDS)}'
+    if re.search("[, ](read|use|admin) ", prefix):
+        return f'"{right}" contains several rights; give each one separately'
+    if "*" in prefix:
+        meant = right.removesuffix(prefix[prefix.index("*") :])
+        return f'"{prefix}" is a prefix, which has no wildcards; "{meant}" allows all names that begin like this'
+    if prefix and kind in _WITHOUT_NAMES:
+        return f'"{kind}" has no names; remove "/{prefix}"'
+    return None
 
 
 def _delete_token(request: ParsedRequest) -> DeleteToken:
