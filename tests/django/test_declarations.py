@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import io
+import runpy
 from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
 import pytest
+from django.conf import settings
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management import CommandError, call_command
 
+from coterie.django import compat
 from coterie.django.declarations import Declarations
 from coterie.testing import ProcessCluster, VirtualCluster
 from tests.django.working import finished, working
@@ -55,6 +59,7 @@ def start_worker(backend: Any) -> None:
         ({"PREFIX": "shop~"}, "invalid name", '"~"'),
         ({"PREFIX": "x" * 190}, "default.schedules", "200 bytes"),
         ({"ENDPOINTS": "redis://cache:6379"}, "invalid endpoint", "host:port"),
+        ({"ENDPOINTS": "a:1;b:2"}, "invalid endpoint", "host:port"),
         ({"ENDPOINTS": []}, "no endpoints", "host:port"),
         ({"TLS": True}, "TLS", "SSLContext"),
         ({"TOKEN": b"secret"}, "TOKEN", "text"),
@@ -96,6 +101,18 @@ def test_a_mistake_is_found_without_a_cluster(
 def test_a_missing_secret_is_a_warning(make: Any, option: str) -> None:
     make(ENDPOINTS="nowhere.invalid:1", **{option: Path("missing")})
     assert [(one.id, option in one.obj) for one in checks.run_checks()] == [("coterie.W002", True)]
+
+
+def test_an_option_outside_of_options(make: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    make()
+    monkeypatch.setitem(settings.TASKS["default"], "ENDPOINTS", "a:1")
+    assert [one.hint for one in checks.run_checks()] == ["move it into OPTIONS"]
+
+
+def test_an_old_release_of_django_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(compat.tasks, "TaskResultStatus")
+    with pytest.raises(ImproperlyConfigured, match=r"django-tasks>=0\.12"):
+        runpy.run_path(compat.__file__)
 
 
 def test_a_broken_import_is_reported_with_file_and_line(

@@ -18,7 +18,7 @@ from django.db.transaction import atomic, on_commit
 
 from coterie import Client
 from coterie.django import EnqueueFailed
-from coterie.django.compat import exceptions, signals
+from coterie.django.compat import signals
 from coterie.django.transactions import OUTAGE_TIMEOUT_MS
 from coterie.testing import ProcessCluster, VirtualCluster
 from tests.django.working import finished
@@ -52,8 +52,8 @@ def test_a_task_is_put_at_the_commit_as_it_was_enqueued(shop: Any, enqueued: Enq
         result = shop.add.enqueue(numbers)
         numbers.append(2)
         assert enqueued() == signalled == []
-        with pytest.raises(exceptions.TaskResultDoesNotExist):
-            result.refresh()
+        result.refresh()
+        assert result.status == "READY"
     signals.task_enqueued.disconnect(receive)
     assert enqueued() == [[1]]
     assert signalled == [result] == [shop.add.get_result(result.id)]
@@ -113,6 +113,29 @@ def test_a_task_enqueues_in_its_own_transaction(shop: Any, make: Any) -> None:
     assert finished(backend, shop.invert.enqueue(1)).status == "SUCCESSFUL"
     signals.task_started.disconnect(set_backend_of_thread)
     assert [job.body["args"] for job in backend.client.tube("shop/mail").jobs()] == [[1]]
+
+
+def test_a_receiver_with_a_transaction_drops_no_callback(shop: Any, enqueued: Enqueued) -> None:
+    receive = rolled_back()(lambda **_: None)
+    signals.task_enqueued.connect(receive)
+    with atomic():
+        shop.add.enqueue(1)
+        on_commit(lambda: shop.add.enqueue(2))
+    signals.task_enqueued.disconnect(receive)
+    assert enqueued() == [1, 2]
+
+
+def test_an_interruption_logs_the_remaining_tasks(
+    shop: Any, enqueued: Enqueued, caplog: pytest.LogCaptureFixture
+) -> None:
+    def interrupt(**_: object) -> None:
+        raise SystemExit
+
+    signals.task_enqueued.connect(interrupt)
+    with pytest.raises(SystemExit):
+        atomic(lambda: [*map(shop.add.enqueue, range(101))])()
+    signals.task_enqueued.disconnect(interrupt)
+    assert (len(enqueued()), caplog.records[-1].task_args) == (100, [100])
 
 
 def test_the_option_turns_it_off(shop: Any, make: Any, enqueued: Enqueued) -> None:

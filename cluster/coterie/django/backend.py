@@ -23,7 +23,12 @@ from coterie.django import compat, results
 from coterie.django.calls import Call, put_request
 from coterie.django.discovery import HINT
 from coterie.django.options import TUBE_HINT, Config, is_tube_name
-from coterie.django.transactions import CURRENT_COMMIT, PendingTask, open_transactions
+from coterie.django.transactions import (
+    CURRENT_COMMIT,
+    PendingTask,
+    open_transactions,
+    pending_result,
+)
 from coterie.django.worker import TaskWorker
 from coterie.errors import JobNotFound
 
@@ -104,10 +109,13 @@ class CoterieBackend(compat.BaseTaskBackend):
         Args:
             result_id: its `id`.
             wait: wait at most this long until the task has finished. Other backends do not have this.
+                It has no effect inside the transaction that has enqueued the task.
         """
         if self._is_isolated:
             if result_id in _TEST_RESULTS:
                 return _TEST_RESULTS[result_id]
+        elif pending := pending_result(self, result_id):
+            return pending
         else:
             with suppress(JobNotFound):
                 if job := self._job_of(str(result_id)):

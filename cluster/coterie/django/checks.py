@@ -10,6 +10,7 @@ from traceback import walk_tb
 from typing import Any
 
 import msgspec
+from django.conf import settings
 from django.core import checks
 
 from coterie.api.limits import NAME_BYTES_MAX, TASK_DATA_BYTES_MAX
@@ -26,6 +27,7 @@ from coterie.django.options import (
     TUBE_HINT,
     Config,
     InvalidOption,
+    Options,
     ScheduleOptions,
     is_tube_name,
     suggestion,
@@ -40,6 +42,7 @@ def check_backends(**_: object) -> list[Any]:
     errors: list[Any] = []
     for backend in tasks.task_backends.all():
         if isinstance(backend, CoterieBackend):
+            errors += _check_places(backend.alias)
             try:
                 errors += _check(backend.config)
             except InvalidOption as error:
@@ -49,6 +52,15 @@ def check_backends(**_: object) -> list[Any]:
 
 def _error(number: int, where: str, problem: str, hint: str) -> Any:
     return checks.Error(problem, hint=hint, obj=where, id=f"coterie.E{number:03}")
+
+
+def _check_places(alias: str) -> Iterator[Any]:
+    """Django ignores the keys beside BACKEND that it does not know."""
+    for name in Options.__struct_encode_fields__:
+        if name in settings.TASKS.get(alias, ()):
+            yield _error(
+                1, f'TASKS["{alias}"]', f"{name} has no effect here", "move it into OPTIONS"
+            )
 
 
 def _check(config: Config) -> Iterator[Any]:

@@ -3,11 +3,16 @@
 from importlib import import_module
 
 import django
+from django.core.exceptions import ImproperlyConfigured
 
 _IS_BUILT_IN = django.VERSION >= (6,)
 _PACKAGE = "django.tasks" if _IS_BUILT_IN else "django_tasks"
 
 tasks = import_module(_PACKAGE)
+if not hasattr(getattr(tasks, "TaskResultStatus", None), "SUCCESSFUL"):
+    raise ImproperlyConfigured(
+        'django-tasks is too old for Coterie; install "django-tasks>=0.12", which Wagtail 7.0 does not allow'
+    )
 base = import_module(f"{_PACKAGE}.base")
 exceptions = import_module(f"{_PACKAGE}.exceptions")
 signals = import_module(f"{_PACKAGE}.signals")

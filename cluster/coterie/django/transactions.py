@@ -9,7 +9,7 @@ The same applies to the error of a task that such a callback enqueues.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
@@ -96,6 +96,17 @@ def open_transactions() -> set[Any]:
     }
 
 
+def pending_result(backend: Any, result_id: str) -> Any:
+    """Return the result of a task that waits for a commit of this thread, or None."""
+    for connection in open_transactions():
+        for _, callback, _ in reversed(connection.run_on_commit):
+            if isinstance(callback, _OnCommit):
+                result = callback.task.result
+                if (result.backend, result.id) == (backend.alias, result_id):
+                    return result
+    return None
+
+
 def watch_commits(connection: Any, **_: object) -> None:
     """Let a `Commit` run the callbacks of each transaction of a connection."""
     connection.run_and_clear_commit_hooks = lambda: Commit().run_callbacks(connection)
@@ -110,20 +121,22 @@ class Commit:
 
     def run_callbacks(self, connection: Any) -> None:
         """Put the tasks, let Django run the other callbacks, and only then raise `EnqueueFailed`."""
-        entries, connection.run_on_commit, tasks = connection.run_on_commit, [], []
+        # The list stays empty during the puts: a receiver of their signal may have a transaction of its own.
+        entries, connection.run_on_commit = connection.run_on_commit, []
+        tasks, others = [], []
         for savepoints, callback, is_robust in entries:
             if isinstance(callback, _OnCommit):
                 tasks += callback.completed_tasks()
             else:
                 # Django only logs the errors of a robust callback.
                 guarded = callback if is_robust else partial(self._defer_failure, callback)
-                connection.run_on_commit.append((savepoints, guarded, is_robust))
+                others.append((savepoints, guarded, is_robust))
         previous = CURRENT_COMMIT.set(self)
         try:
             self._defer_failure(partial(self.put, tasks))
+            connection.run_on_commit = others
             type(connection).run_and_clear_commit_hooks(connection)
         finally:
-            connection.run_on_commit = []
             CURRENT_COMMIT.reset(previous)
         if self._failures:
             raise EnqueueFailed(self._failures) from self._failures[0][1]
@@ -141,24 +154,26 @@ class Commit:
         for task in tasks:
             by_queue[task.backend, task.result.task.queue_name].append(task)
         failures: list[tuple[Any, CoterieError]] = []
-        for (backend, _), of_queue in by_queue.items():
-            outcomes = self._send(backend.client, [task.request for task in of_queue])
-            for task, outcome in zip(of_queue, outcomes, strict=True):
-                result = task.result
-                if isinstance(outcome, CoterieError):
-                    text = "cannot enqueue %s (%s) after its commit: %s"
-                    # The arguments may be private, so they are not in the message.
-                    extra = {"task_args": result.args, "task_kwargs": result.kwargs}
-                    LOG.error(text, result.task.module_path, result.id, outcome, extra=extra)
-                    failures.append((result, outcome))
-                else:
-                    signals.task_enqueued.send_robust(type(backend), task_result=result)
+        unsettled = {task.result.id: task.result for task in tasks}
+        try:
+            for (backend, _), of_queue in by_queue.items():
+                outcomes = self._send(backend.client, [task.request for task in of_queue])
+                for task, outcome in zip(of_queue, outcomes, strict=True):
+                    result = unsettled.pop(task.result.id)
+                    if isinstance(outcome, CoterieError):
+                        _log_failure(result, outcome)
+                        failures.append((result, outcome))
+                    else:
+                        signals.task_enqueued.send_robust(type(backend), task_result=result)
+        except BaseException as error:  # Such as the timeout of gunicorn.
+            for result in unsettled.values():
+                _log_failure(result, f"interrupted by {error!r}")
+            raise
         if failures:
             raise EnqueueFailed(failures) from failures[0][1]
 
-    def _send(self, client: Client, requests: list[Request]) -> list[object]:
-        """Send requests in batches, and return the response or the error of each."""
-        outcomes: list[object] = []
+    def _send(self, client: Client, requests: list[Request]) -> Iterator[object]:
+        """Send requests in batches, and yield the response or the error of each."""
         for commands in batches.split(requests):
             batch = operations.run_batch(commands=commands)
             timeout_ms = OUTAGE_TIMEOUT_MS if client in self._unreachable else None
@@ -169,15 +184,21 @@ class Commit:
                     if timeout_ms is not None:
                         raise
                     response = client.call(batch, timeout_ms=batches.RATE_PAUSE_MS_MAX)
-                outcomes += batches.results_of(response, len(commands))
+                yield from batches.results_of(response, len(commands))
                 self._unreachable.discard(client)
             except CoterieError as error:
-                outcomes += [error] * len(commands)
+                yield from [error] * len(commands)
                 if not isinstance(error, Refused):
                     self._unreachable.add(client)
             except OSError as error:
-                outcomes += [Definite(f"cannot read the access token: {error}")] * len(commands)
-        return outcomes
+                yield from [Definite(f"cannot read the access token: {error}")] * len(commands)
+
+
+def _log_failure(result: Any, error: object) -> None:
+    # The arguments may be private, so they are not in the message.
+    extra = {"task_args": result.args, "task_kwargs": result.kwargs}
+    text = "cannot enqueue %s (%s) after its commit: %s"
+    LOG.error(text, result.task.module_path, result.id, error, extra=extra)
 
 
 CURRENT_COMMIT: ContextVar[Commit | None] = ContextVar("commit", default=None)

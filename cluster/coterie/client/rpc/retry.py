@@ -214,7 +214,8 @@ def parse_endpoints(text: str, *, is_secure: bool = False) -> tuple[str, ...]:
             raise ValueError(
                 f'invalid endpoint "{word}"; expected host:port such as 127.0.0.1:7101'
             )
-        if colon and (not host or not port.isdecimal() or int(port) > 65_535):
+        has_two_ports = ":" in host and not host.endswith("]")
+        if colon and (not host or has_two_ports or not port.isdecimal() or int(port) > 65_535):
             raise ValueError(
                 f'invalid endpoint "{word}"; expected host:port such as 127.0.0.1:7101'
             )
