@@ -7,7 +7,7 @@ import pytest
 from coterie import Client
 from coterie.client.rpc.blocking import BlockingClient
 from coterie.client.rpc.requests import Request
-from coterie.errors import WrongCluster
+from coterie.errors import Refused
 from coterie.testing import VirtualCluster, allow_endpoints
 from tests.testing.installed import Project
 
@@ -17,7 +17,7 @@ TESTS = """
 import asyncio, os, subprocess, sys
 import pytest
 from coterie import AsyncClient, Client
-from coterie.errors import WrongCluster
+from coterie.errors import Refused
 
 REAL = os.environ["COTERIE_ENDPOINTS"]
 client, unused, async_client = Client(), Client(REAL), AsyncClient()
@@ -26,7 +26,7 @@ with client.lock("used at import"):
     pass
 
 def refused(call):
-    with pytest.raises(WrongCluster, match="is not a test cluster"):
+    with pytest.raises(Refused, match="is not a test cluster"):
         call("leaked")
 
 @pytest.fixture
@@ -73,10 +73,12 @@ def test_other_endpoints_must_be_allowed(coterie: VirtualCluster) -> None:
         for call in (
             lambda: client.tube("mail").put("refused"),
             lambda: client.lock("orders").acquire(),
+            lambda: client.worker("mail", handle=print).run(),
+            lambda: client.election("reports").run(print),
             lambda: next(client.watch("/locks/")),
             lambda: BlockingClient([other]).call(Request("GET", "/v1/cluster")),
         ):
-            with pytest.raises(WrongCluster, match=f"{other} is not a test cluster"):
+            with pytest.raises(Refused, match=f"{other} is not a test cluster"):
                 call()
 
 

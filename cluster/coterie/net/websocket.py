@@ -105,9 +105,13 @@ def accept(fields: Mapping[bytes, bytes], subprotocols: Sequence[str]) -> dict[s
 
 def _mask(mask: bytes, data: bytearray) -> None:
     """Mask or unmask data in place."""
-    size = len(data)
-    masks = int.from_bytes((mask * (size // 4 + 1))[:size])
-    data[:] = (int.from_bytes(data) ^ masks).to_bytes(size)
+    for at, key in enumerate(mask):
+        data[at::4] = data[at::4].translate(_xor_table(key))
+
+
+@cache
+def _xor_table(key: int) -> bytes:
+    return bytes(byte ^ key for byte in range(256))
 
 
 @cache

@@ -200,7 +200,10 @@ def _access_tokens(urls: Sequence[str], timeout_ms: int) -> list[Finding]:
         groups = blocking_client(urls, timeout_ms).call(operations.list_warnings()).body["warnings"]
     except CoterieError:
         return []  # The other checks report why.
-    hint, findings = "give its clients a new one (coterie tokens create), and delete it", []
+    hint, findings = (
+        "coterie tokens list shows its principal; give that a new token, and delete this one",
+        [],
+    )
     for token in (
         one for group in groups if group["reason"] == "token_expires" for one in group["worst"]
     ):

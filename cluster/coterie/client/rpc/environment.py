@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from coterie.client.rpc.retry import DEFAULT_ENDPOINTS, parse_endpoints
-from coterie.errors import WrongCluster
+from coterie.errors import Refused
 
 if TYPE_CHECKING:
     import ssl
@@ -24,15 +24,18 @@ if ALLOWED_VARIABLE in os.environ:
 
 
 def check_allowed(urls: Iterable[str]) -> None:
-    """Raise `WrongCluster` if a test must not use one of these base URLs."""
+    """Raise `Refused` if a test must not use one of these base URLs. Workers would retry other errors."""
     if allowed_endpoints is None:
         return
     for url in urls:
         if url not in allowed_endpoints:
-            raise WrongCluster(
+            raise Refused(
                 f"{url} is not a test cluster, and a pytest fixture of Coterie is active; replace this client "
                 "and the objects that it has returned, as in monkeypatch.setattr(shop, 'client', coterie.client()), "
-                "or use coterie.testing.allow_endpoints"
+                "or use coterie.testing.allow_endpoints",
+                code="not_a_test_cluster",
+                status=400,
+                reason={},
             )
 
 
@@ -70,7 +73,7 @@ def shuffled(urls: Iterable[str]) -> list[str]:
 
 
 def hosts_of(urls: Iterable[str]) -> list[str]:
-    """Return the hosts that a client connects to for these base URLs."""
+    """Return the hosts that a client connects to for these base URLs. Workers would retry other errors."""
     return [urlsplit(proxy_for(url) or url).hostname or "" for url in urls]
 
 
