@@ -153,6 +153,10 @@ def test_resume_ends_the_pause_of_a_tube(shell: Shell) -> None:
     assert "has no jobs or workers" in shell.line("coterie jobs resume typo").err
 
 
+def test_a_short_watch_needs_a_cluster(shell: Shell) -> None:
+    assert shell.line("coterie watch --for 10ms --timeout 300ms --endpoints 127.0.0.1:1").code == 4
+
+
 def test_a_skipped_run_is_not_a_success(shell: Shell) -> None:
     shell.line("coterie tasks schedule reports weekly --every 7d")
     assert [shell.line("coterie tasks run reports weekly").code for _ in range(2)] == [0, 1]

@@ -74,16 +74,15 @@ def command(
     form = rendering.format_of(output)
 
     async def run() -> None:
-        async with (
-            asyncio.timeout(None if for_ms is None else for_ms / 1_000),
-            async_client(endpoints, timeout_ms) as client,
-        ):
+        async with async_client(endpoints, timeout_ms) as client:
             # `client.watch` retries forever; fail early if the cluster is unreachable.
             await client.call(operations.get_identity())
             printed = 0
-            async with contextlib.aclosing(
-                client.watch(*paths, session=session and id_of(session), after=after)
-            ) as items:
+            items = client.watch(*paths, session=session and id_of(session), after=after)
+            async with (
+                asyncio.timeout(None if for_ms is None else for_ms / 1_000),
+                contextlib.aclosing(items),
+            ):
                 async for item in items:
                     event = _event_of(item)
                     if not kinds or event["what"] in kinds:
