@@ -10,10 +10,12 @@ from coterie.client.rpc.retry import error_of
 from coterie.errors import refusals
 from coterie.gateway.replies import REASONS
 
+CLASSES = {**refusals.REFUSALS, **refusals.FAILURES, "still_waiting": errors.StillWaiting}
+
 
 def test_every_code_has_an_exception_and_every_exception_a_code() -> None:
     """Neither side may grow alone."""
-    assert {*refusals.REFUSALS, *refusals.FAILURES} == set(KINDS)
+    assert set(CLASSES) == set(KINDS)
 
 
 @pytest.mark.parametrize("code", sorted(KINDS))
@@ -22,14 +24,20 @@ def test_a_code_is_raised_as_its_class(code: str) -> None:
     kind = KINDS[code]
     document = {"code": code, "detail": "d", "definite": kind.definite, "retryable": kind.retryable}
     error = error_of(kind.status, document, "http://a:1")
-    known = {**refusals.REFUSALS, **refusals.FAILURES}
-    assert type(error) is known[code]
+    assert type(error) is CLASSES[code]
     assert (error.code, error.definite, error.retryable) == (code, kind.definite, kind.retryable)
     family = errors.Definite if kind.definite else errors.Indefinite
     assert isinstance(error, family)
 
 
-@pytest.mark.parametrize("code", sorted(REASONS))
+def test_still_waiting_has_its_members_but_is_not_a_refusal() -> None:
+    members = dict.fromkeys(REASONS["still_waiting"].__struct_fields__, 7)
+    error = error_of(409, {"code": "still_waiting", **members}, "http://a:1")
+    assert {name: getattr(error, name) for name in members} == members
+    assert not isinstance(error, errors.Refused)
+
+
+@pytest.mark.parametrize("code", sorted(REASONS.keys() - {"still_waiting"}))
 def test_the_reason_is_attributes(code: str) -> None:
     """Every member that nodes send has its attribute, and none is made up."""
     members = REASONS[code].__struct_fields__

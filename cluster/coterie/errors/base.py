@@ -205,14 +205,18 @@ class StillWaiting(Indefinite):
     """A poll has ended, and its hold can still be granted. Repeat the acquire, or release the hold.
 
     Attributes:
+        hold: its number.
         position: its position in the queue, from 1.
+        ends_in_ms: the rest of its wait.
     """
 
     code = "still_waiting"
 
-    def __init__(self, detail: str, *, position: int):
+    def __init__(self, detail: str, problem: dict[str, Any]):
         super().__init__(detail)
-        self.position = position
+        self.hold: int = problem.get("hold", 0)
+        self.position: int = problem.get("position", 0)
+        self.ends_in_ms: int = problem.get("ends_in_ms", 0)
 
 
 class LockLost(Indefinite):

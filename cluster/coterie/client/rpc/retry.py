@@ -26,7 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
 from types import MappingProxyType
-from typing import Any, Literal, Protocol, cast, final
+from typing import Any, Literal, Protocol, final
 
 import msgspec
 
@@ -638,7 +638,7 @@ def error_of(status: int, problem: dict[str, object] | None, endpoint: str) -> C
     if code in FAILURES:
         error = FAILURES[code](detail, definite=definite)
     elif code == StillWaiting.code:
-        error = StillWaiting(detail, position=cast("int", problem.get("position")))
+        error = StillWaiting(detail, problem)
     elif status < 500:
         reason = {key: value for key, value in problem.items() if key not in _PROBLEM_MEMBERS}
         kind = REFUSALS.get(code)
