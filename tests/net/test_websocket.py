@@ -75,8 +75,8 @@ def test_frames_are_unmasked_without_the_function_of_aiohttp(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setitem(sys.modules, "aiohttp._websocket.helpers", None)
-    reader = runpy.run_path(websocket.__file__)["FrameReader"](1_000)
-    for payload in (b"", b"x", bytes(range(200))):
+    reader = runpy.run_path(websocket.__file__)["FrameReader"](10_000)
+    for payload in (b"", b"x", bytes(range(200)), bytes(range(251)) * 21):
         assert websocket.frame(websocket.TEXT, payload, b"\x01\x80\x00\xff") == masked(
             0x81, payload
         )

@@ -13,6 +13,10 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 from typing import Final
 
+# From this size on, a table for each byte of the mask is faster than one large integer.
+_MASK_BY_TABLES_BYTES: Final = 4_096
+_ALL_BYTES: Final = bytes(range(256))
+
 # Opcodes.
 CONTINUATION: Final = 0
 TEXT: Final = 1
@@ -105,13 +109,13 @@ def accept(fields: Mapping[bytes, bytes], subprotocols: Sequence[str]) -> dict[s
 
 def _mask(mask: bytes, data: bytearray) -> None:
     """Mask or unmask data in place."""
-    for at, key in enumerate(mask):
-        data[at::4] = data[at::4].translate(_xor_table(key))
-
-
-@cache
-def _xor_table(key: int) -> bytes:
-    return bytes(byte ^ key for byte in range(256))
+    if (size := len(data)) < _MASK_BY_TABLES_BYTES:
+        masks = int.from_bytes((mask * (size // 4 + 1))[:size])
+        data[:] = (int.from_bytes(data) ^ masks).to_bytes(size)
+        return
+    for at in range(4):
+        _mask(mask[at : at + 1] * 4, table := bytearray(_ALL_BYTES))
+        data[at::4] = data[at::4].translate(table)
 
 
 @cache
