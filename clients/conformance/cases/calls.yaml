@@ -173,12 +173,12 @@
   each: [whole]
   steps:
     - {use: new-rival}
-    - {use: other-wants-a-part, other: $rival.session}
+    - {use: other-wants-a-part, other: $rival.session, outcome: ok}
     - {do: session, ttl_ms: 60000, as: session}
     - {use: client-wants-all}
     - {poll: GET /v1/$collection/$name, expect: {queue_length: 1}}
     - {cluster: POST /v1/sessions, body: {ttl: 5m}, as: later}
-    - {use: other-wants-a-part, other: $later.session}
+    - {use: other-wants-a-part, other: $later.session, outcome: still_waiting}
     # One poll ends by itself, and the next ones with their connections.
     - {fault: drop_request, match: /$verb, times: 3}
     - {fault: count, match: /$verb}

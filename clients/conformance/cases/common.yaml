@@ -85,7 +85,7 @@ variants:
       sequences:
         client-wants-all: [{do: lock, session: $session.id, name: $name, wait_ms: 300000, as: grant, background: true}]
         other-wants-a-part:
-          - {cluster: POST /v1/locks/$name/acquire, body: {session: $other, hold: 1, mode: shared, wait: 5m, poll: 0s}}
+          - {cluster: POST /v1/locks/$name/acquire, body: {session: $other, hold: 1, mode: shared, wait: 5m, poll: 0s}, expect: $outcome}
     units:
       variables: {collection: semaphores}
       steps:
@@ -132,12 +132,12 @@ sequences:
     - {cluster: POST /v1/resources/$name/tickets, body: {ticket: a}}
     - {cluster: POST /v1/resources/$name/tickets, body: {ticket: b, labels: {os: linux}}}
     - {cluster: POST /v1/resources/$name/tickets, body: {ticket: c, labels: {os: linux}}}
-  # The session with the secret $other holds the object, or waits for it.
+  # The session with the secret $other asks for the object, and gets $outcome.
   other-asks:
-    - {cluster: POST /v1/$collection/$name/$verb, body: {session: $other, hold: 1, wait: 5m, poll: 0s}}
+    - {cluster: POST /v1/$collection/$name/$verb, body: {session: $other, hold: 1, wait: 5m, poll: 0s}, expect: $outcome}
   later-waits:
     - {cluster: POST /v1/sessions, body: {ttl: 5m}, as: later}
-    - {use: other-asks, other: $later.session}
+    - {use: other-asks, other: $later.session, outcome: still_waiting}
   new-rival:
     - {cluster: POST /v1/sessions, body: {ttl: 5m}, as: rival}
   rival-acquires:
