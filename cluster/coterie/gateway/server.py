@@ -250,8 +250,7 @@ class Gateway:
                 limits, context.admission, context.hub, len(channels.channels)
             )
         )
-        if settings.principals.is_on:
-            metrics.watch(lambda: metric_values.share_metrics(context.usage))
+        metrics.watch(lambda: metric_values.share_metrics(context.usage))
         http = HttpSettings(
             body_timeout_s=settings.body_timeout_ms / 1000,
             linger_s=settings.linger_ms / 1000,

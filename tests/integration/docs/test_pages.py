@@ -119,8 +119,7 @@ async def test_all_metrics_are_documented(cluster: Cluster) -> None:
             page = await response.text()
     shown = set(re.findall(r"(?m)^# TYPE (coterie_\w+) ", page))
     describe = set(re.findall(r"`(coterie_\w+)`", text_of("reference/metrics.md")))
-    # These nodes use no TLS and no access control, and have no snapshots.
-    describe = {name for name in describe if name.split("_")[1] not in {"shared", "principal"}}
+    # These nodes use no TLS, and have no snapshots.
     describe.remove("coterie_tls_certificate_expires_seconds")
     describe -= {"coterie_snapshot_age_seconds", "coterie_snapshot_bytes"}
     assert {name for name in shown if not name.endswith("_created")} == describe

@@ -271,6 +271,7 @@ def share_metrics(usage: Usage) -> Iterator[MetricValue]:
             attrgetter("limit"),
         ),
     ):
+        yield MetricValue(name, meaning, None)
         for share in shares:
             labels = {"pool": share.pool, "principal": share.principal}
             yield MetricValue(name, meaning, value_of(share), labels)
