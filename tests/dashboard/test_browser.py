@@ -402,7 +402,7 @@ async def test_purge_and_retry_change_only_the_listed_jobs(api: Api, page: Page)
     await _act(main, "Retry 100 jobs", "Retried 100 jobs.")
     tube = (await api.get("/v1/tubes/shop")).body
     assert (tube["ready"], tube["failed"]) == (101, 1)
-    await page.get_by_label("Search").fill("SECRET")
+    await page.get_by_label("Search").fill("KWARGS")
     await expect(_row(page, "#21")).to_contain_text("found in")
 
     await main.get_by_role("button", name="Purge").click()
@@ -433,6 +433,16 @@ async def test_ids_suspects_and_blocked_jobs_on_a_phone(api: Api, page: Page) ->
     await expect(page.locator("td:first-child a")).to_have_text(["#2"])
     await visit(page, f"job?id={django_id}", "Job #2")
     await expect(main).to_contain_text("This job is a suspect")
+
+
+async def test_the_overview_warns_of_a_token_that_expires(
+    api: Api, page: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    body = {"digest": "0" * 64, "principal": "cron", "roles": [], "ttl": "90d"}
+    expires_ms = (await api.call("PUT", "/v1/tokens/a7", body)).body["expires_ms"]
+    monkeypatch.setattr("coterie.host.clock.wall_ms", lambda: expires_ms - 3 * 86_400_000)
+    await page.goto(f"{_url(api)}#/overview")
+    await expect(page.get_by_label("Needs attention")).to_contain_text("token a7 expires in 3d")
 
 
 async def test_a_result_id_names_a_job_by_its_key(api: Api, page: Page) -> None:

@@ -140,7 +140,7 @@ function warningLines({ reason, count: total, worst }) {
   /** @type {Content[]} */
   const texts = worst.map(({ name, value }) => [
     `${kind} `,
-    page === "token" ? name : link(name, page, { name, ...params }),
+    page === "token" ? link(name, "tokens", {}) : link(name, page, { name, ...params }),
     ` ${text(value)}`,
   ]);
   if (total > worst.length) texts.push(`And ${count(total - worst.length, `more ${page}`)}`);
