@@ -31,9 +31,11 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 async def cluster(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Cluster]:
     """Return the cluster of all pages."""
     async with started(tmp_path_factory.mktemp("docs"), fronts=["gate"]) as cluster:
-        # Only numbers with several digits may differ from a page, and job ids depend on earlier pages.
+        # Only numbers with several digits may differ from a page, and job ids and fencing tokens
+        # depend on earlier pages.
         async with AsyncClient(cluster.endpoints) as client:
-            await client.tube("first-ids").put_many(range(10))
+            for number in range(10):
+                await client.tube("first-ids").put(number)
             await client.tube("first-ids").purge()
         yield cluster
 
