@@ -39,7 +39,9 @@ from coterie.wire.frames import (
 from tests.node.nodes import Ask, Make, Nodes
 from tests.replication.group import Packet, carries
 
-SMALL = EngineSettings(snapshot_entries=20, snapshot_chunk_bytes=300, snapshot_window_bytes=900)
+SMALL = EngineSettings(
+    snapshot_entries=20, snapshot_bytes=4_000, snapshot_chunk_bytes=300, snapshot_window_bytes=900
+)
 """Frequent compaction and small chunks."""
 
 

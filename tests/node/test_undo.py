@@ -9,7 +9,9 @@ from coterie.machine.undo import undo
 from coterie.replication.engine import EngineSettings
 from tests.node.nodes import Ask, Make, Nodes
 
-SMALL = EngineSettings(snapshot_entries=20, snapshot_chunk_bytes=300, snapshot_window_bytes=900)
+SMALL = EngineSettings(
+    snapshot_entries=20, snapshot_bytes=4_000, snapshot_chunk_bytes=300, snapshot_window_bytes=900
+)
 HOUR_MS = 3_600_000
 
 

@@ -1346,6 +1346,23 @@ def test_the_memory_of_the_log_is_limited(make: Make, is_slow: bool, share: int)
     assert max(sizes) == pytest.approx(share * 5_000, abs=500)
 
 
+def test_a_slow_follower_needs_one_snapshot_while_the_log_has_memory(make: Make) -> None:
+    """Otherwise, it would load one after the other for as long as clients write."""
+    group = make(settings=SMALL)
+    far_behind(group)
+    group.machine("b").has_copy = True
+    group.until(group.engine("b").needs_copy)
+    leader = group.engine("a")
+    for payload in numbered(10 * SMALL.snapshot_entries, "q"):
+        group.propose("a", payload)
+        group.until(lambda: not group.machine("a").queue)
+        assert not leader.needs_copy(), "backups would wait"
+    group.machine("b").has_copy = False
+    group.until(group.is_level)
+    assert group.engine("b").snapshots_installed == 1
+    group.until(lambda: leader.applied_index - leader.first_index < SMALL.snapshot_entries)
+
+
 def test_a_receiver_that_restarts_in_the_middle_begins_again(make: Make) -> None:
     """It has lost the received part, and the leader continues from the requested offset."""
     group = make(settings=SMALL)
@@ -1497,7 +1514,7 @@ def test_a_dump_in_progress_does_not_trim_the_log_of_a_received_snapshot(make: M
     dumper.is_held = True
     group.commit(*numbered(30))
     assert dumper.busy
-    group.isolate("b")
+    group.isolate("b", noticed=True)
     leader = group.leader
     assert leader is not None
     group.propose("a", *numbered(70, "q"))

@@ -39,7 +39,7 @@ DUMP_TIMEOUT_S = 600.0
 """Time for writing a snapshot. It doubles after each timeout, so a slow machine still gets one."""
 
 _LOG_SHARE_MAX = 2
-"""While it waits for a follower or a backup, the log may grow to this multiple of its limits."""
+"""While it waits, the log may grow to this multiple: of both limits for a backup, and of its memory for a follower."""
 
 _SILENCE_S_MAX = 5.0
 """The log does not wait for a follower that has not responded for this time."""
@@ -88,8 +88,9 @@ class CatchUp(EngineBase):
         """Return whether a snapshot must be written or decoded now, and cannot wait for a backup."""
         if self._receiving is not None and self._receiving[2].wanted == self._receiving[1].size:
             return True
-        is_overdue = self._log_share() >= _LOG_SHARE_MAX and self._may_dump()
-        return is_overdue and self.snapshot_error is None
+        entries_max = _LOG_SHARE_MAX * self.settings.snapshot_entries
+        is_overdue = self._entries_since_snapshot() >= entries_max or not self._log_may_grow()
+        return is_overdue and self._may_dump() and self.snapshot_error is None
 
     def _consider_compaction(self) -> None:
         if self._receiving is not None and self._receiving[1].index <= self.applied_index:
@@ -102,13 +103,13 @@ class CatchUp(EngineBase):
         if self._log_share() >= 1:
             self._compact()
             settings = self.settings
-            is_due |= self.applied_index - self._compacts_to() >= settings.snapshot_entries
+            is_due |= self._entries_since_snapshot() >= settings.snapshot_entries
             is_due |= self.journal.memory_bytes - self._compactable_bytes >= settings.snapshot_bytes
         if is_due and self._may_dump() and not (self.has_copy() or self.application.has_copy):
             self.forceLogCompaction()
 
     def _may_dump(self) -> bool:
-        has_news = self.applied_index - self._compacts_to() >= 2
+        has_news = self._entries_since_snapshot() >= 2
         return has_news and self.may_compact and self._now() >= self._dump_not_before
 
     def _log_share(self) -> float:
@@ -118,6 +119,12 @@ class CatchUp(EngineBase):
             self.journal.memory_bytes / self.settings.snapshot_bytes,
         )
 
+    def _log_may_grow(self) -> bool:
+        return self.journal.memory_bytes < _LOG_SHARE_MAX * self.settings.snapshot_bytes
+
+    def _entries_since_snapshot(self) -> int:
+        return self.applied_index - self._compacts_to()
+
     def _compacts_to(self) -> int:
         """Return the first entry that remains after a compaction."""
         latest = self.snapshots.latest
@@ -125,9 +132,10 @@ class CatchUp(EngineBase):
 
     def _compact(self) -> None:
         """Remove entries that the latest snapshot contains: all if the log is full, otherwise the oldest."""
-        share, end = self._log_share(), self._compacts_to()
-        first = end if share >= 1 else end - self.settings.kept_entries
-        if self.may_compact and (share >= _LOG_SHARE_MAX or not self._has_follower_before(first)):
+        end = self._compacts_to()
+        first = end if self._log_share() >= 1 else end - self.settings.kept_entries
+        # A follower that loses its entries may load snapshots until the writes end, so only memory ends the wait.
+        if self.may_compact and not (self._log_may_grow() and self._has_follower_before(first)):
             before = self.journal.memory_bytes
             self.journal.deleteEntriesTo(first - self.first_index)
             self._compactable_bytes -= before - self.journal.memory_bytes

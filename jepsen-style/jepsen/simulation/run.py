@@ -147,6 +147,8 @@ def _settings(host: Host) -> NodeSettings:
             apply_bytes_max=plan.append_bytes_max // 32,
             election_max=plan.election_max,
             snapshot_entries=50_000 if entries is None else entries,
+            # About the memory of that many entries, so that either limit can be reached first.
+            snapshot_bytes=256 * (entries or 50_000),
             kept_entries=(entries or 0) // 4,
             snapshot_chunk_bytes=300,
             snapshot_window_bytes=1_200,
