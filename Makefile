@@ -240,6 +240,7 @@ generate: $(TESTING) ## update all generated files after a change of the API, th
 	@$(BIN)/python cluster/generate.py
 	@$(BIN)/python -m tests.gateway.record_answers
 	@$(BIN)/python -m tests.wire.record_levels
+	@$(BIN)/python deploy/generate_alerts.py
 	@$(BIN)/python docs/reference.py
 	@$(BIN)/python clients/go/generate.py
 	@$(BIN)/python clients/typescript/generate_api.py

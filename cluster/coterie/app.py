@@ -40,6 +40,7 @@ from coterie.net.aiohttp_internals import UnsupportedAiohttp, check_aiohttp
 from coterie.node.capacity import LOG_PART, MEMORY_MIN, measure_storage
 from coterie.node.driver import Driver
 from coterie.node.garbage import Collector
+from coterie.node.measures import RecentTotals, Totals
 from coterie.node.peers import NodeStatus, round_trip_problems
 from coterie.node.replay import ReplayDiffers
 from coterie.node.settings import NodeSettings
@@ -160,6 +161,7 @@ class App:
         )
         self._certificates = load_all(config)
         self._secrets = Secrets(config)
+        self._recent = RecentTotals()
         self._collector = Collector()
         self._collector.take_over()
         resident = ResidentMemory(memory_max // 8)
@@ -260,6 +262,7 @@ class App:
         misfits: set[str] = set()
         await asyncio.gather(
             _repeat(1.0, self._check_host, stopping),
+            _repeat(1.0, self._measure, stopping),
             _repeat(
                 CLOCKS_S, lambda: log_skews(self._node.wall_clock.skews_ms(), skewed), stopping
             ),
@@ -303,6 +306,22 @@ class App:
     def _collect_old(self) -> None:
         if not self._node.health.has_two_states:
             self._collector.collect_old(self._node.machine.counts().objects)
+
+    def _measure(self) -> None:
+        counters = self._node.counters
+        totals = Totals(
+            at=monotonic(),
+            refused=self._gateway.refused,
+            syncs=counters.syncs,
+            sync_seconds=counters.sync_seconds,
+            leader_changes=counters.leader_changes,
+            log_lines_dropped=sys.stderr.dropped if isinstance(sys.stderr, LogQueue) else 0,
+        )
+        values = self._recent.measure(totals)
+        expires_s = min((each.expires_s for each in self._certificates.values()), default=0)
+        if (left_ms := int(1_000 * expires_s) - wall_ms()) > 0:
+            values["certificate_expires"] = -left_ms
+        self._node.health.set_measures(values)
 
     def _check_host(self) -> None:
         """Report problems with files and connections, and log once a day if a certificate expires soon."""

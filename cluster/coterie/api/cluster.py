@@ -9,6 +9,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from coterie.api.conditions import WarningGroup
 from coterie.api.schema.fields import Count, Payload
 from coterie.api.schema.operations import (
     CONSISTENCY,
@@ -100,7 +101,8 @@ class NodeView(msgspec.Struct, frozen=True):
     `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and
     `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready` is null if it serves requests.
     `problems` are faults that a restart or a lost connection would turn into a failure, such as an unreadable
-    certificate, or a secret that a peer does not accept. These and `storage` are as last reported.
+    certificate, or a secret that a peer does not accept. `measures` has the values of warnings that only the node itself
+    can measure, by reason. These and `storage` are as last reported.
     """
 
     id: str
@@ -128,6 +130,7 @@ class NodeView(msgspec.Struct, frozen=True):
     leader_priority: int | None
     why_not_ready: str | None
     problems: list[str]
+    measures: dict[str, int] = {}
 
 
 def mebibytes(size: int) -> str:
@@ -148,7 +151,8 @@ class MemoryUse(msgspec.Struct, frozen=True):
     `kinds` has the largest first. Its `finished jobs`, `errors`, `keys` and `slots` have their own limits, and are
     not part of `used_bytes`. `tubes` has the five largest, as far as the client may read them. `warnings` describe
     refusals that affect only some clients. `finished_kept_ms` is null unless finished jobs had to make room in the last
-    hour; it then is the time for which the last of them had stayed.
+    hour; it then is the time for which the last of them had stayed. `shares` has the five largest principals, with the
+    used part of their limits in percent.
     """
 
     used_bytes: Count
@@ -157,6 +161,7 @@ class MemoryUse(msgspec.Struct, frozen=True):
     tubes: list[MemoryItem]
     warnings: list[str]
     finished_kept_ms: Count | None
+    shares: dict[str, int] = {}
 
 
 class ClusterView(msgspec.Struct, frozen=True):
@@ -172,6 +177,8 @@ class ClusterView(msgspec.Struct, frozen=True):
 
     `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be
     committed. It then has the voters after that change; this node already needs a majority of them.
+
+    `warnings` has the problems of the cluster and its nodes; `GET /v1/warnings` has those of objects.
     """
 
     cluster: str
@@ -194,6 +201,7 @@ class ClusterView(msgspec.Struct, frozen=True):
     refusals: dict[str, str]
     nodes: list[NodeView]
     memory_use: MemoryUse | None = None
+    warnings: list[WarningGroup] = []
 
 
 class LeaderView(msgspec.Struct, frozen=True):

@@ -2,56 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Final, Literal, TypeAlias
+from typing import Final
 
 import msgspec
 
+from coterie.api.conditions import WarningGroup
 from coterie.api.schema.fields import Ms
 from coterie.api.schema.operations import PREFIX, Query, parse_text, read
-
-WarningReason: TypeAlias = Literal[
-    "tube_failing",
-    "jobs_failed",
-    "workers_dying",
-    "schedule_failing",
-    "runs_failed",
-    "schedule_late",
-    "tube_behind",
-    "lock_wait",
-    "token_expires",
-]
-
-
-class AffectedObject(msgspec.Struct, frozen=True):
-    """A tube, pool, lock or access token. The reason of the warning says what `value` is."""
-
-    name: str
-    value: int
-
-
-class WarningGroup(msgspec.Struct, frozen=True):
-    """The number of objects with the same problem, and the five with the highest values.
-
-    `tube_failing`: jobs that need another attempt, in a tube whose recent attempts have mostly failed, or in which
-    many jobs keep failing. `jobs_failed`: jobs of a tube that were given up.
-    `workers_dying`: suspects of a tube, which are jobs whose workers have died twice. `schedule_failing`: schedules of a pool
-    whose last three attempts have failed. `runs_failed`: runs of a pool that were given up. `schedule_late`:
-    milliseconds for which a scheduled run has had no worker, from 5 minutes. `tube_behind`: milliseconds for which a
-    job has been ready, from 10 minutes. `lock_wait`: milliseconds for which the first waiter has waited, from 1
-    minute; not for elections. `token_expires`: milliseconds since the expiry of an access token; negative during
-    the last quarter of its lifetime, at most 14 days. Tokens for a day or less are left out.
-    """
-
-    reason: WarningReason
-    count: int
-    worst: list[AffectedObject]
 
 
 class Warnings(msgspec.Struct, frozen=True):
     """The problems of the objects that the client may read.
 
-    `incomplete`: `tubes`, `pools` or `locks` if only the first 5,000 of them were examined; use a prefix.
-    Only locks with waiters count.
+    `incomplete` has the kinds, such as `tubes`, of which only the first 5,000 were examined; use a prefix.
+    Only locks with waiters count. `GET /v1/cluster` has the problems of the cluster and its nodes.
     """
 
     warnings: list[WarningGroup]
@@ -118,7 +82,7 @@ OPERATIONS = (
         "GET /v1/warnings",
         Warnings,
         query=(PREFIX,),
-        summary="List the tubes, pools, locks and access tokens that need attention.",
+        summary="List the tubes, pools, locks and other objects that need attention.",
     ),
     read(
         "GET /v1/workers",

@@ -12,10 +12,11 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any, ClassVar, Final
 
+from coterie.api.conditions import CONDITIONS
 from coterie.config.settings import Config, ConfigError
 from coterie.config.values import reason_of
 
-EXPIRES_SOON_S: Final = 14 * 86_400
+EXPIRES_SOON_S: Final = -CONDITIONS["certificate_expires"].threshold // 1_000
 _EXPIRED: Final = 10
 """X509_V_ERR_CERT_HAS_EXPIRED of OpenSSL."""
 

@@ -55,7 +55,8 @@ class RequestLimits:
     Attributes:
         lanes: the limits, by the number of a `Lane`; health checks have no limit.
         queued: bytes of the operations that channels have not started yet.
-        refused: number of requests that were refused because they had waited too long, or by the limits of a channel.
+        refused: number of requests that were refused because they had waited too long, or by the limits of a channel
+            or of the node.
     """
 
     __slots__ = ("_ahead", "bytes", "lanes", "queued", "rate_limited", "refused")
@@ -67,6 +68,11 @@ class RequestLimits:
         self.refused = self.rate_limited = 0
         # By principal: the requests that its rate has not covered yet, and the time of that number.
         self._ahead: dict[str, tuple[float, float]] = {}
+
+    @property
+    def all_refused(self) -> int:
+        """The number of requests that any of these limits has refused, except the rates."""
+        return self.refused + sum(pool.refused for pool in (*self.lanes, self.bytes))
 
     def count_rate(self, principal: str, rate: int, requests: int, now: float) -> None:
         """Count requests of a principal that may send `rate` per second, also at once (a leaky bucket).

@@ -17,6 +17,7 @@ from coterie.api.tasks import DELAYED, FAILED, FREE, HELD
 from coterie.machine.kernel.tallies import BOUNDS_MS, LAST_LOSS_MS, Durations
 from coterie.machine.machine import Machine
 from coterie.machine.primitives.jobs.tubes import READY, RESERVED
+from coterie.machine.primitives.rooms.room import Room
 from coterie.machine.primitives.tasks.pools import TaskPool
 from coterie.telemetry.metrics import MetricValue
 
@@ -80,6 +81,14 @@ def late_ms(machine: Machine, pool: TaskPool, wall_ms: int) -> int:
     return max(0, wall_ms - min(filter(None, slots), default=wall_ms))
 
 
+def room_wait_ms(reading: Reading, room: Room) -> int:
+    """Return the estimated wait of a new visitor."""
+    # The next position has no place in a lottery, so it is behind all others.
+    return (
+        room.place(room.joined + 1, reading.now_ms, reading.wall_ms).eta_ms if room.waiting else 0
+    )
+
+
 def _tube(reading: Reading, name: str, counted: Counter[str]) -> Values:
     tube = reading.machine.jobs.views.view(name, reading.now_ms)
     return {
@@ -115,12 +124,10 @@ def _pool(reading: Reading, name: str, counted: Counter[str]) -> Values:
 def _room(reading: Reading, name: str, _: Counter[str]) -> Values:
     room = reading.machine.rooms.get(name)
     assert room is not None
-    # The next position has no place in a lottery, so it is behind all others.
-    last = room.place(room.joined + 1, reading.now_ms, reading.wall_ms)
     return {
         "coterie_room_waiting": room.waiting,
         "coterie_room_admitted": room.active,
-        "coterie_room_estimated_wait_seconds": last.eta_ms / 1_000 if room.waiting else 0,
+        "coterie_room_estimated_wait_seconds": room_wait_ms(reading, room) / 1_000,
     }
 
 

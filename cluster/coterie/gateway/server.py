@@ -186,6 +186,11 @@ class Gateway:
             else sum(lane.total for lane in self._context.admission.lanes)
         )
 
+    @property
+    def refused(self) -> int:
+        """Number of requests that were refused because of the load."""
+        return 0 if self._context is None else self._context.admission.all_refused
+
     async def start(self, host: str | None, port: int, tls: ssl.SSLContext | None = None) -> None:
         """Listen.
 
@@ -239,6 +244,7 @@ class Gateway:
         )
         self._channels = channels = ChannelHandler(context)
         metrics.watch(lambda: metric_values.node_metrics(self._node))
+        metrics.watch(lambda: metric_values.warning_metrics(self._node))
         metrics.watch(
             lambda: object_metrics(
                 Reading(self._node.machine, self._node.now_ms(), wall_ms(), self._node.stale_ms()),

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
+from statistics import median
 
 from coterie import errors
+from coterie.api.conditions import reaches
 from coterie.api.schema import levels
 from coterie.api.schema.base import Command
 from coterie.node.capacity import Capacity, Report
@@ -45,6 +47,7 @@ class Health:
         is_draining: the node shuts down; set by the node.
         expired_certificates: names of settings; set by the application, which reads the files.
         problems: see `set_problems`.
+        measures: see `set_measures`.
     """
 
     def __init__(
@@ -68,6 +71,7 @@ class Health:
         self.is_draining = False
         self.expired_certificates: tuple[str, ...] = ()
         self.problems: tuple[str, ...] = ()
+        self.measures: dict[str, int] = {}
         self._was_ready = False
         self._progress_at = self.round_at + _PROGRESS_EVERY_S
         self._settings = settings
@@ -133,6 +137,21 @@ class Health:
         if before and not self.problems:
             logger.info("this node has no problems any more")
 
+    def set_measures(self, of_process: Mapping[str, int]) -> None:
+        """Report the values of conditions, by reason: those that the application has measured, and the node's own."""
+        backup_at_ms = self._replica.last_backup[1]
+        values = {
+            **of_process,
+            "clocks_differ": int(abs(median([0, *self._wall_clock.skews_ms().values()]))),
+            # Without any backup, cluster time is the age of the data.
+            "backup_missing": self._wall_clock.now_ms() - backup_at_ms
+            if backup_at_ms
+            else self._replica.machine.now_ms,
+        }
+        self.measures = {
+            reason: value for reason, value in values.items() if reaches(reason, value)
+        }
+
     def log_progress(self, now: float) -> None:
         """Log the progress of a long replay. It advances only while there is a leader."""
         if now >= self._progress_at and self._is_replaying() and self._engine.leader is not None:
@@ -172,6 +191,7 @@ class Health:
             backup_at_ms=self._replica.last_backup[1] or None,
             why_not_ready=why,
             problems=self.problems,
+            measures=self.measures,
             access=self._settings.access,
             expired_certificates=self.expired_certificates,
             leader_priority=self._settings.leader_priority,
@@ -298,6 +318,7 @@ class Health:
             why_not_ready=why and _as_text(why),
             is_replaying=self._is_replaying(),
             problems=self.problems,
+            measures=self.measures,
         )
 
     def on_status(self, peer: str, status: Status, now: float) -> None:

@@ -87,7 +87,7 @@ class Leadership:
         if (engine.leader, engine.term) != (leader, term):
             self._log(leader, term, now, is_transferring=is_transferring)
         if engine.leader != leader:
-            self._counters.leader_changes += 1
+            self._counters.leader_changes += engine.leader is not None
         if engine.leader is None and leader is not None:
             self.lost_at = now
         return True

@@ -64,6 +64,7 @@ def memory_use(
             *_refusals(machine, pool),
             *map(_FULL_TABLES.__getitem__, machine.full_key_tables(now_ms)),
         ],
+        shares={name: 100 * used // max(limit, 1) for name, used, limit in _shares(machine, pool)},
     )
 
 
@@ -117,13 +118,19 @@ def _finished_kept_ms(machine: Machine, now_ms: int) -> int | None:
     return kept_ms if now_ms - at_ms < _RECENT_MS else None
 
 
+def _shares(machine: Machine, pool: int) -> Iterator[tuple[str, int, int]]:
+    """Yield the largest principals, each with its used bytes and its limit."""
+    shares = machine.core.accounts.as_pool(pool)
+    for principal in nlargest(LARGEST_MAX, shares.used, shares.used.__getitem__):
+        if principal not in UNSHARED:
+            yield principal, shares.used[principal], shares.limit_of(principal)
+
+
 def _refusals(machine: Machine, pool: int) -> Iterator[str]:
     if machine.core.accounts.refusal_to_add(EVERYBODY, "sessions", _CLIENT_BYTES, pool):
         yield "new sessions and locks are refused, because they have filled their reserve too"
-    shares = machine.core.accounts.as_pool(pool)
-    for principal in nlargest(LARGEST_MAX, shares.used, shares.used.__getitem__):
-        used, limit = shares.used[principal], shares.limit_of(principal)
-        if principal not in UNSHARED and _has_reached(used, limit):
+    for principal, used, limit in _shares(machine, pool):
+        if _has_reached(used, limit):
             yield (
                 f'new data of "{principal}" is refused: it uses {mebibytes(used)} of its {mebibytes(limit)}; '
                 "start its workers, delete its objects, or give it more memory"

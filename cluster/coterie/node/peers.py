@@ -31,7 +31,7 @@ class NodeStatus:
     it has the log), lost (a member that came back without its data, or with an old copy) or none.
     why_not_promoted: see `membership.why_not_promoted`.
     memory: used share of its memory limit. storage, backup_at_ms, access, expired_certificates,
-    not_connected_to, round_trip_ms, measured_round_trip_ms, leader_priority, why_not_ready, problems: see `Status`.
+    not_connected_to, round_trip_ms, measured_round_trip_ms, leader_priority, why_not_ready, problems, measures: see `Status`.
     """
 
     id: str
@@ -61,6 +61,7 @@ class NodeStatus:
     leader_priority: int | None = None
     why_not_ready: str | None = None
     problems: tuple[str, ...] = ()
+    measures: dict[str, int] = field(default_factory=dict)
 
     @property
     def is_working(self) -> bool:
@@ -342,4 +343,5 @@ class Peers:
             leader_priority=None if status is None else status.leader_priority,
             why_not_ready="it has not reported yet" if status is None else status.why_not_ready,
             problems=() if status is None else status.problems,
+            measures={} if status is None else status.measures,
         )

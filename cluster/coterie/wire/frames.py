@@ -215,7 +215,7 @@ class Status(PeerMessage, frozen=True, tag=24):
     send. memory_max: its memory limit in bytes; 0 if unknown. round_trip_ms: its setting.
     measured_round_trip_ms: the longest one to a voter. sent_ms: its monotonic clock. echoes_ms: by peer, the
     last `sent_ms` of that peer plus the time since it arrived. leader_priority: its setting. why_not_ready: None if it
-    serves requests. problems: see `NodeView`. is_replaying: since its start, it has not applied all committed entries.
+    serves requests. problems, measures: see `NodeView`. is_replaying: since its start, it has not applied all committed entries.
     """
 
     boot: Count
@@ -251,6 +251,7 @@ class Status(PeerMessage, frozen=True, tag=24):
     backup_index: Count = 0
     problems: Annotated[tuple[Text, ...], msgspec.Meta(max_length=PROBLEMS_MAX)] = ()
     is_replaying: bool = False
+    measures: Annotated[dict[Word, int], msgspec.Meta(max_length=64)] = {}
 
 
 class TransferRequest(PeerMessage, frozen=True, tag=25):

@@ -13,15 +13,17 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from coterie.api.conditions import CONDITIONS, WarningGroup, reaches
 from coterie.cli.admin.status import (
     FINISH_UPGRADE,
     KEEP_ONE_CLUSTER,
     best_of,
     can_finish_upgrade,
-    diverged,
     judge,
     role_of,
     several_clusters,
+    symptoms_in,
+    warning_texts,
 )
 from coterie.client.rpc.responses import ClusterView
 from coterie.config.certificates import EXPIRES_SOON_S, load_all, validity_text
@@ -38,13 +40,11 @@ from coterie.version import describe_format
 State = Literal["ok", "warning", "wrong"]
 
 SYNCS = 20
-SYNC_MS_SLOW = 20.0
+SYNC_MS_SLOW = CONDITIONS["disk_slow"].threshold
 """Every write waits for one sync on a majority of nodes."""
 SYNC_MS_BAD = 200.0
 """Half of the shortest default election timeout."""
-FREE_PART_LOW = 0.05
 FILES_FEW = 4_096
-LAG_HIGH = 10_000
 
 
 class Finding(NamedTuple):
@@ -96,7 +96,7 @@ def disk_space(config: Config) -> list[Finding]:
     if usage.free < needed:
         found = f"{found}; the node needs {needed / 2**30:.1f} GiB"
         return [Finding("disk space", "wrong", found, hint)]
-    state: State = "warning" if usage.free < FREE_PART_LOW * usage.total else "ok"
+    state: State = "warning" if reaches("disk_low", -usage.free) else "ok"
     return [Finding("disk space", state, found, hint if state != "ok" else "")]
 
 
@@ -206,12 +206,8 @@ def cluster_health(
         return [Finding("cluster", "wrong", conflict, KEEP_ONE_CLUSTER)]
     best = best_of(list(states.values()))
     findings = [Finding("cluster", "wrong", *problem) for problem in judge(best, failures)[1]]
-    if best is not None and best.why_full:
-        findings.append(Finding("cluster", "wrong", "new data is refused", best.why_full))
     if best is None:
         return findings
-    for warning in best.memory_use.warnings if best.memory_use else ():
-        findings.append(Finding("cluster", "wrong", "some new data is refused", warning))
     if config is not None and best.cluster != config.cluster:
         found = f"the cluster's name is {best.cluster}, but this node has {config.cluster}"
         findings.append(
@@ -226,7 +222,7 @@ def cluster_health(
         findings.append(Finding("cluster", "ok", found))
     findings += _lags(best) + _versions(best) + _round_trips(best)
     compared = sum(node.applied == best.applied and bool(node.digest) for node in best.nodes)
-    if not diverged(best):
+    if all(one.reason != "node_diverged" for one in symptoms_in(best)):
         found = (
             f"no state differs; {compared} of {len(best.nodes)} nodes are at index {best.applied}"
         )
@@ -256,16 +252,20 @@ def front_rights(config: Config, rights: Iterable[str] | None) -> list[Finding]:
     return findings or [Finding(check, "ok", f'"{role}" allows all requests')]
 
 
-def _lags(best: ClusterView) -> list[Finding]:
-    slow = [node for node in best.nodes if (node.lag or 0) > LAG_HIGH]
-    hint = "wait; if it does not catch up, its disk or network is too slow for the load"
-    if not slow:
-        most = max((node.lag or 0 for node in best.nodes), default=0)
-        entries = "entry" if most == 1 else "entries"
-        return [Finding("lag", "ok", f"at most {most} {entries}")]
-    return [
-        Finding("lag", "warning", f"{node.id} is {node.lag} entries behind", hint) for node in slow
+def warnings(groups: Iterable[WarningGroup], unchecked: Iterable[str]) -> list[Finding]:
+    """Return the warnings of the overview as findings."""
+    findings = [
+        Finding(group.title.lower(), "wrong" if group.severity == "critical" else "warning", *texts)
+        for group in groups
+        for texts in warning_texts(group)
     ]
+    return findings + [Finding("not checked", "warning", what) for what in unchecked]
+
+
+def _lags(best: ClusterView) -> list[Finding]:
+    most = max((node.lag for node in best.nodes), default=0)
+    found = f"at most {most} {'entry' if most == 1 else 'entries'}"
+    return [] if reaches("node_lags", most) else [Finding("lag", "ok", found)]
 
 
 def _versions(best: ClusterView) -> list[Finding]:

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from coterie.api.access import BUILT_IN_ROLES
-from coterie.api.schema.durations import roughly
 from coterie.cli.admin.serve import add_settings, config_option
 from coterie.cli.support import exits
 from coterie.cli.support.options import (
@@ -131,7 +130,7 @@ async def examine(
     """
     from coterie.cli.admin import checks
     from coterie.cli.admin.peer_probe import probe
-    from coterie.cli.admin.status import request_states, wait_for_dns
+    from coterie.cli.admin.status import request_states, request_warnings, wait_for_dns
     from coterie.host.clock import wall_ms
 
     own: tuple[str, ...] = () if config is None else (_own_url(config),)
@@ -171,8 +170,7 @@ async def examine(
         and set(config.fronts) - settings.FRONTS_WITHOUT_ROLE
     ):
         findings += _front_role(config, states, timeout_ms)
-    if ready := [url for url, state in states.items() if state.ready]:
-        findings += _access_tokens(ready, timeout_ms)
+    findings += checks.warnings(*request_warnings(states, timeout_ms))
     findings += await _clocks({each.node: url for url, each in states.items()}, timeout_ms)
     return findings
 
@@ -190,27 +188,6 @@ def _front_role(config: settings.Config, urls: Iterable[str], timeout_ms: int) -
         return [checks.Finding("front role", "warning", f"cannot read the role: {error.detail}")]
     roles = BUILT_IN_ROLES | {each["role"]: each["rights"] for each in page.body["roles"]}
     return checks.front_rights(config, roles.get(role))
-
-
-def _access_tokens(urls: Sequence[str], timeout_ms: int) -> list[Finding]:
-    """Return a warning for each of the first tokens that should be replaced."""
-    from coterie.cli.admin.checks import Finding
-
-    try:
-        groups = blocking_client(urls, timeout_ms).call(operations.list_warnings()).body["warnings"]
-    except CoterieError:
-        return []  # The other checks report why.
-    hint, findings = (
-        "coterie tokens list shows its principal; give that a new token, and delete this one",
-        [],
-    )
-    for token in (
-        one for group in groups if group["reason"] == "token_expires" for one in group["worst"]
-    ):
-        length = roughly(abs(token["value"]))
-        when = f"expires in {length}" if token["value"] < 0 else f"expired {length} ago"
-        findings.append(Finding("access token", "warning", f'"{token["name"]}" {when}', hint))
-    return findings
 
 
 def _own_url(config: settings.Config) -> str:

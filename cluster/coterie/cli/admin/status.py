@@ -12,7 +12,11 @@ import click
 import msgspec
 from msgspec.structs import replace
 
+from coterie.api import cluster
 from coterie.api.cluster import mebibytes
+from coterie.api.cluster_symptoms import START_NODES, symptoms_of
+from coterie.api.conditions import Symptom, WarningGroup, grouped
+from coterie.api.overview import Warnings
 from coterie.api.schema.durations import roughly
 from coterie.cli.support import exits, rendering
 from coterie.cli.support.options import (
@@ -33,7 +37,6 @@ from coterie.errors import CoterieError, Refused, WrongCluster
 from coterie.host.clock import wall_ms
 
 POLL_S = 0.2
-DISK_FULL_BYTES = 1 << 20
 # Two dead name servers delay a lookup by 10 s.
 DNS_S_MAX = 15.0
 HEALTHY, DEGRADED, UNKNOWN, UNAVAILABLE = 0, 1, 2, 4
@@ -48,7 +51,6 @@ KEEP_ONE_CLUSTER = (
     "stop the nodes of the others, or correct the endpoints"
 )
 FINISH_UPGRADE = "if the new version works well, run: coterie upgrade finish"
-_START_NODES = "start the nodes that are down, and check their logs"
 _DENIED = "access denied"
 _SIGN_IN = 'set COTERIE_ACCESS_TOKEN to a token with the right "read cluster"'
 
@@ -60,8 +62,8 @@ Examples:
   coterie status --endpoints 10.0.0.1:7101 -o json | jq -r .leader
 
 Exit codes: 0 healthy, 1 degraded (it serves requests, but has a problem), 2 unknown (access is denied),
-4 unavailable (no leader, no node responds, or the endpoints belong to different clusters). A full cluster is
-reported, but can be healthy, so that its nodes can be restarted one by one with more memory or disk.
+4 unavailable (no leader, no node responds, or the endpoints belong to different clusters). Healthy means that you
+can stop a node. Other warnings, such as a failing tube or a full memory, are shown, but do not change the exit code.
 """
 
 
@@ -105,8 +107,10 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
         time.sleep(POLL_S)
     health = {"health": VERDICTS[verdict], "reasons": reasons, "failures": failures}
     view = health | ({} if best is None else msgspec.to_builtins(best))
-    leader = best.leader if best else None
-    rendering.echo(output, view, name=leader, text=_as_table(best, verdict, reasons))
+    warnings, unchecked = request_warnings(states, timeout_ms)
+    view |= {"warnings": msgspec.to_builtins(warnings), "unchecked": unchecked}
+    text = "\n".join((_as_table(best, verdict, reasons), *_warning_lines(warnings, unchecked)))
+    rendering.echo(output, view, name=best.leader if best else None, text=text)
     if not states:
         click.echo(_SIGN_IN if verdict == UNKNOWN else UNREACHABLE_HINT, err=True)
     exit_with(verdict)
@@ -175,7 +179,7 @@ def judge(best: ClusterView | None, failures: Mapping[str, str]) -> tuple[int, l
         url: f"{url} does not respond: {why}" for url, why in failures.items() if url not in denied
     }
     problems = [] if best is None else list(_problems(best, silent))
-    problems += [Problem(reason, _START_NODES) for reason in silent.values()]
+    problems += [Problem(reason, START_NODES) for reason in silent.values()]
     problems += [Problem(f"{url}: {why}", _SIGN_IN) for url, why in denied.items()]
     if best is None and denied:
         return UNKNOWN, problems
@@ -184,132 +188,48 @@ def judge(best: ClusterView | None, failures: Mapping[str, str]) -> tuple[int, l
     return (DEGRADED if problems else HEALTHY), problems
 
 
+def symptoms_in(best: ClusterView) -> list[Symptom]:
+    """Return the symptoms of the cluster and its nodes."""
+    return [*symptoms_of(msgspec.convert(best, cluster.ClusterView, from_attributes=True))]
+
+
 def _problems(best: ClusterView, silent: dict[str, str]) -> Iterator[Problem]:
-    """Yield the problems in a view.
+    """Yield the problems that make a cluster degraded.
 
     Args:
         silent: errors by endpoint. Those of unreachable nodes are removed, and reported with the node.
     """
-    if is_empty(best):
-        yield Problem(
-            f"{best.node} knows no members: {best.why_not_ready}",
-            "see coterie init --help, and coterie members --help",
-        )
-        return
-    if best.leader is None:
-        yield Problem(f"no leader, according to {best.node}: writes are not possible", _START_NODES)
-    yield from _unfinished_changes(best)
-    for node in best.nodes:
-        if node.member == "lost":
-            hint = f"run coterie members replace {node.id}"
-            if best.leader is None:
-                hint += (
-                    " when there is a leader; if most voters have lost theirs, run coterie recover"
-                )
-            yield Problem(
-                f"{node.id} has lost its data: {hint}",
-                "or start it with its own disk, if that still exists; never with a copy",
-            )
-        elif node.state in {"unreachable", "candidate"} or node.connected is False:
-            reason = f"{node.id} is {node.state or 'unreachable'}"
-            if why := silent.pop(node.http or "", None):
-                yield Problem(f"{reason}: {why}", _START_NODES)
-            elif why := best.refusals.get(node.id):
-                yield Problem(f"{reason}: {why}", "check its address, settings and data folder")
-            else:
-                yield Problem(reason, _START_NODES)
-        elif node.why_not_ready and best.leader and node.member != "joining" and not node.diverged:
-            yield Problem(
-                f"{node.id} is not ready: {node.why_not_ready}",
-                "wait before you stop another node; if this does not end, see its log",
-            )
-    for one, other in best.missing_connections:
-        yield Problem(
-            f"{one} and {other} have no connection, and may elect no leader if this one fails: compare "
-            "their addresses with coterie members, and run coterie members update after a move",
-            "correct the addresses, or the firewall between them",
-        )
-    for index, names in diverged(best).items():
-        yield Problem(
-            f"nodes have diverged at index {index}: {', '.join(names)} differ",
-            "if you have just upgraded the node that differs from the others, go back to the earlier "
-            "version; otherwise stop it, keep its data, and replace it",
-        )
-    for node in best.nodes:
-        yield from _reported_by(node, best)
-    if best.failures_tolerated == 0 and best.voters and len(best.nodes) > 1:
-        yield Problem(
-            f"the cluster tolerates no failure of a voter ({', '.join(best.voters)}): repair failed "
-            "voters, or have at least three (coterie members promote, coterie members add)",
-            "coterie members shows the role of each node",
-        )
+    nodes = {node.id: node for node in best.nodes}
+    for one in symptoms_in(best):
+        if one.reason == "node_unreachable" and (why := silent.pop(nodes[one.name].http, None)):
+            yield Problem(f"{one.name} is {nodes[one.name].state}: {why}", START_NODES)
+        elif one.condition.degrades:
+            yield Problem(one.text, one.advice)
 
 
-def _unfinished_changes(best: ClusterView) -> Iterator[Problem]:
-    """Yield the changes of the members that wait for unreachable voters."""
-    if voters := best.uncommitted_voters:
-        yield Problem(
-            f"a change of the members is not committed: with it, the voters are {', '.join(voters)}, "
-            f"and {len(voters) // 2 + 1} of them must run",
-            f"{_START_NODES}; if too many are lost for good, run coterie recover",
-        )
-    for node in best.nodes:
-        if node.why_not_promoted and best.leader is not None:
-            yield Problem(
-                f"{node.id} cannot become a voter: {node.why_not_promoted}",
-                "it is then promoted automatically; see coterie members remove --help",
-            )
+def request_warnings(
+    states: Mapping[str, ClusterView], timeout_ms: int
+) -> tuple[list[WarningGroup], list[str]]:
+    """Return the warnings that do not make the cluster degraded, and the things that could not be checked."""
+    best = best_of([*states.values()])
+    if best is None or several_clusters(states):
+        return [], []
+    groups = [group for group in grouped(symptoms_in(best)) if not group.degrades]
+    if not (ready := [url for url, state in states.items() if state.ready]):
+        return groups, []
+    try:
+        body = blocking_client(ready, timeout_ms).call(operations.list_warnings()).body
+        found = msgspec.convert(body, Warnings)
+    except (CoterieError, msgspec.ValidationError) as error:
+        return groups, [f"tubes, locks and other objects: {error}"]
+    return groups + found.warnings, [f"{kind} after the first 5,000" for kind in found.incomplete]
 
 
-def _reported_by(node: NodeView, best: ClusterView) -> Iterator[Problem]:
-    """Yield the problems that a node has reported about itself."""
-    is_outvoted = node.why_not_ready and (best.ready or node.id == best.node)
-    if node.diverged and not is_outvoted:
-        yield Problem(
-            f"{node.id} and {best.node} have different states, and no majority has decided which is "
-            "right: start all other nodes; during an upgrade, with the earlier version",
-            "do not restart these two before",
-        )
-    elif node.diverged:
-        advice = (
-            "after an upgrade, go back; otherwise restart it, and replace it if this comes back"
-        )
-        versions = {one.version for one in best.nodes if one.version and not one.diverged}
-        if others := versions - {node.version}:
-            advice = (
-                f"version {node.version} gives other results than {min(others)}, which most nodes run; "
-                f"install {min(others)} on {node.id}, even if you have to go back"
-            )
-        yield Problem(
-            f"{node.id} has a wrong state and does not serve requests: {advice}",
-            "keep its data folder and its log for a bug report",
-        )
-    elif node.storage and node.storage.snapshot_error:
-        yield Problem(
-            f"{node.id} cannot write a snapshot, so its log grows: {node.storage.snapshot_error}",
-            "nothing is lost, and it tries again; check its disk and memory, or report a bug",
-        )
-    elif node.storage and node.storage.disk_free_bytes < DISK_FULL_BYTES:
-        yield Problem(f"the disk of {node.id} is full, so it may stop soon", "free some space")
-    if node.storage and node.storage.missing_file:
-        yield Problem(
-            f"the file {node.storage.missing_file} of {node.id} was deleted or replaced, so a restart "
-            "loses its data: run coterie backup now",
-            "then start it with an empty data folder and replace it, one node at a time; or restore the backup",
-        )
-    if node.state != "unreachable":
-        for problem in node.problems:
-            yield Problem(f"{node.id}: {problem}", "correct this before you restart any node")
-    if node.access is False and any(other.access for other in best.nodes):
-        yield Problem(
-            f"{node.id} has no access control, unlike other nodes: its clients may do everything",
-            "set access = true, and restart it",
-        )
-    for name in node.expired_certificates:
-        yield Problem(
-            f"the certificate in {name} of {node.id} has expired: new connections fail",
-            "replace the files; running nodes load them within seconds",
-        )
+def warning_texts(group: WarningGroup) -> Iterator[tuple[str, str]]:
+    """Yield the text and the advice for each thing in a group."""
+    yield from ((one.text, one.advice) for one in group.worst)
+    if more := group.count - len(group.worst):
+        yield f"{more:,} more with this problem", ""
 
 
 def is_empty(state: ClusterView) -> bool:
@@ -321,15 +241,6 @@ def can_finish_upgrade(best: ClusterView) -> bool:
     """Return whether all nodes support a higher feature level than the cluster uses."""
     supported = min((node.newest_level or 0 for node in best.nodes), default=0)
     return best.leader is not None and supported > best.level
-
-
-def diverged(best: ClusterView) -> dict[int, list[str]]:
-    """Return, by log position, nodes that have applied the same entries but have different states."""
-    digests: dict[int, dict[str, str]] = {}
-    for node in best.nodes:
-        if node.applied and node.digest:
-            digests.setdefault(node.applied, {})[node.digest] = node.id
-    return {index: sorted(found.values()) for index, found in digests.items() if len(found) > 1}
 
 
 def role_of(node: NodeView) -> str | None:
@@ -417,12 +328,17 @@ def _as_table(best: ClusterView | None, verdict: int, reasons: list[str]) -> str
         lines += [table(head, rows), *_summary(best), *_memory(best)]
         if can_finish_upgrade(best):
             lines.append(f"the upgrade is not finished; {FINISH_UPGRADE}")
-        if best.why_full:
-            lines.append(f"! new data is refused: {best.why_full}")
     else:
         lines.append(VERDICTS[verdict])
     lines.extend(f"! {reason}" for reason in reasons)
     return "\n".join(lines)
+
+
+def _warning_lines(warnings: Iterable[WarningGroup], unchecked: Iterable[str]) -> Iterator[str]:
+    for group in warnings:
+        for text, advice in warning_texts(group):
+            yield f"! {text}\n  → {advice}" if advice else f"! {text}"
+    yield from (f"not checked: {what}" for what in unchecked)
 
 
 def _summary(best: ClusterView) -> list[str]:
@@ -456,4 +372,4 @@ def _memory(best: ClusterView) -> list[str]:
         lines.append(
             f"  finished jobs have room for only {roughly(use.finished_kept_ms)}, less than their keep"
         )
-    return lines + [f"! {warning}" for warning in use.warnings]
+    return lines

@@ -1147,7 +1147,8 @@ class NodeView(Result, frozen=True, kw_only=True):
     `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and
     `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready` is null if it serves requests.
     `problems` are faults that a restart or a lost connection would turn into a failure, such as an unreadable
-    certificate, or a secret that a peer does not accept. These and `storage` are as last reported.
+    certificate, or a secret that a peer does not accept. `measures` has the values of warnings that only the node itself
+    can measure, by reason. These and `storage` are as last reported.
     """
 
     id: str
@@ -1175,6 +1176,7 @@ class NodeView(Result, frozen=True, kw_only=True):
     leader_priority: int | None = None
     why_not_ready: str | None = None
     problems: list[str]
+    measures: dict[str, int] = {}
 
 
 class MemoryItem(Result, frozen=True, kw_only=True):
@@ -1190,7 +1192,8 @@ class MemoryUse(Result, frozen=True, kw_only=True):
     `kinds` has the largest first. Its `finished jobs`, `errors`, `keys` and `slots` have their own limits, and are
     not part of `used_bytes`. `tubes` has the five largest, as far as the client may read them. `warnings` describe
     refusals that affect only some clients. `finished_kept_ms` is null unless finished jobs had to make room in the last
-    hour; it then is the time for which the last of them had stayed.
+    hour; it then is the time for which the last of them had stayed. `shares` has the five largest principals, with the
+    used part of their limits in percent.
     """
 
     used_bytes: int
@@ -1199,6 +1202,35 @@ class MemoryUse(Result, frozen=True, kw_only=True):
     tubes: list[MemoryItem]
     warnings: list[str]
     finished_kept_ms: int | None = None
+    shares: dict[str, int] = {}
+
+
+class AffectedObject(Result, frozen=True, kw_only=True):
+    """An object or a node with a problem; `name` is empty for the whole cluster.
+
+    `text` and `advice` are for people, and have commands between backticks. A higher `value` is worse.
+    """
+
+    name: str
+    value: int
+    text: str
+    advice: str
+
+
+class WarningGroup(Result, frozen=True, kw_only=True):
+    """The number of things of one `kind`, such as tube or node, with the same problem, and the five worst.
+
+    The reference page "Warnings and alerts" explains each `reason` and its values. Later versions may add reasons.
+    `degrades`: it is unsafe to stop another node.
+    """
+
+    reason: str
+    title: str
+    kind: str
+    severity: str
+    degrades: bool
+    count: int
+    worst: list[AffectedObject]
 
 
 class ClusterView(Result, frozen=True, kw_only=True):
@@ -1214,6 +1246,8 @@ class ClusterView(Result, frozen=True, kw_only=True):
 
     `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be
     committed. It then has the voters after that change; this node already needs a majority of them.
+
+    `warnings` has the problems of the cluster and its nodes; `GET /v1/warnings` has those of objects.
     """
 
     cluster: str
@@ -1236,6 +1270,7 @@ class ClusterView(Result, frozen=True, kw_only=True):
     refusals: dict[str, str]
     nodes: list[NodeView]
     memory_use: MemoryUse | None = None
+    warnings: list[WarningGroup] = []
 
 
 class LeaderView(Result, frozen=True, kw_only=True):

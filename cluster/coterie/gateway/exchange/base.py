@@ -14,7 +14,7 @@ from coterie.api.channel import Headers
 from coterie.api.revocations import Revoke
 from coterie.api.schema.base import Command
 from coterie.api.sessions import RevokeSession
-from coterie.errors import CoterieError, Refused
+from coterie.errors import CoterieError, Overloaded, Refused
 from coterie.gateway import replies
 from coterie.gateway.auth.access import Need, check
 from coterie.gateway.auth.audit import DENIED_STATUSES
@@ -256,6 +256,7 @@ class Exchange(msgspec.Struct, eq=False):
         if isinstance(error, Problem | CoterieError):
             problem = error if isinstance(error, Problem) else replies.from_error(error)
             self._may_have_effect &= not problem.definite
+            self.context.admission.refused += isinstance(error, Overloaded)
             if problem.status >= replies.OUR_FAULT_STATUS_MIN:
                 fields = {"code": problem.code, "detail": problem.detail}
                 self._log(logging.WARNING, "request failed", problem.code, **fields)

@@ -11,8 +11,11 @@ from functools import partial
 from typing import Any
 
 import msgspec
+from msgspec.structs import replace
 
 from coterie.api.cluster import OPERATIONS, PIECE_BYTES_MAX, ClusterView, LeaderView, LevelView
+from coterie.api.cluster_symptoms import symptoms_of
+from coterie.api.conditions import grouped
 from coterie.api.schema.operations import Operation
 from coterie.config.values import parse_address, parse_name
 from coterie.gateway.exchange.base import wait_for_reply
@@ -27,14 +30,17 @@ from coterie.node.recovery import RestoreOptions
 from coterie.wire.frames import MembersRequest
 
 
+def cluster_view(node: NodeApi, may_read_tube: Callable[[str], bool]) -> ClusterView:
+    """Return the cluster as this node sees it, without warnings."""
+    status = node.status()
+    use = memory_use(node.machine, status.pool, node.now_ms(), may_read_tube)
+    return replace(msgspec.convert(status, ClusterView, from_attributes=True), memory_use=use)
+
+
 async def show(node: NodeApi, request: ParsedRequest) -> Response:
     """Return the state of the cluster."""
-    status = node.status()
-    view = msgspec.convert(status, ClusterView, from_attributes=True)
-    use = memory_use(
-        node.machine, status.pool, node.now_ms(), partial(request.principal.may, "read", "jobs")
-    )
-    return Response(200, msgspec.structs.replace(view, memory_use=use))
+    view = cluster_view(node, partial(request.principal.may, "read", "jobs"))
+    return Response(200, replace(view, warnings=grouped(symptoms_of(view))))
 
 
 async def init(node: NodeApi, request: ParsedRequest) -> Response:

@@ -10,12 +10,17 @@ from operator import attrgetter
 
 import msgspec
 
+from coterie.api.cluster_symptoms import symptoms_of
+from coterie.api.conditions import grouped
 from coterie.config.certificates import Certificates
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.lanes import RequestLimits
+from coterie.gateway.object_metrics import Reading
+from coterie.gateway.object_symptoms import find_symptoms
 from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.gateway.operations.route import Lane
 from coterie.gateway.operations.usage import Usage
+from coterie.gateway.routes.cluster import cluster_view
 from coterie.host import clock
 from coterie.net.limits import BUFFERS, UNSENT, Limits
 from coterie.node.api import NodeApi
@@ -28,6 +33,9 @@ from coterie.telemetry.metrics import MetricValue
 
 _SHARES_MAX = 10
 """Principals of each pool that have their own series."""
+
+_WARNINGS_MAX = 100
+"""Objects with the same problem that have a series."""
 
 _TOKENS_MAX = 100
 """Access tokens near their expiry that have a series."""
@@ -129,6 +137,28 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
         yield _counter(f"coterie_node_{kind}", meaning, count)
 
 
+def warning_metrics(node: NodeApi) -> Iterator[MetricValue]:
+    """Yield the series for the alerts. The leader has the best view, so other nodes report only on themselves."""
+    name, meaning = (
+        "coterie_warning",
+        "A problem of the overview, with its value. Only the leader reports all.",
+    )
+    yield MetricValue(name, meaning, None)
+    view = cluster_view(node, lambda tube: False)
+    symptoms = [*symptoms_of(view)]
+    if view.leader == view.node and view.ready:
+        symptoms += find_symptoms(Reading(node.machine, node.now_ms(), clock.wall_ms()))[0]
+    else:
+        symptoms = [
+            one for one in symptoms if (one.condition.kind, one.name) == ("node", view.node)
+        ]
+    for group in grouped(symptoms, _WARNINGS_MAX):
+        # One thing can have several symptoms of a condition, but only one series.
+        for thing, value in {one.name: one.value for one in reversed(group.worst)}.items():
+            labels = {group.kind: thing} if thing else {}
+            yield MetricValue(name, meaning, value, {"reason": group.reason, **labels})
+
+
 def _token_metrics(node: NodeApi) -> Iterator[MetricValue]:
     name, tokens = "coterie_access_token_expires_seconds", node.machine.access.tokens
     meaning = "Expiry time of an access token that should be replaced, in seconds since 1970."
@@ -198,8 +228,9 @@ def gateway_metrics(
         yield MetricValue(
             "coterie_http_in_progress", "Requests in progress, by lane.", lane.total, labels
         )
-    refused = admission.refused + sum(pool.refused for pool in (*admission.lanes, admission.bytes))
-    yield _counter("coterie_http_refused", "Requests refused because of a limit.", refused)
+    yield _counter(
+        "coterie_http_refused", "Requests refused because of a limit.", admission.all_refused
+    )
     yield _counter(
         "coterie_http_rate_limited",
         "Requests refused because of the rate of a role.",

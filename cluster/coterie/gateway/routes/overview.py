@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterator
 from functools import partial
 from itertools import chain, islice
-from typing import Final, get_args
+from typing import Final
 
-from coterie.api import limits
-from coterie.api.locks import ELECTION
+from coterie.api.conditions import grouped
 from coterie.api.overview import (
     OPERATIONS,
     RIGHTS,
-    AffectedObject,
     Trends,
-    WarningGroup,
-    WarningReason,
     Warnings,
     WorkerActivity,
     Workers,
 )
-from coterie.api.tasks import FAILED, HELD
+from coterie.api.tasks import HELD
 from coterie.gateway.auth.access import readable_prefixes
-from coterie.gateway.object_metrics import KINDS, late_ms
+from coterie.gateway.object_metrics import KINDS, Reading
+from coterie.gateway.object_symptoms import find_symptoms
 from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.gateway.operations.parsing import ParsedRequest
@@ -33,11 +29,7 @@ from coterie.machine.kernel.names import Sorted, with_prefix
 from coterie.machine.primitives.jobs.tubes import RESERVED, Tube
 from coterie.machine.primitives.tasks.pools import TaskPool
 
-WORST_MAX: Final = 5
 ACTIVITIES_MAX: Final = 1_000
-
-# The first two are those of deploy/alerts.yaml.
-_THRESHOLDS_MS: Final = {"tube_behind": 600_000, "schedule_late": 300_000, "lock_wait": 60_000}
 
 
 def _names(names: Sorted, request: ParsedRequest, right: str) -> list[str]:
@@ -59,45 +51,11 @@ def _tubes_and_pools(
 
 def show_warnings(context: ReadContext, request: ParsedRequest) -> Warnings:
     """Return the objects that need attention, by reason."""
-    now_ms, wall_ms = context.now_ms, clock.wall_ms()
-    tubes, pools = _tubes_and_pools(context, request)
-    prefixes = readable_prefixes(request.principal, "locks", request.query["prefix"])
-    contended = context.machine.locks.queries.by_queue(prefixes, limits.WAITERS_PER_LOCK_MAX, "")
-    locks = [*islice(contended, STEPS_MAX + 1)]
-    found: defaultdict[WarningReason, dict[str, int]] = defaultdict(dict)
-
-    def check(reason: WarningReason, name: str, value: int) -> None:
-        if value >= _THRESHOLDS_MS.get(reason, 1):
-            found[reason][name] = value
-
-    for tube in tubes:
-        if tube.health.is_failing:
-            check("tube_failing", tube.name, tube.health.affected)
-        check("jobs_failed", tube.name, context.machine.jobs.views.count(tube.name, "failed"))
-        check("workers_dying", tube.name, tube.health.suspected)
-        check("tube_behind", tube.name, tube.ready_for_ms(now_ms) or 0)
-    for pool in pools:
-        check("schedule_failing", pool.name, len(pool.failing))
-        check("runs_failed", pool.name, pool.counts[FAILED])
-        check("schedule_late", pool.name, late_ms(context.machine, pool, wall_ms))
-    for lock in locks:
-        # The candidates of an election wait for as long as its leader lives.
-        if not lock.name.startswith(ELECTION):
-            check("lock_wait", lock.name, now_ms - lock.queue[0][2].since_ms)
-    if request.principal.may("read", "access", ""):
-        for id, expires_ms in context.machine.access.tokens.expiring(wall_ms, STEPS_MAX).items():
-            if id.startswith(request.query["prefix"]):
-                found["token_expires"][id] = wall_ms - expires_ms
-    examined = {"tubes": len(tubes), "pools": len(pools), "locks": len(locks)}
-    return Warnings(
-        [_group(reason, found[reason]) for reason in get_args(WarningReason) if reason in found],
-        [kind for kind, count in examined.items() if count > STEPS_MAX],
+    symptoms, incomplete = find_symptoms(
+        Reading(context.machine, context.now_ms, clock.wall_ms()),
+        lambda right: readable_prefixes(request.principal, right, request.query["prefix"]),
     )
-
-
-def _group(reason: WarningReason, values: dict[str, int]) -> WarningGroup:
-    worst = sorted(values, key=lambda name: -values[name])[:WORST_MAX]
-    return WarningGroup(reason, len(values), [AffectedObject(name, values[name]) for name in worst])
+    return Warnings(grouped(symptoms), incomplete)
 
 
 def show_workers(context: ReadContext, request: ParsedRequest) -> Workers:

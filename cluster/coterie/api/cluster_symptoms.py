@@ -1,0 +1,293 @@
+"""Find the conditions of the cluster and its nodes in a view of it; see `conditions.py`.
+
+A node passes its own view. The command line first combines those of all nodes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
+
+from coterie.api.cluster import ClusterView, MemoryUse, NodeView, mebibytes
+from coterie.api.conditions import Symptom, command, reaches
+from coterie.api.schema.durations import roughly
+
+START_NODES: Final = "start the nodes that are down, and check their logs"
+_NEW_CERTIFICATE: Final = "replace the files; running nodes load them within seconds"
+_DISK_FULL_BYTES: Final = 1 << 20
+
+_LARGE_TUBE_PART: Final = 4
+"""A tube with this part of the used memory is named as its cause."""
+
+_MEASURED: Final[Mapping[str, tuple[Callable[[str, int], str], str]]] = {
+    "node_lags": (
+        lambda node, count: f"{node} is {count:,} entries behind",
+        "wait; if it does not catch up, its disk or network is too slow for the load",
+    ),
+    "resident_memory": (
+        lambda node, percent: f"{node} uses {percent}% of its memory_max",
+        "restart it, or raise memory_max",
+    ),
+    "disk_low": (
+        lambda node, size: f"the disk of {node} has only {mebibytes(-size)} left",
+        "free some space, or use a larger disk: a node stops when its disk is full",
+    ),
+    "disk_slow": (
+        lambda node, ms: f"the disk of {node} needs {ms} ms for a sync",
+        "stop other programs that use this disk, or replace it",
+    ),
+    "clocks_differ": (
+        lambda node, ms: (
+            f"the clock of {node} differs from those of the other nodes by {roughly(ms)}"
+        ),
+        "synchronize it with NTP; schedules depend on it, locks do not",
+    ),
+    "certificate_expires": (
+        lambda node, ms: f"a certificate of {node} expires in {roughly(-ms)}",
+        _NEW_CERTIFICATE,
+    ),
+    "log_lines_dropped": (
+        lambda node, count: f"{node} has dropped {count:,} log messages in the last 15 minutes",
+        "check the program that reads its standard error, and the disk of that program",
+    ),
+}
+"""For the conditions of a node that are a number: the text, and the advice."""
+
+
+def symptoms_of(view: ClusterView) -> Iterator[Symptom]:
+    """Yield the symptoms in a view."""
+    if view.cluster_id is None and view.why_not_ready:
+        text = f"{view.node} knows no members: {view.why_not_ready}"
+        yield Symptom(
+            "not_a_member",
+            view.node,
+            text,
+            "see `coterie init --help`, and `coterie members --help`",
+        )
+        return
+    if view.leader is None:
+        text = f"no leader, according to {view.node}: writes are not possible"
+        yield Symptom("no_leader", "", text, START_NODES)
+    yield from _unfinished_changes(view)
+    for node in view.nodes:
+        yield from _absence(node, view)
+    for one, other in view.missing_connections:
+        yield Symptom(
+            "peers_disconnected",
+            one,
+            f"{one} and {other} have no connection, and may elect no leader if this one fails: compare "
+            "their addresses with coterie members, and run coterie members update after a move",
+            "correct the addresses, or the firewall between them",
+        )
+    yield from _different_states(view)
+    for node in view.nodes:
+        yield from _storage(node)
+        yield from _settings(node, view)
+        if node.state != "unreachable":
+            yield from _measured(node)
+    if view.failures_tolerated == 0 and view.voters and len(view.nodes) > 1:
+        yield Symptom(
+            "no_spare_voter",
+            "",
+            f"the cluster tolerates no failure of a voter ({', '.join(view.voters)}): repair failed "
+            "voters, or have at least three (coterie members promote, coterie members add)",
+            "`coterie members` shows the role of each node",
+        )
+    yield from _memory(view)
+    yield from _upkeep(view)
+
+
+def _unfinished_changes(view: ClusterView) -> Iterator[Symptom]:
+    """Yield the changes of the members that wait for unreachable voters."""
+    if voters := view.uncommitted_voters:
+        yield Symptom(
+            "members_changing",
+            "",
+            f"a change of the members is not committed: with it, the voters are {', '.join(voters)}, "
+            f"and {len(voters) // 2 + 1} of them must run",
+            f"{START_NODES}; if too many are lost for good, run `coterie recover`",
+        )
+    for node in view.nodes:
+        if node.why_not_promoted and view.leader is not None:
+            text = f"{node.id} cannot become a voter: {node.why_not_promoted}"
+            advice = "it is then promoted automatically; see `coterie members remove --help`"
+            yield Symptom("members_changing", "", text, advice)
+
+
+def _absence(node: NodeView, view: ClusterView) -> Iterator[Symptom]:
+    """Yield the reason why a node does not serve."""
+    if node.member == "lost":
+        text = f"{node.id} has lost its data: run coterie members replace {node.id}"
+        if view.leader is None:
+            text += " when there is a leader; if most voters have lost theirs, run coterie recover"
+        advice = "or start it with its own disk, if that still exists; never with a copy"
+        yield Symptom("node_lost", node.id, text, advice)
+    elif node.state in {"unreachable", "candidate"} or not node.connected:
+        text, advice = f"{node.id} is {node.state or 'unreachable'}", START_NODES
+        if why := view.refusals.get(node.id):
+            text, advice = f"{text}: {why}", "check its address, settings and data folder"
+        yield Symptom("node_unreachable", node.id, text, advice)
+    elif node.why_not_ready and view.leader and node.member != "joining" and not node.diverged:
+        advice = "wait before you stop another node; if this does not end, see its log"
+        yield Symptom(
+            "node_not_ready", node.id, f"{node.id} is not ready: {node.why_not_ready}", advice
+        )
+
+
+def _different_states(view: ClusterView) -> Iterator[Symptom]:
+    digests: dict[int, dict[str, str]] = {}
+    for node in view.nodes:
+        if node.applied and node.digest:
+            digests.setdefault(node.applied, {})[node.digest] = node.id
+    for index, found in digests.items():
+        if len(names := sorted(found.values())) > 1:
+            yield Symptom(
+                "node_diverged",
+                "",
+                f"nodes have diverged at index {index}: {', '.join(names)} differ",
+                "if you have just upgraded the node that differs from the others, go back to the earlier "
+                "version; otherwise stop it, keep its data, and replace it",
+            )
+    yield from (_wrong_state(node, view) for node in view.nodes if node.diverged)
+
+
+def _wrong_state(node: NodeView, view: ClusterView) -> Symptom:
+    is_outvoted = node.why_not_ready and (view.ready or node.id == view.node)
+    if not is_outvoted:
+        return Symptom(
+            "node_diverged",
+            node.id,
+            f"{node.id} and {view.node} have different states, and no majority has decided which is "
+            "right: start all other nodes; during an upgrade, with the earlier version",
+            "do not restart these two before",
+        )
+    remedy = "after an upgrade, go back; otherwise restart it, and replace it if this comes back"
+    versions = {one.version for one in view.nodes if one.version and not one.diverged}
+    if others := versions - {node.version}:
+        remedy = (
+            f"version {node.version} gives other results than {min(others)}, which most nodes run; "
+            f"install {min(others)} on {node.id}, even if you have to go back"
+        )
+    text = f"{node.id} has a wrong state and does not serve requests: {remedy}"
+    return Symptom(
+        "node_diverged", node.id, text, "keep its data folder and its log for a bug report"
+    )
+
+
+def _storage(node: NodeView) -> Iterator[Symptom]:
+    if (storage := node.storage) is None:
+        return
+    if storage.snapshot_error and not node.diverged:
+        text = f"{node.id} cannot write a snapshot, so its log grows: {storage.snapshot_error}"
+        advice = "nothing is lost, and it tries again; check its disk and memory, or report a bug"
+        yield Symptom("snapshot_fails", node.id, text, advice)
+    elif storage.disk_free_bytes < _DISK_FULL_BYTES:
+        yield Symptom(
+            "disk_full",
+            node.id,
+            f"the disk of {node.id} is full, which stops it",
+            "free some space",
+        )
+    if storage.missing_file:
+        yield Symptom(
+            "files_missing",
+            node.id,
+            f"the file {storage.missing_file} of {node.id} was deleted or replaced, so a restart "
+            "loses its data: run coterie backup now",
+            "then start it with an empty data folder and replace it, one node at a time; or restore the backup",
+        )
+
+
+def _settings(node: NodeView, view: ClusterView) -> Iterator[Symptom]:
+    for problem in node.problems if node.state != "unreachable" else ():
+        yield Symptom(
+            "node_problem",
+            node.id,
+            f"{node.id}: {problem}",
+            "correct this before you restart any node",
+        )
+    if node.access is False and any(other.access for other in view.nodes):
+        text = f"{node.id} has no access control, unlike other nodes: its clients may do everything"
+        yield Symptom("node_problem", node.id, text, "set access = true, and restart it")
+    for setting in node.expired_certificates:
+        text = f"the certificate in {setting} of {node.id} has expired: new connections fail"
+        yield Symptom("certificate_expired", node.id, text, _NEW_CERTIFICATE)
+
+
+def _measured(node: NodeView) -> Iterator[Symptom]:
+    values = {
+        **node.measures,
+        "node_lags": node.lag,
+        "resident_memory": int(100 * (node.memory or 0)),
+    }
+    if node.storage is not None and node.storage.disk_free_bytes >= _DISK_FULL_BYTES:
+        values["disk_low"] = -node.storage.disk_free_bytes
+    for reason, (describe, advice) in _MEASURED.items():
+        if reason in values and reaches(reason, value := values[reason]):
+            yield Symptom(reason, node.id, describe(node.id, value), advice, value)
+
+
+def _memory(view: ClusterView) -> Iterator[Symptom]:
+    use = view.memory_use
+    percent = 100 * use.used_bytes // use.limit_bytes if use and use.limit_bytes else 0
+    is_low = reaches("memory_low", percent)
+    if view.why_full:
+        why, _, advice = view.why_full.partition("; ")
+        # A disk can be the cause, too.
+        advice = (is_low and use and _large_tube(use)) or advice
+        yield Symptom("data_refused", "", f"new data is refused: {why}", advice)
+    if use is None:
+        return
+    advice = (
+        _large_tube(use)
+        or "`coterie status` shows the largest kinds of objects; delete some, or raise memory_max"
+    )
+    if is_low and not view.why_full:
+        text = f"objects use {percent}% of their memory; at 100%, new data is refused"
+        yield Symptom("memory_low", "", text, advice, percent)
+    for warning in use.warnings:
+        text, _, remedy = warning.partition("; ")
+        yield Symptom("data_refused", "", text, remedy or advice)
+    for principal, share in use.shares.items():
+        if reaches("share_low", share):
+            text = f'"{principal}" uses {share}% of its memory; at 100%, its new data is refused'
+            yield Symptom(
+                "share_low",
+                principal,
+                text,
+                "start its workers, delete its objects, or give it more memory",
+                share,
+            )
+
+
+def _large_tube(use: MemoryUse) -> str | None:
+    """Return the advice if one tube fills the memory."""
+    if not use.tubes or (tube := use.tubes[0]).bytes < use.used_bytes // _LARGE_TUBE_PART:
+        return None
+    return (
+        f'tube "{tube.name}" uses {mebibytes(tube.bytes)}: stop its producer, start workers, or raise memory_max; '
+        f"if its jobs are not needed, run {command('jobs purge', tube.name)}"
+    )
+
+
+def _upkeep(view: ClusterView) -> Iterator[Symptom]:
+    """Yield the conditions that each node measures for the whole cluster."""
+    reached = [node.measures for node in view.nodes if node.state != "unreachable"] or [{}]
+    # Clients go to other nodes when one refuses them, so a warning for each node would come and go.
+    if reaches("overloaded", count := sum(one.get("overloaded", 0) for one in reached)):
+        names = ", ".join(node.id for node in view.nodes if "overloaded" in node.measures)
+        text = f"the cluster is overloaded: {names} refused or dropped {count:,} requests in the last minute"
+        advice = "send fewer requests, and retry with a backoff; with access control, `coterie usage` shows the largest users"
+        yield Symptom("overloaded", "", text, advice, count)
+    if reaches("leader_changes", count := max(one.get("leader_changes", 0) for one in reached)):
+        advice = "look for paused machines, CPU limits and lost packets; the logs of the nodes have the times"
+        yield Symptom(
+            "leader_changes",
+            "",
+            f"the leader has changed {count} times in 15 minutes",
+            advice,
+            count,
+        )
+    if reaches("backup_missing", age_ms := max(one.get("backup_missing", 0) for one in reached)):
+        text = f"the cluster has had no backup for {roughly(age_ms)}"
+        yield Symptom("backup_missing", "", text, "run `coterie backup FILE` every day", age_ms)

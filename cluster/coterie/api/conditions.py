@@ -1,0 +1,167 @@
+"""The one list of conditions that need an operator's attention.
+
+A *symptom* is one condition of one object or node. `cluster_symptoms.py` finds those of the cluster and its nodes, and
+`gateway/object_symptoms.py` those of the users' work. The overview, `coterie status`, `coterie doctor` and the metric
+`coterie_warning` only show symptoms, and `deploy/alerts.yaml` is generated from this list. So they cannot disagree.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections import defaultdict
+from collections.abc import Iterable
+from typing import Final, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+WORST_MAX: Final = 5
+
+_MINUTE_MS: Final = 60_000
+_HOUR_MS: Final = 60 * _MINUTE_MS
+
+Severity: TypeAlias = Literal["warning", "critical"]
+
+
+class Condition(NamedTuple):
+    """A kind of problem.
+
+    Attributes:
+        kind: kind of the things that can have it.
+        title: label in the dashboard, and heading in the reference.
+        alert: name of its alert, after "Coterie".
+        alert_after: time for which it must last before the alert fires.
+        threshold: smallest value that is a problem.
+        degrades: whether it is unsafe to stop another node, so that `coterie status` fails.
+    """
+
+    kind: str
+    title: str
+    alert: str
+    alert_after: str
+    threshold: int = 1
+    severity: Severity = "warning"
+    degrades: bool = False
+
+
+def _fault(
+    kind: str, title: str, alert: str, after: str, severity: Severity = "warning"
+) -> Condition:
+    return Condition(kind, title, alert, after, severity=severity, degrades=True)
+
+
+# fmt: off
+CONDITIONS: Final = {
+    # Faults of the cluster.
+    "no_leader": _fault("cluster", "No leader", "WithoutLeader", "15s", "critical"),
+    "not_a_member": _fault("node", "Not a member", "NodeWithoutCluster", "5m"),
+    "members_changing": _fault("cluster", "Unfinished change of members", "MembersChanging", "5m"),
+    "node_lost": _fault("node", "Lost data folder", "NodeLost", "1m"),
+    "node_unreachable": _fault("node", "Unreachable node", "NodeUnreachable", "2m"),
+    "node_not_ready": _fault("node", "Node not ready", "NodeNotReady", "1m"),
+    "peers_disconnected": _fault("node", "Missing connection", "PeerDisconnected", "2m"),
+    "node_diverged": _fault("node", "Different state", "NodeDiverged", "0s", "critical"),
+    "snapshot_fails": _fault("node", "Failing snapshot", "SnapshotFails", "2m", "critical"),
+    "disk_full": _fault("node", "Full disk", "DiskFull", "0s", "critical"),
+    "files_missing": _fault("node", "Missing data files", "DataFilesMissing", "0s", "critical"),
+    "node_problem": _fault("node", "Wrong settings or files", "NodeProblem", "2m"),
+    "certificate_expired": _fault("node", "Expired certificate", "CertificateExpired", "0s", "critical"),
+    "no_spare_voter": _fault("cluster", "No spare voter", "NoneMoreMayFail", "1m", "critical"),
+    # Its capacity and upkeep. A restart can be the remedy, so these must not stop a rolling restart.
+    "data_refused": Condition("cluster", "New data refused", "RefusesData", "1m", severity="critical"),
+    "memory_low": Condition("cluster", "Memory almost full", "MemoryAlmostFull", "1m", 80),
+    "share_low": Condition("principal", "Memory share almost full", "ShareAlmostFull", "1m", 80),
+    "resident_memory": Condition("node", "High resident memory", "ResidentMemoryHigh", "10m", 125),
+    "overloaded": Condition("cluster", "Overload", "RefusesRequests", "1m", 60),
+    "node_lags": Condition("node", "Lagging node", "FollowerLags", "2m", 10_000),
+    "disk_low": Condition("node", "Disk almost full", "DiskAlmostFull", "1m", -(2 << 30)),
+    "disk_slow": Condition("node", "Slow disk", "DiskSlow", "3m", 20),
+    "leader_changes": Condition("cluster", "Frequent elections", "LeaderChangesOften", "0s", 6),
+    "clocks_differ": Condition("node", "Wrong clock", "ClocksDiffer", "1m", 2_000),
+    "certificate_expires": Condition("node", "Certificate expiry", "CertificateExpires", "0s", -14 * 24 * _HOUR_MS),
+    "log_lines_dropped": Condition("node", "Dropped log messages", "LogLinesDropped", "0s"),
+    "backup_missing": Condition("cluster", "No recent backup", "BackupMissing", "0s", 26 * _HOUR_MS),
+    # The users' work.
+    "tube_failing": Condition("tube", "Failing tube", "TubeFailing", "3m"),
+    "jobs_failed": Condition("tube", "Failed jobs", "JobsDying", "0s"),
+    "workers_dying": Condition("tube", "Workers die", "WorkersDying", "3m"),
+    "schedule_failing": Condition("pool", "Failing schedule", "ScheduleFailing", "3m"),
+    "runs_failed": Condition("pool", "Failed runs", "RunsFailed", "0s"),
+    "schedule_late": Condition("pool", "Late run", "ScheduleLate", "2m", 5 * _MINUTE_MS),
+    "runs_missed": Condition("pool", "Missed runs", "RunsMissed", "0s", -_HOUR_MS),
+    "tube_behind": Condition("tube", "Tube behind", "TubeBehind", "2m", 10 * _MINUTE_MS),
+    "lock_wait": Condition("lock", "Long wait for a lock", "LockWaitLong", "8m", _MINUTE_MS),
+    "semaphore_wait": Condition("semaphore", "Long wait for a semaphore", "SemaphoreBusy", "2m", 10 * _MINUTE_MS),
+    "resource_wait": Condition("resource", "Long wait for a ticket", "ResourceBusy", "2m", 10 * _MINUTE_MS),
+    "room_wait": Condition("room", "Long wait in a room", "RoomWaitLong", "5m", _HOUR_MS),
+    "token_expires": Condition("token", "Token expiry", "AccessTokenExpires", "0s", -14 * 24 * _HOUR_MS),
+}
+"""By reason, the most urgent first. A higher value is always worse, so a remaining time or space is negative."""
+# fmt: on
+
+
+class Symptom(NamedTuple):
+    """One condition of one thing. `name` is empty for the cluster; see `AffectedObject` for the rest."""
+
+    reason: str
+    name: str
+    text: str
+    advice: str
+    value: int = 1
+
+    @property
+    def condition(self) -> Condition:
+        return CONDITIONS[self.reason]
+
+
+class AffectedObject(msgspec.Struct, frozen=True):
+    """An object or a node with a problem; `name` is empty for the whole cluster.
+
+    `text` and `advice` are for people, and have commands between backticks. A higher `value` is worse.
+    """
+
+    name: str
+    value: int
+    text: str
+    advice: str
+
+
+class WarningGroup(msgspec.Struct, frozen=True):
+    """The number of things of one `kind`, such as tube or node, with the same problem, and the five worst.
+
+    The reference page "Warnings and alerts" explains each `reason` and its values. Later versions may add reasons.
+    `degrades`: it is unsafe to stop another node.
+    """
+
+    reason: str
+    title: str
+    kind: str
+    severity: Severity
+    degrades: bool
+    count: int
+    worst: list[AffectedObject]
+
+
+def command(words: str, name: object, options: str = "") -> str:
+    """Return a command for an advice. A client has chosen the name, and an operator will paste it into a shell."""
+    quoted = "NAME" if "`" in str(name) else shlex.quote(str(name))
+    arguments = (options, "--", quoted) if str(name).startswith("-") else (quoted, options)
+    return f"`coterie {words} {' '.join(filter(None, arguments))}`"
+
+
+def reaches(reason: str, value: int) -> bool:
+    """Return whether a value is a problem."""
+    return value >= CONDITIONS[reason].threshold
+
+
+def grouped(symptoms: Iterable[Symptom], worst_max: int = WORST_MAX) -> list[WarningGroup]:
+    """Return symptoms by condition, in the order of the list."""
+    found: defaultdict[str, list[AffectedObject]] = defaultdict(list)
+    for one in sorted(symptoms, key=lambda one: -one.value):
+        found[one.reason].append(AffectedObject(one.name, one.value, one.text, one.advice))
+    return [
+        WarningGroup(
+            reason, one.title, one.kind, one.severity, one.degrades, len(some), some[:worst_max]
+        )
+        for reason, one in CONDITIONS.items()
+        if (some := found.get(reason))
+    ]

@@ -1,0 +1,114 @@
+"""Write `alerts.yaml` from the list of conditions in `coterie/api/conditions.py`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from coterie.api.conditions import CONDITIONS, Condition
+
+FILE = Path(__file__).with_name("alerts.yaml")
+PAGE = "docs/pages/reference/warnings.md"
+
+HEAD = """\
+# Alert rules for Prometheus, made by `make generate`. Scrape all nodes of a cluster in one job:
+#
+#     scrape_configs:
+#       - job_name: coterie
+#         static_configs: [{targets: ["10.0.0.1:7101", "10.0.0.2:7101", "10.0.0.3:7101"]}]
+#
+# The metric coterie_warning has the problems that the overview and `coterie status` show. In your copy, leave out
+# objects by their labels, or require a higher value: coterie_warning{reason="tube_behind", tube!="bulk"}.
+# The links are relative to the repository. For complete links, set the external label coterie_docs to the address
+# of its files, with a slash at the end.
+groups:
+"""
+
+RULE = """\
+      - alert: Coterie{rule.alert}
+        expr: {rule.expr}
+        for: {rule.after}
+        labels: {{severity: {rule.severity}}}
+        annotations:
+          summary: "{rule.title}: {rule.subject}"
+          description: "{rule.description}"
+          runbook_url: "{{{{ $externalLabels.coterie_docs }}}}{page}#{anchor}"
+"""
+
+_CLUSTER, _INSTANCE = "{{ $labels.job }}", "{{ $labels.instance }}"
+
+
+class Rule(NamedTuple):
+    """One alert. `title` is the heading of its section in the reference."""
+
+    alert: str
+    title: str
+    subject: str
+    expr: str
+    after: str
+    severity: str = "warning"
+    description: str = "`coterie status` shows the cause and the remedy."
+
+
+# A node that is down has no metrics, and absent() is for a cluster without any targets.
+_NO_LEADER = 'sum by (job) (coterie_raft_is_leader or 0 * up{job="coterie"}) == 0 or absent(up{job="coterie"})'
+
+FROM_OUTSIDE = (
+    Rule("NodeDown", "Unreachable node", _INSTANCE, 'up{job="coterie"} == 0', "1m"),
+    Rule(
+        "SeveralClusters",
+        "Several clusters",
+        _CLUSTER,
+        'count by (job) (count by (job, cluster_id) (coterie_info{cluster_id!=""})) > 1',
+        "1m",
+        "critical",
+        "Each can grant the same lock. Run `coterie status` with the endpoints of all nodes.",
+    ),
+    Rule(
+        "FewFilesLeft",
+        "Too many open files",
+        _INSTANCE,
+        'process_open_fds{job="coterie"} / process_max_fds{job="coterie"} > 0.8',
+        "5m",
+        description="Raise LimitNOFILE.",
+    ),
+)
+"""The alerts without a condition in the list."""
+
+
+def _is_of_work(condition: Condition) -> bool:
+    return condition.kind not in {"cluster", "node", "principal"}
+
+
+def rules(*, of_work: bool) -> Iterator[Rule]:
+    """Yield the alerts about the users' work, or those about the cluster."""
+    for reason, one in CONDITIONS.items():
+        if _is_of_work(one) != of_work:
+            continue
+        series, labels, subject = f'coterie_warning{{reason="{reason}"}}', "job", _CLUSTER
+        if of_work:
+            # A tube in which half of the attempts fail, or a lock whose waiters come and go, must not restart `for`.
+            series = f"last_over_time({series}[1m])"
+        if one.kind != "cluster":
+            labels, subject = f"job, {one.kind}", f"{{{{ $labels.{one.kind} }}}} in {_CLUSTER}"
+        expr = _NO_LEADER if reason == "no_leader" else f"max by ({labels}) ({series})"
+        yield Rule(one.alert, one.title, subject, expr, one.alert_after, one.severity)
+    if not of_work:
+        yield from FROM_OUTSIDE
+
+
+def text() -> str:
+    """Return the contents of the file."""
+    parts = []
+    for group, of_work in ("coterie", False), ("coterie-work", True):
+        each = (
+            RULE.format(rule=rule, page=PAGE, anchor=rule.title.lower().replace(" ", "-"))
+            for rule in rules(of_work=of_work)
+        )
+        parts.append(f"  - name: {group}\n    rules:\n" + "\n".join(each))
+    return HEAD + "\n".join(parts)
+
+
+if __name__ == "__main__":
+    FILE.write_text(text(), encoding="utf-8")
