@@ -127,10 +127,12 @@ nav:
       - primitives/elections.md
       - primitives/watch.md
       - primitives/explain.md
+      - reference/jobs.md
   - Python:
       - sdk.md
       - fencing-kit.md
       - Testing with pytest: testing.md
+      - reference/sdk.md
       - Python reference:
           - reference/python/index.md
           - Client: reference/python/client.md
@@ -170,6 +172,12 @@ nav:
       - kubernetes-restore.md
       - rehearsal.md
       - access.md
+      - Operations reference:
+          - reference/nodes.md
+          - reference/members.md
+          - reference/recovery.md
+          - reference/access.md
+          - reference/shares.md
       - Settings: reference/settings.md
       - reference/metrics.md
       - OpenTelemetry: opentelemetry.md

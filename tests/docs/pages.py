@@ -21,8 +21,8 @@ PAGES = ROOT / "docs" / "pages"
 # Pages whose examples are tested elsewhere: in tests/testing (pytest plugin),
 # tests/integration/recipes, tests/integration/clients, tests/deploy, and tests/docs (generated pages).
 ELSEWHERE = re.compile(
-    r"testing\.md|rehearsal\.md|kubernetes-restore\.md|tutorials/sale\.md|recipes/.*|reference/.*"
-    r"|go\.md|typescript\.md"
+    r"testing\.md|rehearsal\.md|kubernetes-restore\.md|tutorials/sale\.md|recipes/.*"
+    r"|reference/(cli/.*|python/.*|(channel|http|metrics|settings)\.md)|go\.md|typescript\.md"
 )
 
 _OPENING = re.compile(r" *(?P<fence>`{3,})(?P<language>[\w-]*)(?: \{(?P<attributes>[^}]*)\})?$")

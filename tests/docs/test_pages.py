@@ -44,13 +44,17 @@ SHOWN = {
 # Number of blocks per page that are not executed, with the reason.
 NOT_RUN = {
     "quickstart.md": 1,  # installation, and the start of the cluster that the tests use
-    # starts a further node; a lost disk; a new address; a folder of backups; two disasters
-    "operations.md": 7,
+    # full memory; a folder of backups; a restore; starts a further node; a lost disk; a new address
+    "operations.md": 6,
+    "reference/recovery.md": 1,  # the loss of a majority
     # `make deploy-test` runs them, except for the network faults: see tests/deploy/test_cut.py.
     "systemd.md": 13,
     "containers.md": 17,
     "openapi.md": 1,  # tests/integration/recipes/test_go.py runs one of the generators
-    "access.md": 3,  # the examples run in a cluster without access control, and without Kubernetes
+    # the examples run in a cluster without access control, and without Kubernetes
+    "access.md": 1,
+    "reference/access.md": 1,
+    "reference/shares.md": 1,
     # needs data of the original system; tests/cli/importing/test_importing.py has examples
     "migration/sync.md": 1,
     "migration/goyaad.md": 1,
@@ -122,9 +126,9 @@ def test_every_primitive_has_a_page() -> None:
     assert {f"primitives/{name}.md" for name in names.split()} == set(PRIMITIVES)
 
 
-def test_all_refusals_are_documented() -> None:
+def test_all_refusals_are_documented(reference: ModuleType) -> None:
     """On a page that is not generated."""
-    text = "".join(text_of(page) for page in pages() if not page.startswith("reference/"))
+    text = "".join(text_of(page) for page in pages() if reference.MADE not in text_of(page))
     told = {code for code in REFUSALS if code in text}
     # Errors of HTTP itself, and those that callers need not distinguish.
     plain = {
