@@ -31,7 +31,7 @@ def test_all_variables_are_settings(file: Path) -> None:
 
 def test_the_documentation_has_the_right_ports() -> None:
     for key in ("http", "listen"):
-        assert f"| `{key}` ({DEFAULTS[key].port}) |" in text_of("operations.md")
+        assert f"| `{key}` ({DEFAULTS[key].port}) |" in text_of("access.md")
 
 
 @pytest.mark.parametrize("page", ["systemd.md", "containers.md", "kubernetes-restore.md"])
