@@ -12,26 +12,30 @@ from aiohttp.test_utils import unused_port
 
 from jepsen.tools.debian_programs import found
 from tests.cli.running import Forker
-from tests.docs.pages import blocks_of, text_of
+from tests.docs.pages import ROOT, blocks_of, text_of
 from tests.integration.cluster import started
 from tests.integration.docs.examples import Place, run_console
 from tests.integration.docs.shell import Shell
 from tests.integration.docs.test_pages import place_of
 
 PAGE = "tutorials/sale.md"
+GATE = "docs/recipes/gate/nginx.conf"
 
 
 async def test_the_tutorial_works(
     forker: Forker, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     nginx, new_folder = found("nginx"), tmp_path_factory.mktemp
-    text = Place(
-        {"8000": str(unused_port()), "8080": str(unused_port()), "$ nginx": f"$ {nginx}"}
-    ).here(text_of(PAGE))
+    checkout = new_folder("checkout")
+    site = {"8000": str(unused_port()), "8080": str(unused_port())}
+    paths = {"$ nginx": f"$ {nginx}", "PATH/TO/CHECKOUT": str(checkout)}
+    text = Place(site | paths).here(text_of(PAGE))
     async with started(new_folder("sale"), fronts=["gate"]) as cluster:
         place, variables = place_of(cluster), {"COTERIE_ENDPOINTS": ",".join(cluster.endpoints)}
         gates = (member.fronts["gate"].port for member in cluster.members.values())
-        text = Place({f"737{at}": str(port) for at, port in enumerate(gates, 1)}).here(text)
+        ports = Place(site | {f"737{at}": str(port) for at, port in enumerate(gates, 1)})
+        (checkout / GATE).parent.mkdir(parents=True)
+        (checkout / GATE).write_text(ports.here((ROOT / GATE).read_text()))
         try:
             async with Shell(forker.pipes, tmp_path, variables) as shell:
                 for block in blocks_of(PAGE, text):
