@@ -16,9 +16,11 @@ from pathlib import Path
 import pytest
 
 from coterie.client.aio import AsyncClient
+from coterie.fronts.registry import MODULES
 from coterie.launcher.cluster import HOST, LocalCluster, members_on_free_ports
 from jepsen.progress import until
 from tests.cli.running import COMMAND, clean_environ, coterie, finish
+from tests.docs.pages import ROOT
 
 READY_WITHIN_S = 60.0
 DEADLINE_S = 30.0
@@ -110,18 +112,19 @@ class TestDev:
     """`coterie dev`, which `make run` starts."""
 
     async def test_a_restart_keeps_the_data(self, tmp_path: Path) -> None:
-        """It prints URLs and examples, which work."""
+        """It prints the dashboard first, the README's first request, and one address for each front."""
         base = free_base()
         given = dev_arguments(tmp_path / "data", base)
         async with coterie(*given) as process:
             shown = "\n".join(await lines_until(process, "Ctrl-C"))
             for number in range(3):
                 assert f"http://127.0.0.1:{base + number}" in shown
-            tries = [line.strip() for line in shown.splitlines() if "curl" in line]
-            assert len(tries) == 3
-            answers = await in_shell("\n".join(tries))
-            before, granted = (json.loads(line) for line in answers)
-            assert (before["cluster"], granted["name"]) == ("local", "orders")
+            assert shown.startswith(f"Dashboard: http://127.0.0.1:{base}/\n")
+            assert re.findall(r"(?m)^(\S+) +127\.0\.0\.1:\d+$", shown) == list(MODULES)
+            [request] = re.findall(r"curl .*", shown)
+            in_readme = re.findall(r"\$ (curl .*)", (ROOT / "README.md").read_text("utf-8"))[0]
+            assert request == in_readme.replace("7102", str(base + 1))
+            [granted] = map(json.loads, await in_shell(request))
             process.send_signal(signal.SIGINT)
             assert await process.wait() == 0
 
@@ -131,7 +134,7 @@ class TestDev:
                 holder = (await client.lock("orders").show()).holders[0]
             process.send_signal(signal.SIGTERM)
             assert await process.wait() == 0
-        assert (holder.session, holder.token) == (granted["session"], granted["token"])
+        assert (holder.session, holder.token) == (granted["id"], granted["token"])
 
     @pytest.mark.parametrize("then", ["kept", "deleted", "added again"])
     async def test_it_starts_again_after_a_member_was_removed(

@@ -33,16 +33,6 @@ other way stays down, and the command that starts it is printed. The data is kep
 Ctrl-C stops all nodes; a second Ctrl-C kills them.
 """
 
-EXAMPLES = r"""
-Try, at any node:
-  curl -s FIRST/v1/cluster
-  S=$(curl -s SECOND/v1/sessions -d '{"ttl": "60s"}' | sed 's/.*"session":"\([^"]*\)".*/\1/')
-  curl -s LAST/v1/locks/orders/acquire -d "{\"session\": \"$S\"}"
-  STATUS
-
-Dashboard: FIRST/
-Ctrl-C stops all nodes."""
-
 READY_WITHIN_S = 60.0
 POLL_EVERY_S = 0.5
 # Long enough to type a command, and to see that the cluster works without the node.
@@ -226,37 +216,32 @@ def _print_leader(
 
 
 def welcome(cluster: LocalCluster, state: ClusterView) -> str:
-    """Return the addresses of the nodes, and example commands that work in this order."""
+    """Return the address of the dashboard, the first request of the README, and the other addresses."""
     members = [member for member in cluster.members.values() if member.name in state.voters]
     rows = [
         (member.name, member.url, "leader" if member.name == state.leader else "follower")
         for member in members
     ]
-    values = {
-        "FIRST": members[0].url,
-        "SECOND": members[len(members) // 2].url,
-        "LAST": members[-1].url,
-        "STATUS": _status(cluster),
-    }
-    examples = EXAMPLES
-    for name, value in values.items():
-        examples = examples.replace(name, value)
-    parts = [
+    first, middle = members[0], members[len(members) // 2]
+    lines = [
+        f"Dashboard: {first.url}/",
+        "",
+        "Try it in a second terminal:",
+        f"""  curl -s {middle.http}/v1/locks/orders/acquire -d '{{"ttl": "5m"}}'""",
+        f"  {_status(cluster)}",
+        "",
         table(("NODE", "HTTP", "ROLE"), rows),
         f"data: {cluster.folder}",
-        f"API reference: {members[0].url}/docs",
+        f"API reference: {first.url}/docs",
     ]
-    if members[0].fronts:
-        fronts = [
-            (name, *(str(member.fronts[name]) for member in members)) for name in members[0].fronts
-        ]
-        head = ("FRONT", *(member.name for member in members))
-        parts += [
+    if first.fronts:
+        fronts = [(name, str(address)) for name, address in first.fronts.items()]
+        lines += [
             "",
-            "Fronts, for unchanged clients of other systems and for proxies:",
-            table(head, fronts),
+            f"Fronts of {first.name}, for unchanged clients of other systems and for proxies:",
+            table(("FRONT", "ADDRESS"), fronts),
         ]
-    return "\n".join((*parts, examples))
+    return "\n".join((*lines, "", "Ctrl-C stops all nodes."))
 
 
 def _status(cluster: LocalCluster) -> str:
