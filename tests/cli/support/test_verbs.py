@@ -85,6 +85,10 @@ async def test_a_slow_request_is_reported_in_a_terminal() -> None:
     [
         (ConnectionLost("a: [SSL: CERTIFICATE_VERIFY_FAILED] unable to get"), "Add the authority"),
         (
+            ConnectionLost("a: [SSL: CERTIFICATE_VERIFY_FAILED] certificate has expired"),
+            "Renew the",
+        ),
+        (
             ConnectionLost("a: Hostname mismatch, certificate is not valid for 'a'"),
             "Use the host name",
         ),

@@ -179,13 +179,22 @@ def judge(best: ClusterView | None, failures: Mapping[str, str]) -> tuple[int, l
         url: f"{url} does not respond: {why}" for url, why in failures.items() if url not in denied
     }
     problems = [] if best is None else list(_problems(best, silent))
-    problems += [Problem(reason, START_NODES) for reason in silent.values()]
+    problems += [Problem(reason, _advice_for(reason)) for reason in silent.values()]
     problems += [Problem(f"{url}: {why}", _SIGN_IN) for url, why in denied.items()]
     if best is None and denied:
         return UNKNOWN, problems
     if best is None or best.leader is None:
         return UNAVAILABLE, problems
     return (DEGRADED if problems else HEALTHY), problems
+
+
+def _advice_for(failure: str) -> str:
+    """Return the advice for an endpoint without a response. If it has sent a certificate, it runs."""
+    return (
+        "this is a problem of TLS; the node needs no restart"
+        if "certificate" in failure
+        else START_NODES
+    )
 
 
 def symptoms_in(best: ClusterView) -> list[Symptom]:
@@ -202,7 +211,7 @@ def _problems(best: ClusterView, silent: dict[str, str]) -> Iterator[Problem]:
     nodes = {node.id: node for node in best.nodes}
     for one in symptoms_in(best):
         if one.reason == "node_unreachable" and (why := silent.pop(nodes[one.name].http, None)):
-            yield Problem(f"{one.name} is {nodes[one.name].state}: {why}", START_NODES)
+            yield Problem(f"{one.name} is {nodes[one.name].state}: {why}", _advice_for(why))
         elif one.condition.degrades:
             yield Problem(one.text, one.advice)
 

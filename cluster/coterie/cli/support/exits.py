@@ -107,6 +107,8 @@ def address_hint(error: CoterieError) -> str | None:
     detail = error.detail
     if "certificate is not valid for" in detail:
         return "use the host name in the certificate"
+    if "certificate has expired" in detail:
+        return "renew the certificate of the node, and replace the files; running nodes load them within seconds"
     if "CERTIFICATE_VERIFY_FAILED" in detail:
         return "add the authority that signed the certificate with --ca FILE or COTERIE_CA"
     if error.code == "certificate_missing":
