@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any
 
 import pytest
@@ -100,6 +101,20 @@ async def test_an_operation_that_is_cancelled_in_the_queue_does_not_happen(
     assert ((await channel.next(2))[0], bodies(api)) == (201, [2])
 
 
+@pytest.mark.parametrize(("places", "counted"), [(1, 0), (PLACES_MAX, 1)])
+async def test_a_caller_that_gives_up_shows_an_overload_if_the_window_is_full(
+    make_api: MakeApi, places: int, counted: int
+) -> None:
+    api = await make_api(clock=lambda: 0.0)
+    channel = await ChannelClient.open(api)
+    api.node.window.enter("", places)
+    with busy(api):
+        await channel.send(*puts(1), [1, "cancel"])
+        await channel.next(1)
+    api.node.window.leave("", places)
+    assert api.gateway.refused == counted
+
+
 async def test_the_queues_of_all_channels_have_limited_memory(make_api: MakeApi) -> None:
     """Beyond it, ordinary operations are refused. In their connections, they would block the renewals."""
     api = await make_api(clock=lambda: 0.0)
@@ -135,6 +150,26 @@ async def test_a_backlog_stays_before_the_log(
             assert (await channel.call("listLocks", {"consistency": "stale"})).status == 200
     api.node._seal()
     assert ((await channel.next(200))[0], bodies(api)) == (201, [*range(1, 201)])
+
+
+async def test_large_requests_wait_for_the_window_too_but_not_before_small_ones(
+    make_api: MakeApi,
+) -> None:
+    """In the queue of the leader, they could only time out."""
+    now = [0.0]
+    api = await make_api(clock=lambda: now[0], queue_timeout_ms=100)
+    scheduler = api.gateway._context.scheduler
+    api.node.window.enter("", PLACES_MAX)
+    put = partial(api.post, "/v1/tubes/t/jobs")
+    # A turn checks the window after its request.
+    assert (await put({"body": "x" * 20_000})).status == 201
+    large = asyncio.create_task(put({"body": "x" * 20_000}))
+    await until(lambda: large.done() or len(scheduler.large) == 1)
+    assert ((await put({"body": "x"})).status, large.done()) == (201, False)
+    now[0] = 0.2
+    api.node.window.leave("", PLACES_MAX)
+    problem = (await large).body
+    assert (problem["code"], problem["definite"], len(api.node.taken)) == ("overloaded", True, 2)
 
 
 async def test_a_channel_reads_again_after_its_last_operation_has_filled_the_queue(

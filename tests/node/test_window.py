@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coterie.api.jobs import PutJob, ReserveJobs
-from coterie.node.window import DELAY_S, PLACES_MAX, PLACES_MIN, WriteWindow
+from coterie.node.window import DELAY_S, LARGE, PLACES_MAX, PLACES_MIN, WriteWindow
 from tests.node.nodes import Make
 
 
@@ -50,6 +50,16 @@ def test_a_write_counts_by_its_size_until_it_is_applied(make: Make, node: str) -
     assert window.total == 1 + 3
     nodes.answer(put)
     assert (wait.is_over, window.total) == (False, 0)
+
+
+def test_large_writes_leave_room_for_the_small_ones_of_their_principal(make: Make) -> None:
+    nodes = make()
+    nodes.elect("a")
+    window = nodes["a"].window
+    puts = [nodes.submit("a", PutJob("t", bytes(600_000)), is_windowed=True) for _ in range(2)]
+    assert (window.is_full(LARGE), window.is_full("")) == (True, False)
+    nodes.answer(puts[-1])
+    assert window.total == 0
 
 
 def test_a_slow_disk_does_not_shrink_it(make: Make) -> None:

@@ -56,7 +56,7 @@ class RequestLimits:
         lanes: the limits, by the number of a `Lane`; health checks have no limit.
         queued: bytes of the operations that channels have not started yet.
         refused: number of requests that were refused because they had waited too long, or by the limits of a channel
-            or of the node.
+            or of the node; and those that their callers gave up while the window was full.
     """
 
     __slots__ = ("_ahead", "bytes", "lanes", "queued", "rate_limited", "refused")

@@ -87,18 +87,19 @@ class HttpHandler:
         """Start a request, at once or in its turn."""
         route, scheduler = exchange.route, self._context.scheduler
         size = exchange.client.connection.head_bytes + len(body)
+        exchange.is_windowed = not route.is_urgent and type(route) is not Local
         if size > (LARGE_BYTES if exchange.owner else _DEFERRED_BYTES):
             try:
                 if exchange.owner:
                     exchange.count_bytes(size)
-                scheduler.long.run_later(exchange, partial(exchange.start_in_time, body))
+                share = scheduler.large if exchange.is_windowed else scheduler.long
+                share.run_later(exchange, partial(exchange.start_in_time, body))
             except Problem as problem:
                 exchange.refuse(problem)
-        elif route.is_urgent or type(route) is Local:
-            exchange.start(body)
-        else:
-            exchange.is_windowed = True
+        elif exchange.is_windowed:
             scheduler.ordinary.run(exchange, partial(exchange.start_in_time, body))
+        else:
+            exchange.start(body)
 
     def _identify(self, head: RequestHead, connection: HttpConnection) -> Problem | None:
         """Count the connection for the principal of a request, before its body is read.

@@ -68,7 +68,7 @@ class PendingRequest(msgspec.Struct, eq=False):
         is_leaving: its removal from its queue was requested, because this node shuts down.
         waits_for_leader: it waits for a leader until its deadline.
         pool: counts it for its principal, until it is applied.
-        places: its part of the window, until it is applied.
+        places, places_owner: its part of the window until it is applied, and the name under which that counts.
     """
 
     encoded: ForwardedRequest
@@ -79,6 +79,7 @@ class PendingRequest(msgspec.Struct, eq=False):
     waits_for_leader: bool = False
     pool: FairPool | None = None
     places: int = 0
+    places_owner: str = ""
     attempts: int = 0
     sent_at: float = 0.0
     is_sent: bool = False
@@ -160,7 +161,7 @@ class Pending:
             if request.pool is not None:
                 _leave_pool(request, request.pool)
             if request.places:
-                self.window.leave(request.encoded.principal, request.places)
+                self.window.leave(request.places_owner, request.places)
             self._internal -= request.encoded.internal
             if request.is_parked:
                 self._parked -= 1
@@ -201,7 +202,7 @@ class Pending:
         """Free the places of a request that is applied, and whose reply follows later."""
         request = self._requests.get(seq)
         if request is not None and request.places:
-            self.window.leave(request.encoded.principal, request.places)
+            self.window.leave(request.places_owner, request.places)
             request.places = 0
 
     @property

@@ -44,7 +44,7 @@ from coterie.node.pending import (
 from coterie.node.reads import Reads
 from coterie.node.replica import Replica
 from coterie.node.settings import Counters, NodeSettings
-from coterie.node.window import places_of
+from coterie.node.window import LARGE, places_of
 from coterie.replication.engine import Engine
 from coterie.wire.commands import COMMAND_BYTES_MAX, NewerThanLevel
 from coterie.wire.frames import Forward, ForwardedRequest, ForwardRefused
@@ -270,16 +270,17 @@ class Requests:
         seq, now = pending.next_seq(), self._clock()
         machine = self._replica.machine
         applied = 0 if key is None else machine.index
-        work, size, places = command.size, len(body), 0
-        # Large requests wait in the batcher, where they delay no others.
-        if is_windowed and ((work <= WORK_LARGE and size <= BYTES_LARGE) or command.is_urgent):
+        work, size, places, owner = command.size, len(body), 0, principal
+        if is_windowed:
+            if (work > WORK_LARGE or size > BYTES_LARGE) and not command.is_urgent:
+                owner += LARGE
             places = places_of(work, size)
-            pending.window.enter(principal, places)
+            pending.window.enter(owner, places)
         encoded = ForwardedRequest(seq, body, key, fingerprint, applied, False, work, principal)
         deadline, parks_for = now + timeout_ms / 1000, getattr(command, "wait_ms", 0) / 1000
         pending.add(
             PendingRequest(
-                encoded, on_reply, now, deadline, parks_for, waits_for_leader, pool, places
+                encoded, on_reply, now, deadline, parks_for, waits_for_leader, pool, places, owner
             )
         )
         if not self._new and (self._can_propose() or not self._engine.is_leader):

@@ -24,6 +24,10 @@ WORK_PER_PLACE: Final = 4
 BYTES_PER_PLACE: Final = 8_192
 """These cost about as much as one small request. Work is `Command.size`."""
 
+LARGE: Final = "\nlarge"
+"""After the name of a principal, for its writes in the batcher's slow queue. They count like those of another principal,
+so they leave room for its small ones."""
+
 DELAY_S: Final = 0.25
 """The acceptable delay, with a fast network and disk."""
 

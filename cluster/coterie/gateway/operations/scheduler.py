@@ -12,7 +12,7 @@ import structlog
 
 from coterie.net.time_share import SLOW_S, Source, TimeShare
 from coterie.node.api import NodeApi
-from coterie.node.window import PLACES_MAX
+from coterie.node.window import LARGE, PLACES_MAX
 
 _ITERATION_S: Final = 0.002
 """The time for one kind of work in each iteration of the event loop."""
@@ -42,12 +42,21 @@ class Scheduler:
         urgent: reads the messages of channels, and starts their renewals and releases. It has the most time, so
             that a backlog forms only in `ordinary`, where its age is known.
         ordinary: starts the other requests.
-        long: steps that may take milliseconds, such as parsing a batch or reading a list.
+        large: starts large HTTP requests, such as batches. They wait for the same window, but not before small ones.
+        long: other steps that may take milliseconds, such as reading a list.
     """
 
     def __init__(self, node: NodeApi, loop: asyncio.AbstractEventLoop, clock: Callable[[], float]):
         self.urgent = TimeShare(loop, clock, 3 * _ITERATION_S, keeps_up=True)
         self.ordinary = TimeShare(loop, clock, _ITERATION_S, is_congested=self._is_congested)
+        self.large = TimeShare(
+            loop,
+            clock,
+            _ITERATION_S,
+            is_congested=lambda owner: (
+                self._is_congested(owner) or self._is_congested(owner + LARGE)
+            ),
+        )
         self.long = TimeShare(loop, clock, _ITERATION_S)
         self._slow_reads = TimeShare(loop, clock, _ITERATION_S, rest=_REST)
         # Owner and subject of the reads that were slow the last time.
@@ -134,7 +143,7 @@ class Scheduler:
 
     def cancel(self, source: Source) -> None:
         """Drop all steps of a request or a channel."""
-        for share in self.urgent, self.ordinary, self.long, self._slow_reads:
+        for share in self.urgent, self.ordinary, self.large, self.long, self._slow_reads:
             share.discard(source)
 
 
