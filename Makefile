@@ -177,6 +177,10 @@ jepsen-smoke: $(READY) toxiproxy ## a fixed selection of the fault tests, in thr
 soak: $(READY) toxiproxy ## fault tests for hours, seed after seed; failing histories are kept (HOURS=24)
 	@$(JEPSEN) --soak $(HOURS)
 
+.PHONY: drills
+drills: $(READY) toxiproxy ## bad days: does the cluster notice, say why, go on, and recover? (ARGS=--help)
+	@$(BIN)/python -m jepsen.drills $(ARGS)
+
 .PHONY: zoo
 zoo: $(READY) toxiproxy ## planted bugs, each to be found by the check that it names (ARGS="--only …")
 	@$(BIN)/python -m jepsen.zoo --jobs 2 $(ARGS)

@@ -1,0 +1,139 @@
+"""Run the drills, and write their report. Exit code 1 if a check has failed."""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import multiprocessing
+import os
+import re
+import resource
+import shutil
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from coterie.telemetry import logs
+from jepsen.drills import drill, report
+from jepsen.drills.checks import Record, failures
+from jepsen.drills.clock import SkippingLoop
+from jepsen.drills.drill import Scenario
+from jepsen.drills.long_run import LONG_RUN
+from jepsen.drills.scenarios import SCENARIOS
+from jepsen.drills.undone import FIXES
+
+PAGES = Path(__file__).parents[3] / "docs" / "pages"
+BY_NAME = {scenario.name: scenario for scenario in (*SCENARIOS, LONG_RUN)}
+
+
+def main() -> int:
+    """Run the selected drills. The report also has earlier results in the same folder."""
+    parser = argparse.ArgumentParser(
+        prog="python -m jepsen.drills", description=__doc__, epilog=f"Drills: {', '.join(BY_NAME)}"
+    )
+    parser.add_argument("names", nargs="*", metavar="DRILL", help="default: all except long-run")
+    parser.add_argument(
+        "--undo",
+        action="store_true",
+        help="instead, undo some fixes, and require their drills to fail",
+    )
+    parser.add_argument(
+        "--jobs", type=int, default=2, help="drills at the same time, except heavy ones"
+    )
+    parser.add_argument("--out", type=Path, default=Path(__file__).parents[2] / "store" / "drills")
+    parser.add_argument(
+        "--publish", action="store_true", help="instead, copy the last results into the pages"
+    )
+    options = parser.parse_args()
+    if unknown := set(options.names) - set(BY_NAME):
+        parser.error(f"unknown drill {min(unknown)}; see --help")
+    chosen = [BY_NAME[name] for name in options.names] or SCENARIOS
+    out = options.out.absolute()
+    if options.publish:
+        return _publish(out)
+    if options.undo:
+        return 0 if all([_fails_without(fix, out / "undone") for fix in FIXES]) else 1  # noqa: C419 - run all
+    run = partial(_run, out=out)
+    with ThreadPoolExecutor(options.jobs) as threads:
+        passed = [*threads.map(run, (one for one in chosen if not one.is_heavy))]
+    passed += [run(one) for one in chosen if one.is_heavy]
+    records = [record for name in BY_NAME if (record := load(out / name))]
+    (out / "index.html").write_text(report.page(records), encoding="utf-8")
+    print(f"{sum(passed)} of {len(passed)} drills passed: {(out / 'index.html').as_uri()}")
+    return 0 if all(passed) else 1
+
+
+def load(folder: Path) -> Record | None:
+    """Return the record in the folder of a drill; None if it was not completed."""
+    file = folder / "record.json"
+    return msgspec.json.decode(file.read_bytes(), type=Record) if file.exists() else None
+
+
+def _publish(out: Path) -> int:
+    """Replace the table in `proof.md`, and the charts that the pages show."""
+    records = {name: record for name in BY_NAME if (record := load(out / name))}
+    if missing := [one.name for one in SCENARIOS if one.name not in records]:
+        print(f"no results of {' '.join(missing)}; run these drills first", file=sys.stderr)
+        return 1
+    proof, table = PAGES / "proof.md", report.markdown([*records.values()])
+    proof.write_text(re.sub(r"\| incident .*\n(\|.*\n)*", table, proof.read_text("utf-8")), "utf-8")
+    for file in (PAGES / "assets" / "drills").glob("*.svg"):
+        file.write_text(report.chart(records[file.stem]), "utf-8")
+    return 0
+
+
+def _fails_without(fix: str, out: Path) -> bool:
+    rule, _, name, check = FIXES[fix]
+    print(f'Without the rule that {rule}, "{check}" must fail:', flush=True)
+    _run(BY_NAME[name], out, fix)
+    record = load(out / name)
+    return record is not None and bool(failures(record)[check])
+
+
+def _run(scenario: Scenario, out: Path, undone: str | None = None) -> bool:
+    folder, began = out / scenario.name, time.monotonic()
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+    process = multiprocessing.get_context("spawn").Process(
+        target=_in_process, args=(scenario.name, folder, undone), daemon=True
+    )
+    process.start()
+    process.join()
+    if (record := load(folder)) is None:
+        print(f"{scenario.name}: NOT COMPLETED; see {folder / 'drill.log'}", flush=True)
+        return False
+    (folder / "chart.svg").write_text(report.chart(record), encoding="utf-8")
+    cells = ", ".join(
+        f"{head} {cell}" for head, cell in zip(report.HEAD[1:], report.row(record)[1:], strict=True)
+    )
+    print(
+        "\n  ".join(
+            (
+                f"{scenario.name} ({time.monotonic() - began:.0f} s): {cells}",
+                *report.details(record),
+            )
+        ),
+        flush=True,
+    )
+    return not any(failures(record).values())
+
+
+def _in_process(name: str, folder: Path, undone: str | None) -> None:
+    scenario = BY_NAME[name]
+    with (folder / "drill.log").open("w") as log:
+        for stream in sys.stdout, sys.stderr:
+            os.dup2(log.fileno(), stream.fileno())
+    logs.configure(log_format="json", level="info")
+    files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    with (
+        FIXES[undone].undo() if undone else nullcontext(),
+        asyncio.Runner(loop_factory=SkippingLoop if scenario.virtual_nodes else None) as runner,
+    ):
+        record = runner.run(drill.run(scenario, folder))
+        (folder / "record.json").write_bytes(msgspec.json.encode(record))

@@ -1,0 +1,108 @@
+"""The other users of the cluster, whose load is an incident. With access control, they are the team `bulk`."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+from collections.abc import AsyncIterator, Sequence
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import NamedTuple
+
+from coterie.launcher import processes
+from jepsen.drills.application import Application
+from jepsen.drills.sites import Site
+from jepsen.tools import go_programs
+
+
+class Outcomes(NamedTuple):
+    """Numbers of calls."""
+
+    done: int = 0
+    refused: int = 0
+    unknown: int = 0
+
+
+def total(seconds: Sequence[Outcomes]) -> Outcomes:
+    """Return the sums."""
+    return Outcomes(*map(sum, zip(*seconds, strict=True)))
+
+
+async def put_backlog(site: Site, jobs: int, at: datetime | None = None) -> None:
+    """Put jobs of 200 bytes into the tube `bulk`; by default for tomorrow."""
+    at = at or datetime.now(UTC) + timedelta(days=1)
+    async with site.client("bulk") as client:
+        await asyncio.gather(
+            *(client.tube("bulk").put_many(["x" * 200] * (jobs // 4), at=at) for _ in range(4))
+        )
+
+
+async def short_programs(site: Site, app: Application, count: int, *, every_s: float) -> None:
+    """Start clients that take a lock, put a job, and end."""
+
+    async def program(number: int) -> None:
+        async with site.client("bulk") as client, client.lock(f"script-{number}"):
+            await client.tube("index").put("", key=str(number % 100), replace=True, delay="1d")
+
+    for number in range(count):
+        app.spawn(app.attempt("short programs", partial(program, number)))
+        await asyncio.sleep(every_s)
+
+
+@contextlib.asynccontextmanager
+async def _running(site: Site, *command: object) -> AsyncIterator[asyncio.StreamReader]:
+    process = await asyncio.create_subprocess_exec(
+        *map(str, command),
+        env=site.environ("bulk"),
+        stdout=asyncio.subprocess.PIPE,
+        preexec_fn=processes.dies_with_parent(),
+    )
+    assert process.stdout is not None
+    try:
+        yield process.stdout
+    finally:
+        # This raises an error if it has ended by itself.
+        process.kill()
+        await process.wait()
+
+
+def bulk_worker(site: Site) -> contextlib.AbstractAsyncContextManager[object]:
+    """Run a worker that finishes the jobs of the tube `bulk` as fast as it can."""
+    return _running(
+        site,
+        sys.executable,
+        "-m",
+        "coterie",
+        "worker",
+        "builtins:id",
+        "--tube",
+        "bulk",
+        "--concurrency",
+        128,
+    )
+
+
+@contextlib.asynccontextmanager
+async def flood(site: Site, mode: str, *rates: float) -> AsyncIterator[list[Outcomes]]:
+    """Run `clients/go/internal/flood`, and collect the outcomes of each second. Python could not send that much."""
+    program = await asyncio.to_thread(
+        go_programs.build_package, go_programs.CLIENT, "./internal/flood", "go-flood"
+    )
+    seconds: list[Outcomes] = []
+
+    async def collect(lines: asyncio.StreamReader) -> None:
+        async for line in lines:
+            seconds.append(Outcomes(*map(int, line.split())))
+
+    async with _running(site, program, mode, *map(round, rates)) as output:
+        collecting = asyncio.create_task(collect(output))
+        yield seconds
+    await collecting
+
+
+async def capacity(site: Site) -> float:
+    """Return the calls per second that patient callers achieve."""
+    async with flood(site, "patient") as seconds:
+        await asyncio.sleep(10)
+    return total(seconds[2:]).done / len(seconds[2:])
