@@ -23,9 +23,9 @@ from tests.polling import until
 
 
 @contextmanager
-def busy(api: Api) -> Iterator[TimeShare]:
+def busy(api: Api, kind: str = "ordinary") -> Iterator[TimeShare]:
     """Give ordinary requests no turn, as if many others were ahead of them."""
-    share = api.gateway._context.scheduler.ordinary
+    share = getattr(api.gateway._context.scheduler, kind)
     share._is_running = True
     yield share
     share._is_running = False
@@ -170,6 +170,23 @@ async def test_large_requests_wait_for_the_window_too_but_not_before_small_ones(
     api.node.window.leave("", PLACES_MAX)
     problem = (await large).body
     assert (problem["code"], problem["definite"], len(api.node.taken)) == ("overloaded", True, 2)
+
+
+async def test_one_turn_refuses_all_late_large_requests_and_starts_the_newest(
+    make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coterie.gateway.operations.scheduler._LARGE_IN_ORDER_MAX", 2)
+    now, requests = [0.0], []
+    api = await make_api(clock=lambda: now[0], queue_timeout_ms=1_000)
+    api.node.window.enter("", PLACES_MAX)
+    with busy(api, "large") as share:
+        for now[0] in 0.0, 0.1, 1.5:
+            requests.append(
+                asyncio.create_task(api.post("/v1/tubes/t/jobs", {"body": "x" * 20_000}))
+            )
+            await until(lambda: len(share) == len(requests))
+    assert [one.status for one in await asyncio.gather(*requests)] == [503, 503, 201]
+    api.node.window.leave("", PLACES_MAX)
 
 
 async def test_a_channel_reads_again_after_its_last_operation_has_filled_the_queue(

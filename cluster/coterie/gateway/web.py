@@ -92,8 +92,11 @@ class HttpHandler:
             try:
                 if exchange.owner:
                     exchange.count_bytes(size)
-                share = scheduler.large if exchange.is_windowed else scheduler.long
-                share.run_later(exchange, partial(exchange.start_in_time, body))
+                start = partial(exchange.start_in_time, body)
+                if exchange.is_windowed:
+                    scheduler.start_large(exchange, start, self._context.queue_timeout_s)
+                else:
+                    scheduler.long.run_later(exchange, start)
             except Problem as problem:
                 exchange.refuse(problem)
         elif exchange.is_windowed:

@@ -6,6 +6,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
+from itertools import takewhile
 from typing import Final, Protocol
 
 import structlog
@@ -24,6 +25,9 @@ _OUTAGE_S: Final = 2.0
 """When the log has stood still for `_STUCK_S`, the window may be exceeded up to its largest size; after this
 time, by any amount. An election is usually over by then, and the new leader must not begin with a large backlog."""
 
+_LARGE_IN_ORDER_MAX: Final = 64
+"""The most large requests that one client of the SDKs has in progress, so that these keep their order."""
+
 _SLOW_MAX: Final = 1_000
 _REST: Final = 5
 """Interval between slow reads, as a multiple of their duration."""
@@ -33,6 +37,14 @@ class Answered(Source, Protocol):
     """A request that has its reply from the node; see `exchange.base.Exchange`."""
 
     def respond(self) -> None: ...
+
+
+class Waiting(Source, Protocol):
+    """A request that has not started."""
+
+    arrived_at: float
+
+    def refuse_as_late(self) -> None: ...
 
 
 class Scheduler:
@@ -53,6 +65,7 @@ class Scheduler:
             loop,
             clock,
             _ITERATION_S,
+            in_order_max=_LARGE_IN_ORDER_MAX,
             is_congested=lambda owner: (
                 self._is_congested(owner) or self._is_congested(owner + LARGE)
             ),
@@ -61,6 +74,8 @@ class Scheduler:
         self._slow_reads = TimeShare(loop, clock, _ITERATION_S, rest=_REST)
         # Owner and subject of the reads that were slow the last time.
         self._slow: set[tuple[str, object]] = set()
+        # In order of arrival.
+        self._waiting_large: dict[Source, Waiting] = {}
         self._node = node
         self._window = node.window
         # The last log position that was seen in a congestion, and since when.
@@ -87,6 +102,24 @@ class Scheduler:
         return self._clock() - self._progress[1] < (
             _STUCK_S if window.total < PLACES_MAX else _OUTAGE_S
         )
+
+    def start_large(self, request: Waiting, start: Callable[[], None], timeout_s: float) -> None:
+        """Start a large request in its turn.
+
+        Few of them get a turn in a second, so each turn also refuses all that are late, as that of a channel does.
+        """
+        waiting = self._waiting_large
+
+        def step() -> None:
+            del waiting[request]
+            oldest = self._clock() - timeout_s
+            for late in [*takewhile(lambda one: one.arrived_at < oldest, waiting.values())]:
+                self.cancel(late)
+                late.refuse_as_late()
+            start()
+
+        waiting[request] = request
+        self.large.run_later(request, step)
 
     def respond_later(self, exchange: Answered) -> None:
         """Respond after the round of the node.
@@ -143,6 +176,7 @@ class Scheduler:
 
     def cancel(self, source: Source) -> None:
         """Drop all steps of a request or a channel."""
+        self._waiting_large.pop(source, None)
         for share in self.urgent, self.ordinary, self.large, self.long, self._slow_reads:
             share.discard(source)
 
