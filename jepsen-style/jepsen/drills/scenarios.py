@@ -191,16 +191,18 @@ async def follower_away(drill: Drill) -> None:
 
 
 async def follower_behind(drill: Drill) -> None:
-    """A follower returns to 300,000 jobs, while clients write 10 MB a second."""
+    """A follower returns to 300,000 jobs, while clients put large jobs as fast as they can."""
     follower = (await drill.site.roles())[-1]
-    async with loads.flood(drill.site, "large-jobs"):
+    async with loads.flood(drill.site, "large-jobs") as puts:
         async with drill.cause(minutes=1):
             await drill.site.kill(follower)
         await drill.site.start(follower)
         await drill.site.coterie("status", "--wait", "2m", may_fail=True)
         seconds = drill.app.now() - drill.ended
         drill.require("recovers", seconds < 120, "the follower does not catch up")
-    drill.figures.append(f"The follower needed {seconds:.0f} s to catch up.")
+    drill.figures.append(
+        f"The follower needed {seconds:.0f} s to catch up, beside {loads.total(puts).done / 20 / len(puts):.1f} MB of puts a second."
+    )
 
 
 async def all_restart(drill: Drill) -> None:

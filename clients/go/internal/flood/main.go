@@ -3,12 +3,13 @@
 //
 //	flood patient             256 callers, each with one call at a time
 //	flood impatient HIGH LOW  HIGH calls a second for a minute, and then LOW; each tries three times for 0.5 s
-//	flood large-jobs          200 jobs of 50 kB a second
+//	flood large-jobs          4 callers, each with one job of 50 kB at a time
 //	flood batches             1,000 callers, each with its own client and one batch of 100 jobs at a time
 package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"log"
@@ -37,13 +38,10 @@ func main() {
 			offer(clients, number(os.Args[3]), time.Hour, impatiently)
 		}()
 	case "large-jobs":
-		go offer(connect(8), 200, time.Hour, func(client *coterie.Client) error { return put(ctx, client, 50_000) })
+		repeat(connect(4), 4, func(client *coterie.Client) error { return put(ctx, client, 50_000) })
 	case "batches":
+		batch := newBatch()
 		repeat(connect(1_000), 1_000, func(client *coterie.Client) error {
-			var batch api.RunBatch
-			for range 100 {
-				batch.Commands = append(batch.Commands, api.Batched(job(1_000)))
-			}
 			_, err := coterie.Call(ctx, client, batch)
 			return err
 		})
@@ -59,6 +57,27 @@ func main() {
 func job(bytes int) api.PutJob {
 	key := strconv.FormatInt(jobs.Add(1)%1_000, 10)
 	return api.PutJob{Tube: "flood", Body: strings.Repeat("x", bytes), Key: key, Replace: true, Delay: 24 * time.Hour}
+}
+
+// An encodedBatch is encoded only once. Otherwise, the callers would time out for lack of CPU time.
+type encodedBatch json.RawMessage
+
+func newBatch() encodedBatch {
+	var batch api.RunBatch
+	for range 100 {
+		batch.Commands = append(batch.Commands, api.Batched(job(1_000)))
+	}
+	encoded, err := json.Marshal(batch)
+	if err != nil {
+		log.Fatal(err)
+	}
+	return encoded
+}
+
+func (b encodedBatch) Request() (api.Request, *struct{}) {
+	request, _ := api.RunBatch{}.Request()
+	request.Body = json.RawMessage(b)
+	return request, new(struct{})
 }
 
 func put(ctx context.Context, client *coterie.Client, bytes int) error {
