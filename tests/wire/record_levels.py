@@ -34,9 +34,18 @@ RELEASED = 0
 
 DATA = Path(__file__).parents[1] / "data"
 
-# Their limits are those of connections and parsers.
+# Their limits are those of connections, parsers and warnings.
 WITHOUT_COMMANDS = {
-    f"coterie.api.{name}" for name in ("channel", "cluster", "explain", "watch", "schema.durations")
+    f"coterie.api.{name}"
+    for name in (
+        "channel",
+        "cluster",
+        "cluster_symptoms",
+        "conditions",
+        "explain",
+        "watch",
+        "schema.durations",
+    )
 }
 
 NOT_REPLICATED = {

@@ -277,9 +277,16 @@ SPOILT = {
     "a key of 256 characters": [20, 3, 1, [[5, b"a", "k" * 256, b"f"]]],
     "a fingerprint of 65 bytes": [20, 3, 1, [[5, b"a", "k", b"f" * 65]]],
     "a reason of 65 characters": [21, 3, [4], "r" * 65],
-    "a front without address": [*plain(EXAMPLES[18])[:-1], {"beanstalk": 1}],
-    "a front named by bytes": [*plain(EXAMPLES[18])[:-1], {b"beanstalk": "x"}],
-    "65 fronts": [*plain(EXAMPLES[18])[:-1], {str(n): "x" for n in range(65)}],
+    "a front without address": plain(
+        msgspec.structs.replace(EXAMPLES[18], fronts={"beanstalk": 1})
+    ),
+    "a front named by bytes": plain(
+        msgspec.structs.replace(EXAMPLES[18], fronts={b"beanstalk": "x"})
+    ),
+    "65 fronts": plain(
+        msgspec.structs.replace(EXAMPLES[18], fronts={str(n): "x" for n in range(65)})
+    ),
+    "a measure that is text": plain(msgspec.structs.replace(EXAMPLES[18], measures={"a": "x"})),
     "an empty node name": [25, 2, ""],
     "no array": {"tag": 10},
     "an empty array": [],
