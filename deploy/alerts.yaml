@@ -281,6 +281,15 @@ groups:
           description: "Raise LimitNOFILE."
           runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#too-many-open-files"
 
+      - alert: CoterieMetricsIncomplete
+        expr: max by (job, kind) (coterie_warnings_incomplete)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "Unchecked objects: {{ $labels.kind }} in {{ $labels.job }}"
+          description: "There are too many to examine them all, so some have no alerts."
+          runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#unchecked-objects"
+
   - name: coterie-work
     rules:
       - alert: CoterieTubeFailing

@@ -73,6 +73,14 @@ FROM_OUTSIDE = (
         "5m",
         description="Raise LimitNOFILE.",
     ),
+    Rule(
+        "MetricsIncomplete",
+        "Unchecked objects",
+        f"{{{{ $labels.kind }}}} in {_CLUSTER}",
+        "max by (job, kind) (coterie_warnings_incomplete)",
+        "15m",
+        description="There are too many to examine them all, so some have no alerts.",
+    ),
 )
 """The alerts without a condition in the list."""
 

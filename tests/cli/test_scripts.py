@@ -64,8 +64,8 @@ def test_the_expiry_of_a_token_is_announced(
     ran = with_token(root, ttl).line(BACKUP)
     assert (ran.code, bool(re.search(message, ran.err))) == (code, True), ran.err
     assert ("token_expires" in get(root, "/v1/warnings")) == is_listed
-    assert ('expires_seconds{id="a7",principal="cron"}' in get(root, "/metrics")) == is_listed
-    assert ('"a7" expire' in root.line("coterie doctor").out) == is_listed
+    assert ('{reason="token_expires",token="a7"}' in get(root, "/metrics")) == is_listed
+    assert ('"a7" of "cron" expire' in root.line("coterie doctor").out) == is_listed
     root.line("coterie tokens delete a7")
     assert "token_expires" not in get(root, "/v1/warnings")
 

@@ -2287,7 +2287,7 @@ func (o ListDeadlocks) Request() (Request, *Deadlocks) {
 	return Request{Method: "GET", Path: "/v1/deadlocks", Operation: "listDeadlocks"}.with(param{"consistency", o.Consistency}), new(Deadlocks)
 }
 
-// ListWarnings is the operation GET /v1/warnings. List the tubes, pools, locks and access tokens that
+// ListWarnings is the operation GET /v1/warnings. List the tubes, pools, locks and other objects that
 // need attention.
 type ListWarnings struct {
 	// only names with this prefix
@@ -2517,11 +2517,16 @@ func (o AdmissionRateRule) MarshalJSON() ([]byte, error) {
 	}{plain(o), duration(o.Per)})
 }
 
-// AffectedObject is a schema of the API. A tube, pool, lock or access token. The reason of the warning
-// says what `value` is.
+// AffectedObject is a schema of the API. An object or a node with a problem; `name` is empty for the
+// whole cluster.
+//
+// `text` and `advice` are for people; `advice` has commands between backticks. A higher `value` is
+// worse.
 type AffectedObject struct {
-	Name  string `json:"name"`
-	Value int64  `json:"value"`
+	Name   string `json:"name"`
+	Value  int64  `json:"value"`
+	Text   string `json:"text"`
+	Advice string `json:"advice"`
 }
 
 // AssignedTask is a schema of the API. A task that the session holds.
@@ -2644,6 +2649,8 @@ type ClaimedTicket struct {
 //
 // `uncommitted_voters` is empty unless this node has a change of the members that it does not know to
 // be committed. It then has the voters after that change; this node already needs a majority of them.
+//
+// `warnings` has the problems of the cluster and its nodes; `GET /v1/warnings` has those of objects.
 type ClusterView struct {
 	Cluster            string            `json:"cluster"`
 	ClusterID          string            `json:"cluster_id"`
@@ -2665,6 +2672,7 @@ type ClusterView struct {
 	Refusals           map[string]string `json:"refusals"`
 	Nodes              []NodeView        `json:"nodes"`
 	MemoryUse          *MemoryUse        `json:"memory_use,omitzero"`
+	Warnings           []WarningGroup    `json:"warnings,omitzero"`
 }
 
 // Deadlock is a schema of the API. Sessions that wait for each other.
@@ -3366,14 +3374,16 @@ type MemoryItem struct {
 // limits, and are not part of `used_bytes`. `tubes` has the five largest, as far as the client may
 // read them. `warnings` describe refusals that affect only some clients. `finished_kept_ms` is null
 // unless finished jobs had to make room in the last hour; it then is the time for which the last of
-// them had stayed.
+// them had stayed. `shares` has the five largest principals, with the used part of their limits in
+// percent.
 type MemoryUse struct {
-	UsedBytes      int64        `json:"used_bytes"`
-	LimitBytes     int64        `json:"limit_bytes"`
-	Kinds          []MemoryItem `json:"kinds"`
-	Tubes          []MemoryItem `json:"tubes"`
-	Warnings       []string     `json:"warnings"`
-	FinishedKeptMs *int64       `json:"finished_kept_ms"`
+	UsedBytes      int64            `json:"used_bytes"`
+	LimitBytes     int64            `json:"limit_bytes"`
+	Kinds          []MemoryItem     `json:"kinds"`
+	Tubes          []MemoryItem     `json:"tubes"`
+	Warnings       []string         `json:"warnings"`
+	FinishedKeptMs *int64           `json:"finished_kept_ms"`
+	Shares         map[string]int64 `json:"shares,omitzero"`
 }
 
 // NoTicketFree is a schema of the API. No ticket is free.
@@ -3416,7 +3426,8 @@ type NoTicketFree struct {
 // `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to
 // a voter. `why_not_ready` is null if it serves requests. `problems` are faults that a restart or a
 // lost connection would turn into a failure, such as an unreadable certificate, or a secret that a
-// peer does not accept. These and `storage` are as last reported.
+// peer does not accept. `measures` has the values of warnings that only the node itself can measure,
+// by reason. These and `storage` are as last reported.
 type NodeView struct {
 	ID                  string            `json:"id"`
 	HTTP                string            `json:"http"`
@@ -3443,6 +3454,7 @@ type NodeView struct {
 	LeaderPriority      *int64            `json:"leader_priority"`
 	WhyNotReady         string            `json:"why_not_ready"`
 	Problems            []string          `json:"problems"`
+	Measures            map[string]int64  `json:"measures,omitzero"`
 }
 
 // NotHolder is a schema of the API. The session is not the holder.
@@ -4795,28 +4807,26 @@ type WantedLock struct {
 	Mode string `json:"mode,omitzero"`
 }
 
-// WarningGroup is a schema of the API. The number of objects with the same problem, and the five with
-// the highest values.
+// WarningGroup is a schema of the API. The number of things of one `kind`, such as tube or node, with
+// the same problem, and the five worst.
 //
-// `tube_failing`: jobs that need another attempt, in a tube whose recent attempts have mostly failed,
-// or in which many jobs keep failing. `jobs_failed`: jobs of a tube that were given up.
-// `workers_dying`: suspects of a tube, which are jobs whose workers have died twice.
-// `schedule_failing`: schedules of a pool whose last three attempts have failed. `runs_failed`: runs
-// of a pool that were given up. `schedule_late`: milliseconds for which a scheduled run has had no
-// worker, from 5 minutes. `tube_behind`: milliseconds for which a job has been ready, from 10 minutes.
-// `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for elections.
-// `token_expires`: milliseconds since the expiry of an access token; negative during the last quarter
-// of its lifetime, at most 14 days. Tokens for a day or less are left out.
+// The reference page "Warnings and alerts" explains each `reason` and its values. Later versions may
+// add reasons. `degrades`: it is unsafe to stop another node.
 type WarningGroup struct {
-	Reason string           `json:"reason"`
-	Count  int64            `json:"count"`
-	Worst  []AffectedObject `json:"worst"`
+	Reason   string           `json:"reason"`
+	Title    string           `json:"title"`
+	Kind     string           `json:"kind"`
+	Severity string           `json:"severity"`
+	Degrades bool             `json:"degrades"`
+	Count    int64            `json:"count"`
+	Worst    []AffectedObject `json:"worst"`
 }
 
 // Warnings is a schema of the API. The problems of the objects that the client may read.
 //
-// `incomplete`: `tubes`, `pools` or `locks` if only the first 5,000 of them were examined; use a
-// prefix. Only locks with waiters count.
+// `incomplete` has the kinds, such as `tubes`, of which only the first 5,000 were examined; use a
+// prefix. Only locks with waiters count. `GET /v1/cluster` has the problems of the cluster and its
+// nodes.
 type Warnings struct {
 	Warnings   []WarningGroup `json:"warnings"`
 	Incomplete []string       `json:"incomplete"`

@@ -2188,21 +2188,27 @@ export type Deadlocks = {
   deadlocks: Array<Deadlock>;
   complete: boolean;
 };
-/** The problems of the objects that the client may read. `incomplete`: `tubes`, `pools` or `locks` if only the first 5,000 of them were examined; use a prefix. Only locks with waiters count. */
+/** The problems of the objects that the client may read. `incomplete` has the kinds, such as `tubes`, of which only the first 5,000 were examined; use a prefix. Only locks with waiters count. `GET /v1/cluster` has the problems of the cluster and its nodes. */
 export type Warnings = {
   warnings: Array<WarningGroup>;
   incomplete: Array<string>;
 };
-/** The number of objects with the same problem, and the five with the highest values. `tube_failing`: jobs that need another attempt, in a tube whose recent attempts have mostly failed, or in which many jobs keep failing. `jobs_failed`: jobs of a tube that were given up. `workers_dying`: suspects of a tube, which are jobs whose workers have died twice. `schedule_failing`: schedules of a pool whose last three attempts have failed. `runs_failed`: runs of a pool that were given up. `schedule_late`: milliseconds for which a scheduled run has had no worker, from 5 minutes. `tube_behind`: milliseconds for which a job has been ready, from 10 minutes. `lock_wait`: milliseconds for which the first waiter has waited, from 1 minute; not for elections. `token_expires`: milliseconds since the expiry of an access token; negative during the last quarter of its lifetime, at most 14 days. Tokens for a day or less are left out. */
+/** The number of things of one `kind`, such as tube or node, with the same problem, and the five worst. The reference page "Warnings and alerts" explains each `reason` and its values. Later versions may add reasons. `degrades`: it is unsafe to stop another node. */
 export type WarningGroup = {
-  reason: "jobs_failed" | "lock_wait" | "runs_failed" | "schedule_failing" | "schedule_late" | "token_expires" | "tube_behind" | "tube_failing" | "workers_dying";
+  reason: string;
+  title: string;
+  kind: string;
+  severity: "critical" | "warning";
+  degrades: boolean;
   count: number;
   worst: Array<AffectedObject>;
 };
-/** A tube, pool, lock or access token. The reason of the warning says what `value` is. */
+/** An object or a node with a problem; `name` is empty for the whole cluster. `text` and `advice` are for people; `advice` has commands between backticks. A higher `value` is worse. */
 export type AffectedObject = {
   name: string;
   value: number;
+  text: string;
+  advice: string;
 };
 /** The work in progress, and then the waiting workers, in tubes and pools that the client may read. `complete` is false if there are more than 1,000 activities, or 5,000 tubes or pools; use a prefix. */
 export type Workers = {
@@ -2229,7 +2235,7 @@ export type Trends = {
   objects: number;
   complete: boolean;
 };
-/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, not ready, diverged or without their data have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. `why_full` is null unless new data is refused because the memory or a disk is full. `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be committed. It then has the voters after that change; this node already needs a majority of them. */
+/** The cluster, as seen by `node`. `leader` is null if it is unknown. Two nodes with the same `applied` must have the same `digest`. `level` is the feature level of the cluster; see the operations guide, Upgrades. `cluster_id` is random; it is null if this node belongs to no cluster yet. `failures_tolerated` is how many more of the `voters` may fail; those that are unreachable, not ready, diverged or without their data have failed already. `missing_connections` has the pairs of members that reach this node, but not each other; one of each pair also counts as failed. `refusals` says why the last connection with an unreachable member was refused, if it was. `why_full` is null unless new data is refused because the memory or a disk is full. `uncommitted_voters` is empty unless this node has a change of the members that it does not know to be committed. It then has the voters after that change; this node already needs a majority of them. `warnings` has the problems of the cluster and its nodes; `GET /v1/warnings` has those of objects. */
 export type ClusterView = {
   cluster: string;
   cluster_id: string | null;
@@ -2251,8 +2257,9 @@ export type ClusterView = {
   refusals: Record<string, string>;
   nodes: Array<NodeView>;
   memory_use?: MemoryUse | null;
+  warnings?: Array<WarningGroup>;
 };
-/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable. `memory` is its resident memory, as a share of its `memory_max`. `backup_at_ms` is the start of the last complete backup of the cluster that it knows of, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready` is null if it serves requests. `problems` are faults that a restart or a lost connection would turn into a failure, such as an unreadable certificate, or a secret that a peer does not accept. These and `storage` are as last reported. */
+/** One node, as seen by the node that responds. `state` is leader, follower, candidate or unreachable. `lag` is the number of committed entries that it has not applied. `last_heard_ms` is the time since its last message, or null. `newest_level` is the newest feature level that its version reads; null if it has not reported recently. A node that is `diverged` has a wrong state, and does not serve requests. `member` is voter, learner, joining (a learner that becomes a voter when it has the log), lost (a member that came back without its data, or with an old copy) or none. `address` is that for its peers. `why_not_promoted` is null unless a joining node has to stay a learner because voters are unreachable. `memory` is its resident memory, as a share of its `memory_max`. `backup_at_ms` is the start of the last complete backup of the cluster that it knows of, in milliseconds since 1970. `access`: it requires access tokens. `expired_certificates` names their settings. `leader_priority` and `round_trip_ms` are its settings, and `measured_round_trip_ms` is the longest round trip from it to a voter. `why_not_ready` is null if it serves requests. `problems` are faults that a restart or a lost connection would turn into a failure, such as an unreadable certificate, or a secret that a peer does not accept. `measures` has the values of warnings that only the node itself can measure, by reason. These and `storage` are as last reported. */
 export type NodeView = {
   id: string;
   http: string;
@@ -2279,6 +2286,7 @@ export type NodeView = {
   leader_priority: number | null;
   why_not_ready: string | null;
   problems: Array<string>;
+  measures?: Record<string, number>;
 };
 /** The disk of a node, its log, and its newest snapshot, which was written at `snapshot_at_ms` since 1970. `snapshot_error` is null unless the last attempt to write a snapshot has failed. The node then keeps its log, and tries again. `missing_file` is null unless a file of the data folder was deleted or replaced while the node runs: it still serves, but cannot restart. */
 export type Storage = {
@@ -2290,7 +2298,7 @@ export type Storage = {
   snapshot_error?: string | null;
   missing_file?: string | null;
 };
-/** The counted memory of the state. New data is refused if `used_bytes` would exceed `limit_bytes`. `kinds` has the largest first. Its `finished jobs`, `errors`, `keys` and `slots` have their own limits, and are not part of `used_bytes`. `tubes` has the five largest, as far as the client may read them. `warnings` describe refusals that affect only some clients. `finished_kept_ms` is null unless finished jobs had to make room in the last hour; it then is the time for which the last of them had stayed. */
+/** The counted memory of the state. New data is refused if `used_bytes` would exceed `limit_bytes`. `kinds` has the largest first. Its `finished jobs`, `errors`, `keys` and `slots` have their own limits, and are not part of `used_bytes`. `tubes` has the five largest, as far as the client may read them. `warnings` describe refusals that affect only some clients. `finished_kept_ms` is null unless finished jobs had to make room in the last hour; it then is the time for which the last of them had stayed. `shares` has the five largest principals, with the used part of their limits in percent. */
 export type MemoryUse = {
   used_bytes: number;
   limit_bytes: number;
@@ -2298,6 +2306,7 @@ export type MemoryUse = {
   tubes: Array<MemoryItem>;
   warnings: Array<string>;
   finished_kept_ms: number | null;
+  shares?: Record<string, number>;
 };
 /** The counted memory of a kind of objects, or of the jobs of a tube. */
 export type MemoryItem = {
@@ -4518,7 +4527,7 @@ export interface Operations {
     };
     response: Deadlocks;
   };
-  /** List the tubes, pools, locks and access tokens that need attention. */
+  /** List the tubes, pools, locks and other objects that need attention. */
   listWarnings: {
     call: "GET /v1/warnings";
     request: {

@@ -105,7 +105,7 @@ def _unfinished_changes(view: ClusterView) -> Iterator[Symptom]:
             "",
             f"a change of the members is not committed: with it, the voters are {', '.join(voters)}, "
             f"and {len(voters) // 2 + 1} of them must run",
-            f"{START_NODES}; if too many are lost for good, run `coterie recover`",
+            f"{START_NODES}; if too many are lost for good, see `coterie recover --help`",
         )
     for node in view.nodes:
         if node.why_not_promoted and view.leader is not None:
@@ -246,8 +246,9 @@ def _memory(view: ClusterView) -> Iterator[Symptom]:
         text = f"objects use {percent}% of their memory; at 100%, new data is refused"
         yield Symptom("memory_low", "", text, advice, percent)
     for warning in use.warnings:
-        text, _, remedy = warning.partition("; ")
-        yield Symptom("data_refused", "", text, remedy or advice)
+        # The name of a principal can contain the separator.
+        text, *remedy = warning.rsplit("; ", 1)
+        yield Symptom("data_refused", "", text, remedy[0] if remedy else advice)
     for principal, share in use.shares.items():
         if reaches("share_low", share):
             text = f'"{principal}" uses {share}% of its memory; at 100%, its new data is refused'
@@ -264,8 +265,10 @@ def _large_tube(use: MemoryUse) -> str | None:
     """Return the advice if one tube fills the memory."""
     if not use.tubes or (tube := use.tubes[0]).bytes < use.used_bytes // _LARGE_TUBE_PART:
         return None
+    # With backticks, a part of the name would look like a command to run.
+    name = tube.name.replace("`", "'")
     return (
-        f'tube "{tube.name}" uses {mebibytes(tube.bytes)}: stop its producer, start workers, or raise memory_max; '
+        f'tube "{name}" uses {mebibytes(tube.bytes)}: stop its producer, start workers, or raise memory_max; '
         f"if its jobs are not needed, run {command('jobs purge', tube.name)}"
     )
 
@@ -277,7 +280,7 @@ def _upkeep(view: ClusterView) -> Iterator[Symptom]:
     if reaches("overloaded", count := sum(one.get("overloaded", 0) for one in reached)):
         names = ", ".join(node.id for node in view.nodes if "overloaded" in node.measures)
         text = f"the cluster is overloaded: {names} refused or dropped {count:,} requests in the last minute"
-        advice = "send fewer requests, and retry with a backoff; with access control, `coterie usage` shows the largest users"
+        advice = "send fewer requests, and retry with a backoff; with access control, `coterie usage --all` shows the largest users"
         yield Symptom("overloaded", "", text, advice, count)
     if reaches("leader_changes", count := max(one.get("leader_changes", 0) for one in reached)):
         advice = "look for paused machines, CPU limits and lost packets; the logs of the nodes have the times"
@@ -290,4 +293,6 @@ def _upkeep(view: ClusterView) -> Iterator[Symptom]:
         )
     if reaches("backup_missing", age_ms := max(one.get("backup_missing", 0) for one in reached)):
         text = f"the cluster has had no backup for {roughly(age_ms)}"
-        yield Symptom("backup_missing", "", text, "run `coterie backup FILE` every day", age_ms)
+        yield Symptom(
+            "backup_missing", "", text, "run `coterie backup create FILE` every day", age_ms
+        )

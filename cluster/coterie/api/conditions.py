@@ -116,7 +116,7 @@ class Symptom(NamedTuple):
 class AffectedObject(msgspec.Struct, frozen=True):
     """An object or a node with a problem; `name` is empty for the whole cluster.
 
-    `text` and `advice` are for people, and have commands between backticks. A higher `value` is worse.
+    `text` and `advice` are for people; `advice` has commands between backticks. A higher `value` is worse.
     """
 
     name: str
@@ -141,10 +141,15 @@ class WarningGroup(msgspec.Struct, frozen=True):
     worst: list[AffectedObject]
 
 
+def quoted(name: object) -> str:
+    """Return a name for a command. A client has chosen it, and an operator will paste it into a shell."""
+    return "NAME" if "`" in str(name) else shlex.quote(str(name))
+
+
 def command(words: str, name: object, options: str = "") -> str:
-    """Return a command for an advice. A client has chosen the name, and an operator will paste it into a shell."""
-    quoted = "NAME" if "`" in str(name) else shlex.quote(str(name))
-    arguments = (options, "--", quoted) if str(name).startswith("-") else (quoted, options)
+    """Return a command for an advice, between backticks."""
+    word = quoted(name)
+    arguments = (options, "--", word) if str(name).startswith("-") else (word, options)
     return f"`coterie {words} {' '.join(filter(None, arguments))}`"
 
 
@@ -153,15 +158,19 @@ def reaches(reason: str, value: int) -> bool:
     return value >= CONDITIONS[reason].threshold
 
 
-def grouped(symptoms: Iterable[Symptom], worst_max: int = WORST_MAX) -> list[WarningGroup]:
+def group_of(reason: str, count: int, worst: list[AffectedObject]) -> WarningGroup:
+    """Return the warning about `count` things with one condition."""
+    one = CONDITIONS[reason]
+    return WarningGroup(reason, one.title, one.kind, one.severity, one.degrades, count, worst)
+
+
+def grouped(symptoms: Iterable[Symptom]) -> list[WarningGroup]:
     """Return symptoms by condition, in the order of the list."""
     found: defaultdict[str, list[AffectedObject]] = defaultdict(list)
     for one in sorted(symptoms, key=lambda one: -one.value):
         found[one.reason].append(AffectedObject(one.name, one.value, one.text, one.advice))
     return [
-        WarningGroup(
-            reason, one.title, one.kind, one.severity, one.degrades, len(some), some[:worst_max]
-        )
-        for reason, one in CONDITIONS.items()
+        group_of(reason, len(some), some[:WORST_MAX])
+        for reason in CONDITIONS
         if (some := found.get(reason))
     ]

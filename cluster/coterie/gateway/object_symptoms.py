@@ -1,23 +1,35 @@
-"""Find the conditions of tubes, pools, locks and other objects; see `api/conditions.py`."""
+"""Find the conditions of tubes, pools, locks and other objects; see `api/conditions.py`.
+
+A search computes only numbers. Texts take much longer, so only the worst objects get them.
+"""
 
 from __future__ import annotations
 
-import shlex
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain, islice
-from typing import Any, Final, Protocol
+from typing import Final, NamedTuple, TypeAlias
 
 from coterie.api import limits
-from coterie.api.conditions import Symptom, command, reaches
+from coterie.api.conditions import (
+    CONDITIONS,
+    WORST_MAX,
+    AffectedObject,
+    command,
+    group_of,
+    quoted,
+    reaches,
+)
 from coterie.api.locks import ELECTION
+from coterie.api.overview import Warnings
 from coterie.api.schema.durations import roughly
 from coterie.api.tasks import FAILED
 from coterie.gateway.object_metrics import Reading, late_ms, room_wait_ms
 from coterie.machine.kernel.names import with_prefix
 from coterie.machine.kernel.tallies import LAST_LOSS_MS
+from coterie.machine.primitives.jobs.tubes import FAILED as GIVEN_UP
 from coterie.machine.primitives.jobs.tubes import RESERVED, Job, Tube
 from coterie.machine.primitives.jobs.views import state_of
-from coterie.machine.primitives.locks.records import Lock
 
 EXAMINED_MAX: Final = 5_000
 """Objects of each kind, so that a search takes a limited time."""
@@ -26,76 +38,163 @@ _STUCK_MS: Final = 300_000
 """If the newest grant is older, its age counts as the wait. By default, a client gives up after 30 s and tries again,
 so the age of the waiters alone would hide a holder that hangs."""
 
+_Values: TypeAlias = Iterator[tuple[str, int]]
+"""The reasons that an object can have, with their values."""
+
+
+class Found(NamedTuple):
+    """The values that reach their thresholds, by reason and name; and the kinds of which not all were examined."""
+
+    values: dict[str, dict[str, int]]
+    incomplete: list[str]
+
+    def worst(self, reason: str, limit: int) -> dict[str, int]:
+        """Return the highest values of a condition, by name."""
+        values = self.values[reason]
+        return {
+            name: values[name]
+            for name in sorted(values, key=values.__getitem__, reverse=True)[:limit]
+        }
+
 
 def find_symptoms(
     reading: Reading, prefixes_of: Callable[[str], tuple[str, ...]] = lambda right: ("",)
-) -> tuple[list[Symptom], list[str]]:
-    """Return the symptoms of objects, and the kinds of which not all were examined.
+) -> Found:
+    """Examine the first objects of each kind, and the tubes and pools that were recently active.
 
     Args:
         prefixes_of: returns the prefixes of the names to examine, for a kind in rights.
     """
-    machine = reading.machine
-
-    def names(kind: str, right: str) -> Iterable[str]:
-        existing = machine.core.primitives[kind].names
-        return chain.from_iterable(with_prefix(existing, prefix) for prefix in prefixes_of(right))
-
-    contended = machine.locks.queries.by_queue(
-        prefixes_of("locks"), limits.WAITERS_PER_LOCK_MAX, ""
-    )
-    found: list[Symptom] = []
-    incomplete = []
-    kinds: tuple[tuple[str, Callable[[Reading, Any], Iterable[Symptom]], Iterable[object]], ...] = (
-        ("tubes", _tube, names("tube", "jobs")),
-        ("pools", _pool, names("task", "tasks")),
-        ("locks", _lock, contended),
-        ("semaphores", _semaphore, names("semaphore", "semaphores")),
-        ("resources", _resource, names("ticket", "resources")),
-        ("rooms", _room, names("room", "rooms")),
-    )
-    for label, examine, candidates in kinds:
-        some = [*islice(candidates, EXAMINED_MAX + 1)]
-        found += (symptom for one in some for symptom in examine(reading, one))
-        if len(some) > EXAMINED_MAX:
-            incomplete.append(label)
+    machine, found = reading.machine, Found(defaultdict(dict), [])
+    for label, kind, right, measure in (
+        ("tubes", "tube", "jobs", _tube),
+        ("pools", "task", "tasks", _pool),
+        ("locks", "lock", "locks", _lock),
+        ("semaphores", "semaphore", "semaphores", _semaphore),
+        ("resources", "ticket", "tickets", _resource),
+        ("rooms", "room", "rooms", _room),
+    ):
+        prefixes = prefixes_of(right)
+        names = [*islice(_candidates(reading, kind, prefixes), EXAMINED_MAX + 1)]
+        if len(names) > EXAMINED_MAX:
+            found.incomplete.append(label)
+            existing = machine.core.primitives[kind].names
+            active = machine.core.tallies.by_kind.get(kind, ())
+            names += (name for name in active if name.startswith(prefixes) and name in existing)
+        for name in dict.fromkeys(names):
+            for reason, value in measure(reading, name):
+                if reaches(reason, value):
+                    found.values[reason][name] = value
     prefixes = prefixes_of("access")
-    found += (symptom for symptom in _tokens(reading) if symptom.name.startswith(prefixes))
-    return found, incomplete
+    for id, expires_ms in machine.access.tokens.expiring(reading.wall_ms, EXAMINED_MAX).items():
+        if id.startswith(prefixes):
+            found.values["token_expires"][id] = reading.wall_ms - expires_ms
+    return found
+
+
+def _candidates(reading: Reading, kind: str, prefixes: tuple[str, ...]) -> Iterable[str]:
+    if kind == "lock":
+        contended = reading.machine.locks.queries.by_queue(
+            prefixes, limits.WAITERS_PER_LOCK_MAX, ""
+        )
+        return (lock.name for lock in contended)
+    existing = reading.machine.core.primitives[kind].names
+    return chain.from_iterable(with_prefix(existing, prefix) for prefix in prefixes)
+
+
+def _tube(reading: Reading, name: str) -> _Values:
+    tube = reading.machine.jobs.store.tubes[name]
+    if tube.health.affected and tube.health.is_failing:
+        yield "tube_failing", tube.health.affected
+    yield "jobs_failed", len(tube.queues[GIVEN_UP])
+    yield "workers_dying", tube.health.suspected
+    yield "tube_behind", tube.ready_for_ms(reading.now_ms) or 0
+
+
+def _pool(reading: Reading, name: str) -> _Values:
+    machine = reading.machine
+    pool = machine.tasks.pools[name]
+    yield "schedule_failing", len(pool.failing)
+    yield "runs_failed", pool.counts[FAILED]
+    yield "schedule_late", late_ms(machine, pool, reading.wall_ms)
+    if (counted := machine.core.tallies.by_kind["task"].get(name)) and counted["missed"]:
+        yield "runs_missed", min(0, counted[LAST_LOSS_MS] - reading.wall_ms)
+
+
+def _lock(reading: Reading, name: str) -> _Values:
+    # The candidates of an election wait for as long as its leader lives.
+    if not name.startswith(ELECTION):
+        yield "lock_wait", max(_wait_ms(reading, "lock", name))
+
+
+def _semaphore(reading: Reading, name: str) -> _Values:
+    yield "semaphore_wait", max(_wait_ms(reading, "semaphore", name))
+
+
+def _resource(reading: Reading, name: str) -> _Values:
+    yield "resource_wait", max(_wait_ms(reading, "resource", name))
+
+
+def _wait_ms(reading: Reading, kind: str, name: str) -> tuple[int, int]:
+    """Return the age of the first waiter, and that of the newest grant if it counts as a wait; or else 0."""
+    machine, now_ms = reading.machine, reading.now_ms
+    if kind == "resource":
+        resource = machine.tickets.resources[name]
+        if not resource.queue:
+            return 0, 0
+        since_ms = resource.queue[0].since_ms
+        grants = (one.claim.since_ms for one in reversed(resource.claimed.values()) if one.claim)
+    else:
+        held = machine.locks.queries.named(name) if kind == "lock" else machine.semaphores.get(name)
+        if held is None or not held.queue:
+            return 0, 0
+        since_ms = held.queue[0][2].since_ms
+        grants = (held.holders[key].since_ms for key in reversed(held.holders))
+    held_ms = now_ms - next(grants, now_ms)
+    return now_ms - since_ms, held_ms if held_ms >= _STUCK_MS else 0
+
+
+def _room(reading: Reading, name: str) -> _Values:
+    room = reading.machine.rooms.get(name)
+    # Before a room opens, a long wait is planned.
+    if room is not None and room.active:
+        yield "room_wait", room_wait_ms(reading, room)
+
+
+def described(reading: Reading, found: Found) -> Warnings:
+    """Return the warnings, with a text and an advice for the worst objects."""
+    groups = []
+    for reason, condition in CONDITIONS.items():
+        if reason in found.values:
+            describe = _TEXTS[condition.kind]
+            worst = [
+                AffectedObject(name, value, *describe(reading, reason, name, value))
+                for name, value in found.worst(reason, WORST_MAX).items()
+            ]
+            groups.append(group_of(reason, len(found.values[reason]), worst))
+    return Warnings(groups, found.incomplete)
 
 
 def _count(number: int, noun: str) -> str:
     return f"{number:,} {noun}{'s' * (number != 1)}"
 
 
-def _tube(reading: Reading, name: str) -> Iterator[Symptom]:
-    jobs = reading.machine.jobs
-    tube = jobs.store.tubes[name]
-    if tube.health.is_failing:
-        count = tube.health.affected
-        text = f'tube "{name}" keeps failing, with {_count(count, "job")} to retry'
-        yield Symptom("tube_failing", name, text, _after_failures(name), count)
-    if count := jobs.views.count(name, "failed"):
+def _tube_texts(reading: Reading, reason: str, name: str, value: int) -> tuple[str, str]:
+    if reason == "tube_failing":
+        text, advice = f"keeps failing, with {_count(value, 'job')} to retry", _after_failures(name)
+    elif reason == "jobs_failed":
+        text = f"has {_count(value, 'failed job')}"
         advice = f"{_after_failures(name)}, or drop them with {command('jobs purge', name, '--state failed')}"
-        yield Symptom(
-            "jobs_failed", name, f'tube "{name}" has {_count(count, "failed job")}', advice, count
-        )
-    if count := tube.health.suspected:
+    elif reason == "workers_dying":
+        text = f"has {_count(value, 'job')} whose workers died"
         advice = (
             f"{command('jobs list', name)} marks them as suspects, and one that keeps killing its worker is given "
             "up; look for crashes and memory limits in the logs of the workers"
         )
-        text = f'tube "{name}" has {_count(count, "job")} whose workers died'
-        yield Symptom("workers_dying", name, text, advice, count)
-    if reaches("tube_behind", behind_ms := tube.ready_for_ms(reading.now_ms) or 0):
-        why, advice = _why_behind(reading, tube)
-        yield Symptom(
-            "tube_behind",
-            name,
-            f'tube "{name}" is {roughly(behind_ms)} behind: {why}',
-            advice,
-            behind_ms,
-        )
+    else:
+        why, advice = _why_behind(reading, reading.machine.jobs.store.tubes[name])
+        text = f"is {roughly(value)} behind: {why}"
+    return f'tube "{name}" {text}', advice
 
 
 def _after_failures(tube: str) -> str:
@@ -146,112 +245,57 @@ def _blocker(tube: Tube) -> Job | None:
     return tube.groups.blocker_of(first, tube.group_limit)
 
 
-def _pool(reading: Reading, name: str) -> Iterator[Symptom]:
-    machine = reading.machine
-    pool, show = machine.tasks.pools[name], command("tasks show", name)
-    if count := len(pool.failing):
-        text = f'pool "{name}" has {_count(count, "failing schedule")}'
-        yield Symptom(
-            "schedule_failing",
-            name,
-            text,
-            f"{show} has the errors; after a fix, the next run ends this",
-            count,
-        )
-    if count := pool.counts[FAILED]:
-        advice = f"{show} has the errors; after a fix, run these tasks again, or remove them"
-        yield Symptom(
-            "runs_failed", name, f'pool "{name}" has given up {_count(count, "run")}', advice, count
-        )
-    if reaches("schedule_late", ms := late_ms(machine, pool, reading.wall_ms)):
+def _pool_texts(_: Reading, reason: str, name: str, value: int) -> tuple[str, str]:
+    show = command("tasks show", name)
+    errors = f"{show} has the tasks, and `coterie tasks task POOL ID` the error of one"
+    if reason == "schedule_failing":
+        text = f"has {_count(value, 'failing schedule')}"
+        advice = f"{errors}; after a fix, the next run ends this"
+    elif reason == "runs_failed":
+        text = f"has given up {_count(value, 'run')}"
+        advice = f"{errors}; after a fix, run these tasks again, or remove them"
+    elif reason == "schedule_late":
+        text = f"has a run that is {roughly(value)} late"
         advice = "start a runner for this pool, or a worker for the tube of the schedule"
-        yield Symptom(
-            "schedule_late", name, f'pool "{name}" has a run that is {roughly(ms)} late', advice, ms
-        )
-    counted = machine.core.tallies.by_kind["task"].get(name)
-    if (
-        counted
-        and counted["missed"]
-        and reaches("runs_missed", ms := min(0, counted[LAST_LOSS_MS] - reading.wall_ms))
-    ):
-        text = f'pool "{name}" left out a run {roughly(-ms)} ago, because it was too late'
-        yield Symptom(
-            "runs_missed",
-            name,
-            text,
-            f"{show} has the tasks; run one now if it must not wait for its next time",
-            ms,
-        )
+    else:
+        text = f"left out a run {roughly(-value)} ago, because it was too late"
+        advice = f"{show} has the tasks; run one now if it must not wait for its next time"
+    return f'pool "{name}" {text}', advice
 
 
-def _lock(reading: Reading, lock: Lock) -> Iterator[Symptom]:
-    # The candidates of an election wait for as long as its leader lives.
-    if lock.name.startswith(ELECTION):
-        return
-    newest = next(reversed(lock.holders.values()), None)
-    yield from _wait(reading, "lock", lock.name, lock.queue[0][2], newest)
-
-
-def _semaphore(reading: Reading, name: str) -> Iterator[Symptom]:
-    semaphore = reading.machine.semaphores.get(name)
-    if semaphore is not None and semaphore.queue:
-        newest = next(reversed(semaphore.holders.values()), None)
-        yield from _wait(reading, "semaphore", name, semaphore.queue[0][2], newest)
-
-
-def _resource(reading: Reading, name: str) -> Iterator[Symptom]:
-    resource = reading.machine.tickets.resources[name]
-    if resource.queue:
-        newest = next((ticket.claim for ticket in reversed(resource.claimed.values())), None)
-        yield from _wait(reading, "resource", name, resource.queue[0], newest)
-
-
-class _Timed(Protocol):
-    since_ms: int
-
-
-def _wait(
-    reading: Reading, kind: str, name: str, waiter: _Timed, grant: _Timed | None
-) -> Iterator[Symptom]:
-    """Yield the symptom of an object, given its first waiter and its newest grant."""
-    waited_ms = reading.now_ms - waiter.since_ms
-    held_ms = 0 if grant is None else reading.now_ms - grant.since_ms
-    reason, value = f"{kind}_wait", max(waited_ms, held_ms if held_ms >= _STUCK_MS else 0)
-    if not reaches(reason, value):
-        return
+def _wait_texts(reading: Reading, reason: str, name: str, _: int) -> tuple[str, str]:
+    kind = CONDITIONS[reason].kind
+    waited_ms, held_ms = _wait_ms(reading, kind, name)
     text = f'{kind} "{name}" has had a waiter for {roughly(waited_ms)}'
     if not reaches(reason, waited_ms):
         text = f'{kind} "{name}" has waiters, and has had no new holder for {roughly(held_ms)}'
     revoke = command(f"{kind}s revoke", name, "" if kind == "lock" else "--token TOKEN")
-    advice = f"{command(f'{kind}s show', name)} has the holders; if one hangs, run {revoke}"
-    yield Symptom(reason, name, text, advice, value)
+    return text, f"{command(f'{kind}s show', name)} has the holders; if one hangs, run {revoke}"
 
 
-def _room(reading: Reading, name: str) -> Iterator[Symptom]:
-    room = reading.machine.rooms.get(name)
-    # Before a room opens, a long wait is planned.
-    if room is not None and room.active and reaches("room_wait", ms := room_wait_ms(reading, room)):
-        text = f'new visitors of room "{name}" have to wait for {roughly(ms)}'
-        yield Symptom(
-            "room_wait",
-            name,
-            text,
-            "admit more visitors if your site can serve them; see `coterie rooms set --help`",
-            ms,
-        )
+def _room_texts(_: Reading, _reason: str, name: str, ms: int) -> tuple[str, str]:
+    advice = "admit more visitors if your site can serve them; see `coterie rooms set --help`"
+    return f'new visitors of room "{name}" have to wait for {roughly(ms)}', advice
 
 
-def _tokens(reading: Reading) -> Iterator[Symptom]:
-    tokens = reading.machine.access.tokens
-    for id, expires_ms in tokens.expiring(reading.wall_ms, EXAMINED_MAX).items():
-        token, ms = tokens.names[id], reading.wall_ms - expires_ms
-        when = f"expires in {roughly(-ms)}" if ms < 0 else f"expired {roughly(ms)} ago"
-        roles = " ".join(f"--role {shlex.quote(role)}" for role in token.roles)
-        create, delete = (
-            command("tokens create", token.principal, roles),
-            command("tokens delete", id),
-        )
-        advice = f"give its clients a new one from {create}, and then run {delete}"
-        yield Symptom(
-            "token_expires", id, f'access token "{id}" of "{token.principal}" {when}', advice, ms
-        )
+def _token_texts(reading: Reading, _: str, id: str, ms: int) -> tuple[str, str]:
+    token = reading.machine.access.tokens.names[id]
+    when = f"expires in {roughly(-ms)}" if ms < 0 else f"expired {roughly(ms)} ago"
+    roles = " ".join(f"--role {quoted(role)}" for role in token.roles)
+    create = command("tokens create", token.principal, roles)
+    advice = (
+        f"give its clients a new one from {create}, and then run {command('tokens delete', id)}"
+    )
+    return f'access token "{id}" of "{token.principal}" {when}', advice
+
+
+_TEXTS: Final[dict[str, Callable[[Reading, str, str, int], tuple[str, str]]]] = {
+    "tube": _tube_texts,
+    "pool": _pool_texts,
+    "lock": _wait_texts,
+    "semaphore": _wait_texts,
+    "resource": _wait_texts,
+    "room": _room_texts,
+    "token": _token_texts,
+}
+"""By kind: returns the text and the advice for a reason, a name and a value."""

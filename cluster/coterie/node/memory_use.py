@@ -51,14 +51,17 @@ _FULL_TABLES: Final = {
 
 
 def memory_use(
-    machine: Machine, pool: int, now_ms: int, may_read: Callable[[str], bool]
+    machine: Machine, pool: int, now_ms: int, may_read: Callable[[str], bool] | None
 ) -> MemoryUse:
-    """Return the contents of a pool of this size, with the largest of the tubes whose names `may_read` accepts."""
+    """Return the contents of a pool of this size, with the largest of the tubes whose names `may_read` accepts.
+
+    With None, it has no tubes, which saves a pass over all of them.
+    """
     return MemoryUse(
         used_bytes=machine.core.accounts.object_bytes,
         limit_bytes=parts_of(pool).data if pool else 0,
         kinds=[MemoryItem(*item) for item in _bytes_by_kind(machine).most_common()],
-        tubes=[tube for tube in _largest_tubes(machine) if may_read(tube.name)],
+        tubes=[tube for tube in _largest_tubes(machine) if may_read(tube.name)] if may_read else [],
         finished_kept_ms=_finished_kept_ms(machine, now_ms),
         warnings=[
             *_refusals(machine, pool),

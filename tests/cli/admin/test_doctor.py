@@ -21,6 +21,7 @@ from coterie.cli.admin import checks
 from coterie.cli.admin.checks import Finding, worst
 from coterie.cli.admin.doctor import examine
 from coterie.cli.admin.peer_probe import probe
+from coterie.cli.admin.status import request_warnings
 from coterie.config.loading import load
 from coterie.config.settings import Config
 from coterie.config.values import Address
@@ -190,7 +191,8 @@ class TestCluster:
         [
             ({"leader": None}, "cluster", "wrong"),
             ({"nodes": [node("n1"), node("n2", digest="bb")]}, "cluster", "wrong"),
-            ({"nodes": [node("n1"), node("n2", lag=50_000)]}, "lag", "warning"),
+            ({"nodes": [node("n1"), node("n2", lag=50_000)]}, "lagging node", "warning"),
+            ({"why_full": "it is full; delete jobs"}, "new data refused", "wrong"),
             ({"nodes": [node("n1"), node("n2", version="2")]}, "versions", "warning"),
             ({"level": 1, "nodes": [node("n1", newest_level=2)]}, "versions", "warning"),
             (
@@ -210,6 +212,8 @@ class TestCluster:
     ) -> None:
         """Each with a way to fix it."""
         findings = checks.cluster_health({"http://n1": state(**more)}, {}, None)
+        # A node that is not ready gets no request for the warnings of objects.
+        findings += checks.warnings(*request_warnings({"http://n1": state(ready=False, **more)}, 0))
         bad = [each for each in findings if each.state != "ok"]
         assert [(each.check, each.state) for each in bad] == [(check, how)]
         assert bad[0].hint

@@ -40,7 +40,9 @@ async def test_show_the_cluster(api: Api) -> None:
             "tubes": [],
             "warnings": [],
             "finished_kept_ms": None,
+            "shares": {},
         },
+        "warnings": [],
         "level": LEVEL,
         "voters": ["n1"],
         "uncommitted_voters": [],
@@ -74,6 +76,7 @@ async def test_show_the_cluster(api: Api) -> None:
                 "leader_priority": None,
                 "why_not_ready": None,
                 "problems": [],
+                "measures": {},
             }
         ],
     }

@@ -272,6 +272,7 @@ async def test_many_objects(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     assert list((await _warnings(api))["jobs_failed"]) == ["t8", "t7", "t6", "t5", "t4"]
     for limit, incomplete in ((9, []), (8, ["tubes"])):
         monkeypatch.setattr(overview, "STEPS_MAX", limit)
+        monkeypatch.setattr("coterie.gateway.object_symptoms.EXAMINED_MAX", limit)
         assert (await api.get("/v1/warnings")).body["incomplete"] == incomplete
         assert (await api.get("/v1/workers")).body["complete"] == (not incomplete)
     monkeypatch.setattr(overview, "ACTIVITIES_MAX", 1)

@@ -1208,7 +1208,7 @@ class MemoryUse(Result, frozen=True, kw_only=True):
 class AffectedObject(Result, frozen=True, kw_only=True):
     """An object or a node with a problem; `name` is empty for the whole cluster.
 
-    `text` and `advice` are for people, and have commands between backticks. A higher `value` is worse.
+    `text` and `advice` are for people; `advice` has commands between backticks. A higher `value` is worse.
     """
 
     name: str

@@ -30,8 +30,8 @@ from coterie.node.recovery import RestoreOptions
 from coterie.wire.frames import MembersRequest
 
 
-def cluster_view(node: NodeApi, may_read_tube: Callable[[str], bool]) -> ClusterView:
-    """Return the cluster as this node sees it, without warnings."""
+def cluster_view(node: NodeApi, may_read_tube: Callable[[str], bool] | None) -> ClusterView:
+    """Return the cluster as this node sees it, without warnings; see `memory_use` for its tubes."""
     status = node.status()
     use = memory_use(node.machine, status.pool, node.now_ms(), may_read_tube)
     return replace(msgspec.convert(status, ClusterView, from_attributes=True), memory_use=use)

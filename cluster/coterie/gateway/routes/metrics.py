@@ -5,19 +5,17 @@ from __future__ import annotations
 import dataclasses
 import time
 from collections.abc import Iterator, Mapping
-from itertools import islice
 from operator import attrgetter
 
 import msgspec
 
 from coterie.api.cluster_symptoms import symptoms_of
-from coterie.api.conditions import grouped
+from coterie.api.conditions import CONDITIONS
 from coterie.config.certificates import Certificates
 from coterie.gateway.events.watchers import Hub
 from coterie.gateway.lanes import RequestLimits
 from coterie.gateway.object_metrics import Reading
 from coterie.gateway.object_symptoms import find_symptoms
-from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.gateway.operations.route import Lane
 from coterie.gateway.operations.usage import Usage
 from coterie.gateway.routes.cluster import cluster_view
@@ -36,9 +34,6 @@ _SHARES_MAX = 10
 
 _WARNINGS_MAX = 100
 """Objects with the same problem that have a series."""
-
-_TOKENS_MAX = 100
-"""Access tokens near their expiry that have a series."""
 
 
 def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
@@ -120,7 +115,6 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
         "Scheduled runs that were skipped because they were too late.",
         node.machine.tasks.slots.missed,
     )
-    yield from _token_metrics(node)
     yield MetricValue("coterie_requests_under_way", "Requests in progress.", node.in_progress)
     yield MetricValue(
         "coterie_requests_parked", "Requests that wait, for example for a lock.", node.parked
@@ -139,33 +133,26 @@ def node_metrics(node: NodeApi) -> Iterator[MetricValue]:
 
 def warning_metrics(node: NodeApi) -> Iterator[MetricValue]:
     """Yield the series for the alerts. The leader has the best view, so other nodes report only on themselves."""
-    name, meaning = (
-        "coterie_warning",
-        "A problem of the overview, with its value. Only the leader reports all.",
-    )
-    yield MetricValue(name, meaning, None)
-    view = cluster_view(node, lambda tube: False)
-    symptoms = [*symptoms_of(view)]
-    if view.leader == view.node and view.ready:
-        symptoms += find_symptoms(Reading(node.machine, node.now_ms(), clock.wall_ms()))[0]
-    else:
-        symptoms = [
-            one for one in symptoms if (one.condition.kind, one.name) == ("node", view.node)
-        ]
-    for group in grouped(symptoms, _WARNINGS_MAX):
-        # One thing can have several symptoms of a condition, but only one series.
-        for thing, value in {one.name: one.value for one in reversed(group.worst)}.items():
-            labels = {group.kind: thing} if thing else {}
-            yield MetricValue(name, meaning, value, {"reason": group.reason, **labels})
-
-
-def _token_metrics(node: NodeApi) -> Iterator[MetricValue]:
-    name, tokens = "coterie_access_token_expires_seconds", node.machine.access.tokens
-    meaning = "Expiry time of an access token that should be replaced, in seconds since 1970."
-    yield MetricValue(name, meaning, None)
-    for id, expires_ms in islice(tokens.expiring(clock.wall_ms(), STEPS_MAX).items(), _TOKENS_MAX):
-        labels = {"id": id, "principal": tokens.names[id].principal}
-        yield MetricValue(name, meaning, expires_ms / 1000, labels)
+    name, unchecked = "coterie_warning", "coterie_warnings_incomplete"
+    yield MetricValue(name, "A problem of the overview, with its value.", None)
+    yield MetricValue(unchecked, "1 if a kind has too many objects to examine them all.", None)
+    view = cluster_view(node, None)
+    is_leader = view.leader == view.node and view.ready
+    # One thing can have several symptoms of a condition, but only one series.
+    values = {
+        (one.reason, one.name): one.value
+        for one in symptoms_of(view)
+        if is_leader or (one.condition.kind, one.name) == ("node", view.node)
+    }
+    if is_leader:
+        found = find_symptoms(Reading(node.machine, node.now_ms(), clock.wall_ms()))
+        for reason in found.values:
+            for thing, value in found.worst(reason, _WARNINGS_MAX).items():
+                values[reason, thing] = value
+        yield from (MetricValue(unchecked, "", 1, {"kind": kind}) for kind in found.incomplete)
+    for (reason, thing), value in values.items():
+        labels = {CONDITIONS[reason].kind: thing} if thing else {}
+        yield MetricValue(name, "", value, {"reason": reason, **labels})
 
 
 def storage_metrics(engine: Engine, disk: OsDisk) -> Iterator[MetricValue]:

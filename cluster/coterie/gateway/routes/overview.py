@@ -7,7 +7,6 @@ from functools import partial
 from itertools import chain, islice
 from typing import Final
 
-from coterie.api.conditions import grouped
 from coterie.api.overview import (
     OPERATIONS,
     RIGHTS,
@@ -19,7 +18,7 @@ from coterie.api.overview import (
 from coterie.api.tasks import HELD
 from coterie.gateway.auth.access import readable_prefixes
 from coterie.gateway.object_metrics import KINDS, Reading
-from coterie.gateway.object_symptoms import find_symptoms
+from coterie.gateway.object_symptoms import described, find_symptoms
 from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.gateway.operations.parsing import ParsedRequest
@@ -51,11 +50,12 @@ def _tubes_and_pools(
 
 def show_warnings(context: ReadContext, request: ParsedRequest) -> Warnings:
     """Return the objects that need attention, by reason."""
-    symptoms, incomplete = find_symptoms(
-        Reading(context.machine, context.now_ms, clock.wall_ms()),
+    reading = Reading(context.machine, context.now_ms, clock.wall_ms())
+    found = find_symptoms(
+        reading,
         lambda right: readable_prefixes(request.principal, right, request.query["prefix"]),
     )
-    return Warnings(grouped(symptoms), incomplete)
+    return described(reading, found)
 
 
 def show_workers(context: ReadContext, request: ParsedRequest) -> Workers:

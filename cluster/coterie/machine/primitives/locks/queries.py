@@ -23,6 +23,10 @@ class LockQueries:
         self._core = core
         self._table = table
 
+    def named(self, name: str) -> Lock | None:
+        """Return a lock if it has holders or waiters."""
+        return self._table.by_name.get(name)
+
     def by_name(self, prefixes: tuple[str, ...], after: str | None) -> Iterator[Lock]:
         """Iterate over the locks with one of these sorted prefixes, starting after a name."""
         locks = self._table.by_name
