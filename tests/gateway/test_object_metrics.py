@@ -16,7 +16,7 @@ from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.sessions import OpenSession
 from coterie.api.tickets import ClaimTicket, DrainTicket, IssuePermanentTicket
-from coterie.gateway.object_metrics import Reading, busiest, object_metrics
+from coterie.gateway.object_metrics import Reading, object_metrics
 from coterie.machine.kernel import tallies
 from coterie.telemetry.metrics import Metrics
 from coterie.testing.local_node import LocalNode
@@ -126,7 +126,7 @@ def test_series_and_counters_are_limited() -> None:
 
 
 def test_the_busiest_objects_have_series() -> None:
-    """First those that have just lost work, then those with the most, then those that have finished some."""
+    """First those with the most waiting or failed work, then those that have finished some."""
     node = LocalNode(wall_ms=1_800_000_000_000)
     for tube in "abc":
         node.carry_out(PutJob(tube, b"", delay_ms=1_000))
@@ -137,11 +137,7 @@ def test_the_busiest_objects_have_series() -> None:
     for size in range(1, 6):
         series = scrape(node, objects_max=size)
         tubes = {name.split()[1] for name in series if name.startswith("tube_")}
-        assert tubes == set("xzywa"[:size])
-    assert series["tube_last_given_up_timestamp_seconds x"] == 1_800_000_000
-    assert series["tube_last_given_up_timestamp_seconds y"] == 0
-    an_hour_later = Reading(node.machine, 0, 1_800_003_600_000)
-    assert busiest(an_hour_later, "tube", 5) == list("zyxwa")
+        assert tubes == set("zxywa"[:size])
 
 
 async def test_a_schedule_without_a_worker_is_late(make_api: MakeApi) -> None:

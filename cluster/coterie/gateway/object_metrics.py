@@ -14,9 +14,10 @@ from typing import Final, NamedTuple, TypeAlias
 
 from coterie.api.jobs import STATES
 from coterie.api.tasks import DELAYED, FAILED, FREE, HELD
-from coterie.machine.kernel.tallies import BOUNDS_MS, LAST_LOSS_MS, Durations
+from coterie.machine.kernel.tallies import BOUNDS_MS, Durations
 from coterie.machine.machine import Machine
-from coterie.machine.primitives.jobs.tubes import READY, RESERVED
+from coterie.machine.primitives.jobs.tubes import FAILED as GIVEN_UP
+from coterie.machine.primitives.jobs.tubes import READY, RESERVED, RETRYING
 from coterie.machine.primitives.rooms.room import Room
 from coterie.machine.primitives.tasks.pools import TaskPool
 from coterie.telemetry.metrics import MetricValue
@@ -31,8 +32,6 @@ _RUNS_EXAMINED_MIN: Final = 20
 _OBJECTS_EXAMINED_MAX: Final = 5_000
 _STALE_MS_MAX: Final = 10_000
 
-_RECENT_LOSS_MS: Final = 300_000
-"""Long enough for a few scrapes. The alerts remember a loss after its series has ended."""
 
 MEANINGS: Final = {
     "coterie_tube_jobs": "Jobs by state.",
@@ -41,16 +40,12 @@ MEANINGS: Final = {
     "coterie_tube_finished_total": "Jobs that their workers have deleted.",
     "coterie_tube_failed_total": "Failed attempts, including reservations that have timed out.",
     "coterie_tube_given_up_total": "Jobs that were given up, and became failed.",
-    "coterie_tube_failing": "1 if most recent attempts have failed, or many jobs keep failing; else 0.",
-    "coterie_tube_last_given_up_timestamp_seconds": "When a job was last given up; 0 if unknown.",
     "coterie_pool_runs": "Runs by state.",
     "coterie_pool_workers": "Sessions that work in the pool.",
     "coterie_pool_late_seconds": "How late the oldest scheduled run without a worker is; 0 without one.",
     "coterie_pool_finished_total": "Runs that their workers have finished.",
     "coterie_pool_missed_total": "Scheduled runs that were left out because they were too late.",
-    "coterie_pool_last_missed_timestamp_seconds": "When a run was last left out; 0 if unknown.",
     "coterie_pool_failed_total": "Failed attempts.",
-    "coterie_pool_failing_schedules": "Schedules whose last three attempts have failed.",
     "coterie_room_waiting": "Visitors who wait, including those who have left.",
     "coterie_room_admitted": "Admitted places that have not expired.",
     "coterie_room_estimated_wait_seconds": "Estimated wait of the last visitor.",
@@ -98,8 +93,6 @@ def _tube(reading: Reading, name: str, counted: Counter[str]) -> Values:
         "coterie_tube_finished_total": counted["finished"],
         "coterie_tube_failed_total": counted["failed"],
         "coterie_tube_given_up_total": counted["given up"],
-        "coterie_tube_failing": int(tube.failing),
-        "coterie_tube_last_given_up_timestamp_seconds": counted[LAST_LOSS_MS] / 1_000,
     }
 
 
@@ -107,7 +100,6 @@ def _pool(reading: Reading, name: str, counted: Counter[str]) -> Values:
     counters = {
         "coterie_pool_finished_total": counted["finished"],
         "coterie_pool_missed_total": counted["missed"],
-        "coterie_pool_last_missed_timestamp_seconds": counted[LAST_LOSS_MS] / 1_000,
         "coterie_pool_failed_total": counted["failed"],
     }
     if (pool := reading.machine.tasks.pools.get(name)) is None:
@@ -115,7 +107,6 @@ def _pool(reading: Reading, name: str, counted: Counter[str]) -> Values:
     return {
         "coterie_pool_runs": {state: pool.counts[state] for state in (FREE, HELD, DELAYED, FAILED)},
         "coterie_pool_workers": len(pool.workers),
-        "coterie_pool_failing_schedules": len(pool.failing),
         "coterie_pool_late_seconds": late_ms(reading.machine, pool, reading.wall_ms) / 1_000,
         **counters,
     }
@@ -169,9 +160,12 @@ KINDS: Final = {
 
 
 def _backlog(machine: Machine, kind: str, name: str) -> int:
-    """Return the number of jobs, runs, visitors or requests that wait at an object."""
+    """Return the number of jobs, runs, visitors or requests that wait at an object, or have failed."""
     if kind == "tube" and (tube := machine.jobs.store.tubes.get(name)) is not None:
-        return len(tube.ready) + len(tube.queues[RESERVED])
+        queues = tube.queues
+        return (
+            len(tube.ready) + len(queues[RESERVED]) + len(queues[RETRYING]) + len(queues[GIVEN_UP])
+        )
     if kind == "task" and (pool := machine.tasks.pools.get(name)) is not None:
         return pool.counts[FREE] + pool.counts[FAILED]
     if kind == "room" and (room := machine.rooms.get(name)) is not None:
@@ -181,26 +175,13 @@ def _backlog(machine: Machine, kind: str, name: str) -> int:
     return len(machine.tickets.resources[name].queue) if kind == "ticket" else 0
 
 
-def _is_failing(machine: Machine, kind: str, name: str) -> bool:
-    if kind == "tube" and (tube := machine.jobs.store.tubes.get(name)) is not None:
-        return bool(tube.health.is_failing)
-    return (
-        kind == "task" and name in machine.tasks.pools and bool(machine.tasks.pools[name].failing)
-    )
-
-
 def busiest(reading: Reading, kind: str, limit: int) -> list[str]:
-    """Return the objects that are failing or have a recent loss, then those with the largest backlog or the most work."""
+    """Return the objects with the largest backlog, then those that have finished the most work."""
     machine = reading.machine
     existing, counted = machine.core.primitives[kind].names, machine.core.tallies.by_kind[kind]
 
-    def load(name: str) -> tuple[int, ...]:
-        is_failing, backlog = _is_failing(machine, kind, name), _backlog(machine, kind, name)
-        if not (counters := counted.get(name)):
-            return is_failing, backlog
-        loss_ms = counters[LAST_LOSS_MS]
-        is_recent = loss_ms > max(0, reading.wall_ms - _RECENT_LOSS_MS)
-        return is_failing or is_recent, backlog, loss_ms, counters["finished"]
+    def load(name: str) -> tuple[int, int]:
+        return _backlog(machine, kind, name), counted[name]["finished"] if name in counted else -1
 
     # A tube exists only while it has jobs or workers, but its series must not come and go.
     names = dict.fromkeys((*islice(existing, _OBJECTS_EXAMINED_MAX), *counted))

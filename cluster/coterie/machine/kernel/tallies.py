@@ -16,7 +16,7 @@ NAMES_MAX: Final = 1_000
 """Objects of one kind that have counters. The one that was idle for the longest time loses them."""
 
 LAST_LOSS_MS: Final = "last loss"
-"""Among the counters of an object: the wall time at which it last gave up a job, or missed a run."""
+"""Among the counters of a pool: the wall time at which it last missed a run."""
 RUNS_KEPT_MAX: Final = 20
 """Runs that are kept for each of NAMES_MAX scheduled tasks."""
 

@@ -641,7 +641,7 @@ class JobStore:
         Args:
             reservation: the reservation that ends with this.
         """
-        self.core.tallies.count_loss(KIND, job.tube.name, "given up", self.core.wall_ms)
+        self.core.tallies.count(KIND, job.tube.name, "given up")
         if job.schedule is not None:
             self.scheduled.given_up(job.schedule, job)
         if job.key is not None:
