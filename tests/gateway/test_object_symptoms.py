@@ -1,0 +1,217 @@
+"""The conditions of tubes, pools, locks and other objects."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from coterie.api.access import SetRole, SetToken
+from coterie.api.conditions import CONDITIONS, AffectedObject
+from coterie.api.failures import Failure
+from coterie.api.jobs import FailJob, PutJob, ReleaseJob, ReserveJobs
+from coterie.api.locks import AcquireLock
+from coterie.api.rooms import JoinRoom, SetRoom
+from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
+from coterie.api.sessions import OpenSession
+from coterie.api.tickets import ClaimTicket, IssuePermanentTicket
+from coterie.client.rpc.requests import path_of
+from coterie.gateway import object_symptoms
+from coterie.gateway.object_metrics import Reading
+from coterie.gateway.object_symptoms import described, find_symptoms
+from coterie.gateway.routes.metrics import warning_metrics
+from coterie.testing.local_node import LocalNode
+from tests.api import test_cluster_symptoms
+from tests.api.advice import NAMES, parsed_values
+from tests.gateway.auth.test_access import client, guarded
+from tests.gateway.conftest import Api, MakeApi
+from tests.gateway.test_object_metrics import reserve
+
+MINUTE_MS = 60_000
+HOUR_MS = 60 * MINUTE_MS
+DAY_MS = 24 * HOUR_MS
+REASONS = [reason for reason in CONDITIONS if reason not in test_cluster_symptoms.REASONS]
+
+
+@pytest.fixture
+async def api(make_api: MakeApi) -> Api:
+    return await make_api(LocalNode(wall_ms=1_800_000_000_000))
+
+
+def worst(node: LocalNode, later_ms: int = 0) -> dict[str, AffectedObject]:
+    """Return the worst object by reason, as if the clocks were ahead."""
+    reading = Reading(node.machine, node.now_ms() + later_ms, node.wall_ms() + later_ms)
+    return {one.reason: one.worst[0] for one in described(reading, find_symptoms(reading)).warnings}
+
+
+def ask_for_grants(node: LocalNode, name: str) -> None:
+    """Let a new session hold or wait for a lock, a semaphore and a ticket."""
+    node.carry_out(SetSemaphore(name, 1))
+    node.carry_out(IssuePermanentTicket(name, "only"))
+    session = node.carry_out(OpenSession(f"s{node.machine.index}", HOUR_MS)).session
+    for request in (AcquireLock, AcquireSemaphore, ClaimTicket):
+        node.carry_out(request(session, name, wait_ms=HOUR_MS))
+
+
+def make_suspects(node: LocalNode, tube: str) -> None:
+    for _ in range(2):
+        node.carry_out(PutJob(tube, b""))
+    for worker in ("first", "second"):
+        node.carry_out(ReserveJobs((tube,), limit=2, worker=worker))
+        node.advance(90_000)
+
+
+async def cause_all(api: Api, name: str) -> None:
+    """Give objects with this name all conditions."""
+    node, pool = api.node, path_of("pools", name)
+    node.carry_out(SetRole("role", ("read jobs",)))
+    node.carry_out(SetToken("mail", "0" * 64, "cron", ("role",), 90 * DAY_MS))
+    node.pass_without_leader(80 * DAY_MS)
+
+    for _ in range(8):
+        node.carry_out(PutJob(name, b""))
+        node.carry_out(ReleaseJob(*reserve(node, name), delay_ms=DAY_MS, error=Failure("E", "no")))
+    node.carry_out(PutJob(name, b""))
+    node.carry_out(FailJob(*reserve(node, name)))
+    make_suspects(node, name)
+
+    tasks = [{"id": "once"}, {"id": "a", "schedule": {"every": "1h", "catchup_window": "1s"}}]
+    await api.call("PUT", f"{pool}/tasks", {"tasks": tasks})
+    node.pass_without_leader(HOUR_MS + MINUTE_MS)
+    worker = {"session": await api.open("1h")}
+    for _ in range(4):
+        runs = (await api.post(f"{pool}/work", worker)).body["tasks"]
+        held = [{"id": run["id"], "token": run["token"]} for run in runs]
+        failure = {"tasks": held, "error": {"type": "E", "message": "no"}, "final": True}
+        await api.post(f"{pool}/release", worker | failure)
+        await api.post(f"{pool}/tasks/a/run")
+
+    node.carry_out(SetRoom(name, 1, HOUR_MS, 1))
+    for _ in range(3):
+        node.carry_out(JoinRoom(name))
+        ask_for_grants(node, name)
+    node.advance(11 * MINUTE_MS)
+
+
+@pytest.mark.parametrize("name", NAMES)
+async def test_each_condition_has_commands_that_parse(api: Api, name: str) -> None:
+    await cause_all(api, name)
+    found = worst(api.node)
+    assert list(found) == REASONS
+    assert {"cron", "mail"} <= {*map(str, parsed_values(found.pop("token_expires").advice))}
+    for one in found.values():
+        assert f'"{name}"' in one.text, "the dashboard turns it into a link"
+        if values := parsed_values(one.advice):
+            assert ("NAME" if "`" in name else name) in values
+
+
+async def test_each_condition_begins_at_its_threshold(api: Api) -> None:
+    """Times are moved to the threshold; counts are 0 in the healthy objects."""
+    await cause_all(api, "mail")
+    api.node.carry_out(PutJob("healthy", b""))
+    await api.call("PUT", "/v1/pools/healthy/tasks", {"tasks": [{"id": "a"}]})
+    ask_for_grants(api.node, "healthy")
+    api.node.carry_out(SetRoom("healthy", 1, HOUR_MS // 2 - 1, 1))
+    for _ in range(2):
+        api.node.carry_out(JoinRoom("healthy"))
+    reading = Reading(api.node.machine, api.node.now_ms(), api.node.wall_ms())
+    for reason, values in find_symptoms(reading).values.items():
+        assert list(values) == ["mail"], reason
+        if (threshold := CONDITIONS[reason].threshold) != 1 and reason != "room_wait":
+            sign = -1 if reason == "runs_missed" else 1
+            later_ms = sign * (threshold - values["mail"])
+            assert worst(api.node, later_ms)[reason].value == threshold
+            assert reason not in worst(api.node, later_ms - sign)
+
+
+def test_new_waiters_do_not_hide_a_holder_that_hangs() -> None:
+    node = LocalNode()
+    ask_for_grants(node, "a")
+    node.advance(10 * MINUTE_MS)
+    assert worst(node) == {}
+    ask_for_grants(node, "a")
+    assert [one.text.endswith("no new holder for 10m") for one in worst(node).values()] == [
+        True
+    ] * 3
+
+
+@pytest.mark.parametrize(
+    ("settings", "steps", "why"),
+    [
+        ({}, "put pause age", "it is paused"),
+        ({"rate": {"limit": 1, "per": "1h"}}, "put reserve age", "it is at its rate"),
+        ({}, "put age", "no worker asks for its jobs"),
+        ({}, "put age reserve", "all workers are busy, with 1 job ready"),
+        ({}, "put reserve age", "job 1 has run for 10m in w"),
+        ({"group_limit": 1}, "put reserve age wait", "job 1 has run for 10m in w"),
+        ({"group_limit": 1}, "put retry age wait", 'group "g" waits for job 1, which is retrying'),
+        ({"group_limit": 1}, "put age reserve wait", "its groups are at their limit"),
+        ({}, "suspects age age reserve wait", "a worker gets only one suspect at a time"),
+    ],
+)
+@pytest.mark.parametrize("tube", NAMES[1:3])
+async def test_why_a_tube_is_behind(
+    api: Api, tube: str, settings: Any, steps: str, why: str
+) -> None:
+    node = api.node
+    await api.call("PUT", path_of("tubes", tube), settings)
+    for step in steps.split():
+        match step:
+            case "put":
+                for _ in range(2):
+                    node.carry_out(PutJob(tube, b"", ttr_ms=HOUR_MS, group="g"))
+            case "suspects":
+                make_suspects(node, tube)
+            case "pause":
+                await api.call("PUT", path_of("tubes", tube, "pause"), {"for": "1h"})
+            case "retry":
+                node.carry_out(
+                    ReleaseJob(*reserve(node, tube), delay_ms=HOUR_MS, error=Failure("E", "no"))
+                )
+            case "age":
+                node.advance(10 * MINUTE_MS)
+            case "reserve" | "wait":
+                node.carry_out(ReserveJobs((tube,), wait_ms=MINUTE_MS, worker="w"))
+    found = worst(node)["tube_behind"]
+    assert found.text.endswith(f" behind: {why}")
+    parsed_values(found.advice)
+
+
+@pytest.mark.parametrize(
+    ("right", "kind", "view"),
+    [
+        ("jobs", "tube", "tubes/mail"),
+        ("tasks", "pool", "pools/mail"),
+        ("locks", "lock", "locks/mail"),
+        ("semaphores", "semaphore", "semaphores/mail"),
+        ("tickets", "resource", "resources/mail"),
+        ("rooms", "room", "rooms/mail"),
+        ("access", "token", "tokens"),
+    ],
+)
+async def test_a_warning_needs_the_right_of_the_view(
+    api: Api, make_api: MakeApi, monkeypatch: pytest.MonkeyPatch, right: str, kind: str, view: str
+) -> None:
+    await cause_all(api, "mail")
+    monkeypatch.setattr("coterie.host.clock.wall_ms", api.node.wall_ms)
+    _, root = await guarded(make_api, node=api.node)
+    ann = await client(root, "ann", f"read {right}/ma")
+    bob = await client(root, "bob", f"read {right}/other", "read cluster", "read sessions")
+    assert b'"mail"' in (await ann.call(f"GET /v1/{view}")).raw
+    groups = (await ann.call("GET /v1/warnings")).body["warnings"]
+    assert {group["kind"] for group in groups} == {kind}
+    assert (await bob.call("GET /v1/warnings")).body["warnings"] == []
+    assert b"mail" not in (await bob.call("GET /v1/cluster")).raw
+
+
+def test_an_active_tube_is_found_among_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(object_symptoms, "EXAMINED_MAX", 1)
+    node = LocalNode()
+    for tube in ("a1", "a2", "z"):
+        node.carry_out(PutJob(tube, b""))
+    node.carry_out(FailJob(*reserve(node, "z")))
+    assert [one.labels for one in warning_metrics(node) if one.value] == [
+        {"kind": "tubes"},
+        {"reason": "jobs_failed", "tube": "z"},
+    ]
+    assert find_symptoms(Reading(node.machine, 0, 0), lambda right: ("a",)) == ({}, ["tubes"])
