@@ -722,8 +722,8 @@ async def test_rights_audit_log_and_failing_nodes(tmp_path: Path, page: Page) ->
             await asyncio.sleep(0.05)
 
         cluster.kill("n3")
-        await expect(banner).to_contain_text("n3 is unreachable")
-        await expect(banner).to_contain_text("No further voter may fail")
+        await expect(banner).to_contain_text("Unreachable node: n3")
+        await expect(banner).to_contain_text("No spare voter")
         await expect(banner).to_contain_text("Serving, degraded")
         cluster.kill("n2")
         await expect(banner).to_contain_text("Not serving")

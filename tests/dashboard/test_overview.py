@@ -17,6 +17,7 @@ from coterie.testing.processes import ProcessCluster
 from tests.dashboard import traffic
 from tests.dashboard.shop import Shop, sign_in, visit
 from tests.gateway.conftest import Api, MakeApi
+from tests.gateway.test_object_symptoms import cause_all
 from tests.polling import until
 
 
@@ -46,13 +47,32 @@ async def test_each_problem_links_to_its_page(api: Api, page: Page) -> None:
     await expect(main).not_to_contain_text("All clear")
 
 
+async def test_each_kind_of_object_has_a_link(api: Api, page: Page) -> None:
+    name = 'a "<b>" & c'
+    await cause_all(api, name)
+    await page.goto(f"http://{api.host}:{api.port}/")
+    for title in ("for a semaphore", "for a ticket", "in a room"):
+        await (
+            page.get_by_role("listitem")
+            .filter(has_text=title)
+            .get_by_role("link", name=name)
+            .click()
+        )
+        await expect(page.locator("h1")).not_to_have_text("Overview")
+        await expect(page.get_by_role("main")).to_contain_text(name)
+        await visit(page, "overview", "Overview")
+
+
 async def test_a_filling_memory_is_shown_with_its_largest_tube(api: Api, page: Page) -> None:
     api.node.memory_pool = 1_600_000
     api.node.carry_out(PutJob("archive", bytes(900_000)))
     await page.goto(f"http://{api.host}:{api.port}/")
     lines = page.get_by_role("list", name="Needs attention")
-    await expect(lines).to_contain_text("The cluster is 90")
-    await expect(lines).to_contain_text("Tube archive uses")
+    await expect(lines).to_contain_text("Objects use 90%")
+    await expect(lines).to_contain_text('Tube "archive" uses')
+    await expect(lines.locator("code")).to_have_text("coterie jobs purge archive")
+    await expect(page.get_by_role("banner")).to_contain_text("Memory almost full")
+    await expect(page.get_by_role("banner").get_by_role("status")).to_have_text("Serving")
     await lines.get_by_role("link").first.click()
     await expect(page.get_by_role("table").filter(has_text="Largest tubes")).to_contain_text(
         "archive"
@@ -89,10 +109,11 @@ async def test_no_all_clear_for_what_was_not_checked(api: Api, page: Page) -> No
     for number in range(5_001):
         api.node.carry_out(PutJob(f"tube-{number}", b""))
     traffic.pass_time(api, 2)
-    api.node.leader = None
     await page.goto(f"http://{api.host}:{api.port}/")
+    await expect(page.get_by_role("main")).to_contain_text("Partly checked")
+    api.node.leader = None
     for text in (
-        "Partly checked",
+        "No leader, according to n1",
         "cannot serve)",
         "tubes after the first 5,000",
         "only 100 tubes",

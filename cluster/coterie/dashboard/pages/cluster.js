@@ -3,7 +3,7 @@
 import { button } from "../actions.js";
 import { request } from "../api.js";
 import { bytes, count, duration, number, percent, relative } from "../format.js";
-import { memoryShare, troubleOf } from "../status.js";
+import { memoryShare } from "../status.js";
 import {
   amount,
   badge,
@@ -18,6 +18,7 @@ import {
   small,
   table,
 } from "../ui.js";
+import { attention, warningLines } from "../warnings.js";
 
 /** @type {import("../route.js").Page} */
 export async function cluster(reader) {
@@ -26,6 +27,7 @@ export async function cluster(reader) {
   const backupAtMs = Math.max(...view.nodes.map((node) => node.backup_at_ms ?? 0));
   return [
     heading("Cluster", `As node ${view.node} sees it.`, backup(view.cluster)),
+    !!view.warnings?.length && attention(view.warnings.flatMap(warningLines)),
     facts({
       Name: view.cluster,
       "Cluster id": view.cluster_id && code(view.cluster_id),
@@ -99,10 +101,9 @@ const memorySection = (use, share) =>
   );
 
 /** @param {Api.NodeView} node */
-function stateOf(node) {
-  const { state, last_heard_ms: ms } = node;
+function stateOf({ state, last_heard_ms: ms }) {
   if (state === "unreachable") return [badge(state, "bad"), small(ms && `for ${duration(ms)}`)];
-  return [badge(state, state === "leader" ? "good" : "plain"), small(troubleOf(node))];
+  return badge(state, state === "leader" ? "good" : "plain");
 }
 
 /** @param {string} to */
