@@ -179,6 +179,7 @@ nav:
           - reference/access.md
           - reference/shares.md
       - Settings: reference/settings.md
+      - reference/warnings.md
       - reference/metrics.md
       - OpenTelemetry: opentelemetry.md
       - Command line:
