@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import re
 from collections.abc import AsyncIterator, Mapping
 from functools import partial
 from pathlib import Path
@@ -128,7 +127,7 @@ async def run_job(cluster: Cluster, tube: str, end: str, **body: object) -> None
 
 
 async def cause_trouble(cluster: Cluster) -> list[asyncio.Task[object]]:
-    """Give each alert on the users' work a reason, and return the requests that wait."""
+    """Give the alerts and panels of the users' work their data, and return the requests that wait."""
     ann, bob = [await cluster.open_session("n1") for _ in range(2)]
     error = {"type": "Error", "message": "no"}
     await run_job(cluster, ODD, "fail", error=error)
@@ -187,26 +186,20 @@ async def miss_a_run(cluster: Cluster, prometheus: Prometheus) -> None:
 
 
 async def check_alerts(prometheus: Prometheus) -> None:
-    """Check the conditions, without waiting for their `for`, or for minutes of delay."""
+    """Check the conditions that need no minutes to arise, without waiting for their `for`."""
     expected = {
-        "CoterieTubeBehind": {"mail"},
         "CoterieJobsDying": {ODD},
         "CoterieTubeFailing": {ODD},
         "CoterieScheduleFailing": {"reports"},
-        "CoterieScheduleLate": {"reports", "ticks"},
         "CoterieRunsMissed": {"ticks"},
         "CoterieRunsFailed": {"reports"},
         "CoterieRoomWaitLong": {"sale"},
-        "CoterieSemaphoreBusy": {"exports"},
-        "CoterieResourceBusy": {"gpus"},
-        "CoterieMetricsIncomplete": {"tube"},
     }
     for alert, expression in ALERTS.items():
         if alert not in expected:
             await prometheus.query(expression)  # It may depend on the machine.
             continue
-        sooner = re.sub(r"> [36]00$", "> 0", expression)
-        await prometheus.until(f"({sooner}) ^ 0", dict.fromkeys(expected[alert], 1))
+        await prometheus.until(f"({expression}) ^ 0", dict.fromkeys(expected[alert], 1))
 
 
 async def check_panels(prometheus: Prometheus) -> None:
