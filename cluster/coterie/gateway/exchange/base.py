@@ -281,7 +281,7 @@ class Exchange(msgspec.Struct, eq=False):
     def abandon(self, *, is_cancelled: bool = False) -> None:
         """Stop: the client has disconnected, or has cancelled the request and wants no grant."""
         # Callers with short timeouts give up before they are refused, which must not hide an overload.
-        self.context.admission.refused += not self.waits and self.context.node.window.is_full(
+        self.context.admission.refused += not self.waits and self.context.scheduler.is_congested(
             self.owner
         )
         self._withdraw(is_cancelled=is_cancelled)

@@ -60,15 +60,13 @@ class Scheduler:
 
     def __init__(self, node: NodeApi, loop: asyncio.AbstractEventLoop, clock: Callable[[], float]):
         self.urgent = TimeShare(loop, clock, 3 * _ITERATION_S, keeps_up=True)
-        self.ordinary = TimeShare(loop, clock, _ITERATION_S, is_congested=self._is_congested)
+        self.ordinary = TimeShare(loop, clock, _ITERATION_S, is_congested=self.is_congested)
         self.large = TimeShare(
             loop,
             clock,
             _ITERATION_S,
             in_order_max=_LARGE_IN_ORDER_MAX,
-            is_congested=lambda owner: (
-                self._is_congested(owner) or self._is_congested(owner + LARGE)
-            ),
+            is_congested=lambda owner: self.is_congested(owner) or self.is_congested(owner + LARGE),
         )
         self.long = TimeShare(loop, clock, _ITERATION_S)
         self._slow_reads = TimeShare(loop, clock, _ITERATION_S, rest=_REST)
@@ -90,7 +88,7 @@ class Scheduler:
         """Return how many operations a channel may start, so that all channels get a turn within one window."""
         return min(self._window.size // (len(self.ordinary) + 1) + 1, _TURN_OPERATIONS)
 
-    def _is_congested(self, owner: str) -> bool:
+    def is_congested(self, owner: str) -> bool:
         """Return whether an owner has to wait for room in the window of the node."""
         node, window = self._node, self._window
         window.resize(self._clock())
