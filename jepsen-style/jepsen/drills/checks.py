@@ -61,7 +61,8 @@ class Record(msgspec.Struct, kw_only=True):
     def first(self, problem: str) -> float:
         """Return the time from the cause until a warning or an alert appeared; infinite if it did not."""
         seen = (one.at for one in self.samples if problem in one.warnings | one.alerts)
-        return next(seen, math.inf) - self.began
+        # An expiry is announced. An earlier warning that has long ended was about something else.
+        return next((at for at in seen if at > self.began - 60), math.inf) - self.began
 
     @property
     def warning_s(self) -> float | None:

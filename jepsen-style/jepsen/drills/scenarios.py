@@ -376,7 +376,7 @@ SCENARIOS: Final = (
     Scenario(script=follower_away, virtual_nodes=3),
     Scenario(script=follower_behind, prepare=partial(loads.put_backlog, jobs=300_000), exemptions=_TOO_SHORT, is_heavy=True),
     Scenario(script=all_restart, prepare=partial(loads.put_backlog, jobs=100_000), affected=WORK, may_lose=WORK, exemptions=_TOO_SHORT | _NO_MAJORITY),
-    Scenario(script=majority_away, virtual_nodes=3, affected=WORK, may_lose=WORK, exemptions=_NO_MAJORITY, drains_within_s=_HOUR_S),
+    Scenario(script=majority_away, affected=WORK, may_lose=WORK, exemptions=_NO_MAJORITY),
     Scenario(script=leader_freezes, prepare=Site.balance),
     Scenario(script=slow_disk, has_disk_faults=True),
     Scenario(script=full_disk, has_disk_faults=True),

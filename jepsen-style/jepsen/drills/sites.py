@@ -18,12 +18,14 @@ import aiohttp
 from coterie.app import App
 from coterie.client.aio import AsyncClient
 from coterie.config.loading import load
+from coterie.config.values import Address
 from coterie.gateway.credentials.principals import root_token
 from coterie.host.clock import monotonic
-from coterie.launcher.cluster import HOST, LocalCluster, members_on_free_ports
+from coterie.launcher.cluster import HOST, LocalCluster, LocalMember
 from coterie.replication.engine import use_clock
 from coterie.storage.disk import OsDisk
 from jepsen import testbed, toxiproxy
+from jepsen.ports import claimed_ports
 from jepsen.preload import disk
 from jepsen.tools import toxiproxy_server
 from jepsen.tools.debian_programs import TOOLS
@@ -224,8 +226,16 @@ async def virtual_site(nodes: int, settings: Mapping[str, object]) -> AsyncItera
     """Run a cluster with default settings, except those that are given."""
     use_clock(monotonic)
     # In memory, because the time of a sync cannot be skipped.
-    with tempfile.TemporaryDirectory(dir="/dev/shm", prefix="coterie-drill-") as folder:
-        site = VirtualSite(LocalCluster(Path(folder), members_on_free_ports(nodes)))
+    with (
+        tempfile.TemporaryDirectory(dir="/dev/shm", prefix="coterie-drill-") as folder,
+        contextlib.ExitStack() as claims,
+    ):
+        addresses = [Address(HOST, port) for port in claimed_ports(2 * nodes, claims)]
+        members = [
+            LocalMember(f"n{number + 1}", addresses.pop(), addresses.pop())
+            for number in range(nodes)
+        ]
+        site = VirtualSite(LocalCluster(Path(folder), members))
         site.cluster.prepare()
         for name in site.names:
             site.cluster.configure(name, **settings)
