@@ -103,6 +103,7 @@ nav:
       - tutorials/lab.md
       - tutorials/sale.md
       - tutorials/django.md
+      - incidents.md
       - troubleshooting.md
       - guarantees.md
       - proof.md
