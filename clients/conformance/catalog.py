@@ -47,6 +47,7 @@ class Case(msgspec.Struct, forbid_unknown_fields=True):
     each: list[str] = []
     variables: dict[str, Any] = {}
     cluster: Literal["shared", "access", "own"] = "shared"
+    endpoints: int = 3
     alone: bool = False
     channel: bool = True
     pushes: bool = True

@@ -29,7 +29,10 @@ Action: TypeAlias = Literal[
     "drain",
     "reroute",
     "drop_event",
+    "hold_handshake",
 ]
+Subject: TypeAlias = Literal["request", "event", "handshake"]
+_SUBJECTS: dict[Action, Subject] = {"drop_event": "event", "hold_handshake": "handshake"}
 
 
 @dataclass(frozen=True)
@@ -98,9 +101,9 @@ class Fault:
         if self.action not in get_args(Action):
             raise ValueError(f'unknown fault "{self.action}"; see README.md')
 
-    def applies_to(self, text: str, *, is_event: bool) -> bool:
-        """Count a request or an event, and return whether the fault applies to it."""
-        if self.resumed.is_set() or is_event != (self.action == "drop_event"):
+    def applies_to(self, text: str, subject: Subject) -> bool:
+        """Count a message, and return whether the fault applies to it."""
+        if self.resumed.is_set() or subject != _SUBJECTS.get(self.action, "request"):
             return False
         if not re.search(self.match, text):
             return False

@@ -19,7 +19,7 @@ from aiohttp import web
 from yarl import URL
 
 from conformance.catalog import Case
-from conformance.faults import Fault, Request, Response, request_of, with_unknown_fields
+from conformance.faults import Fault, Request, Response, Subject, request_of, with_unknown_fields
 from coterie.api import channel
 
 # Not the address of the nodes: a port of the proxy could otherwise be that of a node that is starting.
@@ -134,7 +134,7 @@ class Proxy:
         """
         self.log(endpoint, f"→ {'channel' if relay else 'http'} {request} {request.key or ''}")
         await endpoint.after_silence()
-        fault = self._fault_for(str(request), is_event=False)
+        fault = self._fault_for(str(request), "request")
         if fault is not None and request.key:
             fault.slots.add(request.key.partition(":")[0])
         if fault is None:
@@ -160,15 +160,13 @@ class Proxy:
         """
         self.log(endpoint, f"← event {(text := json.dumps(data))}")
         await endpoint.after_silence()
-        if fault := self._fault_for(text, is_event=True):
+        if fault := self._fault_for(text, "event"):
             self._trigger(fault, endpoint)
             raise Cut
         return with_unknown_fields(data) if self.case.unknown_fields else data
 
-    def _fault_for(self, text: str, *, is_event: bool) -> Fault | None:
-        return next(
-            (each for each in self.faults if each.applies_to(text, is_event=is_event)), None
-        )
+    def _fault_for(self, text: str, subject: Subject) -> Fault | None:
+        return next((each for each in self.faults if each.applies_to(text, subject)), None)
 
     def _trigger(self, fault: Fault, endpoint: Endpoint) -> None:
         self.log(endpoint, f"! {fault.action} {fault.code or ''}")
@@ -294,6 +292,9 @@ class Proxy:
     ) -> web.StreamResponse:
         self.log(endpoint, "→ handshake")
         await endpoint.after_silence()
+        if fault := self._fault_for("", "handshake"):
+            self._trigger(fault, endpoint)
+            await fault.held()
         if not self.case.channel:
             return web.Response(status=400, text="this proxy does not pass on the header Upgrade")
         handshakes = []

@@ -102,7 +102,7 @@ class Run:
                 connector=aiohttp.TCPConnector(limit=0), timeout=aiohttp.ClientTimeout()
             )
         )
-        nodes = (self._cluster.endpoints * 3)[:3]
+        nodes = (self._cluster.endpoints * case.endpoints)[: case.endpoints]
         self._proxy = Proxy(case, nodes, clusters.other.endpoints[0], self._http, self._log)
         self._stack.push_async_callback(self._proxy.close)
         await self._proxy.start(self._tls() if case.tls else None)

@@ -31,6 +31,9 @@ const (
 	// A node closes a TLS handshake for which it has had no time for 10 s. If all attempts of a new
 	// client fail later than crowdWait, it pauses for up to crowdPause.
 	crowdWait, crowdPause = 9 * time.Second, 5 * time.Second
+	// A single endpoint may be a load balancer that still sends connections to a frozen node. A client
+	// that reconnects there starts up to balancerHandshakes, one after each balancerWait.
+	balancerHandshakes, balancerWait = 4, 1500 * time.Millisecond
 	// redialPause is how long a link uses HTTP before it asks for a channel again.
 	redialPause = 30 * time.Second
 	// responseBytesMax is far above the few megabytes that a node can send.
@@ -144,7 +147,7 @@ func (t *transport) exchange(ctx context.Context, l *link, m message, timeout ti
 	select {
 	case <-l.ready:
 	case <-ctx.Done():
-	case <-time.After(2 * timeout): // All clients of a failed node connect at the same time.
+	case <-time.After(t.handshakeWait(timeout)):
 		waiting, cancel := context.WithCancel(ctx)
 		t.background.start(func() { t.replace(waiting, l, timeout) })
 		select {
@@ -250,6 +253,17 @@ func (t *transport) connect(position int) *link {
 	return l
 }
 
+// mayUseBalancer reports whether the client has only one endpoint, which has worked before.
+func (t *transport) mayUseBalancer() bool { return len(t.config.Endpoints) == 1 && t.served.Load() > 0 }
+
+// handshakeWait returns how long an attempt waits for a handshake before it starts another one.
+func (t *transport) handshakeWait(timeout time.Duration) time.Duration {
+	if t.mayUseBalancer() {
+		return min(2*timeout, balancerWait)
+	}
+	return 2 * timeout // All clients of a failed node connect at the same time.
+}
+
 // replace drops a link whose handshake or response is overdue, when another one is ready or all have
 // failed, unless ctx is done first. If the nodes are busy, new connections are even slower.
 func (t *transport) replace(ctx context.Context, old *link, timeout time.Duration) {
@@ -258,29 +272,49 @@ func (t *transport) replace(ctx context.Context, old *link, timeout time.Duratio
 	}
 	defer old.replacing.Unlock()
 	nodes, reason := t.config.Endpoints, fmt.Errorf("%s: %w", old.url, errTimeout)
-	for i := range nodes {
-		position := (slices.Index(nodes, old.url) + 1 + i) % len(nodes)
-		l := t.connect(position)
+	handshakes := len(nodes)
+	if t.mayUseBalancer() {
+		handshakes = balancerHandshakes
+		t.http.CloseIdleConnections() // They may lead to the same node.
+	}
+	for i := 0; i < handshakes && old.ctx.Err() == nil; i++ {
+		ended := newSignal()
+		t.background.start(func() {
+			defer ended.send()
+			t.moveTo(ctx, old, (slices.Index(nodes, old.url)+1+i)%len(nodes), reason)
+		})
 		select {
-		case <-l.ready:
-		case <-time.After(2 * timeout):
-		case <-ctx.Done():
-			l.cancel(reason)
+		case <-ended:
+		case <-time.After(t.handshakeWait(timeout)):
+		}
+		if ctx.Err() != nil {
 			return
-		}
-		t.mu.Lock()
-		if t.link == old && l.channel.Load() != nil {
-			t.link, t.position = l, position
-		} else {
-			l.cancel(reason)
-		}
-		isReplaced := t.link != old
-		t.mu.Unlock()
-		if isReplaced {
-			break
 		}
 	}
 	t.drop(old, reason)
+}
+
+// moveTo opens a channel to a node, and uses it if old is still the current link then. It drops old
+// if that is no longer current. ctx must end when old is dropped.
+func (t *transport) moveTo(ctx context.Context, old *link, position int, reason error) {
+	l := t.connect(position)
+	select {
+	case <-l.ready:
+	case <-ctx.Done():
+		l.cancel(reason)
+		return
+	}
+	t.mu.Lock()
+	if t.link == old && l.channel.Load() != nil {
+		t.link, t.position = l, position
+	} else {
+		l.cancel(reason)
+	}
+	isReplaced := t.link != old
+	t.mu.Unlock()
+	if isReplaced {
+		t.drop(old, reason)
+	}
 }
 
 // serve runs the channel of a link until it fails. Without a channel, the link uses HTTP.

@@ -106,6 +106,9 @@ variants:
   pushes:
     pushes: {}
     no-pushes: {sets: {pushes: false}}
+  unanswered:
+    silent: {variables: {unanswered: hold_request}}
+    closed: {variables: {unanswered: drop_request}}
   dots:
     dot: {variables: {dots: .}}
     two-dots: {variables: {dots: ..}}

@@ -20,6 +20,29 @@
     - {use: client-checks}
     - {reply: check}
 
+- name: frozen-node-behind-a-load-balancer
+  rule: C19
+  each: [unanswered]
+  endpoints: 1
+  steps:
+    - {use: client-holds, ttl_ms: 10000}
+    - {fault: $unanswered, match: keepalive}
+    # The load balancer chooses the frozen node twice.
+    - {fault: hold_handshake, times: 2}
+    - {use: rival-waits-in-vain, wait: 11s}
+    - {use: client-is-holder}
+    - {triggered: hold_handshake, expect: {count: 2}}
+
+- name: busy-nodes-behind-a-load-balancer
+  rule: C19
+  endpoints: 1
+  steps:
+    - {use: client-holds, ttl_ms: 10000}
+    - {fault: drop_request, match: keepalive}
+    - {fault: hold_handshake, times: all, for_ms: 2100}
+    - {use: rival-waits-in-vain, wait: 11s}
+    - {use: client-is-holder}
+
 - name: lease-survives-errors
   rule: L2
   each: [lease]

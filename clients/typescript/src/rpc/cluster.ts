@@ -9,6 +9,11 @@ const COMPARISON_MS = 500;
 export class KnownCluster {
   #id?: string;
 
+  /** True once a node has named its cluster. */
+  get isKnown(): boolean {
+    return this.#id !== undefined;
+  }
+
   /** The headers with which nodes of other clusters refuse a request. */
   headers(): Record<string, string> {
     return this.#id ? { "coterie-cluster": this.#id } : {};

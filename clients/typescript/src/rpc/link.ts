@@ -1,5 +1,5 @@
 import type { Platform } from "../platform/types.js";
-import { abortable, Scope } from "../signals.js";
+import { abortable, onAbort, Scope, settled } from "../signals.js";
 import { now } from "../time.js";
 import { Channel, mayCloseChannel } from "./channel.js";
 import type { KnownCluster } from "./cluster.js";
@@ -11,14 +11,39 @@ const LOAD_OF_WATCH = 16;
 /** A channel may have 512 operations with 8 MiB, and 32 watches. Load counts each of them in operations. */
 const LOAD_MAX = 512 - PLACES - LOAD_OF_WATCH;
 const BODY_LENGTH_PER_LOAD = 5000;
+/** A load balancer may still send connections to a frozen node. Another handshake begins after each wait. */
+const BALANCER_WAIT_MS = 1500;
+const BALANCER_HANDSHAKES = 4;
 
 export interface LinkOptions {
   platform: Platform;
   cluster: KnownCluster;
   authorization: string | undefined;
+  /** The client reconnects to its only endpoint. */
+  mayUseBalancer: boolean;
   onPush(push: Push): void;
   /** The channel is broken. */
   onBroken(error: unknown): void;
+}
+
+/** Start handshakes until one has ended; return its result, and abort the others. */
+async function firstHandshake<Result>(
+  connect: (signal: AbortSignal) => Promise<Result>,
+  closed: AbortSignal,
+): Promise<Result> {
+  const controllers: AbortController[] = [];
+  const handshakes: Promise<Result>[] = [];
+  let first: AbortController | undefined;
+  do {
+    const controller = new AbortController();
+    onAbort(closed, () => controller.abort(closed.reason));
+    controllers.push(controller);
+    handshakes.push(connect(controller.signal).finally(() => (first ??= controller)));
+    await settled(Promise.race(handshakes), BALANCER_WAIT_MS);
+  } while (!first && !closed.aborted && handshakes.length < BALANCER_HANDSHAKES);
+  await Promise.race(handshakes);
+  for (const controller of controllers) if (controller !== first) controller.abort();
+  return handshakes[controllers.indexOf(first!)]!;
 }
 
 /** The connection to one node: a channel, or HTTP if the channel is refused. */
@@ -34,16 +59,16 @@ export class Link {
 
   constructor(
     readonly endpoint: string,
-    { platform, cluster, authorization, onPush, onBroken }: LinkOptions,
+    { platform, cluster, authorization, mayUseBalancer, onPush, onBroken }: LinkOptions,
   ) {
     this.#http = new Http(platform, endpoint, cluster);
     const headers = { ...cluster.headers(), ...(authorization && { authorization }) };
+    const connect = (signal: AbortSignal) => platform.connect(endpoint, headers, signal);
+    const connected = mayUseBalancer ? firstHandshake(connect, this.closed) : connect(this.closed);
     // Over HTTP, a node of another cluster refuses each operation.
-    this.#transport = platform
-      .connect(endpoint, headers, this.closed)
-      .then(({ socket, clusterId }) =>
-        cluster.accepts(clusterId) && socket ? new Channel(socket, onPush, onBroken) : this.#http,
-      );
+    this.#transport = connected.then(({ socket, clusterId }) =>
+      cluster.accepts(clusterId) && socket ? new Channel(socket, onPush, onBroken) : this.#http,
+    );
     this.#transport.then((transport) => (this.#hasChannel = transport !== this.#http), onBroken);
   }
 

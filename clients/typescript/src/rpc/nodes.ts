@@ -65,6 +65,7 @@ export class Nodes {
       platform: this.#platform,
       cluster: this.#cluster,
       authorization,
+      mayUseBalancer: this.count === 1 && this.#cluster.isKnown,
       onPush: (push) => {
         if (push.name === "draining") this.leave(link);
         else this.subscribers.get((push.data as { session?: string } | null)?.session ?? "")?.onPush(push);

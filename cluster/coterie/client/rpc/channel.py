@@ -41,6 +41,9 @@ CONFIRMATION_S: Final = 1.0
 # If other channels have worked, a silent new one probably has a busy node, and not a proxy that blocks it. It gets
 # this time before the client uses HTTP, whose many connections would make that node even slower.
 BUSY_NODE_S: Final = 5.0
+# A load balancer may still send connections to a frozen node. After this time, requests open another channel.
+# It ends just before the check at 1.5 s, whose timer can be a little early.
+BALANCER_S: Final = 1.4
 HEAD_BYTES_MAX: Final = 16 * 1024
 _CLUSTER_LINE: Final = re.compile(rf"\r\n{CLUSTER}: *([!-~]+)".encode(), re.IGNORECASE)
 
@@ -80,6 +83,7 @@ class Channel(asyncio.Protocol):
     Args:
         open_s: how long requests wait for the handshake.
         should_work: another channel of the client has worked.
+        may_use_balancer: the client has no other endpoint.
 
     Attributes:
         cluster_id: the cluster of its node; before the handshake, the required one, or None.
@@ -98,6 +102,7 @@ class Channel(asyncio.Protocol):
         tls: ssl.SSLContext | None,
         token: str | Path | None,
         should_work: bool,
+        may_use_balancer: bool,
     ) -> None:
         self.endpoint = endpoint
         self.cluster_id = cluster_id
@@ -120,6 +125,7 @@ class Channel(asyncio.Protocol):
         self._is_open = self._is_suspect = self._is_retired = self._is_closed = False
         self._is_resolved = False
         self._patient_until = self._used_at + BUSY_NODE_S * should_work
+        self._suspect_at = self._used_at + BALANCER_S if may_use_balancer else math.inf
         self._timer = loop.call_later(open_s, self._time_out)
         self.closed: asyncio.Future[None] = loop.create_future()
         # Not with the loop's task factory: an eager task could fail before the first request is added.
@@ -261,6 +267,7 @@ class Channel(asyncio.Protocol):
             self._fail(why)
             return
         # The requests try the next node, and the handshake continues.
+        self._is_suspect = self._loop.time() >= self._suspect_at
         self._timer = self._loop.call_later(CONFIRMATION_S, self._time_out)
         attempts, self._attempts, self._unsent = self._attempts, {}, {}
         for running in attempts.values():
@@ -279,7 +286,7 @@ class Channel(asyncio.Protocol):
         # The responses on a channel do not name the cluster, so a node without one is asked over HTTP.
         if end and websocket.is_accepted(head, self._key) and (line := _CLUSTER_LINE.search(head)):
             self.cluster_id = line[1].decode()
-            self._is_open = True
+            self._is_open, self._is_suspect = True, False
             self._timer.cancel()
             self._check_idle()
             self._flush()

@@ -266,6 +266,7 @@ class Transport:
             tls=self._tls,
             token=self._token,
             should_work=self._has_had_channel or any(each.received_at for each in others),
+            may_use_balancer=len(self._endpoints) == 1,
         )
         channels.append(new)
         new.closed.add_done_callback(lambda _: self._forget(new))
