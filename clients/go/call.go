@@ -231,6 +231,7 @@ type message struct {
 	operation         string
 	params            map[string]string
 	isUrgent, renews  bool
+	closesConnection  bool
 }
 
 // encodeInTurn encodes one request at a time. Thousands of busy goroutines would delay the renewals.

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"regexp"
 	"slices"
 	"sync"
@@ -51,11 +52,22 @@ type channel struct {
 	advanced time.Time // when that has arrived
 }
 
-func (t *transport) dial(l *link) (*channel, error) {
+// sharedPool lets a handshake reuse the idle connection of an ordinary request. net/http has a
+// separate pool for requests with the key "Upgrade", to keep them off HTTP/2, which we do not use.
+type sharedPool struct{ http.RoundTripper }
+
+func (p sharedPool) RoundTrip(request *http.Request) (*http.Response, error) {
+	request = request.Clone(request.Context())
+	request.Header["upgrade"] = request.Header["Upgrade"]
+	delete(request.Header, "Upgrade")
+	return p.RoundTripper.RoundTrip(request)
+}
+
+func (t *transport) dial(l *link, client *http.Client) (*channel, error) {
 	ctx, cancel := context.WithTimeout(l.ctx, max(t.config.Timeout, 4*time.Duration(t.slowness.Load())))
 	defer cancel()
 	conn, response, err := websocket.Dial(ctx, l.url+"/v1/channel", &websocket.DialOptions{
-		HTTPClient: t.http, HTTPHeader: t.header(), Subprotocols: []string{"coterie.v1.json"},
+		HTTPClient: client, HTTPHeader: t.header(), Subprotocols: []string{"coterie.v1.json"},
 	})
 	if err != nil {
 		return nil, err

@@ -203,7 +203,7 @@ func (t *transport) open(ctx context.Context, base string, m message) (*http.Res
 	if err != nil {
 		return nil, &Error{Detail: err.Error(), Definite: true}
 	}
-	request.Header, request.Close = t.header(), m.path == livenessPath
+	request.Header, request.Close = t.header(), m.closesConnection
 	request.Header.Set("Content-Type", "application/json")
 	for name, value := range map[string]string{"Idempotency-Key": m.key, "Authorization": m.authorization} {
 		if value != "" {
@@ -275,7 +275,6 @@ func (t *transport) replace(ctx context.Context, old *link, timeout time.Duratio
 	handshakes := len(nodes)
 	if t.mayUseBalancer() {
 		handshakes = balancerHandshakes
-		t.http.CloseIdleConnections() // They may lead to the same node.
 	}
 	for i := 0; i < handshakes && old.ctx.Err() == nil; i++ {
 		ended := newSignal()
@@ -322,9 +321,11 @@ func (t *transport) serve(l *link) error {
 	// Without pauses, a crowd of new clients would use up the nodes with handshakes that never end.
 	// The pause leaves the next call half of its time.
 	pause := min(crowdPause, t.config.Timeout/2)
+	client := *t.http
 	for t.learn("") == "" && len(t.config.Endpoints) > 1 {
 		err := t.compareClusters(l)
 		if err == nil {
+			client.Transport = sharedPool{client.Transport}
 			break
 		}
 		if err != errNoTime || !sleep(l.ctx, backoff(pause, pause, 0)) {
@@ -335,7 +336,7 @@ func (t *transport) serve(l *link) error {
 	setReady := sync.OnceFunc(func() { close(l.ready) })
 	for {
 		began := time.Now()
-		ch, err := t.dial(l)
+		ch, err := t.dial(l, &client)
 		// A busy node closes handshakes for which it has no time. HTTP would need even more of them.
 		hasNoResponse := errors.As(err, new(*url.Error))
 		if errors.Is(err, context.DeadlineExceeded) || hasNoResponse && time.Since(began) > attemptTimeout {
@@ -376,9 +377,12 @@ func (t *transport) compareClusters(l *link) error {
 	var probes sync.WaitGroup
 	for i, base := range t.config.Endpoints {
 		spawn(&probes, func() {
-			if response, problem := t.open(ctx, base, message{method: http.MethodGet, path: livenessPath}); problem == nil {
+			// The channel reuses the connection to its node, if the response was read to its end.
+			probe := message{method: http.MethodGet, path: livenessPath, closesConnection: base != l.url}
+			if response, problem := t.open(ctx, base, probe); problem == nil {
 				hasResponse.Store(true)
 				ids[i] = response.Header.Get(clusterHeader)
+				io.CopyN(io.Discard, response.Body, 1<<10)
 				response.Body.Close()
 			}
 			limitTheOthers()

@@ -140,3 +140,33 @@ func TestABurstOfAcquiresIsLimitedButAllCanWait(t *testing.T) {
 		callers.Wait()
 	})
 }
+
+func TestANewClientConnectsOnceToEachEndpoint(t *testing.T) {
+	var connections sync.Map
+	serve := func(w http.ResponseWriter, r *http.Request) {
+		if first, _ := connections.LoadOrStore(r.Host, r.RemoteAddr); first != r.RemoteAddr {
+			t.Errorf("%s has its own connection", r.URL)
+		}
+		w.Header().Set(clusterHeader, "id")
+		if r.URL.Path == livenessPath {
+			io.WriteString(w, "{}")
+			return
+		}
+		conn, _ := websocket.Accept(w, r, nil)
+		defer conn.CloseNow()
+		conn.Read(t.Context())
+		conn.Write(t.Context(), websocket.MessageText, []byte("[[1, 200, {}, 1, {}]]"))
+		conn.Read(t.Context())
+	}
+	var endpoints []string
+	for range 3 {
+		node := httptest.NewServer(http.HandlerFunc(serve))
+		defer node.Close()
+		endpoints = append(endpoints, node.URL)
+	}
+	c, _ := New(Config{Endpoints: endpoints, Timeout: 30 * time.Second})
+	defer c.Close()
+	if _, err := Call(t.Context(), c, api.GetLock{Name: "a"}); err != nil {
+		t.Error(err)
+	}
+}

@@ -6,6 +6,7 @@ import { createServer } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
 import { test } from "node:test";
+import { WebSocketServer } from "ws";
 import { Client, LostError, UnavailableError } from "../src/index.js";
 import { Hold, Lease, usableMs } from "../src/lease.js";
 import { fromPayload, operation, rawOperation, toPayload } from "../src/operations.js";
@@ -319,4 +320,29 @@ test("a lookup outlives its attempt, and its result outlives DNS", async () => {
     // The lookup that this starts does not end.
     assert.equal(await find(), "10.0.0.1");
   }
+});
+
+test("a new client connects once to each endpoint, and keeps one connection", async (t) => {
+  // The comparison of clusters must not time out.
+  t.mock.method(Scope.prototype, "abortAfter", function (this: Scope) {
+    return this;
+  });
+  let connections = 0;
+  let kept = 0;
+  const endpoints = [];
+  while (endpoints.length < 3) {
+    const server = createServer((request, response) => {
+      if (request.headers.connection !== "close") kept++;
+      response.setHeader("coterie-cluster", "id").end("{}");
+    });
+    new WebSocketServer({ server }).on("connection", (socket) =>
+      socket.on("message", () => socket.send("[[1, 200, {}, 1, {}]]")),
+    );
+    await once(server.on("connection", () => connections++).listen(0, "127.0.0.1"), "listening");
+    t.after(() => server.close());
+    endpoints.push(`http://127.0.0.1:${(server.address() as AddressInfo).port}`);
+  }
+  await using client = new Client({ endpoints });
+  await client.call("getLock", { name: "a" });
+  assert.deepEqual({ connections, kept }, { connections: 3, kept: 1 });
 });

@@ -40,6 +40,7 @@ export function createPlatform({
     endpoints ?? (process.env.COTERIE_ENDPOINTS || DEFAULT_ENDPOINTS),
     tls !== undefined,
   );
+  let isFirstChannel = true;
 
   return {
     endpoints: process.env.COTERIE_NO_SHUFFLE ? urls : shuffled(urls),
@@ -49,7 +50,10 @@ export function createPlatform({
     connect: (endpoint, headers, signal) =>
       new Promise((resolve, reject) => {
         const url = `${endpoint.replace("http", "ws")}/v1/channel`;
-        const options = { ...tls, headers, lookup, perMessageDeflate: false };
+        // Reuse the connection that has compared the clusters. After a failure, idle connections may be dead too.
+        const agent = isFirstChannel ? agents[endpoint.startsWith("https:") ? "https" : "http"] : undefined;
+        isFirstChannel = false;
+        const options = { ...tls, agent, headers, lookup, perMessageDeflate: false };
         const socket = locally(() => new WebSocket(url, "coterie.v1.json", options));
         // A closing handshake could keep the process alive for a long time.
         onAbort(signal, () => socket.terminate());

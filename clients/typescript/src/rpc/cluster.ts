@@ -31,9 +31,11 @@ export class KnownCluster {
     using scope = new Scope(signal).abortAfter(COMPARISON_MS);
     const results = await Promise.allSettled(
       platform.endpoints.map(async (endpoint, index) => {
+        // The channel reuses the connection to the first endpoint.
+        const headers: Record<string, string> = index === 0 ? {} : { connection: "close" };
         const response = await platform.fetch(
           endpoint,
-          { method: "GET", path: "/livez", headers: {} },
+          { method: "GET", path: "/livez", headers },
           scope.signal,
         );
         for await (const _ of response.text);
