@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"regexp"
 	"slices"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -103,6 +104,24 @@ func (m message) onChannel() (string, json.RawMessage) {
 	return m.operation, fields
 }
 
+// item returns the message as an operation on a channel. Its body is valid JSON already.
+func (m message) item(id int64) []byte {
+	call, fields := m.onChannel()
+	name, _ := json.Marshal(call)
+	null := []byte("null")
+	key, headers := null, null
+	if len(fields) == 0 {
+		fields = null
+	}
+	if m.key != "" {
+		key, _ = json.Marshal(m.key)
+	}
+	if m.authorization != "" {
+		headers, _ = json.Marshal(map[string]string{"authorization": m.authorization})
+	}
+	return array([][]byte{strconv.AppendInt(nil, id, 10), name, fields, key, headers})
+}
+
 // onQueued is the context key of a func() that is called when an operation has its place on a channel.
 // HTTP requests have no order, so they do not call it.
 type onQueued struct{}
@@ -113,21 +132,13 @@ func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duratio
 		ch.limited.Add(1)
 		defer ch.limited.Add(-1)
 	}
-	var key, headers any
-	if m.key != "" {
-		key = m.key
-	}
-	if m.authorization != "" {
-		headers = map[string]string{"authorization": m.authorization}
-	}
 	result := make(chan *reply, 1)
 	ch.mu.Lock()
 	ch.lastID++
 	id := ch.lastID
 	ch.pending[id] = result
 	ch.mu.Unlock()
-	call, fields := m.onChannel()
-	ch.enqueue(id, call, fields, key, headers)
+	ch.enqueue(m.item(id))
 	if notify, ok := ctx.Value(onQueued{}).(func()); ok {
 		notify()
 	}
@@ -137,17 +148,20 @@ func (ch *channel) exchange(ctx context.Context, m message, timeout time.Duratio
 	if len(result) > 0 {
 		return <-result, nil
 	}
-	ch.enqueue(id, "cancel")
+	ch.enqueue(fmt.Appendf(nil, `[%d,"cancel"]`, id))
 	// Callers with short deadlines would otherwise never leave a node that is silent.
-	ch.transport.background.start(func() { ch.await(ch.link.ctx, result, message{}, attemptTimeout) })
+	ch.transport.background.start(func() {
+		ctx, cancel := context.WithCancel(ch.link.ctx)
+		defer cancel()
+		ch.await(ctx, result, message{}, attemptTimeout)
+	})
 	return nil, noResponse(context.Cause(ctx), true)
 }
 
 // await returns a response, or nil if ctx is done. If the response is overdue, it has the link
 // replaced. A node whose log advances is only busy, and gets more time; for a renewal, only once.
+// The caller then cancels ctx, which ends a replacement in progress.
 func (ch *channel) await(ctx context.Context, result chan *reply, m message, timeout time.Duration) *reply {
-	waiting, cancel := context.WithCancel(ctx)
-	defer cancel()
 	for left, isFirst := m.wait+timeout, true; ; isFirst = false {
 		select {
 		case r := <-result:
@@ -163,16 +177,11 @@ func (ch *channel) await(ctx context.Context, result chan *reply, m message, tim
 			continue
 		}
 		left = timeout
-		ch.transport.background.start(func() { ch.transport.replace(waiting, ch.link, timeout) })
+		ch.transport.background.start(func() { ch.transport.replace(ctx, ch.link, timeout) })
 	}
 }
 
-func (ch *channel) enqueue(elements ...any) {
-	encoded := make([][]byte, len(elements))
-	for i, element := range elements {
-		encoded[i], _ = api.Marshal(element) // cannot fail: the body is valid JSON
-	}
-	item := array(encoded)
+func (ch *channel) enqueue(item []byte) {
 	ch.mu.Lock()
 	ch.queue = append(ch.queue, item)
 	ch.mu.Unlock()
@@ -180,7 +189,9 @@ func (ch *channel) enqueue(elements ...any) {
 }
 
 // array returns the JSON array of encoded values, and keeps their bytes.
-func array(values [][]byte) []byte { return fmt.Appendf(nil, "[%s]", bytes.Join(values, []byte(","))) }
+func array(values [][]byte) []byte {
+	return slices.Concat([]byte("["), bytes.Join(values, []byte(",")), []byte("]"))
+}
 
 // serve reads and writes until the connection fails or its link is dropped.
 func (ch *channel) serve() error {
@@ -225,8 +236,9 @@ func (ch *channel) write() {
 }
 
 func (ch *channel) receive(item []json.RawMessage) error {
-	var name string
-	if decodeItem(item, nil, &name) == nil {
+	if len(item) > 1 && item[1][0] == '"' {
+		var name string
+		json.Unmarshal(item[1], &name) // cannot fail: it is a valid string
 		// Pushes are hints, and later versions may have others.
 		var data api.WatchEvent
 		if name == "draining" {
@@ -241,12 +253,12 @@ func (ch *channel) receive(item []json.RawMessage) error {
 	var headers struct {
 		RetryAfter string `json:"retry-after"`
 	}
-	if err := decodeItem(item, &id, &r.Status, &r.Body, &r.Index, &headers); err != nil {
+	if err := decodeItem(item, &id, &r.Status, nil, &r.Index, &headers); err != nil {
 		return err
 	}
 	r.retryAfter = headers.RetryAfter
-	if string(r.Body) == "null" {
-		r.Body = nil
+	if string(item[2]) != "null" {
+		r.Body = item[2]
 	}
 	ch.mu.Lock()
 	defer ch.mu.Unlock()

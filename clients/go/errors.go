@@ -113,8 +113,12 @@ func noResponse(reason error, wasSent bool) *Error {
 	return &Error{Detail: reason.Error(), Definite: !wasSent, Retryable: true}
 }
 
-func asError(err error) (problem *Error, ok bool) {
-	ok = errors.As(err, &problem)
+func asError(err error) (*Error, bool) {
+	if err == nil {
+		return nil, false // without the allocation of errors.As
+	}
+	var problem *Error
+	ok := errors.As(err, &problem)
 	return problem, ok
 }
 

@@ -144,17 +144,19 @@ func (t *transport) exchange(ctx context.Context, l *link, m message, timeout ti
 		}
 	case <-ctx.Done():
 	}
-	select {
-	case <-l.ready:
-	case <-ctx.Done():
-	case <-time.After(t.handshakeWait(timeout)):
-		waiting, cancel := context.WithCancel(ctx)
-		t.background.start(func() { t.replace(waiting, l, timeout) })
+	if l.channel.Load() == nil {
 		select {
 		case <-l.ready:
 		case <-ctx.Done():
+		case <-time.After(t.handshakeWait(timeout)):
+			waiting, cancel := context.WithCancel(ctx)
+			t.background.start(func() { t.replace(waiting, l, timeout) })
+			select {
+			case <-l.ready:
+			case <-ctx.Done():
+			}
+			cancel()
 		}
-		cancel()
 	}
 	if ctx.Err() != nil {
 		return nil, noResponse(context.Cause(ctx), false)

@@ -95,6 +95,9 @@ func Marshal(value any) ([]byte, error) {
 		if json.Valid(value) {
 			return bytes.TrimSpace(value), nil
 		}
+	case AcquireLock, ReleaseLock:
+		// These are frequent, and json.Marshal would parse and copy the result again.
+		return value.(json.Marshaler).MarshalJSON()
 	case PutJob:
 		switch body := value.Body.(type) {
 		case json.RawMessage, Payload:
