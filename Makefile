@@ -217,6 +217,11 @@ fuzz: $(READY) ## our OpenAPI document against a real cluster, with many example
 bench: $(READY) programs ## compare with etcd and other systems (ARGS="--only locks")
 	@$(BIN)/python -m benchmarks.run $(ARGS)
 
+.PHONY: chart
+chart: $(READY) programs ## measure the rows of the README's chart, and rewrite it and its tables
+	@$(BIN)/python -m benchmarks.run $(addprefix --only ,locks network operations workers failover)
+	@$(BIN)/python -m benchmarks.publish
+
 MKDOCS := NO_MKDOCS_2_WARNING=1 $(BIN)/python -m mkdocs
 
 .PHONY: docs

@@ -78,7 +78,7 @@ GO = Setup("Coterie, Go SDK", Coterie, "sdk-go")
 SECURE = Setup("Coterie, Go SDK, TLS and access control", SecureCoterie, "sdk-go")
 HTTP = Setup("Coterie, HTTP", Coterie, "coterie-http")
 FRONT = Setup("Coterie, front for beanstalkd", Coterie, "beanstalk")
-ETCD = Setup("etcd", Etcd, "etcd-grpc")
+ETCD = Setup("etcd, Go client", Etcd, "etcd-grpc")
 ETCD3 = Setup("etcd with python-etcd3", PythonEtcd3, "python-etcd3")
 GATEWAY = Setup("etcd's HTTP gateway", Etcd, "etcd-http")
 ZOOKEEPER = Setup("ZooKeeper", ZooKeeper, "kazoo")
@@ -86,46 +86,43 @@ REDIS = Setup("Redis (1 node, no sync)", Redis, "redis-py")
 BEANSTALKD = Setup("beanstalkd (1 node)", Beanstalkd, "beanstalk")
 
 ONE, MANY = Case(in_flight=1), Case(in_flight=64)
-PAUSING = MANY._replace(pause_s=0.05)
-# Over a slow network all workers finish their cycles together, so a count needs more of them.
-LONGER = {Conditions(70): 4}
+CLIENTS = MANY._replace(own_clients=True)
+PAUSING = CLIENTS._replace(pause_s=0.05)
 
 ROWS = {
     "locks": (
-        Row("lock cycles/s, channel, 512 in flight", CHANNEL, ETCD, Case(in_flight=512)),
-        Row("lock cycles/s, channel, 64 in flight", CHANNEL, ETCD, MANY),
-        Row("lock cycles/s, Python SDK, 64 in flight", SDK, ETCD, MANY),
-        Row("lock cycles/s, sync Python SDK, 16 threads", SYNC, ETCD3, Case(in_flight=16)),
-        Row("lock cycles/s, HTTP, 64 in flight", HTTP, ETCD, MANY),
-        Row("lock cycles/s, HTTP, 64 in flight", HTTP, GATEWAY, MANY),
-        Row("lock cycles/s, channel, 1 in flight", CHANNEL, ETCD, ONE),
-        Row("the same at a follower", CHANNEL, ETCD, ONE._replace(at="a follower")),
+        Row("lock cycles/s, Go, 64 clients", GO, ETCD, CLIENTS),
+        Row("lock cycles/s, Go, 1 client with 64 in flight", GO, ETCD, MANY),
+        Row("lock cycles/s, Python, 1 client with 64 in flight", SDK, ETCD, MANY),
+        Row("lock cycles/s, HTTP, 64 clients", HTTP, ETCD, CLIENTS),
+        Row("lock cycles/s, HTTP, 64 clients", HTTP, GATEWAY, CLIENTS),
+        Row("lock cycles/s, Go, one request at a time", GO, ETCD, ONE),
+        Row("the same at a follower", GO, ETCD, ONE._replace(at="a follower")),
     ),
-    "network": (
-        *(
-            Row(f"acquire, p50 ms, {conditions}", CHANNEL, ETCD, PAUSING, "p50_ms", conditions)
-            for conditions in (Conditions(1, 2), Conditions(10, 2), Conditions(60))
-        ),
-        Row("lock cycles/s, 64 in flight, 70 ms between nodes", CHANNEL, ETCD, MANY, "per_s", Conditions(70)),
+    "network": tuple(
+        Row(f"acquire, p50 ms, {conditions}", GO, ETCD, PAUSING, "p50_ms", conditions)
+        for conditions in (Conditions(1, 2), Conditions(10, 2), Conditions(60))
     ),
     "operations": (
-        Row("hand-overs/s of one lock between 64 clients", CHANNEL, ETCD, Case("contended")),
-        Row("linearizable reads per CPU second", CHANNEL, ETCD, Case("read"), "per_cpu_s"),
-        Row("leader's CPU µs per keepalive, 64 in flight", CHANNEL, ETCD, Case("keepalive"), "leader_us"),
-        Row("the same with 512 in flight", CHANNEL, ETCD, Case("keepalive", 512), "leader_us"),
+        Row("hand-overs/s of one lock, Go, 64 clients", GO, ETCD, CLIENTS._replace(work="contended")),
+        Row("linearizable reads/s, Go, 64 clients", GO, ETCD, CLIENTS._replace(work="read")),
+        Row("leader's CPU µs per keepalive, Go, 64 clients", GO, ETCD, CLIENTS._replace(work="keepalive"), "leader_us"),
     ),
     "secure": (
         Row("lock cycles/s, TLS and access control, 64 in flight", SECURE, GO, MANY),
         Row("leader's CPU µs for each of them", SECURE, GO, MANY, "leader_us"),
     ),
-    "others": tuple(
-        Row(f"{title}, {case.in_flight} in flight", ours, other, case._replace(work=work))
-        for title, work, ours, other in (
-            ("lock cycles/s, Python SDK", "lock", SDK, ZOOKEEPER),
-            ("lock cycles/s, Python SDK", "lock", SDK, REDIS),
-            ("job cycles/s", "job", FRONT, BEANSTALKD),
-        )
-        for case in (MANY, ONE)
+    "others": (
+        Row("lock cycles/s, sync Python SDK, 16 threads", SYNC, ETCD3, Case(in_flight=16)),
+        *(
+            Row(f"{title}, {case.in_flight} in flight", ours, other, case._replace(work=work))
+            for title, work, ours, other in (
+                ("lock cycles/s, Python SDK", "lock", SDK, ZOOKEEPER),
+                ("lock cycles/s, Python SDK", "lock", SDK, REDIS),
+                ("job cycles/s", "job", FRONT, BEANSTALKD),
+            )
+            for case in (MANY, ONE)
+        ),
     ),
 }  # fmt: skip
 """By the name of the benchmark."""
@@ -188,7 +185,7 @@ class Runner(NamedTuple):
 
     def _on_new_clusters(self, runs: Sequence[Run]) -> Iterator[tuple[Run, Cell]]:
         conditions = Conditions(*map(sum, zip(runs[0].conditions, self.added, strict=True)))
-        seconds = self.seconds * LONGER.get(runs[0].conditions, 1)
+        seconds = self.seconds
         with ExitStack() as stack:
             folder = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=self.folder)))
             clusters = {}

@@ -4,7 +4,8 @@ Each probe starts an attempt every 10 ms, even if earlier ones have no response.
 responses would hide pauses.
 
 An attempt acquires and releases a lock, with one session per probe. The gap after a kill ends with
-the response to the first acquire that was *sent after* the kill.
+the response to the first acquire that was *sent after* the kill. For kills, the probe is the Go client of
+each system (`go/load/outage.go`). For transfers, each node has its own probe, which uses HTTP.
 """
 
 from __future__ import annotations
@@ -12,15 +13,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import select
+import subprocess
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from benchmarks import figures
-from benchmarks.contenders import NODES, Contender
+from benchmarks import figures, throughput
+from benchmarks.contenders import NODES, Contender, Coterie, Etcd
 from benchmarks.dialects import DIALECTS, reason_of
 from benchmarks.exchange import Exchange, request
-from benchmarks.load import repeat
+from benchmarks.load import Plan, repeat
+from benchmarks.results import Ratio
 
 EVERY_S = 0.01
 TIMEOUT_S = 0.5
@@ -76,20 +80,12 @@ class Channel(Exchange):
 
 
 @dataclass(slots=True)
-class Acknowledged:
-    """A granted acquire: when it was sent, and when the response arrived, in seconds."""
-
-    sent: float
-    answered: float
-
-
-@dataclass(slots=True)
 class Probe:
     """A client of one node, which sends requests at a constant rate."""
 
     dialect: str
     port: int
-    acknowledged: list[Acknowledged] = field(default_factory=list)
+    granted_at: list[float] = field(default_factory=list)
     failures: dict[str, int] = field(default_factory=dict)
     _idle: list[Channel] = field(default_factory=list)
     _runner: asyncio.Task[None] | None = None
@@ -141,13 +137,12 @@ class Probe:
         dialect, name = DIALECTS[self.dialect], f"probe-{self.port}-{number}"
         try:
             channel = await self._channel()
-            sent = time.monotonic()
             status, body = await channel.exchange(dialect.acquire(self._session, name), TIMEOUT_S)
             grant = dialect.granted(status, body)
             if grant is None:
                 self._failed(reason_of(status, body))
             else:
-                self.acknowledged.append(Acknowledged(sent, time.monotonic()))
+                self.granted_at.append(time.monotonic())
                 await channel.exchange(dialect.release(self._session, name, grant), TIMEOUT_S)
         except (NoAnswer, OSError) as error:
             self._failed(str(error) or type(error).__name__)
@@ -169,17 +164,11 @@ class Probe:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Gap:
-    """The effect of a kill: milliseconds until the first acknowledged write that was sent after it.
-
-    Attributes:
-        first_ms: at the first surviving node, when some service is available again.
-        last_ms: at the last surviving node, when all service is available again.
-    """
+    """The effect of a kill: milliseconds until the first acknowledged write that was sent after it."""
 
     contender: str
     number: int
-    first_ms: float
-    last_ms: float
+    ms: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -211,35 +200,27 @@ def kill_leader(contender: Contender, number: int) -> Gap:
         NoAnswer: there was no service in time.
     """
     leader = contender.settled()
-    survivors = [contender.ports[node] for node in range(NODES) if node != leader]
-    gap = asyncio.run(_kill(contender, number, leader, survivors))
+    client = "sdk-go" if isinstance(contender, Coterie) else "etcd-grpc"
+    plan = Plan(client=client, work="outage", ports=contender.ports, in_flight=1, seconds=0)
+    with throughput.generator(plan, contender) as probe:
+        _wait_for_grant(probe, contender)
+        time.sleep(BEFORE_S)
+        killed = time.monotonic()
+        contender.kill_node(leader)
+        _wait_for_grant(probe, contender)
+        gap = Gap(contender=contender.name, number=number, ms=(time.monotonic() - killed) * 1_000)
     contender.start_node(leader)
     contender.settled()
     return gap
 
 
-async def _kill(contender: Contender, number: int, leader: int, survivors: Sequence[int]) -> Gap:
-    probes = [Probe(contender.name, port) for port in survivors]
-    try:
-        for probe in probes:
-            await probe.start()
-        await asyncio.sleep(BEFORE_S)
-        killed = time.monotonic()
-        contender.kill_node(leader)
-        first: list[float | None] = [None for _ in probes]
-        while None in first:
-            if time.monotonic() - killed > GAP_S_MAX:
-                raise NoAnswer(f"{contender.name}: no service {GAP_S_MAX:g} s after the kill")
-            await asyncio.sleep(0.005)
-            first = [_first_after(probe, killed) for probe in probes]
-    finally:
-        await asyncio.gather(*(probe.stop() for probe in probes))
-    gaps = [(at - killed) * 1000 for at in first if at is not None]
-    return Gap(contender=contender.name, number=number, first_ms=min(gaps), last_ms=max(gaps))
-
-
-def _first_after(probe: Probe, killed: float) -> float | None:
-    return min((one.answered for one in probe.acknowledged if one.sent >= killed), default=None)
+def _wait_for_grant(probe: subprocess.Popen[bytes], contender: Contender) -> None:
+    """Wait until an acquire that begins after this call has succeeded."""
+    probe.stdin.write(b"\n")
+    probe.stdin.flush()
+    if not select.select([probe.stdout], [], [], GAP_S_MAX)[0] or not probe.stdout.readline():
+        probe.kill()
+        raise NoAnswer(f"{contender.name}: no service within {GAP_S_MAX:g} s")
 
 
 def hand_over(contender: Contender, number: int) -> Pause:
@@ -272,7 +253,7 @@ async def _hand_over(contender: Contender, number: int, leader: int, acquire_bod
         channel.close()
     finally:
         await asyncio.gather(*(probe.stop() for probe in probes))
-    times = [sorted(one.answered for one in probe.acknowledged) for probe in probes]
+    times = [probe.granted_at for probe in probes]
     merged = sorted(at for ones in times for at in ones)
     until = asked + took + AFTER_HANDOVER_S
     return Pause(
@@ -294,16 +275,24 @@ def _longest(times: Sequence[float], start: float, stop: float) -> float:
 
 def report_gaps(gaps: Sequence[Gap], contenders: Sequence[str]) -> str:
     """Return the table of kills."""
-    rows = []
-    for name in contenders:
-        for field_name, meaning in (
-            ("first_ms", "first acknowledged write anywhere"),
-            ("last_ms", "and at both survivors"),
-        ):
-            ordered = sorted(getattr(gap, field_name) for gap in gaps if gap.contender == name)
-            if ordered:
-                rows.append([f"{name}: {meaning}", *_spread(ordered)])
+    rows = [[name, *_spread(sorted(_times_of(gaps, name)))] for name in contenders]
     return figures.table(("kill -9 of the leader, ms", "kills", *_SPREAD), rows)
+
+
+def ratios(gaps: Sequence[Gap]) -> list[Ratio]:
+    """Return the outages beside those of etcd, if that was measured. Each pair of kills is a round."""
+    ratio = Ratio(
+        title="outage after kill -9 of the leader, ms",
+        beside="etcd, Go client",
+        lower_is_better=True,
+        ours=_times_of(gaps, Coterie.name),
+        theirs=_times_of(gaps, Etcd.name),
+    )
+    return [ratio] if ratio.theirs else []
+
+
+def _times_of(gaps: Sequence[Gap], contender: str) -> list[float]:
+    return [gap.ms for gap in gaps if gap.contender == contender]
 
 
 def report_pauses(pauses: Sequence[Pause], contenders: Sequence[str]) -> str:

@@ -38,9 +38,10 @@ class Plan:
         client: key of CLIENTS, or a client in Go, whose name starts with its folder in `go/`.
         work: "lock", "contended" (all workers wait for one lock), "read" (of a held lock), "keepalive" or
             "job". Clients in Python only have "lock", without pauses. For "hold" and "overload", which
-            have their own output, see `leases.py`.
+            have their own output, see `leases.py`; for "outage", `failover.py`.
         ports: the workers are spread evenly over these ports of the loopback interface.
         in_flight: number of workers.
+        own_clients: in Go, each worker has its own client and connection.
         pause_s: mean of the random pauses of a worker between its cycles.
         same_names: each worker repeats one lock name, and clients in Go send no idempotency keys.
         patience_s: under "overload", a caller gives up its acquire after this time; 0 means never.
@@ -51,6 +52,7 @@ class Plan:
     work: str
     ports: list[int]
     in_flight: int
+    own_clients: bool = False
     pause_s: float = 0
     same_names: bool = False
     patience_s: float = 0

@@ -17,9 +17,8 @@ from benchmarks.results import Result
 
 PAGES = ("benchmarks/README.md", "docs/pages/sizing.md")
 CHART = "docs/pages/assets/benchmarks.svg"
-CHARTED = ("locks", "network", "operations", "workers")
-COMPARED = (*CHARTED, "secure", "others")
-PUBLISHED = (*COMPARED, "learners", "overload", "holders", "endurance")
+CHARTED = ("locks", "network", "operations", "workers", "failover")
+PUBLISHED = (*CHARTED, "secure", "others", "learners", "overload", "holders", "endurance")
 
 _PLACE = re.compile(r"(<!-- figures: (\w+) -->\n).*?(<!-- end of figures -->)", re.DOTALL)
 
@@ -30,9 +29,7 @@ def publish(saved: Mapping[str, Result], root: Path) -> None:
         if result.variations:
             options = " ".join(result.variations)
             raise click.ClickException(f"{name} was measured with {options}; repeat it without")
-    texts = {name: f"{result.text}\n\n{_origin(result)}" for name, result in saved.items()}
-    if compared := [saved[name] for name in COMPARED if name in saved]:
-        texts["ratios"] = results.table(ratio for result in compared for ratio in result.ratios)
+    texts = {name: _text(result) for name, result in saved.items()}
     if charted := [saved[name] for name in CHARTED if name in saved]:
         ratios = [ratio for result in charted for ratio in result.ratios]
         origins = list(dict.fromkeys(map(_origin, charted)))
@@ -44,6 +41,12 @@ def publish(saved: Mapping[str, Result], root: Path) -> None:
 
     for page in PAGES:
         (root / page).write_text(_PLACE.sub(fill, (root / page).read_text()))
+
+
+def _text(result: Result) -> str:
+    """Return the tables of a result, and their origin."""
+    ratios = [results.table(result.ratios)] if result.ratios else []
+    return "\n\n".join((*ratios, result.text, _origin(result)))
 
 
 def _origin(result: Result) -> str:

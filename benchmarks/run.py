@@ -183,7 +183,7 @@ def _run(options: argparse.Namespace, folder: Path, report: Report) -> None:
                 seconds=options.seconds,
                 rounds=options.rounds,
                 beside=options.beside,
-                with_dramatiq=_is_used(Redis, options),
+                with_redis=_is_used(Redis, options),
                 added=added,
             )
         )
@@ -215,7 +215,8 @@ def _run(options: argparse.Namespace, folder: Path, report: Report) -> None:
             report.add("handover", failover.report_pauses(pauses, _named(contenders)), pauses)
         if "failover" in names:
             gaps = _alternate(options, contenders, failover.kill_leader)
-            report.add("failover", failover.report_gaps(gaps, _named(contenders)), gaps)
+            text = failover.report_gaps(gaps, _named(contenders))
+            report.add("failover", text, gaps, failover.ratios(gaps))
     if "machine" in names:
         costs = machine.measure(figures.progress)
         report.add("machine", machine.report(costs), costs)

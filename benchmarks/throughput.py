@@ -30,10 +30,12 @@ class Case(NamedTuple):
     at: str = "the leader"
     pause_s: float = 0
     same_names: bool = False
+    own_clients: bool = False
 
     def __str__(self) -> str:
         pauses = " with pauses" if self.pause_s else ""
-        return f"{self.work}, {self.in_flight} at {self.at}{pauses}"
+        clients = " clients" if self.own_clients else ""
+        return f"{self.work}, {self.in_flight}{clients} at {self.at}{pauses}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,7 +46,6 @@ class Cell:
         p50_ms, p99_ms, longest_ms: latency of the first request of a cycle.
         follower_us, learner_us: means; 0 if there are no such nodes.
         busiest_us: of the node that used the most.
-        per_cpu_s: cycles per second of CPU time of all nodes.
         others: share of the machine's CPU time that other processes and the kernel used.
     """
 
@@ -57,7 +58,6 @@ class Cell:
     follower_us: float
     learner_us: float
     busiest_us: float
-    per_cpu_s: float
     client_us: float
     others: float
 
@@ -83,6 +83,7 @@ def measure(
         work=case.work,
         ports=[contender.port_for(client, node) for node in used],
         in_flight=case.in_flight,
+        own_clients=case.own_clients,
         pause_s=case.pause_s,
         same_names=case.same_names,
         seconds=seconds,
@@ -104,7 +105,6 @@ def measure(
         follower_us=fmean(nodes_us[1:NODES] or [0]),
         learner_us=fmean(nodes_us[NODES:] or [0]),
         busiest_us=max(nodes_us),
-        per_cpu_s=1e6 / sum(nodes_us),
         client_us=client_us,
         others=max(0.0, machine_s - sum(cpu_s)) / seconds / (os.cpu_count() or 1),
     )

@@ -1,7 +1,7 @@
-"""Jobs per second through one worker process whose handler does nothing: Coterie and Dramatiq.
+"""Jobs per second through one worker process whose handler does nothing: Coterie, Dramatiq and BullMQ.
 
-Each measurement starts `python -m benchmarks.workers PLAN`. That process fills a new queue, and then works
-it off. It prints a line after the warm-up, and another one in the handler of the last job.
+Each measurement starts `python -m benchmarks.workers PLAN`, or `bullmq/worker.cjs`. That process fills a new
+queue, and then works it off. It prints a line after the warm-up, and another one in the handler of the last job.
 """
 
 # ruff: noqa: PLC0415 - each measurement imports only its own client
@@ -27,11 +27,21 @@ from benchmarks import figures, processes
 from benchmarks.contenders import LOCAL, Conditions, Contender, Coterie, Redis
 from benchmarks.programs import REPOSITORY
 from benchmarks.results import Ratio
+from jepsen.tools import node_programs
 
 # A measurement has this number of jobs for each of its seconds, and a fifth more for the warm-up.
 JOBS_PER_S = 5_000
 JOBS_PER_BATCH = 500
 BODY = "x" * 64
+BULLMQ = REPOSITORY / "benchmarks" / "bullmq"
+
+ROWS = (
+    ("Python threads", "sync", "Dramatiq", 16),
+    ("Python asyncio", "asyncio", "Dramatiq", 16),
+    ("TypeScript", "typescript", "BullMQ", 16),
+    ("TypeScript", "typescript", "BullMQ", 100),
+)
+"""Title and client of our worker, the other library, and the concurrency of both."""
 
 
 class SyncedRedis(Redis):
@@ -52,7 +62,7 @@ class Plan(NamedTuple):
     """The work of one process.
 
     Attributes:
-        client: key of CLIENTS.
+        client: key of CLIENTS, "typescript" or "bullmq".
         warmup: number of jobs before the `jobs` that are measured.
     """
 
@@ -71,7 +81,11 @@ class Setup(NamedTuple):
     concurrency: int
 
     def __str__(self) -> str:
-        return f"{self.contender.name}, {self.client}, {self.concurrency} at a time"
+        return _title(self.contender.name, self.client, self.concurrency)
+
+
+def _title(system: str, client: str, concurrency: int) -> str:
+    return f"{system}, {client}, {concurrency} at a time"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -79,13 +93,12 @@ class Cell:
     """One measurement. CPU times are in microseconds per job.
 
     Attributes:
-        baseline: title of the same worker in the other checkout, or None.
         nodes_us: of all nodes together.
         entries: log entries per job; 0 for Redis.
     """
 
     title: str
-    baseline: str | None
+    system: str
     durability: str
     jobs_per_s: float
     worker_us: float
@@ -99,34 +112,46 @@ def measure(
     seconds: float,
     rounds: int,
     beside: Path | None,
-    with_dramatiq: bool,
+    with_redis: bool,
     added: Conditions = LOCAL,
 ) -> Iterator[Cell]:
     """Run all measurements in turns, with new clusters in each round."""
     rng = random.Random()
     for number in range(rounds):
-        setups = [Setup(SyncedRedis(folder, rng, added), "dramatiq", 16)] if with_dramatiq else []
+        redis = SyncedRedis(folder, rng, added) if with_redis else None
         versions = [
             Coterie(folder, rng, added, checkout=each) for each in (beside, REPOSITORY) if each
         ]
-        for client, concurrency in (("sync", 16), ("asyncio", 30), ("asyncio", 100)):
-            setups += [Setup(version, client, concurrency) for version in versions]
+        setups = dict.fromkeys(
+            Setup(contender, other.lower() if contender is redis else client, concurrency)
+            for _, client, other, concurrency in ROWS
+            for contender in filter(None, (redis, *versions))
+        )
         with ExitStack() as stack:
             for contender in dict.fromkeys(setup.contender for setup in setups):
                 stack.callback(contender.stop)
                 contender.start()
             for setup in reversed(setups) if number % 2 else setups:
-                is_newer = setup.contender in versions[1:]
-                baseline = str(setup._replace(contender=versions[0])) if is_newer else None
-                yield _measure_one(setup, int(seconds * JOBS_PER_S), baseline)
+                yield _measure_one(setup, int(seconds * JOBS_PER_S))
 
 
-def _measure_one(setup: Setup, jobs: int, baseline: str | None) -> Cell:
+def _command(client: str) -> list[str | Path]:
+    """Return the command of a worker, without its plan. Install its library if necessary."""
+    if client in CLIENTS:
+        return [sys.executable, "-m", __name__]
+    if client == "bullmq":
+        library = node_programs.packages(BULLMQ) / "bullmq"
+    else:
+        library = node_programs.client() / "commonjs" / "dist"
+    return ["node", BULLMQ / "worker.cjs", library]
+
+
+def _measure_one(setup: Setup, jobs: int) -> Cell:
     contender = setup.contender
     leader = contender.settled()
     plan = Plan(setup.client, setup.concurrency, contender.ports[leader], jobs // 5, jobs)
     with subprocess.Popen(
-        [sys.executable, "-m", __name__, json.dumps(plan)],
+        [*_command(setup.client), json.dumps(plan)],
         stdout=subprocess.PIPE,
         cwd=REPOSITORY,
         env=contender.environment(),
@@ -144,7 +169,7 @@ def _measure_one(setup: Setup, jobs: int, baseline: str | None) -> Cell:
     took_s, worker_s, nodes_s, entries = (end - start for start, end in zip(*readings, strict=True))
     return Cell(
         title=str(setup),
-        baseline=baseline,
+        system=contender.name,
         durability=DURABILITY[type(contender)],
         jobs_per_s=jobs / took_s,
         worker_us=worker_s * 1e6 / jobs,
@@ -154,22 +179,25 @@ def _measure_one(setup: Setup, jobs: int, baseline: str | None) -> Cell:
 
 
 def ratios(cells: Sequence[Cell]) -> list[Ratio]:
-    """Return the jobs per second of this checkout's workers beside Dramatiq, if that was measured."""
+    """Return the jobs per second of this checkout's workers beside the others that were measured."""
     rates: dict[str, list[float]] = {}
     for cell in cells:
         rates.setdefault(cell.title, []).append(cell.jobs_per_s)
-    return [
-        Ratio(
-            title=title.replace(Coterie.name, "jobs/s of a worker"),
-            beside="Dramatiq, synced Redis",
-            ours=ours,
-            theirs=theirs,
-        )
-        for other, theirs in rates.items()
-        if other.startswith(SyncedRedis.name)
-        for title, ours in rates.items()
-        if title.startswith(Coterie.name)
-    ]
+    found = []
+    for title, client, other, concurrency in ROWS:
+        for system in dict.fromkeys(cell.system for cell in cells if cell.system != Coterie.name):
+            is_redis = system == SyncedRedis.name
+            found.append(
+                Ratio(
+                    title=f"jobs/s of a worker, {title}, {concurrency} at a time",
+                    beside=f"{other}, synced Redis" if is_redis else system,
+                    ours=rates[_title(Coterie.name, client, concurrency)],
+                    theirs=rates[
+                        _title(system, other.lower() if is_redis else client, concurrency)
+                    ],
+                )
+            )
+    return found
 
 
 _FIELDS = {
@@ -181,28 +209,18 @@ _FIELDS = {
 
 
 def report(cells: Sequence[Cell]) -> str:
-    """Return a table of the ratios of jobs per second within each round, and a table of medians."""
+    """Return the table of the medians."""
     rounds: dict[str, list[Cell]] = {}
     for cell in cells:
         rounds.setdefault(cell.title, []).append(cell)
-    first, *others = rounds
-
-    def ratio(title: str, base: str | None) -> str:
-        pairs = zip(rounds[title], rounds.get(base, ()), strict=False)
-        ratios = [cell.jobs_per_s / other.jobs_per_s for cell, other in pairs]
-        return figures.spread(ratios) if ratios else ""
 
     def medians(own: list[Cell]) -> Iterator[str]:
         for field, (_, spec) in _FIELDS.items():
             yield format(median(getattr(cell, field) for cell in own), spec)
 
-    ratios = figures.table(
-        ("jobs/s", f"{first} = 1", "the same worker of the other checkout = 1"),
-        [(title, ratio(title, first), ratio(title, rounds[title][0].baseline)) for title in others],
-    )
     head = ("medians", "durability", *(name for name, _ in _FIELDS.values()))
     rows = [(title, own[0].durability, *medians(own)) for title, own in rounds.items()]
-    return f"{ratios}\n\n{figures.table(head, rows)}"
+    return figures.table(head, rows)
 
 
 # The process of a worker.

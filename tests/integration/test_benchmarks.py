@@ -13,9 +13,19 @@ import click
 import msgspec
 import pytest
 
-from benchmarks import comparisons, endurance, learners, leases, programs, publish, results, workers
+from benchmarks import (
+    comparisons,
+    endurance,
+    failover,
+    learners,
+    leases,
+    programs,
+    publish,
+    results,
+    workers,
+)
 from benchmarks.comparisons import ROWS, Run, Runner
-from benchmarks.contenders import Conditions, SecureCoterie
+from benchmarks.contenders import Conditions, Coterie, SecureCoterie
 from benchmarks.programs import REPOSITORY
 from benchmarks.throughput import Cell
 from jepsen.tools import debian_programs
@@ -65,15 +75,25 @@ def test_each_load_runs_with_a_learner_delay_and_slow_syncs(
 
 @pytest.mark.floods
 def test_the_workers_of_the_benchmark_empty_their_queues(tmp_path: Path) -> None:
-    """Each worker of Coterie is compared with Dramatiq."""
+    """Each worker of Coterie is compared with Dramatiq or BullMQ, at the same concurrency."""
     debian_programs.found("redis-server")
-    cells = list(workers.measure(tmp_path, seconds=0.1, rounds=1, beside=None, with_dramatiq=True))
-    dramatiq, *others = cells
-    assert len(others) == 3
-    for each, charted in zip(others, workers.ratios(cells), strict=True):
-        ratio = each.jobs_per_s / dramatiq.jobs_per_s
-        assert charted.rounds == [ratio]
-        assert f"| {each.title} | {ratio:.2f} (" in workers.report(cells)
+    cells = list(workers.measure(tmp_path, seconds=0.1, rounds=1, beside=None, with_redis=True))
+    dramatiq, threads, tasks, bullmq, node, bullmq_100, node_100 = (
+        each.jobs_per_s for each in cells
+    )
+    expected = [threads / dramatiq, tasks / dramatiq, node / bullmq, node_100 / bullmq_100]
+    assert [ratio.rounds[0] for ratio in workers.ratios(cells)] == expected
+    assert "| redis-server, bullmq, 100 at a time |" in workers.report(cells)
+
+
+@pytest.mark.floods
+def test_an_outage_can_be_measured(tmp_path: Path, rng: random.Random) -> None:
+    runner = Runner(tmp_path, rng, seconds=1, rounds=1)
+    [gap] = runner.on_each([Coterie], partial(failover.kill_leader, number=0))
+    assert "| coterie | 1 |" in failover.report_gaps([gap], [Coterie.name])
+    assert failover.ratios([gap]) == []
+    [ratio] = failover.ratios([gap, failover.Gap(contender="etcd", number=0, ms=2 * gap.ms)])
+    assert ratio.rounds == [0.5]
 
 
 @pytest.mark.floods

@@ -9,9 +9,10 @@ import (
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+	"go.uber.org/zap"
 )
 
-// The workers share one gRPC connection of etcd's own client.
+// The workers of one client of etcd share its gRPC connection.
 func connectGRPC(address string) load.Client {
 	ctx := context.Background()
 	client := load.Must(clientv3.New(clientv3.Config{Endpoints: []string{address}}))
@@ -81,11 +82,23 @@ func hold(ctx context.Context, name string) (context.Context, error) {
 	return session.Ctx(), concurrency.NewMutex(session, name).Lock(ctx)
 }
 
+func outage() {
+	client := load.Must(clientv3.New(clientv3.Config{Endpoints: load.Addresses(), Logger: zap.NewNop()}))
+	session := load.Must(concurrency.NewSession(client))
+	load.Outage(func(ctx context.Context, name string) (func(), error) {
+		mutex := concurrency.NewMutex(session, name)
+		return func() { mutex.Unlock(ctx) }, mutex.Lock(ctx)
+	})
+}
+
 func main() {
 	load.ReadPlan()
-	if load.Plan.Work == "hold" {
+	switch load.Plan.Work {
+	case "hold":
 		load.Hold(hold)
-		return
+	case "outage":
+		outage()
+	default:
+		load.Run(map[string]func(string) load.Client{"etcd-grpc": connectGRPC, "etcd-http": connectHTTP})
 	}
-	load.Run(map[string]func(string) load.Client{"etcd-grpc": connectGRPC, "etcd-http": connectHTTP})
 }

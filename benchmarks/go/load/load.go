@@ -19,15 +19,16 @@ const workersPerClient = 256
 
 // Plan is the measurement of this process.
 var Plan struct {
-	Client    string  `json:"client"`
-	Work      string  `json:"work"`
-	Ports     []int   `json:"ports"`
-	InFlight  int     `json:"in_flight"`
-	PauseS    float64 `json:"pause_s"`
-	SameNames bool    `json:"same_names"`
-	PatienceS float64 `json:"patience_s"`
-	Seconds   float64 `json:"seconds"`
-	WarmupS   float64 `json:"warmup_s"`
+	Client     string  `json:"client"`
+	Work       string  `json:"work"`
+	Ports      []int   `json:"ports"`
+	InFlight   int     `json:"in_flight"`
+	OwnClients bool    `json:"own_clients"`
+	PauseS     float64 `json:"pause_s"`
+	SameNames  bool    `json:"same_names"`
+	PatienceS  float64 `json:"patience_s"`
+	Seconds    float64 `json:"seconds"`
+	WarmupS    float64 `json:"warmup_s"`
 }
 
 // A Worker repeats a cycle, such as acquiring and releasing a lock. Any error ends the program.
@@ -104,7 +105,11 @@ func Addresses() (addresses []string) {
 // Run connects, warms up, measures, and prints the result.
 func Run(connect map[string]func(address string) Client) {
 	var clients []Client
-	for len(clients)*workersPerClient < Plan.InFlight {
+	perClient := workersPerClient
+	if Plan.OwnClients {
+		perClient = 1
+	}
+	for len(clients)*perClient < Plan.InFlight {
 		for _, address := range Addresses() {
 			clients = append(clients, connect[Plan.Client](address))
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"coterie"
+	"coterie/api"
 	"coterie/benchmarks/load"
 )
 
@@ -19,12 +20,29 @@ func connect(address string) load.Client {
 	return func(name string) load.Worker {
 		session := load.Must(client.NewSession(ctx, time.Minute))
 		var lock *coterie.Grant
-		return load.Worker{
-			Begin:  func() { lock = load.Must(session.Lock(ctx, load.LockName(name))) },
-			Finish: func() { load.Check(lock.Release()) },
-			Close:  func() { load.Check(session.Close()) },
+		acquire := func() { lock = load.Must(session.Lock(ctx, load.LockName(name))) }
+		worker := load.Worker{Close: func() { load.Check(session.Close()) }}
+		switch load.Plan.Work {
+		case "keepalive":
+			renew := api.RenewSession{ID: session.ID(), Session: session.Secret()}
+			worker.Begin = func() { load.Must(coterie.Call(ctx, client, renew)) }
+		case "read":
+			load.Must(session.Lock(ctx, name))
+			worker.Begin = func() { load.Must(coterie.Call(ctx, client, api.GetLock{Name: name})) }
+		default:
+			worker.Begin = acquire
+			worker.Finish = func() { load.Check(lock.Release()) }
 		}
+		return worker
 	}
+}
+
+func outage() {
+	session := load.Must(newClient(load.Addresses()...).NewSession(context.Background(), time.Minute))
+	load.Outage(func(ctx context.Context, name string) (func(), error) {
+		lock, err := session.Lock(ctx, name)
+		return func() { lock.Release() }, err
+	})
 }
 
 func hold(ctx context.Context, name string) (context.Context, error) {
@@ -41,6 +59,8 @@ func main() {
 	switch load.Plan.Work {
 	case "hold":
 		load.Hold(hold)
+	case "outage":
+		outage()
 	case "overload":
 		overload()
 	default:
