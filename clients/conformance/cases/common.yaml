@@ -42,6 +42,7 @@ variants:
           - {cluster: POST /v1/pools/$name/work, body: {session: $rival.session, wait: $wait}, expect: {tasks: []}}
   # `function-runs` starts $service with one slot, $ttl_ms and $max_run_ms; its function has $held.
   # `work-is-replaced` takes that away by force, and offers new work.
+  # `service-waits` starts one that has nothing to do until `work-arrives`.
   service:
     worker: &worker
       sequences:
@@ -49,6 +50,8 @@ variants:
           - {do: put, tube: $name, body: first, ttr_ms: $ttl_ms, retry_ms: 1}
           - {do: work, tube: $name, concurrency: 1, max_run_ms: $max_run_ms, as: service}
           - {event: started, as: held}
+        service-waits: [{do: work, tube: $name, concurrency: 1}, {poll: GET /v1/tubes/$name, expect: {waiting: 1}}]
+        work-arrives: [{cluster: POST /v1/tubes/$name/jobs, body: {body: first}}]
         work-is-replaced: [{cluster: POST /v1/tubes/$name/purge}, {do: put, tube: $name, body: second}]
         rival-gets-nothing: [{cluster: POST /v1/tubes/$name/reserve, body: {wait: $wait}, expect: {jobs: []}}]
         rival-takes-over: [{cluster: POST /v1/tubes/$name/reserve, body: {wait: 30s}, expect: {jobs: [{failures: $failures}]}}]
@@ -58,6 +61,12 @@ variants:
           - {do: schedule, pool: $name, task: first}
           - {do: run, pool: $name, concurrency: 1, ttl_ms: $ttl_ms, max_run_ms: $max_run_ms, as: service}
           - {event: started, as: held}
+        service-waits:
+          - {cluster: PUT /v1/pools/$name/tasks, body: {tasks: [{id: first, schedule: {every: 24h, start: '2100-01-01T00:00:00Z'}}]}}
+          - {fault: count, match: '/work '}
+          - {do: run, pool: $name, concurrency: 1, ttl_ms: $ttl_ms}
+          - {triggered: count}
+        work-arrives: [{cluster: POST /v1/pools/$name/tasks/first/run}]
         work-is-replaced: [{cluster: POST /v1/pools/$name/revoke, body: {force: true}}]
         rival-gets-nothing:
           - {use: new-rival}
@@ -67,6 +76,11 @@ variants:
     election:
       sequences:
         function-runs: [{use: client-leads}, {set: {service: $election, held: $leader}}]
+        service-waits:
+          - {use: rival-is-elected}
+          - {do: elect, group: $name, ttl_ms: $ttl_ms}
+          - {poll: GET /v1/locks/election%2F$name, expect: {waiters: [{}]}}
+        work-arrives: [{use: rival-leaves}]
         rival-gets-nothing: [{use: rival-is-not-elected}]
         rival-takes-over: [{use: rival-is-elected}]
   attempt: {worker: *worker, runner: *runner}
