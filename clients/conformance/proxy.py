@@ -188,6 +188,8 @@ class Proxy:
         self._trigger(fault, endpoint)
         match fault.action:
             case "respond":
+                if fault.for_ms is not None:
+                    await fault.held()
                 return fault.injected()
             case "drop_request":
                 raise Cut

@@ -124,6 +124,9 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 		if errors.Is(context.Cause(ctx), problem) {
 			break // The attempt was not sent, and this is the error of another call.
 		}
+		if problem == errTooLate {
+			return nil, last.endedBy(ErrUnavailable, nil)
+		}
 		if problem.Code != "" || ctx.Err() == nil || attempts == 1 {
 			last = *problem
 		}
@@ -138,6 +141,10 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 			if stays && isTooLate(ctx, time.Since(sent)) {
 				return nil, last.endedBy(ErrUnavailable, nil)
 			}
+			m.needs = 2 * time.Since(sent)
+		}
+		if isUnknown {
+			m.needs = 0 // Only another attempt can bring the outcome.
 		}
 		if !stays && isNodeFailure(problem) && ctx.Err() == nil {
 			c.transport.drop(l, fmt.Errorf("%s: %s", l.url, problem.Detail))
@@ -166,6 +173,9 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 	}
 	return nil, last.endedBy(cause, ctx.Err())
 }
+
+// errTooLate means that an attempt was not sent, because it had less time than its message needs.
+var errTooLate = &Error{Detail: "no time for another attempt", Definite: true, Retryable: true}
 
 // isTooLate reports whether a repeat would still wait in the queue of a busy node at the deadline, given
 // the time until its last refusal. The repeat would only add load, and make the outcome unknown.
@@ -226,6 +236,7 @@ func (c *Client) settle(ctx context.Context, request, withoutWait api.Request) (
 type message struct {
 	method, path, key string
 	body              json.RawMessage
+	needs             time.Duration // it is not sent with less time until its deadline
 	wait              time.Duration
 	authorization     string
 	operation         string

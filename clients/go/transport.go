@@ -161,6 +161,10 @@ func (t *transport) exchange(ctx context.Context, l *link, m message, timeout ti
 	if ctx.Err() != nil {
 		return nil, noResponse(context.Cause(ctx), false)
 	}
+	// This is checked after the handshake, which can take seconds at a busy node.
+	if deadline, ok := ctx.Deadline(); ok && m.needs > 0 && time.Until(deadline) < m.needs {
+		return nil, errTooLate
+	}
 	if ch := l.channel.Load(); ch != nil && ch.hasRoomFor(m) && !mayCloseChannel(m.body) {
 		return ch.exchange(ctx, m, timeout)
 	}

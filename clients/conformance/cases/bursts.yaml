@@ -56,6 +56,23 @@
     - {do: put_many, tube: $name, count: 4, sizes: [65536], keys: [first, b, c, d], expect: {failed: [0, 1, 2, 3]}}
     - {cluster: GET /v1/tubes/$name, expect: {total_jobs: 0}}
 
+- name: slow-refusals-stay-definite
+  rule: C18
+  each: [transport]
+  steps:
+    - {do: connect, timeout_ms: 10000}
+    - {use: commands-have-begun}
+    - {fault: respond, match: /jobs, code: overloaded, for_ms: 1400, times: all}
+    - {do: put, tube: $name, body: x, expect: {code: {one_of: [overloaded, unavailable]}, definite: true}}
+
+- name: free-node-after-slow-refusals
+  rule: C18
+  steps:
+    - {do: connect, timeout_ms: 10000}
+    - {use: commands-have-begun}
+    - {fault: respond, match: /jobs, code: overloaded, for_ms: 1400, times: 2}
+    - {do: put, tube: $name, body: x}
+
 - name: busy-node-keeps-its-client
   rule: C18
   steps:

@@ -135,6 +135,8 @@ export class Connection {
     let definiteErrors = 0;
     let otherClusters = 0;
     let servedAtRefusal = -1;
+    /** An attempt is not sent with less time until the deadline. */
+    let neededMs = 0;
     let failure: unknown;
     const isDefinite = () => call.startsWith("GET ") || definiteErrors === sentAts.length;
     const unavailable = () => {
@@ -149,6 +151,7 @@ export class Connection {
     };
     const onSent = () => {
       sentAts.push(now());
+      if (neededMs > 0) scope.abortAfter(deadline - now(), unavailable);
       options.onSent?.();
     };
     const deadline = now() + timeoutMs + waitMs;
@@ -158,6 +161,11 @@ export class Connection {
       const authorization = await abortable(this.authorization(options.token), scope.signal);
       scope.signal.throwIfAborted();
       if (key?.startsWith("~") && !isDefinite() && now() - sentAts[0]! > REPEAT_MAX_MS) throw unavailable();
+      if (neededMs > 0 && isDefinite()) {
+        if (now() + neededMs > deadline) throw unavailable();
+        // Until it is sent: the handshake of a busy node can take seconds.
+        scope.abortAfter(deadline - neededMs - now(), unavailable);
+      }
       const link = this.nodes.link(authorization, options.isWindowed);
       let reply: Reply | undefined;
       try {
@@ -187,6 +195,7 @@ export class Connection {
       if (isProblem(failure, "still_waiting")) this.#served++;
       if (failure instanceof ProblemError && failure.definite) definiteErrors++;
       otherClusters = isProblem(failure, "wrong_cluster") ? otherClusters + 1 : 0;
+      if (isProblem(failure, "overloaded") && !operation.urgent) neededMs = 2 * (now() - sentAts.at(-1)!);
       // A node that serves other calls is only busy, and new connections would add to the load.
       if (
         isLimit(failure) ||

@@ -350,6 +350,8 @@ class Call(msgspec.Struct, eq=False):
     _unknown_ms: tuple[int, ...] = ()
     # `Endpoints.served` at the last refusal for lack of capacity.
     _served: int = -1
+    # Twice the duration of that attempt. With less time, another one could make the outcome unknown.
+    _needed_ms: int = 0
 
     def begin(self, now_ms: int) -> Step:
         """Return the first step."""
@@ -454,7 +456,8 @@ class Call(msgspec.Struct, eq=False):
 
     def _repeat(self, endpoint: str, now_ms: int, *, must_wait: bool = False) -> Step:
         """Return a further attempt, for the rest of the wait."""
-        if self._is_slot_old(now_ms):
+        is_too_late = now_ms + self._needed_ms > self._deadline_ms and not self._unknown_ms
+        if is_too_late or self._is_slot_old(now_ms):
             return self._give_up()
         request, is_cut_short = self._request, False
         left_ms = max(0, self._wait_ends_ms - now_ms)
@@ -521,7 +524,12 @@ class Call(msgspec.Struct, eq=False):
     def _retry(self, sent: Send, error: CoterieError, retry_after_ms: int, now_ms: int) -> Step:
         """Return the next step after a failed attempt: another node, a pause, or the end."""
         self._error = error
-        if self._is_only_busy(error):
+        is_overloaded = (
+            error.code == Overloaded.code and error.definite and not self._request.is_urgent
+        )
+        if is_overloaded:
+            self._needed_ms = 2 * (now_ms - sent.sent_ms)
+        if is_overloaded and self._is_only_busy():
             pause_ms = self._pause_ms(retry_after_ms)
             waited_ms = now_ms - sent.sent_ms
             if (
@@ -557,13 +565,11 @@ class Call(msgspec.Struct, eq=False):
                 return Pause(max(pause_ms, turn_ms))
         return Pause(None) if self._in_progress else Failed(self._final(error))
 
-    def _is_only_busy(self, error: CoterieError) -> bool:
+    def _is_only_busy(self) -> bool:
         """Return whether to stay with an overloaded node: at first, and then while it serves other calls.
 
         If all nodes are overloaded, new connections would only add to their load.
         """
-        if error.code != Overloaded.code or not error.definite or self._request.is_urgent:
-            return False
         before, self._served = self._served, self._endpoints.served
         return self._served > before and self._attempts < self._policy.attempts_max
 
@@ -582,7 +588,7 @@ class Call(msgspec.Struct, eq=False):
         if left_ms >= 2 * limit_ms:
             return limit_ms
         if self._request.may_repeat and len(self._tried) + 1 < len(self._endpoints):
-            limit_ms = min(limit_ms, max(ATTEMPT_MS_MIN, left_ms // 2))
+            limit_ms = min(limit_ms, max(ATTEMPT_MS_MIN, left_ms // 2, self._needed_ms))
         return min(limit_ms, left_ms)
 
     def _final(self, error: CoterieError) -> CoterieError:
