@@ -15,6 +15,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from itertools import cycle, islice, pairwise
+from pathlib import Path
 from typing import Any
 
 import coterie
@@ -192,7 +193,7 @@ class Driver:
         logging.getLogger("coterie").addHandler(Reporter(id))
         self.client = self.new_client(
             command["endpoints"],
-            token=command.get("token"),
+            token=Path(file) if (file := command.get("token_file")) else command.get("token"),
             tls=command.get("ca"),
             timeout_ms=command.get("timeout_ms", 10_000),
         )

@@ -9,8 +9,10 @@ import re
 import secrets
 import signal
 import ssl
+import tempfile
 import time
 from collections.abc import Awaitable, Sequence
+from pathlib import Path
 from typing import Any, TypeAlias
 
 import aiohttp
@@ -196,6 +198,14 @@ class Run:
     async def _step_no_reply(self, name: str, *, for_ms: int) -> Result:
         await asyncio.sleep(for_ms / 1_000)
         return {"code": "unexpected"} if self._background[name].done() else OK
+
+    async def _step_token_file(self, token: str) -> Result:
+        if "token_file" not in self._connect:
+            folder = self._stack.enter_context(tempfile.TemporaryDirectory())
+            self._connect["token_file"] = f"{folder}/token"
+        self._log("runner writes the token file")
+        await asyncio.to_thread(Path(self._connect["token_file"]).write_text, token)
+        return OK
 
     async def _step_signal(self, name: str) -> Result:
         self._log(f"driver {name}")

@@ -117,6 +117,7 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 		sent := time.Now()
 		l := c.transport.current()
 		response, problem := c.transport.attempt(ctx, l, m, timeout)
+		c.noteToken(m, problem)
 		if problem == nil {
 			response.sent = sent
 			return response, nil

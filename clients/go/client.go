@@ -33,6 +33,9 @@ type Client struct {
 	// Acquires have their own, so that they never wait for puts.
 	acquireWindow window
 
+	isTokenReplaceable bool
+	tokenState         atomic.Int32
+
 	// closing is done when Close begins, handingOver when it stops waiting for handlers, and ctx when
 	// it needs the cluster no longer.
 	closing, handingOver, ctx        context.Context
@@ -49,12 +52,14 @@ type Client struct {
 
 // New returns a client. It connects at its first request.
 func New(config Config) (*Client, error) {
+	isTokenReplaceable := config.Token != nil || tokenFile() != ""
 	config, err := config.withDefaults()
 	if err != nil {
 		return nil, fmt.Errorf("coterie: %w", err)
 	}
 	c := &Client{config: config, opening: make(chan struct{}, 1), sessions: map[string]*Session{}}
 	c.window.puts, c.acquireWindow.puts = map[string][]*place{}, map[string][]*place{}
+	c.isTokenReplaceable = isTokenReplaceable
 	c.acquirer = acquirer{c.acquire}
 	c.ctx, c.close = context.WithCancelCause(context.Background())
 	c.closing, c.beginClose = context.WithCancelCause(c.ctx)

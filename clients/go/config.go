@@ -25,6 +25,7 @@ type Config struct {
 	Endpoints []string
 	// Token returns the access token. It is called for each request, so the token can be replaced.
 	// The default is COTERIE_ACCESS_TOKEN, or else the file named by COTERIE_ACCESS_TOKEN_FILE.
+	// If a token from this function or that file expires, services and watches wait for a new one.
 	Token func() (string, error)
 	// TLS makes "host:port" mean HTTPS. The default uses the files named by COTERIE_CA, COTERIE_CERT
 	// and COTERIE_CERT_KEY, unless Endpoints has a URL with "http://".
@@ -100,10 +101,18 @@ func shuffled(urls []string) []string {
 	return urls
 }
 
+// tokenFile returns the path of the default token, or "" if that is not in a file.
+func tokenFile() string {
+	if os.Getenv("COTERIE_ACCESS_TOKEN") != "" {
+		return ""
+	}
+	return os.Getenv("COTERIE_ACCESS_TOKEN_FILE")
+}
+
 func tokenFromEnvironment() (string, error) {
-	token, file := os.Getenv("COTERIE_ACCESS_TOKEN"), os.Getenv("COTERIE_ACCESS_TOKEN_FILE")
-	if token != "" || file == "" {
-		return token, nil
+	file := tokenFile()
+	if file == "" {
+		return os.Getenv("COTERIE_ACCESS_TOKEN"), nil
 	}
 	content, err := os.ReadFile(file)
 	return string(content), err

@@ -14,7 +14,7 @@ const retryPause = 500 * time.Millisecond
 
 // A Service calls a function in the background of a program: for jobs ([Client.NewWorker]), for
 // tasks ([Client.NewRunner]), or while it leads a group ([Client.NewCandidate]). It continues
-// through outages of the cluster.
+// through outages of the cluster, and waits for the replacement of an expired [Config.Token].
 type Service struct {
 	client *Client
 	// run takes new work until accepting is done, and cancels its handlers when ctx is done.
@@ -106,6 +106,10 @@ func (s *Service) fail(err error) {
 // point in another one.
 func (c *Client) pauseAfter(ctx context.Context, err error) error {
 	if ctx.Err() != nil || errors.Is(err, ErrClosed) {
+		return nil
+	}
+	if c.awaitsToken(err) {
+		sleep(ctx, retryPause)
 		return nil
 	}
 	if problem, ok := asError(err); ok && problem.Code != "" && !problem.Retryable &&

@@ -29,7 +29,7 @@ const silenceMax = 8 * time.Second
 //
 // Events are in log order. After a failure, the watch resumes at another node without missing or
 // repeating any; if no node has them any more, it yields a [Resync]. It ends with an error when ctx
-// is done, the client is closed, or the cluster refuses it.
+// is done, the client is closed, or the cluster refuses it for good; see [Config.Token].
 func (c *Client) Watch(ctx context.Context, path string) iter.Seq2[api.WatchEvent, error] {
 	return c.WatchAfter(ctx, path, -1)
 }
@@ -66,12 +66,16 @@ type watch struct {
 func (w *watch) run(ctx context.Context) error {
 	t := w.client.transport
 	// This finds a node that responds, and the id of the cluster.
-	if _, err := w.client.send(ctx, api.Request{Method: http.MethodGet, Path: "/v1/whoami"}, attemptTimeout); err != nil {
+	if _, err := w.client.read(ctx, api.Request{Method: http.MethodGet, Path: "/v1/whoami"}); err != nil {
 		return err
 	}
 	nodes := t.config.Endpoints
 	for i := slices.Index(nodes, t.current().url); ctx.Err() == nil; i++ {
 		err := w.read(ctx, nodes[i%len(nodes)])
+		if w.client.awaitsToken(err) {
+			sleep(ctx, retryPause)
+			continue
+		}
 		w.failures++
 		problem, ok := asError(err)
 		isWrongCluster := errors.Is(err, api.ErrWrongCluster)
@@ -108,6 +112,7 @@ func (w *watch) read(ctx context.Context, node string) error {
 		body, _ := io.ReadAll(io.LimitReader(response.Body, responseBytesMax))
 		return problemOf(response.StatusCode, body)
 	}
+	w.client.tokenState.Store(tokenAccepted)
 	fields := map[string]string{}
 	lines := bufio.NewScanner(response.Body)
 	for lines.Buffer(nil, 1<<20); lines.Scan(); silence.Reset(silenceMax) {

@@ -215,3 +215,23 @@ sequences:
   work-is-handed-over:
     - {use: rival-gets-nothing, wait: 1s}
     - {use: rival-takes-over}
+
+  # Creates $access_token. The digest is that of "secret".
+  new-token:
+    - {cluster: PUT /v1/roles/$name, body: {rights: ['admin *']}}
+    - cluster: PUT /v1/tokens/$version-$name-id
+      body: {principal: $name, roles: [$name], digest: 2bb80d537b1da3e38bd30361aa855686bde0eacd7162fef6a25fe97bf527a25b}
+    - {set: {access_token: ct_$version-$name-id_secret}}
+  client-has-token-file:
+    - {use: new-token, version: old}
+    - {token_file: $access_token}
+  # A shell empties the file before the command that writes the new token runs.
+  token-is-replaced-late:
+    - {cluster: DELETE /v1/tokens/old-$name-id}
+    - {no_event: failed, for_ms: 4000}
+    - {cut: all}
+    - {no_event: failed, for_ms: 1000}
+    - {token_file: ''}
+    - {no_event: failed, for_ms: 1500}
+    - {use: new-token, version: new}
+    - {token_file: $access_token}

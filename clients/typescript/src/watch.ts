@@ -3,11 +3,12 @@ import { isClientFailure, isProblem, isTemporary, ProblemError } from "./errors.
 import { rawOperation } from "./operations.js";
 import { type Connection, throwIfError } from "./rpc/connection.js";
 import type { Push } from "./rpc/transport.js";
-import { abortable, Scope, Wakeup } from "./signals.js";
+import { abortable, Scope, sleep, Wakeup } from "./signals.js";
 import { after } from "./time.js";
 
 /** A node sends a heartbeat after 5 s without events. */
 const SILENCE_MS = 12_000;
+const TOKEN_PAUSE_MS = 500;
 /** If the application is this far behind, the stream is closed, and resumed when it has caught up. */
 const BUFFER_MAX = 10_000;
 
@@ -95,6 +96,7 @@ export async function* watch(
       if (stream.signal.aborted) return;
       cancelTimer();
       cancelTimer = after(SILENCE_MS, silent);
+      if (push.name === "open") connection.onTokenAccepted();
       const event = cursor.read(push);
       if (event === "next") nodes.leave(link);
       else if (event) buffer.push(event);
@@ -126,7 +128,8 @@ export async function* watch(
     } finally {
       stream.abort();
     }
-    if (refusal) throw refusal;
-    await connection.pause(failures, scope.signal);
+    if (connection.awaitsToken(refusal)) await sleep(TOKEN_PAUSE_MS, scope.signal);
+    else if (refusal) throw refusal;
+    else await connection.pause(failures, scope.signal);
   }
 }

@@ -90,7 +90,7 @@ async function execute(command: Command, signal: AbortSignal): Promise<object | 
       const tls = command.ca ? { ca: readFileSync(command.ca, "utf8") } : undefined;
       client = new Client({
         endpoints: command.endpoints,
-        token: command.token,
+        token: command.token_file ? () => readFileSync(command.token_file, "utf8") : command.token,
         tls,
         timeoutMs: command.timeout_ms,
         onError: ({ message }) => print({ id, event: "reported", error: true, detail: message }),

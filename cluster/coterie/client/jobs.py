@@ -33,7 +33,7 @@ from coterie.client.leases.lease import Lease, Renewal
 from coterie.client.leases.renewer import LeaseRenewer, OnState, Owner, check_callbacks
 from coterie.client.objects import BaseObject, Moment
 from coterie.client.rpc import batches, operations
-from coterie.client.rpc.connection import LOG, Connection
+from coterie.client.rpc.connection import LOG, TOKEN_PAUSE_MS, Connection
 from coterie.client.rpc.deletes import DeleteBatcher
 from coterie.client.rpc.job_selection import (
     ANY,
@@ -710,13 +710,21 @@ class AsyncJob(Attempt):
         if self._hold.grant is None:
             raise RuntimeError(f"job {self.id} is not reserved any more")
         grant = self._hold.grant_or_abandon()
-        # As long as the reservation may last; the response says whether it did.
-        limit_ms = max(1_000, self._renewer.left_ms)
         with self._renewer.paused():
-            response = await self._lost_if_refused(send(grant.token, limit_ms))
+            response = await self._lost_if_refused(self._send_end(partial(send, grant.token)))
             self._hold.end()
             self._renewer.stop()
         return response
+
+    async def _send_end(self, send: Callable[[int], Awaitable[object]]) -> object:
+        """Try for as long as the reservation may last; the response says whether it did."""
+        while True:
+            try:
+                return await send(max(1_000, self._renewer.left_ms))
+            except Refused as error:
+                if not self._connection.awaits_token(error) or self._renewer.left_ms <= 0:
+                    raise
+            await asyncio.sleep(TOKEN_PAUSE_MS / 1_000)
 
     async def _lost_if_refused(self, request: Awaitable[Any]) -> Any:
         try:

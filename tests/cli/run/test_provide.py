@@ -6,11 +6,13 @@ import asyncio
 import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 import pytest
 
 from coterie import AsyncClient, LockLost
 from coterie.client.rpc import operations
+from coterie.gateway.credentials.principals import Principals, root_token
 from tests.cli.machine import serving
 from tests.cli.running import clean_environ, coterie, finish, line_of, rest_of
 
@@ -183,3 +185,17 @@ async def test_no_ticket_stays_after_the_end(
     assert (exit_code, said in errors) == (code, True), errors
     assert "cannot withdraw" not in errors
     assert await lab.tickets() == {"fixed": False}
+
+
+async def test_a_provider_waits_for_a_new_token_in_its_file(tmp_path: Path) -> None:
+    secret, file = b"the secret of the provider's test", tmp_path / "token"
+    file.write_text(root_token(secret))
+    with serving(principals=Principals([secret], is_on=True)) as endpoint:
+        environ = clean_environ(COTERIE_ENDPOINTS=endpoint, COTERIE_ACCESS_TOKEN_FILE=str(file))
+        async with coterie("provide", "lab", "a", "--ttl", "1s", environ=environ) as provider:
+            await until_logged(provider, 'offering "a"')
+            file.write_text("ct_wrong_token")
+            await until_logged(provider, "trying again")
+            await asyncio.sleep(2.5)
+            file.write_text(root_token(secret))
+            await until_logged(provider, "offered again")

@@ -29,6 +29,7 @@ type command struct {
 	Endpoints                                               []string
 	Labels                                                  map[string]string
 	Token, Body, Data                                       any
+	TokenFile                                               string `json:"token_file"`
 	Sizes                                                   []int
 	Keys                                                    []string
 	Shared, Permanent                                       bool
@@ -304,8 +305,10 @@ func (r reporter) Write(line []byte) (int, error) {
 func connect(c command) (err error) {
 	config := coterie.Config{Endpoints: c.Endpoints, Timeout: c.Timeout.duration()}
 	config.Logger = slog.New(slog.NewTextHandler(reporter{c.ID}, &slog.HandlerOptions{Level: slog.LevelWarn}))
-	if token, ok := c.Token.(string); ok {
-		config.Token = func() (string, error) { return token, nil }
+	// Only the environment can give a fixed token.
+	if token, ok := c.Token.(string); ok || c.TokenFile != "" {
+		os.Setenv("COTERIE_ACCESS_TOKEN", token)
+		os.Setenv("COTERIE_ACCESS_TOKEN_FILE", c.TokenFile)
 	}
 	if c.CA != "" {
 		pem, err := os.ReadFile(c.CA)

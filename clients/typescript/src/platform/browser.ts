@@ -9,6 +9,7 @@ export function createPlatform({ endpoints = location.origin, token, tls }: Conn
   return {
     endpoints: shuffled(parseEndpoints(endpoints, location.protocol === "https:")),
     token: typeof token === "function" ? token : () => token,
+    isTokenReplaceable: typeof token === "function",
 
     async connect(endpoint, _headers, signal) {
       // A WebSocket shows neither the headers of its handshake nor why it has failed. This request has the id of

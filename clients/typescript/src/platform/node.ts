@@ -46,6 +46,7 @@ export function createPlatform({
     endpoints: process.env.COTERIE_NO_SHUFFLE ? urls : shuffled(urls),
     processName: `${hostname()}:${process.pid}`,
     token: typeof token === "function" ? token : () => token,
+    isTokenReplaceable: typeof token === "function",
 
     connect: (endpoint, headers, signal) =>
       new Promise((resolve, reject) => {

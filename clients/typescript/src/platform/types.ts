@@ -8,6 +8,7 @@ export interface ConnectionOptions {
   /**
    * The access token, or a function that returns the current one for each request.
    * Default: `COTERIE_ACCESS_TOKEN`, or the content of the file `COTERIE_ACCESS_TOKEN_FILE`.
+   * If a token from a function or that file expires, services and watches wait for a new one.
    */
   token?: string | (() => string | Promise<string>);
   /**
@@ -46,6 +47,7 @@ export interface Platform {
   /** The default name of sessions. */
   processName?: string;
   token(): string | undefined | Promise<string>;
+  isTokenReplaceable?: boolean;
   /** Open a channel, which lasts until `signal` is aborted. `socket` is missing if the upgrade was refused. */
   connect(
     endpoint: string,

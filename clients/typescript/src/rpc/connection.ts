@@ -66,6 +66,7 @@ export class Connection {
   readonly acquireWindow = new Window(() => undefined);
   /** Calls at the same time share the token, so that they continue in their order. */
   #token?: Promise<string | undefined>;
+  #tokenState?: "accepted" | "refused";
   /** The number of calls that have succeeded. */
   #served = 0;
   /** The number of first polls in progress. */
@@ -82,6 +83,24 @@ export class Connection {
 
   get closed(): AbortSignal {
     return this.#closed.signal;
+  }
+
+  /** Record that the cluster has accepted the client's token. */
+  onTokenAccepted(): void {
+    this.#tokenState = "accepted";
+  }
+
+  /**
+   * Return whether an error is the refusal of a token that has worked and can be replaced. Services and watches treat
+   * that as an outage, which this reports once.
+   */
+  awaitsToken(error: unknown): boolean {
+    // The token is missing while its file is being rewritten.
+    if (!isProblem(error, "access_token_invalid", "access_token_missing")) return false;
+    if (!this.platform.isTokenReplaceable || !this.#tokenState) return false;
+    if (this.#tokenState === "accepted") this.report("waiting for a new access token", error);
+    this.#tokenState = "refused";
+    return true;
   }
 
   /** Count the first poll of an acquire until it has ended. */
@@ -131,6 +150,7 @@ export class Connection {
     let { attemptMs = Math.min(ATTEMPT_MS, timeoutMs / 2) } = options;
     using slot = repeatable || options.idempotencyKey ? undefined : this.slots.take(outcomeMs);
     let key = printable("idempotencyKey", options.idempotencyKey, 255) ?? slot?.nextKey();
+    const needsOwnToken = !options.token && call.includes(" /v1/");
     const sentAts: number[] = [];
     let definiteErrors = 0;
     let otherClusters = 0;
@@ -179,6 +199,7 @@ export class Connection {
         );
         throwIfError(reply);
         this.#served++;
+        if (needsOwnToken) this.onTokenAccepted();
         return {
           body: reply.body as Body,
           index: reply.index,
@@ -191,6 +212,7 @@ export class Connection {
         failure = error;
       }
 
+      if (needsOwnToken && isRefusal(failure)) this.onTokenAccepted();
       if (isDropped(failure)) throw failure;
       if (isProblem(failure, "still_waiting")) this.#served++;
       if (failure instanceof ProblemError && failure.definite) definiteErrors++;
@@ -255,8 +277,9 @@ export class Connection {
         // The reason of the signal can be a temporary error too, and this loop would then never pause.
         scope.signal.throwIfAborted();
         if (isDropped(error)) throw error;
-        // The access token may be replaced soon.
-        if (!isTemporary(error) && !isProblem(error, "access_token_invalid")) throw error;
+        // Other clients wait for a write, so it is repeated even with a fixed token.
+        const insists = isProblem(error, "access_token_invalid") && !operation.call.startsWith("GET ");
+        if (!isTemporary(error) && !this.awaitsToken(error) && !insists) throw error;
       }
       await sleep(backoffMs(failures, PAUSE_FIRST_MS, PAUSE_MAX_MS), scope.signal);
     }

@@ -125,7 +125,8 @@ export class ServiceLoop implements Service {
         isReported = false;
       } catch (error) {
         if (scope.signal.aborted) return;
-        if (!isTemporary(error) && !(error instanceof LostError)) return this.fail(error);
+        if (this.connection.awaitsToken(error)) isReported = true;
+        else if (!isTemporary(error) && !(error instanceof LostError)) return this.fail(error);
         if (!isReported) this.connection.report(`${this.subject} will try again`, error);
         isReported = true;
         await sleep(PAUSE_MS, scope.signal);

@@ -34,6 +34,7 @@ from coterie.cli.support.options import (
 from coterie.cli.support.verbs import payload
 from coterie.client.leases.session import SESSION_ENDED
 from coterie.client.rpc import operations, requests
+from coterie.client.rpc.authorization import new_token_may_help
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.process_name import process_name
 from coterie.errors import CoterieError, NotFound, NotIssuer, Refused, Revoked
@@ -67,7 +68,7 @@ If the session expires, for example in a long outage, the tickets are offered ag
 Exit codes: 0, or that of COMMAND, 128 + N if signal N ended it, or
    69  the cluster is unreachable; COMMAND did not start
    76  the session was revoked; COMMAND got SIGTERM
-   77  refused at the start, or access was denied for a whole TTL
+   77  refused at the start, or access was denied for a whole TTL; it waits longer for a new token in a file
   126  COMMAND is not executable
   127  COMMAND not found
 
@@ -242,8 +243,9 @@ class Run:
             except Revoked as error:
                 return self._stop(error, exits.LOST)
             except CoterieError as error:
-                # Until the tickets have ended, a new token in its file can save them.
-                if error.code in _ACCESS_DENIED and now_ms() > offered_ms + self._provider.ttl_ms:
+                is_denied = error.code in _ACCESS_DENIED and not new_token_may_help(error.code)
+                # Until the tickets have ended, a restored right can save them.
+                if is_denied and now_ms() > offered_ms + self._provider.ttl_ms:
                     return self._stop(error, exits.NOT_ALLOWED)
                 if failure != error.code:
                     _log(f"{error.detail}; trying again")

@@ -18,7 +18,7 @@ from typing import Any, Protocol, TypeVar, cast
 import msgspec
 
 from coterie.client.rpc import operations
-from coterie.client.rpc.authorization import authorization
+from coterie.client.rpc.authorization import authorization, new_token_may_help
 from coterie.client.rpc.backoff import Backoff
 from coterie.client.rpc.clock import now_ms
 from coterie.client.rpc.environment import check_allowed, endpoints_and_tls, proxy_for, shuffled
@@ -45,6 +45,8 @@ OUTCOME_WAIT_MS = 500
 OUTCOME_PAUSE_MS = 100
 # How long the `undo` of `call_or_undo` may repeat its request.
 UNDO_MS_MAX = 60_000
+# Pause before a request is repeated in the hope of a new access token.
+TOKEN_PAUSE_MS = 500
 # How long `close` waits for background tasks.
 CLOSE_TIMEOUT_MS = 3_000
 
@@ -147,6 +149,14 @@ class Connection:
             return False
         is_unlimited = self._policy.attempts_max >= Policy().attempts_max
         return is_unlimited and error.retryable and not isinstance(error, Refused | WrongCluster)
+
+    def awaits_token(self, error: CoterieError) -> bool:
+        """Return whether an error is the refusal of an access token that has worked and can be replaced."""
+        return self._endpoints.has_accepted_token and new_token_may_help(error.code, self._token)
+
+    def is_refused_for_good(self, error: CoterieError) -> bool:
+        """Return whether an error ends a service. All others count as an outage."""
+        return isinstance(error, Refused) and not (error.retryable or self.awaits_token(error))
 
     async def send(self, request: ApiRequest[R], *, timeout_ms: int | None = None) -> R:
         """Send the request of an operation, with a wait of any length, and return its decoded response."""
@@ -425,7 +435,8 @@ class Connection:
                     elif response.status != 200:
                         body = await read_body(response)
                         error = error_of(response.status, problem_in(body), endpoint)
-                        if not error.retryable and not isinstance(error, WrongCluster):
+                        is_outage = error.retryable or self.awaits_token(error)
+                        if not is_outage and not isinstance(error, WrongCluster):
                             raise error
                         if not is_logged:
                             LOG.warning("cannot watch, retrying: %s", error)
@@ -433,6 +444,7 @@ class Connection:
                     else:
                         backoff = Backoff(self._policy.pause_first_ms, self._policy.pause_most_ms)
                         is_logged = False
+                        self._endpoints.has_accepted_token = True
                         stream.connected()
                         while not stream.is_over and (data := await response.content.readany()):
                             for item in stream.feed(data):

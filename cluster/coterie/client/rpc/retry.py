@@ -235,13 +235,14 @@ class Endpoints:
         current: the current node.
         served: number of calls that the cluster has served.
         has_answered: the current node has responded since it became the current one.
+        has_accepted_token: the cluster has ever accepted the client's access token.
         cluster: the cluster of the nodes.
     """
 
     def __init__(self, urls: Iterable[str]):
         self._urls = self._order = tuple(urls)
         self._typical_ms = 0.0
-        self.has_answered = False
+        self.has_answered = self.has_accepted_token = False
         if not self._urls:
             raise ValueError("no endpoints; expected host:port such as 127.0.0.1:7101")
         self.current = self._urls[0]
@@ -390,6 +391,7 @@ class Call(msgspec.Struct, eq=False):
         self._endpoints.answered(sent.endpoint, self._in_progress, None)
         if status >= 500 or error.code in NODE_CODES:
             return Failed(self._final(error))
+        self._note_accepted_token()
         # A refusal by the state machine is final, even after attempts with an unknown outcome: all attempts with
         # the same key get the same response.
         return Failed(error)
@@ -437,6 +439,8 @@ class Call(msgspec.Struct, eq=False):
             return self._retry(sent, Indefinite(detail, code="bad_answer"), 0, now_ms)
         took_ms = None if self._request.wait_ms else now_ms - sent.sent_ms
         self._endpoints.answered(sent.endpoint, self._in_progress, took_ms)
+        if not self._endpoints.has_accepted_token:
+            self._note_accepted_token()
         first_sent_ms = sent.sent_ms
         if self._attempts > 1:
             in_progress_ms = (other.sent_ms for other in self._in_progress.values())
@@ -453,6 +457,10 @@ class Call(msgspec.Struct, eq=False):
                 stale_ms=_number(headers[_STALE]) if _STALE in headers else None,
             )
         )
+
+    def _note_accepted_token(self) -> None:
+        if self._request.bearer is None and self._request.path.startswith("/v1/"):
+            self._endpoints.has_accepted_token = True
 
     def _repeat(self, endpoint: str, now_ms: int, *, must_wait: bool = False) -> Step:
         """Return a further attempt, for the rest of the wait."""

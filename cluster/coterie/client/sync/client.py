@@ -2410,7 +2410,8 @@ class Worker(SyncAttemptService):
             grace: time that functions have after a signal or `client.close()`, before they are interrupted.
 
         Raises:
-            Refused: the cluster has refused a request for good.
+            Refused: the cluster has refused a request for good. If an access token from a file expires,
+                this method waits for a new one instead.
             RuntimeError: a function still runs a minute after `max_run_time`, or an earlier `run` was
                 stopped or has not ended.
 
@@ -2587,7 +2588,8 @@ class Runner(RunnerMixin, SyncAttemptService):
             grace: time that functions have after a signal or `client.close()`, before they are interrupted.
 
         Raises:
-            Refused: the cluster has refused a request for good.
+            Refused: the cluster has refused a request for good. If an access token from a file expires,
+                this method waits for a new one instead.
             RuntimeError: a function still runs a minute after `max_run_time`, or an earlier `run` was
                 stopped or has not ended.
 
@@ -2662,7 +2664,8 @@ class Election(SyncService):
             grace: time for which this method waits for `lead` after a signal or `client.close()`.
 
         Raises:
-            Refused: the cluster has refused a request for good.
+            Refused: the cluster has refused a request for good. If an access token from a file expires,
+                this method waits for a new one instead.
             RuntimeError: an earlier `run` was stopped, or has not ended.
 
         Examples:
