@@ -446,6 +446,7 @@ def node_settings(config: Config, memory_max: int) -> NodeSettings:
             append_window_bytes=unconfirmed_bytes,
             snapshot_entries=config.snapshot_entries,
             snapshot_bytes=min(config.snapshot_bytes, memory_max // LOG_PART),
+            transfer_log_bytes=memory_max // LOG_PART,
         ),
     )
 

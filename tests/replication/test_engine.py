@@ -6,6 +6,7 @@ simulated. G1 to G13 are the guards of `cluster/coterie/replication/README.md`.
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 import json
 import pickle
@@ -1361,6 +1362,30 @@ def test_a_slow_follower_needs_one_snapshot_while_the_log_has_memory(make: Make)
     group.until(group.is_level)
     assert group.engine("b").snapshots_installed == 1
     group.until(lambda: leader.applied_index - leader.first_index < SMALL.snapshot_entries)
+
+
+@pytest.mark.parametrize(("transfer_log_bytes", "snapshots"), [(1 << 20, 1), (0, 2)])
+def test_the_log_waits_longer_for_a_large_snapshot(
+    make: Make, transfer_log_bytes: int, snapshots: int
+) -> None:
+    group = make(
+        settings=dataclasses.replace(
+            SMALL, snapshot_bytes=2_000, transfer_log_bytes=transfer_log_bytes
+        )
+    )
+    group.elect("a")
+    group.isolate("b", noticed=True)
+    group.propose("a", *numbered(20, "p" * 500))
+    group.until(lambda: group.engine("a").first_index > 15)
+    group.machine("b").has_copy = True
+    group.heal()
+    group.until(group.engine("b").needs_copy)
+    for payload in numbered(20, "q" * 500):
+        group.propose("a", payload)
+        group.until(lambda: not group.machine("a").queue)
+    group.machine("b").has_copy = False
+    group.until(group.is_level)
+    assert group.engine("b").snapshots_installed == snapshots
 
 
 def test_a_receiver_that_restarts_in_the_middle_begins_again(make: Make) -> None:

@@ -49,7 +49,8 @@ class EngineSettings:
     this time steps down. `window`: number of uncommitted entries that a leader allows; `node/proposer.py`
     has further limits. `payload_bytes_max`: the library would split an entry of `append_bytes_max`.
     `apply_*`: limits of one round; with a backlog, its time can grow to `apply_backlog_s_max`.
-    `snapshot_entries`, `snapshot_bytes`: limits of the log in memory; see `catchup.py`. `kept_entries`: how many
+    `snapshot_entries`, `snapshot_bytes`: limits of the log in memory; see `catchup.py`. `transfer_log_bytes`: a higher limit
+    while a follower catches up with a large state. `kept_entries`: how many
     entries before a snapshot stay for a follower that returns; a start has to read them. `append_window_bytes`: size of unconfirmed entries
     for one follower; it must be less than the send buffer. `listen_first`: after a restart, the only voter
     waits for this time before it leads. If it is an old copy, the members of its cluster stop it meanwhile.
@@ -70,6 +71,7 @@ class EngineSettings:
     apply_backlog_s_max: float = 0.1
     snapshot_entries: int = 50_000
     snapshot_bytes: int = 64 << 20
+    transfer_log_bytes: int = 0
     kept_entries: int = 10_000
     snapshot_chunk_bytes: int = 64 << 10
     snapshot_window_bytes: int = 2 << 20

@@ -41,6 +41,10 @@ DUMP_TIMEOUT_S = 600.0
 _LOG_SHARE_MAX = 2
 """While it waits, the log may grow to this multiple: of both limits for a backup, and of its memory for a follower."""
 
+_TRANSFER_LOG_FACTOR = 4
+"""For a follower, the log may also grow to this multiple of the snapshot. Writes at full speed add about twice its size
+while it is written, sent and loaded."""
+
 _SILENCE_S_MAX = 5.0
 """The log does not wait for a follower that has not responded for this time."""
 
@@ -122,6 +126,14 @@ class CatchUp(EngineBase):
     def _log_may_grow(self) -> bool:
         return self.journal.memory_bytes < _LOG_SHARE_MAX * self.settings.snapshot_bytes
 
+    def _may_wait_for_follower(self) -> bool:
+        """Return whether the log has room for the writes during a transfer, which takes longer for a larger snapshot."""
+        latest = self.snapshots.latest
+        wanted = 0 if latest is None else _TRANSFER_LOG_FACTOR * latest.size
+        return self._log_may_grow() or self.journal.memory_bytes < min(
+            wanted, self.settings.transfer_log_bytes
+        )
+
     def _entries_since_snapshot(self) -> int:
         return self.applied_index - self._compacts_to()
 
@@ -135,7 +147,9 @@ class CatchUp(EngineBase):
         end = self._compacts_to()
         first = end if self._log_share() >= 1 else end - self.settings.kept_entries
         # A follower that loses its entries may load snapshots until the writes end, so only memory ends the wait.
-        if self.may_compact and not (self._log_may_grow() and self._has_follower_before(first)):
+        if self.may_compact and not (
+            self._may_wait_for_follower() and self._has_follower_before(first)
+        ):
             before = self.journal.memory_bytes
             self.journal.deleteEntriesTo(first - self.first_index)
             self._compactable_bytes -= before - self.journal.memory_bytes
