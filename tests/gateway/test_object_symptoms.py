@@ -124,6 +124,15 @@ async def test_each_condition_begins_at_its_threshold(api: Api) -> None:
             assert reason not in worst(api.node, later_ms - sign)
 
 
+def test_a_job_that_kills_a_worker_without_other_jobs_is_noticed() -> None:
+    node = LocalNode()
+    node.carry_out(PutJob("mail", b""))
+    for reasons in [], [], ["workers_dying"]:
+        node.carry_out(ReserveJobs(("mail",), worker="w"))
+        assert list(worst(node)) == reasons
+        node.advance(MINUTE_MS + 1)
+
+
 def test_new_waiters_do_not_hide_a_holder_that_hangs() -> None:
     node = LocalNode()
     ask_for_grants(node, "a")
@@ -201,6 +210,10 @@ async def test_a_warning_needs_the_right_of_the_view(
     groups = (await ann.call("GET /v1/warnings")).body["warnings"]
     assert {group["kind"] for group in groups} == {kind}
     assert (await bob.call("GET /v1/warnings")).body["warnings"] == []
+    assert [(await one.call("GET /v1/warnings")).body["restricted"] for one in (root, ann)] == [
+        False,
+        True,
+    ]
     assert b"mail" not in (await bob.call("GET /v1/cluster")).raw
 
 

@@ -4825,11 +4825,12 @@ type WarningGroup struct {
 // Warnings is a schema of the API. The problems of the objects that the client may read.
 //
 // `incomplete` has the kinds, such as `tubes`, of which only the first 5,000 were examined; use a
-// prefix. Only locks with waiters count. `GET /v1/cluster` has the problems of the cluster and its
-// nodes.
+// prefix. Only locks with waiters count. `restricted`: the client may not read all kinds of objects,
+// or only some names. `GET /v1/cluster` has the problems of the cluster and its nodes.
 type Warnings struct {
 	Warnings   []WarningGroup `json:"warnings"`
 	Incomplete []string       `json:"incomplete"`
+	Restricted bool           `json:"restricted,omitzero"`
 }
 
 // WatchEvent is a schema of the API. A change of an object. Later versions may add members, and values

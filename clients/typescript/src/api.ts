@@ -2188,10 +2188,11 @@ export type Deadlocks = {
   deadlocks: Array<Deadlock>;
   complete: boolean;
 };
-/** The problems of the objects that the client may read. `incomplete` has the kinds, such as `tubes`, of which only the first 5,000 were examined; use a prefix. Only locks with waiters count. `GET /v1/cluster` has the problems of the cluster and its nodes. */
+/** The problems of the objects that the client may read. `incomplete` has the kinds, such as `tubes`, of which only the first 5,000 were examined; use a prefix. Only locks with waiters count. `restricted`: the client may not read all kinds of objects, or only some names. `GET /v1/cluster` has the problems of the cluster and its nodes. */
 export type Warnings = {
   warnings: Array<WarningGroup>;
   incomplete: Array<string>;
+  restricted?: boolean;
 };
 /** The number of things of one `kind`, such as tube or node, with the same problem, and the five worst. The reference page "Warnings and alerts" explains each `reason` and its values. Later versions may add reasons. `degrades`: it is unsafe to stop another node. */
 export type WarningGroup = {

@@ -87,7 +87,7 @@ CONDITIONS: Final = {
     "schedule_failing": Condition("pool", "Failing schedule", "ScheduleFailing", "3m"),
     "runs_failed": Condition("pool", "Failed runs", "RunsFailed", "0s"),
     "schedule_late": Condition("pool", "Late run", "ScheduleLate", "2m", 5 * _MINUTE_MS),
-    "runs_missed": Condition("pool", "Missed runs", "RunsMissed", "0s", -_HOUR_MS),
+    "runs_missed": Condition("pool", "Missed runs", "RunsMissed", "0s", -15 * _MINUTE_MS),
     "tube_behind": Condition("tube", "Tube behind", "TubeBehind", "2m", 10 * _MINUTE_MS),
     "lock_wait": Condition("lock", "Long wait for a lock", "LockWaitLong", "8m", _MINUTE_MS),
     "semaphore_wait": Condition("semaphore", "Long wait for a semaphore", "SemaphoreBusy", "2m", 10 * _MINUTE_MS),

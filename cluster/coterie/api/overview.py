@@ -15,11 +15,13 @@ class Warnings(msgspec.Struct, frozen=True):
     """The problems of the objects that the client may read.
 
     `incomplete` has the kinds, such as `tubes`, of which only the first 5,000 were examined; use a prefix.
-    Only locks with waiters count. `GET /v1/cluster` has the problems of the cluster and its nodes.
+    Only locks with waiters count. `restricted`: the client may not read all kinds of objects, or only some names.
+    `GET /v1/cluster` has the problems of the cluster and its nodes.
     """
 
     warnings: list[WarningGroup]
     incomplete: list[str]
+    restricted: bool = False
 
 
 class WorkerActivity(msgspec.Struct, frozen=True, omit_defaults=True):

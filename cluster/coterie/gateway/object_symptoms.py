@@ -28,11 +28,13 @@ from coterie.gateway.object_metrics import Reading, late_ms, room_wait_ms
 from coterie.machine.kernel.names import with_prefix
 from coterie.machine.kernel.tallies import LAST_LOSS_MS
 from coterie.machine.primitives.jobs.tubes import FAILED as GIVEN_UP
-from coterie.machine.primitives.jobs.tubes import RESERVED, Job, Tube
+from coterie.machine.primitives.jobs.tubes import RESERVED, SUSPECT_DEATHS, Job, Tube
 from coterie.machine.primitives.jobs.views import state_of
 
 EXAMINED_MAX: Final = 5_000
 """Objects of each kind, so that a search takes a limited time."""
+
+_RESERVED_EXAMINED: Final = 16
 
 _STUCK_MS: Final = 300_000
 """If the newest grant is older, its age counts as the wait. By default, a client gives up after 30 s and tries again,
@@ -107,8 +109,15 @@ def _tube(reading: Reading, name: str) -> _Values:
     if tube.health.affected and tube.health.is_failing:
         yield "tube_failing", tube.health.affected
     yield "jobs_failed", len(tube.queues[GIVEN_UP])
-    yield "workers_dying", tube.health.suspected
+    yield "workers_dying", tube.health.suspected or _lone_killers(tube)
     yield "tube_behind", tube.ready_for_ms(reading.now_ms) or 0
+
+
+def _lone_killers(tube: Tube) -> int:
+    """Count jobs that keep timing out as the only job of their worker. They are not suspects, and nearly always reserved."""
+    reserved = tube.queues[RESERVED]
+    oldest = islice(reserved.after(), _RESERVED_EXAMINED) if reserved else ()
+    return sum(job.history is not None and job.history.timeouts >= SUSPECT_DEATHS for job in oldest)
 
 
 def _pool(reading: Reading, name: str) -> _Values:
@@ -181,14 +190,17 @@ def _count(number: int, noun: str) -> str:
 
 def _tube_texts(reading: Reading, reason: str, name: str, value: int) -> tuple[str, str]:
     if reason == "tube_failing":
-        text, advice = f"keeps failing, with {_count(value, 'job')} to retry", _after_failures(name)
+        text, advice = (
+            f"keeps failing, with {_count(value, 'job')} to retry",
+            _after_failures(name, "--state retrying"),
+        )
     elif reason == "jobs_failed":
         text = f"has {_count(value, 'failed job')}"
-        advice = f"{_after_failures(name)}, or drop them with {command('jobs purge', name, '--state failed')}"
+        advice = f"{_after_failures(name, '--state failed')}, or drop them with {command('jobs purge', name, '--state failed')}"
     elif reason == "workers_dying":
         text = f"has {_count(value, 'job')} whose workers died"
         advice = (
-            f"{command('jobs list', name)} marks them as suspects, and one that keeps killing its worker is given "
+            f"{command('jobs list', name)} shows them, and one that keeps killing its worker is given "
             "up; look for crashes and memory limits in the logs of the workers"
         )
     else:
@@ -197,8 +209,9 @@ def _tube_texts(reading: Reading, reason: str, name: str, value: int) -> tuple[s
     return f'tube "{name}" {text}', advice
 
 
-def _after_failures(tube: str) -> str:
-    return f"{command('jobs failures', tube)} shows the errors; after a fix, run {command('jobs retry', tube)}"
+def _after_failures(tube: str, selector: str) -> str:
+    """Return an advice that retries only the jobs of its warning: others may have been given up on purpose."""
+    return f"{command('jobs failures', tube)} shows the errors; after a fix, run {command('jobs retry', tube, selector)}"
 
 
 def _why_behind(reading: Reading, tube: Tube) -> tuple[str, str]:
@@ -212,20 +225,23 @@ def _why_behind(reading: Reading, tube: Tube) -> tuple[str, str]:
             f"wait, or raise the rate with {command('jobs set', tube.name, '--rate N --per 1m')}",
         )
     if not view.reserved and not view.waiting:
-        return "no worker asks for its jobs", "start its workers, or check their logs"
+        return (
+            "no worker asks for its jobs",
+            "start its workers; if they run, they hang or are busy with other tubes, so check their logs",
+        )
     # If workers wait beside ready jobs, more workers would not help.
     blocker = _blocker(tube) if view.waiting else tube.queues[RESERVED].first()
     if blocker is not None and blocker.reservation is None:
         why = f'group "{blocker.group}" waits for job {blocker.id}, which is {state_of(blocker)}'
         return (
             why,
-            f"{_after_failures(tube.name)}, or skip it with {command('jobs cancel', blocker.id)}",
+            f"{_after_failures(tube.name, f'--id {blocker.id}')}, or skip it with {command('jobs cancel', blocker.id)}",
         )
     if blocker is not None and blocker.reservation is not None:
         running_ms = reading.now_ms - blocker.reservation.since_ms
         if reaches("tube_behind", running_ms):
             worker = blocker.reservation.worker or "its worker"
-            advice = f"if it hangs, run {command('jobs fail', blocker.id, '--force')}, and give the workers a max_run_time"
+            advice = f"if it hangs, restart that worker; {command('jobs fail', blocker.id, '--force')} takes the job away, but cannot stop a thread"
             return f"job {blocker.id} has run for {roughly(running_ms)} in {worker}", advice
     if not view.waiting:
         return (
@@ -234,7 +250,7 @@ def _why_behind(reading: Reading, tube: Tube) -> tuple[str, str]:
         )
     if view.suspects:
         return "a worker gets only one suspect at a time", "wait, or start more worker processes"
-    return "its groups are at their limit", "wait, or use more groups or a higher group_limit"
+    return "its groups are at their limit", "wait, or spread the jobs over more groups"
 
 
 def _blocker(tube: Tube) -> Job | None:
@@ -256,7 +272,7 @@ def _pool_texts(_: Reading, reason: str, name: str, value: int) -> tuple[str, st
         advice = f"{errors}; after a fix, run these tasks again, or remove them"
     elif reason == "schedule_late":
         text = f"has a run that is {roughly(value)} late"
-        advice = "start a runner for this pool, or a worker for the tube of the schedule"
+        advice = "start more runners for this pool; if the schedule puts jobs, its tube is paused or lacks a free worker"
     else:
         text = f"left out a run {roughly(-value)} ago, because it was too late"
         advice = f"{show} has the tasks; run one now if it must not wait for its next time"
@@ -270,7 +286,10 @@ def _wait_texts(reading: Reading, reason: str, name: str, _: int) -> tuple[str, 
     if not reaches(reason, waited_ms):
         text = f'{kind} "{name}" has waiters, and has had no new holder for {roughly(held_ms)}'
     revoke = command(f"{kind}s revoke", name, "" if kind == "lock" else "--token TOKEN")
-    return text, f"{command(f'{kind}s show', name)} has the holders; if one hangs, run {revoke}"
+    return (
+        text,
+        f"{command(f'{kind}s show', name)} has the holders, and `coterie deadlocks` the cycles; if a holder hangs, end its process, or else run {revoke}, which cannot stop a thread",
+    )
 
 
 def _room_texts(_: Reading, _reason: str, name: str, ms: int) -> tuple[str, str]:

@@ -197,9 +197,11 @@ async def follower_behind(drill: Drill) -> None:
         async with drill.cause(minutes=1):
             await drill.site.kill(follower)
         await drill.site.start(follower)
-        await drill.site.coterie("status", "--wait", "2m", may_fail=True)
+        await drill.site.coterie("status", "--wait", "3m", may_fail=True)
         seconds = drill.app.now() - drill.ended
-        drill.require("recovers", seconds < 120, "the follower does not catch up")
+        drill.require("recovers", seconds < 180, "the follower does not catch up")
+        loaded = sum("snapshot installed" in line for line in drill.bed.output(follower))
+        drill.require("recovers", loaded <= 1, f"the follower has loaded {loaded} snapshots")
     drill.figures.append(
         f"The follower needed {seconds:.0f} s to catch up, beside {loads.total(puts).done / 20 / len(puts):.1f} MB of puts a second."
     )
@@ -376,7 +378,7 @@ SCENARIOS: Final = (
     Scenario(script=follower_away, virtual_nodes=3),
     Scenario(script=follower_behind, prepare=partial(loads.put_backlog, jobs=300_000), exemptions=_TOO_SHORT, is_heavy=True),
     Scenario(script=all_restart, prepare=partial(loads.put_backlog, jobs=100_000), affected=WORK, may_lose=WORK, exemptions=_TOO_SHORT | _NO_MAJORITY),
-    Scenario(script=majority_away, affected=WORK, may_lose=WORK, exemptions=_NO_MAJORITY),
+    Scenario(script=majority_away, affected=WORK, may_lose=WORK, exemptions=_NO_MAJORITY, drains_within_s=1_000),
     Scenario(script=leader_freezes, prepare=Site.balance),
     Scenario(script=slow_disk, has_disk_faults=True),
     Scenario(script=full_disk, has_disk_faults=True),

@@ -187,6 +187,7 @@ async def test_no_ticket_stays_after_the_end(
     assert await lab.tickets() == {"fixed": False}
 
 
+@pytest.mark.long
 async def test_a_provider_waits_for_a_new_token_in_its_file(tmp_path: Path) -> None:
     secret, file = b"the secret of the provider's test", tmp_path / "token"
     file.write_text(root_token(secret))

@@ -231,14 +231,20 @@ def request_warnings(
         found = msgspec.convert(body, Warnings)
     except (CoterieError, msgspec.ValidationError) as error:
         return groups, [f"tubes, locks and other objects: {error}"]
-    return groups + found.warnings, [f"{kind} after the first 5,000" for kind in found.incomplete]
+    unchecked = [f"{kind} after the first 5,000" for kind in found.incomplete]
+    if found.restricted:
+        unchecked.append('objects that this token may not read; use one with the role "reader"')
+    return groups + found.warnings, unchecked
 
 
 def warning_texts(group: WarningGroup) -> Iterator[tuple[str, str]]:
     """Yield the text and the advice for each thing in a group."""
     yield from ((one.text, one.advice) for one in group.worst)
     if more := group.count - len(group.worst):
-        yield f"{more:,} more with this problem", ""
+        yield (
+            f"{more:,} more with this problem",
+            "the metric coterie_warning of the leader has their names",
+        )
 
 
 def is_empty(state: ClusterView) -> bool:

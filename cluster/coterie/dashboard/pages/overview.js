@@ -11,12 +11,11 @@ import { attention, warningLines } from "../warnings.js";
 /** @import { Line } from "../warnings.js" */
 
 const DEADLOCKS_MAX = 3;
-const CHECKED_KINDS = ["jobs", "tasks", "locks", "semaphores", "tickets", "rooms"];
 const LIST = new Intl.ListFormat("en");
 
 /** @type {import("../route.js").Page} */
 export async function overview(reader) {
-  const [{ warnings, incomplete }, cycles, cluster, isCurrent, trends] = await Promise.all([
+  const [{ warnings, incomplete, restricted }, cycles, cluster, isCurrent, trends] = await Promise.all([
     reader.get("/v1/warnings"),
     may("read sessions") ? reader.get("/v1/deadlocks") : null,
     may("read cluster") ? reader.get("/v1/cluster") : null,
@@ -34,7 +33,7 @@ export async function overview(reader) {
     !cluster && "the nodes",
     !cycles ? "deadlocks" : !cycles.complete && "some sessions",
     ...incomplete.map((kind) => `${kind} after the first 5,000`),
-    !CHECKED_KINDS.every((kind) => may(`read ${kind}`)) && "objects that you may not read",
+    !!restricted && "objects that you may not read",
   ].filter((text) => text !== false);
   /** @type {Line} */
   const calm = unchecked.length

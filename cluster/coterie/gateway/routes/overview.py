@@ -7,6 +7,8 @@ from functools import partial
 from itertools import chain, islice
 from typing import Final
 
+from msgspec.structs import replace
+
 from coterie.api.overview import (
     OPERATIONS,
     RIGHTS,
@@ -29,6 +31,7 @@ from coterie.machine.primitives.jobs.tubes import RESERVED, Tube
 from coterie.machine.primitives.tasks.pools import TaskPool
 
 ACTIVITIES_MAX: Final = 1_000
+_CHECKED_RIGHTS: Final = ("jobs", "tasks", "locks", "semaphores", "tickets", "rooms")
 
 
 def _names(names: Sorted, request: ParsedRequest, right: str) -> list[str]:
@@ -55,7 +58,8 @@ def show_warnings(context: ReadContext, request: ParsedRequest) -> Warnings:
         reading,
         lambda right: readable_prefixes(request.principal, right, request.query["prefix"]),
     )
-    return described(reading, found)
+    may_read_all = all(request.principal.may("read", right, "") for right in _CHECKED_RIGHTS)
+    return replace(described(reading, found), restricted=not may_read_all)
 
 
 def show_workers(context: ReadContext, request: ParsedRequest) -> Workers:
