@@ -93,16 +93,13 @@ class TestShown:
     """The output of `coterie dev`."""
 
     def test_the_welcome_has_urls_and_examples(self, tmp_path: Path) -> None:
-        """For different nodes."""
         cluster = LocalCluster(tmp_path, members_from_ports(3, http_base=7101, peer_base=7201))
         state = view_of(leader="n2", voters=["n1", "n2", "n3"])
         lines = up.welcome(cluster, state).splitlines()
-        tries = [line for line in lines if "curl" in line]
-        assert lines[2].split() == ["n2", "http://127.0.0.1:7102", "leader"]
+        assert ["n2", "http://127.0.0.1:7102", "leader"] in map(str.split, lines)
         assert any("http://127.0.0.1:7101/docs" in line for line in lines)
-        assert len(tries) == 3
-        for line, port in zip(tries, ("7101", "7102", "7103"), strict=True):
-            assert any(port in word for word in shlex.split(line))
+        [request] = [shlex.split(line) for line in lines if "curl" in line]
+        assert "127.0.0.1:7102/v1/locks/orders/acquire" in request
 
     @pytest.mark.parametrize(
         ("http_base", "words"),

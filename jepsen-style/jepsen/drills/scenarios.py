@@ -367,7 +367,7 @@ SCENARIOS: Final = (
     Scenario(script=healthy_day, virtual_nodes=1, period_s=60),
     Scenario(script=rolling_restart),
     Scenario(script=bad_deployment, virtual_nodes=1, affected=("invoices",)),
-    Scenario(script=database_down, virtual_nodes=1, affected=(*MAIL, "orders", "reports")),
+    Scenario(script=database_down, virtual_nodes=1, affected=(*MAIL, "orders", "reports"), drains_within_s=_HOUR_S),
     Scenario(script=killer_job, virtual_nodes=1),
     Scenario(script=handler_hangs, virtual_nodes=1, affected=("orders",), may_lose=("orders",)),
     Scenario(script=holder_hangs, virtual_nodes=1, affected=("locks",), may_lose=("locks",)),

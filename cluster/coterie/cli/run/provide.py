@@ -68,7 +68,8 @@ If the session expires, for example in a long outage, the tickets are offered ag
 Exit codes: 0, or that of COMMAND, 128 + N if signal N ended it, or
    69  the cluster is unreachable; COMMAND did not start
    76  the session was revoked; COMMAND got SIGTERM
-   77  refused at the start, or access was denied for a whole TTL; it waits longer for a new token in a file
+   77  refused at the start, or access was denied for a whole TTL;
+       it waits longer for a new token in a file
   126  COMMAND is not executable
   127  COMMAND not found
 
