@@ -68,14 +68,7 @@ def find_symptoms(
         prefixes_of: returns the prefixes of the names to examine, for a kind in rights.
     """
     machine, found = reading.machine, Found(defaultdict(dict), [])
-    for label, kind, right, measure in (
-        ("tubes", "tube", "jobs", _tube),
-        ("pools", "task", "tasks", _pool),
-        ("locks", "lock", "locks", _lock),
-        ("semaphores", "semaphore", "semaphores", _semaphore),
-        ("resources", "ticket", "tickets", _resource),
-        ("rooms", "room", "rooms", _room),
-    ):
+    for label, kind, right, measure in _SEARCHES:
         prefixes = prefixes_of(right)
         names = [*islice(_candidates(reading, kind, prefixes), EXAMINED_MAX + 1)]
         if len(names) > EXAMINED_MAX:
@@ -168,6 +161,19 @@ def _room(reading: Reading, name: str) -> _Values:
     # Before a room opens, a long wait is planned.
     if room is not None and room.active:
         yield "room_wait", room_wait_ms(reading, room)
+
+
+_SEARCHES: Final = (
+    ("tubes", "tube", "jobs", _tube),
+    ("pools", "task", "tasks", _pool),
+    ("locks", "lock", "locks", _lock),
+    ("semaphores", "semaphore", "semaphores", _semaphore),
+    ("resources", "ticket", "tickets", _resource),
+    ("rooms", "room", "rooms", _room),
+)
+"""For each kind: its names in responses, in the state machine and in rights, and the function that measures an object."""
+
+SEARCHED_RIGHTS: Final = tuple(right for _, _, right, _ in _SEARCHES)
 
 
 def described(reading: Reading, found: Found) -> Warnings:

@@ -20,7 +20,7 @@ from coterie.api.overview import (
 from coterie.api.tasks import HELD
 from coterie.gateway.auth.access import readable_prefixes
 from coterie.gateway.object_metrics import KINDS, Reading
-from coterie.gateway.object_symptoms import described, find_symptoms
+from coterie.gateway.object_symptoms import SEARCHED_RIGHTS, described, find_symptoms
 from coterie.gateway.operations.derived import routes
 from coterie.gateway.operations.paging import STEPS_MAX
 from coterie.gateway.operations.parsing import ParsedRequest
@@ -31,7 +31,6 @@ from coterie.machine.primitives.jobs.tubes import RESERVED, Tube
 from coterie.machine.primitives.tasks.pools import TaskPool
 
 ACTIVITIES_MAX: Final = 1_000
-_CHECKED_RIGHTS: Final = ("jobs", "tasks", "locks", "semaphores", "tickets", "rooms")
 
 
 def _names(names: Sorted, request: ParsedRequest, right: str) -> list[str]:
@@ -58,7 +57,7 @@ def show_warnings(context: ReadContext, request: ParsedRequest) -> Warnings:
         reading,
         lambda right: readable_prefixes(request.principal, right, request.query["prefix"]),
     )
-    may_read_all = all(request.principal.may("read", right, "") for right in _CHECKED_RIGHTS)
+    may_read_all = all(request.principal.may("read", right, "") for right in SEARCHED_RIGHTS)
     return replace(described(reading, found), restricted=not may_read_all)
 
 
