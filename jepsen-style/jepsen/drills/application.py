@@ -40,7 +40,7 @@ def _worker_name() -> str:
 
 
 class Application:
-    """The programs of the shop, and what they have achieved. Times are seconds since its creation.
+    """The programs of the shop, and their results. Times are seconds since its creation.
 
     Args:
         period_s: time between two pieces of each kind of work. Schedules run each minute.

@@ -28,7 +28,7 @@ CHECKS: Final = ("notices", "says why", "contains", "recovers", "safe")
 
 
 class Record(msgspec.Struct, kw_only=True):
-    """What has happened in a drill. Times are seconds since its start; see also `Scenario` and `Application`.
+    """The events and measurements of a drill. Times are seconds since its start; see also `Scenario` and `Application`.
 
     Attributes:
         began, ended: the times of the cause.

@@ -99,7 +99,7 @@ class Drill:
         await asyncio.sleep(self.began + 60 * minutes - self.app.now())
 
     async def until(self, condition: Callable[[], object], within_s: float) -> None:
-        """Wait for a condition. The checks decide what it means if the time ends first."""
+        """Wait for a condition. A timeout raises no error; the checks judge the result."""
         deadline = self.app.now() + within_s
         while not condition() and self.app.now() < deadline:  # noqa: ASYNC110 - any condition
             await asyncio.sleep(1)
