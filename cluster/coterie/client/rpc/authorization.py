@@ -16,7 +16,10 @@ def authorization(token: str | Path | None = None) -> dict[str, str]:
     Raises:
         OSError: the file cannot be read.
     """
-    token = _or_default(token)
+    if token is None:
+        token = os.environ.get("COTERIE_ACCESS_TOKEN")
+        if not token and (file := os.environ.get("COTERIE_ACCESS_TOKEN_FILE")):
+            token = Path(file)
     if isinstance(token, Path):
         token = token.read_text()
     return {"Authorization": f"Bearer {token.strip()}"} if token else {}
@@ -26,12 +29,6 @@ def new_token_may_help(code: str, token: str | Path | None = None) -> bool:
     """Return whether an error code is the refusal of a token that can be replaced in its file."""
     # The token is missing while its file is being rewritten.
     is_refused = code in {"access_token_invalid", "access_token_missing"}
-    return is_refused and isinstance(_or_default(token), Path)
-
-
-def _or_default(token: str | Path | None) -> str | Path | None:
-    if token is None:
-        token = os.environ.get("COTERIE_ACCESS_TOKEN")
-        if not token and (file := os.environ.get("COTERIE_ACCESS_TOKEN_FILE")):
-            return Path(file)
-    return token
+    if token is None and not os.environ.get("COTERIE_ACCESS_TOKEN"):
+        return is_refused and bool(os.environ.get("COTERIE_ACCESS_TOKEN_FILE"))
+    return is_refused and isinstance(token, Path)
