@@ -70,6 +70,19 @@ def test_the_expiry_of_a_token_is_announced(
     assert "token_expires" not in get(root, "/v1/warnings")
 
 
+@pytest.mark.parametrize("command", ["status", "doctor"])
+def test_a_team_sees_its_warnings_without_a_right_for_the_cluster(
+    root: Shell, command: str
+) -> None:
+    root.line('coterie roles set cron "use jobs/ours"')
+    for job, tube in enumerate(("ours", "theirs"), 1):
+        root.line(f"coterie jobs put {tube} x")
+        root.line(f"coterie jobs reserve {tube}")
+        assert root.line(f"coterie jobs fail {job} --force").code == 0
+    out = with_token(root, "900d").line(f"coterie {command}").out
+    assert ('"ours" has 1 failed job' in out, "theirs" in out) == (True, False), out
+
+
 def test_a_missing_right_is_not_a_held_lock(root: Shell) -> None:
     cron = with_token(root, "90d")
     assert cron.line(BACKUP.replace("backup", "report")).code == 77

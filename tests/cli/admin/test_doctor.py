@@ -213,7 +213,9 @@ class TestCluster:
         """Each with a way to fix it."""
         findings = checks.cluster_health({"http://n1": state(**more)}, {}, None)
         # A node that is not ready gets no request for the warnings of objects.
-        findings += checks.warnings(*request_warnings({"http://n1": state(ready=False, **more)}, 0))
+        findings += checks.warnings(
+            *request_warnings({"http://n1": state(ready=False, **more)}, {}, 0)
+        )
         bad = [each for each in findings if each.state != "ok"]
         assert [(each.check, each.state) for each in bad] == [(check, how)]
         assert bad[0].hint

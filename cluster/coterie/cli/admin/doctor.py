@@ -170,7 +170,7 @@ async def examine(
         and set(config.fronts) - settings.FRONTS_WITHOUT_ROLE
     ):
         findings += _front_role(config, states, timeout_ms)
-    findings += checks.warnings(*request_warnings(states, timeout_ms))
+    findings += checks.warnings(*request_warnings(states, failures, timeout_ms))
     findings += await _clocks({each.node: url for url, each in states.items()}, timeout_ms)
     return findings
 

@@ -107,7 +107,7 @@ def command(endpoints: tuple[str, ...], timeout_ms: int, wait_ms: int, output: s
         time.sleep(POLL_S)
     health = {"health": VERDICTS[verdict], "reasons": reasons, "failures": failures}
     view = health | ({} if best is None else msgspec.to_builtins(best))
-    warnings, unchecked = request_warnings(states, timeout_ms)
+    warnings, unchecked = request_warnings(states, failures, timeout_ms)
     view |= {"warnings": msgspec.to_builtins(warnings), "unchecked": unchecked}
     text = "\n".join((_as_table(best, verdict, reasons), *_warning_lines(warnings, unchecked)))
     rendering.echo(output, view, name=best.leader if best else None, text=text)
@@ -217,20 +217,22 @@ def _problems(best: ClusterView, silent: dict[str, str]) -> Iterator[Problem]:
 
 
 def request_warnings(
-    states: Mapping[str, ClusterView], timeout_ms: int
+    states: Mapping[str, ClusterView], failures: Mapping[str, str], timeout_ms: int
 ) -> tuple[list[WarningGroup], list[str]]:
     """Return the warnings that do not make the cluster degraded, and the things that could not be checked."""
     best = best_of([*states.values()])
-    if best is None or several_clusters(states):
+    if several_clusters(states):
         return [], []
-    groups = [group for group in grouped(symptoms_in(best)) if not group.degrades]
-    if not (ready := [url for url, state in states.items() if state.ready]):
+    groups = [group for group in grouped(symptoms_in(best) if best else ()) if not group.degrades]
+    # The token of a team may not read the cluster, but its own objects.
+    denied = [url for url, why in failures.items() if why.startswith(_DENIED)]
+    if not (ready := [url for url, state in states.items() if state.ready] or denied):
         return groups, []
     try:
         body = blocking_client(ready, timeout_ms).call(operations.list_warnings()).body
         found = msgspec.convert(body, Warnings)
     except (CoterieError, msgspec.ValidationError) as error:
-        return groups, [f"tubes, locks and other objects: {error}"]
+        return groups, [f"tubes, locks and other objects: {error}"] if states else []
     unchecked = [f"{kind} after the first 5,000" for kind in found.incomplete]
     if found.restricted:
         unchecked.append('objects that this token may not read; use one with the role "reader"')
