@@ -15,6 +15,8 @@ import (
 const (
 	// attemptTimeout is how long the first node has for its response, without the wait.
 	attemptTimeout = 2 * time.Second
+	// largeAttemptTimeout is the same for a request that is too large for the channel.
+	largeAttemptTimeout = 5 * time.Second
 	// Pauses after all nodes have failed.
 	firstPause   = 50 * time.Millisecond
 	longestPause = time.Second
@@ -101,6 +103,10 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 	isRead := m.method == http.MethodGet
 	isRepeatable := isRead || !strings.HasPrefix(m.path, "/v1/cluster/")
 	timeout = min(timeout, c.config.Timeout/3)
+	if len(m.body) > operationBytesMax {
+		// A busy node needs time to read it, before its second in the queue. A timeout would leave the outcome unknown.
+		timeout = min(largeAttemptTimeout, c.config.Timeout/2)
+	}
 	if !isRepeatable {
 		timeout = c.config.Timeout
 	}
@@ -138,7 +144,9 @@ func (c *Client) sendMessage(ctx context.Context, m message, timeout time.Durati
 			// A node that serves other calls is only busy, and new connections would add to the load.
 			before := served
 			served = c.transport.served.Load()
-			stays = served > before
+			if stays = served > before; !stays {
+				served = -1 // The next node gets a pause and a repeat, too.
+			}
 			if stays && isTooLate(ctx, time.Since(sent)) {
 				return nil, last.endedBy(ErrUnavailable, nil)
 			}

@@ -82,6 +82,15 @@
     - {poll: GET /v1/tubes/$name, expect: {waiting: 1}}
     - {triggered: respond, expect: {endpoints: 1}}
 
+- name: each-busy-node-gets-a-repeat
+  rule: C18
+  steps:
+    - {do: connect, timeout_ms: 30000}
+    - {use: commands-have-begun}
+    - {fault: respond, match: /jobs, code: overloaded, times: 4}
+    - {do: put, tube: $name, body: x}
+    - {triggered: respond, expect: {endpoints: 2}}
+
 - name: lasting-rate-limit
   rule: C2
   each: [transport]

@@ -612,14 +612,14 @@ def test_a_client_stays_with_an_overloaded_node_while_that_serves_other_calls() 
     endpoints = Endpoints(["a", "b"])
     call = Call(WRITE, endpoints, POLICY, 10_000, ConstantBackoff())
     step, asked = call.begin(0), ""
-    for is_serving in (False, True, True, False, False):
+    for is_serving in (False, True, True, False, False, False, False):
         step = call.resumed(0) if isinstance(step, Pause) else step
         assert isinstance(step, Send)
         asked += step.endpoint
         if is_serving:
             endpoints.answered("a", (), 1)
         step = call.answered(step, 503, {}, problem("overloaded"), 0)
-    assert asked == "aaaab"
+    assert asked == "aaaabba"
 
 
 @pytest.mark.parametrize("client", [Connection, BlockingClient])

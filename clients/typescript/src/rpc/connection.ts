@@ -231,6 +231,7 @@ export class Connection {
         await this.pause(attempts * this.nodes.count, scope.signal, reply?.retryAfterS);
         continue;
       }
+      servedAtRefusal = -1; // The next node gets a pause and a repeat, too.
       if (isProblem(failure, "withdrawn") && !options.idempotencyKey) key = slot?.nextKey();
       else if (
         isProblem(failure, "overloaded", "shutting_down") ||

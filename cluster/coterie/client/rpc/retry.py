@@ -579,6 +579,8 @@ class Call(msgspec.Struct, eq=False):
         If all nodes are overloaded, new connections would only add to their load.
         """
         before, self._served = self._served, self._endpoints.served
+        if self._served <= before:
+            self._served = -1  # The next node gets a pause and a repeat, too.
         return self._served > before and self._attempts < self._policy.attempts_max
 
     def _pause_ms(self, retry_after_ms: int) -> int:
