@@ -13,6 +13,7 @@ import structlog
 
 from coterie.net.time_share import SLOW_S, Source, TimeShare
 from coterie.node.api import NodeApi
+from coterie.node.pending import Reply
 from coterie.node.window import LARGE, PLACES_MAX
 
 _ITERATION_S: Final = 0.002
@@ -28,6 +29,10 @@ time, by any amount. An election is usually over by then, and the new leader mus
 _LARGE_IN_ORDER_MAX: Final = 64
 """The most large requests that one client of the SDKs has in progress, so that these keep their order."""
 
+_LARGE_PART: Final = 4
+"""The large requests of one owner get this fraction of the window. A few of them keep a node busy, and each
+further one would only delay all small writes behind it in the log."""
+
 _SLOW_MAX: Final = 1_000
 _REST: Final = 5
 """Interval between slow reads, as a multiple of their duration."""
@@ -40,9 +45,12 @@ class Answered(Source, Protocol):
 
 
 class Waiting(Source, Protocol):
-    """A request that has not started."""
+    """A request that waits for its start; see `exchange.base.Exchange`."""
 
     arrived_at: float
+    waits: bool
+    is_abandoned: bool
+    reply: Reply | None
 
     def refuse_as_late(self) -> None: ...
 
@@ -54,7 +62,7 @@ class Scheduler:
         urgent: reads the messages of channels, and starts their renewals and releases. It has the most time, so
             that a backlog forms only in `ordinary`, where its age is known.
         ordinary: starts the other requests.
-        large: starts large HTTP requests, such as batches. They wait for the same window, but not before small ones.
+        large: starts large HTTP requests, such as batches. They get a part of the same window, and do not wait before small ones.
         long: other steps that may take milliseconds, such as reading a list.
     """
 
@@ -66,7 +74,7 @@ class Scheduler:
             clock,
             _ITERATION_S,
             in_order_max=_LARGE_IN_ORDER_MAX,
-            is_congested=lambda owner: self.is_congested(owner) or self.is_congested(owner + LARGE),
+            is_congested=self._is_congested_for_large,
         )
         self.long = TimeShare(loop, clock, _ITERATION_S)
         self._slow_reads = TimeShare(loop, clock, _ITERATION_S, rest=_REST)
@@ -74,6 +82,8 @@ class Scheduler:
         self._slow: set[tuple[str, object]] = set()
         # In order of arrival.
         self._waiting_large: dict[Source, Waiting] = {}
+        # With their places in the window.
+        self._started_large: dict[Waiting, int] = {}
         self._node = node
         self._window = node.window
         # The last log position that was seen in a congestion, and since when.
@@ -90,10 +100,26 @@ class Scheduler:
 
     def is_congested(self, owner: str) -> bool:
         """Return whether an owner has to wait for room in the window of the node."""
-        node, window = self._node, self._window
+        window = self._window
         window.resize(self._clock())
-        if not window.is_full(owner):
-            return False
+        return window.is_full(owner) and self._is_log_advancing()
+
+    def _forget_ended(self) -> None:
+        self._started_large = {
+            request: places
+            for request, places in self._started_large.items()
+            if request.reply is None and not request.is_abandoned
+        }
+
+    def _is_congested_for_large(self, owner: str) -> bool:
+        self._forget_ended()
+        if self.is_congested(owner) or self.is_congested(owner + LARGE):
+            return True
+        used = sum(places for one, places in self._started_large.items() if one.owner == owner)
+        return _LARGE_PART * used >= self._window.size and self._is_log_advancing()
+
+    def _is_log_advancing(self) -> bool:
+        node, window = self._node, self._window
         if node.applied_index != self._progress[0]:
             self._progress = node.applied_index, self._clock()
         # If the log stands still, load is not the cause. Requests then get the true error, or stale state.
@@ -114,7 +140,10 @@ class Scheduler:
             for late in [*takewhile(lambda one: one.arrived_at < oldest, waiting.values())]:
                 self.cancel(late)
                 late.refuse_as_late()
+            before = self._window.total
             start()
+            if (places := self._window.total - before) > 0 and not request.waits:
+                self._started_large[request] = places
 
         waiting[request] = request
         self.large.run_later(request, step)
@@ -141,6 +170,8 @@ class Scheduler:
 
     def _respond(self) -> None:
         due, self._due = self._due, []
+        if self._started_large:
+            self._forget_ended()
         for exchange in due:
             try:
                 exchange.respond()
@@ -175,6 +206,8 @@ class Scheduler:
     def cancel(self, source: Source) -> None:
         """Drop all steps of a request or a channel."""
         self._waiting_large.pop(source, None)
+        if source in self._started_large:
+            self._forget_ended()
         for share in self.urgent, self.ordinary, self.large, self.long, self._slow_reads:
             share.discard(source)
 
