@@ -346,6 +346,15 @@ groups:
           description: "`coterie status` shows the cause and the remedy."
           runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#late-run"
 
+      - alert: CoterieRunOverdue
+        expr: max by (job, pool) (last_over_time(coterie_warning{reason="run_overdue"}[1m]))
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Run does not end: {{ $labels.pool }} in {{ $labels.job }}"
+          description: "`coterie status` shows the cause and the remedy."
+          runbook_url: "{{ $externalLabels.coterie_docs }}docs/pages/reference/warnings.md#run-does-not-end"
+
       - alert: CoterieRunsMissed
         expr: max by (job, pool) (last_over_time(coterie_warning{reason="runs_missed"}[1m]))
         for: 0s

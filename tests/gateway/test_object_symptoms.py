@@ -13,7 +13,7 @@ from coterie.api.jobs import FailJob, PutJob, ReleaseJob, ReserveJobs
 from coterie.api.locks import AcquireLock
 from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
-from coterie.api.sessions import OpenSession
+from coterie.api.sessions import CloseSession, OpenSession
 from coterie.api.tickets import ClaimTicket, IssuePermanentTicket
 from coterie.client.rpc.requests import path_of
 from coterie.gateway import object_symptoms
@@ -44,13 +44,13 @@ def worst(node: LocalNode, later_ms: int = 0) -> dict[str, AffectedObject]:
     return {one.reason: one.worst[0] for one in described(reading, find_symptoms(reading)).warnings}
 
 
-def ask_for_grants(node: LocalNode, name: str) -> None:
+def ask_for_grants(node: LocalNode, name: str, wait_ms: int = HOUR_MS) -> None:
     """Let a new session hold or wait for a lock, a semaphore and a ticket."""
     node.carry_out(SetSemaphore(name, 1))
     node.carry_out(IssuePermanentTicket(name, "only"))
     session = node.carry_out(OpenSession(f"s{node.machine.index}", HOUR_MS)).session
     for request in (AcquireLock, AcquireSemaphore, ClaimTicket):
-        node.carry_out(request(session, name, wait_ms=HOUR_MS))
+        node.carry_out(request(session, name, wait_ms=wait_ms))
 
 
 def make_suspects(node: LocalNode, tube: str) -> None:
@@ -77,7 +77,12 @@ async def cause_all(api: Api, name: str) -> None:
 
     tasks = [{"id": "once"}, {"id": "a", "schedule": {"every": "1h", "catchup_window": "1s"}}]
     await api.call("PUT", f"{pool}/tasks", {"tasks": tasks})
-    node.pass_without_leader(HOUR_MS + MINUTE_MS)
+    node.pass_without_leader(HOUR_MS // 2)
+    await api.call("PUT", f"{pool}/tasks", {"tasks": [{"id": "hangs", "schedule": "10m"}]})
+    await api.post(f"{pool}/tasks/hangs/run")
+    await api.post(f"{pool}/work", {"session": await api.open("1h"), "only": ["hangs"]})
+    node.advance(20 * MINUTE_MS)
+    node.pass_without_leader(11 * MINUTE_MS)
     worker = {"session": await api.open("1h")}
     for _ in range(4):
         runs = (await api.post(f"{pool}/work", worker)).body["tasks"]
@@ -142,6 +147,54 @@ def test_new_waiters_do_not_hide_a_holder_that_hangs() -> None:
     assert [one.text.endswith("no new holder for 10m") for one in worst(node).values()] == [
         True
     ] * 3
+
+
+@pytest.mark.parametrize("wait_ms", [0, 30_000])
+def test_cron_jobs_notice_a_holder_that_hangs(wait_ms: int) -> None:
+    node = LocalNode()
+    for _ in range(7):
+        assert worst(node) == {}
+        ask_for_grants(node, "a", wait_ms)
+        node.advance(MINUTE_MS)
+        node.advance(4 * MINUTE_MS)
+    assert list(worst(node)) == ["lock_wait", "semaphore_wait", "resource_wait"]
+    assert worst(node, 15 * MINUTE_MS) == {}
+    for session in [*node.machine.core.sessions]:
+        node.carry_out(CloseSession(session.id))
+    assert worst(node) == {}
+    ask_for_grants(node, "a")
+    assert worst(node) == {}
+
+
+def test_claims_notice_a_resource_without_a_provider() -> None:
+    node = LocalNode()
+    session = node.carry_out(OpenSession("s", HOUR_MS)).session
+    node.carry_out(ClaimTicket(session, "typo"))
+    for _ in range(11):
+        node.carry_out(ClaimTicket(session, "printers", wait_ms=30_000))
+        node.advance(MINUTE_MS)
+    found = worst(node)["resource_wait"]
+    assert (found.name, "start its providers" in found.advice) == ("printers", True)
+    node.carry_out(IssuePermanentTicket("printers", "first"))
+    assert worst(node) == {}
+
+
+@pytest.mark.parametrize("job", [None, {"tube": "t", "ttr": "1h"}])
+@pytest.mark.parametrize(("schedule", "reasons"), [("10m", ["run_overdue"]), ("0 3 1 1 *", [])])
+async def test_a_long_run_is_noticed_if_it_stops_its_schedule(
+    api: Api, job: object, schedule: str, reasons: list[str]
+) -> None:
+    task = {"id": "report", "schedule": schedule, "job": job}
+    await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [task]})
+    await api.post("/v1/pools/p/tasks/report/run")
+    path = "/v1/tubes/t/reserve" if job else "/v1/pools/p/work"
+    assert (await api.post(path, {"session": await api.open("1h")})).status == 200
+    for _ in range(30):
+        assert worst(api.node) == {}
+        await api.advance(MINUTE_MS)
+    assert list(worst(api.node)) == reasons
+    await api.post("/v1/pools/p/tasks/report/pause")
+    assert worst(api.node) == {}
 
 
 @pytest.mark.parametrize(

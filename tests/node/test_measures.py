@@ -45,7 +45,8 @@ def test_only_the_leader_exports_all_warnings(make: Make) -> None:
     reserved = nodes.answer(nodes.submit("a", ReserveJobs(("mail",))))
     assert isinstance(reserved, Reserved)
     nodes.answer(nodes.submit("a", FailJob(reserved.jobs[0].job, reserved.jobs[0].token)))
-    nodes["b"].health.set_measures({"disk_slow": 50, "overloaded": 99, "leader_changes": 1})
+    nodes["b"].health.set_measures({"disk_slow": 50, "overloaded": 30, "leader_changes": 1})
+    nodes["c"].health.set_measures({"overloaded": 30})
     nodes["b"].health.set_problems(["no key", "no secret"])
     nodes.run(3)
 

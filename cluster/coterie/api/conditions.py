@@ -19,6 +19,9 @@ WORST_MAX: Final = 5
 _MINUTE_MS: Final = 60_000
 _HOUR_MS: Final = 60 * _MINUTE_MS
 
+LONG_RUN_MS: Final = 30 * _MINUTE_MS
+"""Schedules and cron jobs leave out a run while the last one continues. That is normal until it has taken this long."""
+
 Severity: TypeAlias = Literal["warning", "critical"]
 
 
@@ -87,6 +90,7 @@ CONDITIONS: Final = {
     "schedule_failing": Condition("pool", "Failing schedule", "ScheduleFailing", "3m"),
     "runs_failed": Condition("pool", "Failed runs", "RunsFailed", "0s"),
     "schedule_late": Condition("pool", "Late run", "ScheduleLate", "2m", 5 * _MINUTE_MS),
+    "run_overdue": Condition("pool", "Run does not end", "RunOverdue", "2m", LONG_RUN_MS),
     "runs_missed": Condition("pool", "Missed runs", "RunsMissed", "0s", -15 * _MINUTE_MS),
     "tube_behind": Condition("tube", "Tube behind", "TubeBehind", "2m", 10 * _MINUTE_MS),
     "lock_wait": Condition("lock", "Long wait for a lock", "LockWaitLong", "8m", _MINUTE_MS),

@@ -66,9 +66,14 @@ class Reading(NamedTuple):
     stale_ms: int | None = 0
 
 
+def runs_examined(machine: Machine) -> int:
+    """Return how many runs of one pool a search may examine."""
+    return max(_RUNS_EXAMINED_MIN, _RUNS_EXAMINED // len(machine.tasks.pools))
+
+
 def late_ms(machine: Machine, pool: TaskPool, wall_ms: int) -> int:
     """Return how late the oldest scheduled run without a worker is; 0 without one."""
-    limit = max(_RUNS_EXAMINED_MIN, _RUNS_EXAMINED // len(machine.tasks.pools))
+    limit = runs_examined(machine)
     slots = [pool.runs[number].slot_ms for number in islice(pool.free, limit)]
     for jobs in islice(machine.jobs.store.scheduled.of_pool(pool.name).values(), limit):
         ready = (job for job in islice(jobs.values(), limit) if job.state == READY)

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, TypeAlias
 from coterie.api import limits
 from coterie.api.conditions import (
     CONDITIONS,
+    LONG_RUN_MS,
     WORST_MAX,
     AffectedObject,
     command,
@@ -23,13 +24,15 @@ from coterie.api.conditions import (
 from coterie.api.locks import ELECTION
 from coterie.api.overview import Warnings
 from coterie.api.schema.durations import roughly
-from coterie.api.tasks import FAILED
-from coterie.gateway.object_metrics import Reading, late_ms, room_wait_ms
+from coterie.api.tasks import ALLOW, FAILED
+from coterie.gateway.object_metrics import Reading, late_ms, room_wait_ms, runs_examined
 from coterie.machine.kernel.names import with_prefix
-from coterie.machine.kernel.tallies import LAST_LOSS_MS
+from coterie.machine.kernel.tallies import LAST_LOSS_MS, REFUSAL_KEPT_MS
 from coterie.machine.primitives.jobs.tubes import FAILED as GIVEN_UP
 from coterie.machine.primitives.jobs.tubes import RESERVED, SUSPECT_DEATHS, Job, Tube
 from coterie.machine.primitives.jobs.views import state_of
+from coterie.machine.primitives.semaphores import Semaphore
+from coterie.machine.primitives.tasks.pools import TaskPool
 
 EXAMINED_MAX: Final = 5_000
 """Objects of each kind, so that a search takes a limited time."""
@@ -62,7 +65,7 @@ class Found(NamedTuple):
 def find_symptoms(
     reading: Reading, prefixes_of: Callable[[str], tuple[str, ...]] = lambda right: ("",)
 ) -> Found:
-    """Examine the first objects of each kind, and the tubes and pools that were recently active.
+    """Examine the first objects of each kind, and those that were recently active or have refused a request.
 
     Args:
         prefixes_of: returns the prefixes of the names to examine, for a kind in rights.
@@ -76,6 +79,7 @@ def find_symptoms(
             existing = machine.core.primitives[kind].names
             active = machine.core.tallies.by_kind.get(kind, ())
             names += (name for name in active if name.startswith(prefixes) and name in existing)
+        names += (name for name in machine.core.tallies.refused[kind] if name.startswith(prefixes))
         for name in dict.fromkeys(names):
             for reason, value in measure(reading, name):
                 if reaches(reason, value):
@@ -119,8 +123,27 @@ def _pool(reading: Reading, name: str) -> _Values:
     yield "schedule_failing", len(pool.failing)
     yield "runs_failed", pool.counts[FAILED]
     yield "schedule_late", late_ms(machine, pool, reading.wall_ms)
+    yield "run_overdue", _longest_run(reading, pool)[0]
     if (counted := machine.core.tallies.by_kind["task"].get(name)) and counted["missed"]:
         yield "runs_missed", min(0, counted[LAST_LOSS_MS] - reading.wall_ms)
+
+
+def _longest_run(reading: Reading, pool: TaskPool) -> tuple[int, str]:
+    """Return the age and the task of the oldest attempt that has kept its schedule from starting a run."""
+    limit = runs_examined(reading.machine)
+    attempts = [(run.task, run.since_ms) for run in islice(pool.held.values(), limit)]
+    for id, jobs in islice(reading.machine.jobs.store.scheduled.of_pool(pool.name).items(), limit):
+        if id in pool.tasks and (reservation := next(iter(jobs.values())).reservation):
+            attempts.append((pool.tasks[id], reservation.since_ms))
+    longest = 0, ""
+    for task, since_ms in attempts:
+        timing, age_ms = task.timing, reading.now_ms - since_ms
+        if timing is None or timing.paused or timing.schedule.overlap == ALLOW:
+            continue
+        # The slot of the attempt itself is just before its start, and the clocks of nodes differ.
+        if timing.ran_ms > reading.wall_ms - age_ms + _STUCK_MS:
+            longest = max(longest, (age_ms, task.id))
+    return longest
 
 
 def _lock(reading: Reading, name: str) -> _Values:
@@ -138,22 +161,36 @@ def _resource(reading: Reading, name: str) -> _Values:
 
 
 def _wait_ms(reading: Reading, kind: str, name: str) -> tuple[int, int]:
-    """Return the age of the first waiter, and that of the newest grant if it counts as a wait; or else 0."""
-    machine, now_ms = reading.machine, reading.now_ms
+    """Return the age of the first waiter, and the time without a new holder if that counts as a wait; or else 0."""
+    now_ms = reading.now_ms
+    waits_since_ms, granted_ms, is_exhausted = _usage(reading, kind, name)
+    refusals = reading.machine.core.tallies.refused["ticket" if kind == "resource" else kind]
+    first_ms, last_ms = refusals.get(name, (now_ms, None))
+    if last_ms is None or now_ms - last_ms > REFUSAL_KEPT_MS or not is_exhausted:
+        first_ms, last_ms = now_ms, None
+    since_ms = first_ms if granted_ms is None else granted_ms
+    if waits_since_ms is not None:
+        return now_ms - waits_since_ms, now_ms - since_ms if now_ms - since_ms >= _STUCK_MS else 0
+    # Without a holder, there is no work in progress that could explain the refusals.
+    limit_ms = _STUCK_MS if granted_ms is None else LONG_RUN_MS
+    return 0, now_ms - since_ms if last_ms is not None and last_ms - since_ms >= limit_ms else 0
+
+
+def _usage(reading: Reading, kind: str, name: str) -> tuple[int | None, int | None, bool]:
+    """Return the cluster times of the first waiter and of the newest grant, and whether nothing is free."""
+    machine = reading.machine
     if kind == "resource":
-        resource = machine.tickets.resources[name]
-        if not resource.queue:
-            return 0, 0
-        since_ms = resource.queue[0].since_ms
+        if (resource := machine.tickets.resources.get(name)) is None:
+            return None, None, True
         grants = (one.claim.since_ms for one in reversed(resource.claimed.values()) if one.claim)
-    else:
-        held = machine.locks.queries.named(name) if kind == "lock" else machine.semaphores.get(name)
-        if held is None or not held.queue:
-            return 0, 0
-        since_ms = held.queue[0][2].since_ms
-        grants = (held.holders[key].since_ms for key in reversed(held.holders))
-    held_ms = now_ms - next(grants, now_ms)
-    return now_ms - since_ms, held_ms if held_ms >= _STUCK_MS else 0
+        first_ms = resource.queue[0].since_ms if resource.queue else None
+        return first_ms, next(grants, None), not resource.free
+    held = machine.locks.queries.named(name) if kind == "lock" else machine.semaphores.get(name)
+    if held is None:
+        return None, None, False
+    grants = (held.holders[key].since_ms for key in reversed(held.holders))
+    is_exhausted = held.held >= held.limit if isinstance(held, Semaphore) else bool(held.holders)
+    return held.queue[0][2].since_ms if held.queue else None, next(grants, None), is_exhausted
 
 
 def _room(reading: Reading, name: str) -> _Values:
@@ -267,7 +304,7 @@ def _blocker(tube: Tube) -> Job | None:
     return tube.groups.blocker_of(first, tube.group_limit)
 
 
-def _pool_texts(_: Reading, reason: str, name: str, value: int) -> tuple[str, str]:
+def _pool_texts(reading: Reading, reason: str, name: str, value: int) -> tuple[str, str]:
     show = command("tasks show", name)
     errors = f"{show} has the tasks, and `coterie tasks task POOL ID` the error of one"
     if reason == "schedule_failing":
@@ -279,6 +316,10 @@ def _pool_texts(_: Reading, reason: str, name: str, value: int) -> tuple[str, st
     elif reason == "schedule_late":
         text = f"has a run that is {roughly(value)} late"
         advice = "start more runners for this pool; if the schedule puts jobs, its tube is paused or lacks a free worker"
+    elif reason == "run_overdue":
+        task = _longest_run(reading, reading.machine.tasks.pools[name])[1]
+        text = f'starts no new run of task "{task}", which has been running for {roughly(value)}'
+        advice = f"{show} has the tasks; if this one hangs, restart its worker, and give that a max_run_time"
     else:
         text = f"left out a run {roughly(-value)} ago, because it was too late"
         advice = f"{show} has the tasks; run one now if it must not wait for its next time"
@@ -290,7 +331,10 @@ def _wait_texts(reading: Reading, reason: str, name: str, _: int) -> tuple[str, 
     waited_ms, held_ms = _wait_ms(reading, kind, name)
     text = f'{kind} "{name}" has had a waiter for {roughly(waited_ms)}'
     if not reaches(reason, waited_ms):
-        text = f'{kind} "{name}" has waiters, and has had no new holder for {roughly(held_ms)}'
+        text = f'{kind} "{name}" is requested, but has had no new holder for {roughly(held_ms)}'
+    if kind == "resource" and _usage(reading, kind, name)[1] is None:
+        advice = "no ticket is claimed, so none is available or matches; start its providers, and check the name and labels of the claims"
+        return text, advice
     revoke = command(f"{kind}s revoke", name, "" if kind == "lock" else "--token TOKEN")
     return (
         text,

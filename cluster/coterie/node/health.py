@@ -149,7 +149,10 @@ class Health:
             else self._replica.machine.now_ms,
         }
         self.measures = {
-            reason: value for reason, value in values.items() if reaches(reason, value)
+            reason: value
+            for reason, value in values.items()
+            # The threshold of an overload applies to the sum of all nodes.
+            if (value if reason == "overloaded" else reaches(reason, value))
         }
 
     def log_progress(self, now: float) -> None:

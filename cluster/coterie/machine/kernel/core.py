@@ -567,6 +567,9 @@ class Core:
                 session.remove_wait(entry)
                 if session.is_temporary:
                     self.mark_dirty(TEMPORARY, session.id)
+            if entry.kind in HELD_KINDS:
+                for name in entry.names:
+                    self.tallies.add_refusal(entry.kind, name, self.now_ms)
             self.primitives[entry.kind].leave(entry)
 
     def _resolve(self, parked: Parked, outcome: Outcome) -> None:

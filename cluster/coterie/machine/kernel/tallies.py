@@ -20,6 +20,9 @@ LAST_LOSS_MS: Final = "last loss"
 RUNS_KEPT_MAX: Final = 20
 """Runs that are kept for each of NAMES_MAX scheduled tasks."""
 
+REFUSAL_KEPT_MS: Final = 900_000
+"""For this time after a refusal, its client is expected to try again."""
+
 BOUNDS_MS: Final = (1, 10, 100, 1_000, 10_000, 60_000, 600_000, 3_600_000, 86_400_000)
 
 
@@ -45,6 +48,7 @@ class Tallies:
         by_kind: the counters of each object, by kind and name.
         held, waited: how long the grants of a kind have lasted, and how long their requests have waited.
         runs: the last attempts of scheduled tasks, newest first, by pool and id.
+        refused: by kind and name, the cluster times of the first and the last of a series of requests that got no grant.
         dropped_early: cluster time at which a finished job last had to make room, and how long it had stayed.
     """
 
@@ -53,6 +57,7 @@ class Tallies:
         self.held: defaultdict[str, Durations] = defaultdict(Durations)
         self.waited: defaultdict[str, Durations] = defaultdict(Durations)
         self.runs: OrderedDict[tuple[str, str], list[LastRun]] = OrderedDict()
+        self.refused: defaultdict[str, OrderedDict[str, tuple[int, int]]] = defaultdict(OrderedDict)
         self.dropped_early: tuple[int, int] | None = None
 
     def count(self, kind: str, name: str, what: str, number: int = 1) -> None:
@@ -70,6 +75,14 @@ class Tallies:
         """Add to a counter of work that will not be done, and store the time."""
         self.count(kind, name, what, number)
         self.by_kind[kind][name][LAST_LOSS_MS] = wall_ms
+
+    def add_refusal(self, kind: str, name: str, now_ms: int) -> None:
+        """Note that a request has ended without a grant, because the object was not free."""
+        objects = self.refused[kind]
+        first_ms, last_ms = objects.pop(name, (now_ms, now_ms))
+        objects[name] = first_ms if now_ms - last_ms <= REFUSAL_KEPT_MS else now_ms, now_ms
+        if len(objects) > NAMES_MAX:
+            objects.popitem(last=False)
 
     def add_run(self, pool: str, task: str, run: LastRun) -> None:
         """Keep an attempt that has ended."""

@@ -236,12 +236,15 @@ class Semaphores(Primitive):
     def acquire(self, command: AcquireSemaphore, _: RequestId) -> Outcome | Parked:
         """Grant the units, let the request wait, or refuse it."""
         refusal = self._refuse_acquire(command)
-        if refusal is not None and (command.wait_ms <= 0 or type(refusal) is not SemaphoreFull):
+        if refusal is not None and type(refusal) is not SemaphoreFull:
             return refusal
         core, name, units = self._core, command.name, command.units
         session, semaphore = core.holder(command.session), self._by_name[name]
         if refusal is None:
             return self._grant(semaphore, session, name, units, command.note)
+        if command.wait_ms <= 0:
+            core.tallies.add_refusal(KIND, name, core.now_ms)
+            return refusal
         if (no_room := core.refusal_to_wait()) is not None:
             return no_room
         if len(semaphore.queue) >= limits.WAITERS_PER_SEMAPHORE_MAX:

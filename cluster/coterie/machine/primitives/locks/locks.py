@@ -139,8 +139,10 @@ class Locks(Primitive):
         if refusal is None:
             lock, session = self._table.ensure(command.name), self._core.holder(command.session)
             return self._table.grant(lock, session, command.shared, command.note)
-        if command.wait_ms and type(refusal) is LockHeld:
-            return self._wait(command, [(command.name, command.shared)], command.note)
+        if type(refusal) is LockHeld:
+            if command.wait_ms:
+                return self._wait(command, [(command.name, command.shared)], command.note)
+            self._core.tallies.add_refusal(KIND, command.name, self._core.now_ms)
         return refusal
 
     def acquire_several(self, command: AcquireLocks, _: RequestId) -> Outcome | Parked:
@@ -158,6 +160,7 @@ class Locks(Primitive):
         if held is None:
             return self._grant_several(session, self._locks_of(wanted))
         if not command.wait_ms:
+            core.tallies.add_refusal(KIND, held.first.name, core.now_ms)
             return held
         most = limits.MULTI_WAITS_PER_SESSION_MAX
         if table.several.get(session.id, 0) >= most:

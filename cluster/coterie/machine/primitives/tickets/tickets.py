@@ -214,6 +214,7 @@ class Tickets(Primitive):
             assert resource is not None
             return self._grant(resource, self._core.holder(entry.session), entry, found)
         if command.wait_ms <= 0:
+            core.tallies.add_refusal(KIND, name, core.now_ms)
             return self.on_timeout(entry)
         if (no_room := core.refusal_to_wait()) is not None:
             return no_room
