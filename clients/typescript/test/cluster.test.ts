@@ -4,6 +4,9 @@ import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
+import { copyFileSync, mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { WebSocket } from "ws";
@@ -182,6 +185,22 @@ test("the token can be replaced, and a worker without its right fails", async ()
   token = "ct_app_secret";
   await using _lock = await client.lock("app/a");
   await assert.rejects(client.worker("other", () => {}).done, { code: "forbidden" });
+});
+
+test("the token file may be missing while it is replaced", async (t) => {
+  const folder = mkdtempSync(join(tmpdir(), "coterie-"));
+  const [file, environment] = [join(folder, "token"), process.env];
+  t.after(() => {
+    process.env = environment;
+    rmSync(folder, { recursive: true });
+  });
+  process.env = { ...environment, COTERIE_ACCESS_TOKEN: "", COTERIE_ACCESS_TOKEN_FILE: file };
+  await using client = new Client(patient);
+  await assert.rejects(client.call("listLocks", {}), { code: "ENOENT" });
+  copyFileSync(environment.COTERIE_ACCESS_TOKEN_FILE!, file);
+  await client.call("listLocks", {});
+  rmSync(file);
+  await client.call("listLocks", {});
 });
 
 test("close ends everything that waits", async () => {

@@ -98,8 +98,18 @@ function headerOf(response: http.IncomingMessage, name: string): string | undefi
 
 function tokenOfEnvironment(): ConnectionOptions["token"] {
   const { COTERIE_ACCESS_TOKEN: token, COTERIE_ACCESS_TOKEN_FILE: file } = process.env;
+  if (token || !file) return token || file;
   // The file is read for each request, so that the token can be replaced.
-  return token || (file && (() => readFileSync(file, "utf8")));
+  let last: string | undefined;
+  return () => {
+    try {
+      last = readFileSync(file, "utf8");
+    } catch (error) {
+      // Some tools delete a file before they write it again.
+      if (last === undefined) throw error;
+    }
+    return last;
+  };
 }
 
 function tlsOfEnvironment(): ConnectionOptions["tls"] {
