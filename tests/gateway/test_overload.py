@@ -172,18 +172,21 @@ async def test_large_requests_wait_for_the_window_too_but_not_before_small_ones(
     assert (problem["code"], problem["definite"], len(api.node.taken)) == ("overloaded", True, 2)
 
 
+@pytest.mark.parametrize(("places_min", "started"), [(1, PLACES_MIN // 4), (2, 40)])
 async def test_large_requests_leave_most_of_the_window_to_small_ones(
-    make_api: MakeApi, monkeypatch: pytest.MonkeyPatch
+    make_api: MakeApi, monkeypatch: pytest.MonkeyPatch, places_min: int, started: int
 ) -> None:
+    # A local node gives each write one place.
+    monkeypatch.setattr("coterie.gateway.operations.scheduler._LARGE_PLACES_MIN", places_min)
     api = await make_api(clock=lambda: 0.0)
     waiting, put = api.gateway._context.scheduler.large, partial(api.post, "/v1/tubes/t/jobs")
     with monkeypatch.context() as slow_log:
         slow_log.setattr(LocalNode, "_seal", lambda _: None)
         requests = [asyncio.create_task(put({"body": "x" * 20_000})) for _ in range(40)]
         await until(lambda: len(api.node.taken) + len(waiting) == 40)
-        await until(lambda: len(api.node.taken) >= PLACES_MIN // 4)
+        await until(lambda: len(api.node.taken) >= started)
         await api.get("/livez")
-        assert len(api.node.taken) == PLACES_MIN // 4
+        assert len(api.node.taken) == started
     api.node._seal()
     assert {one.status for one in await asyncio.gather(*requests)} == {201}
 

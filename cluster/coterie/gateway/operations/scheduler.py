@@ -33,6 +33,9 @@ _LARGE_PART: Final = 4
 """The large requests of one owner get this fraction of the window. A few of them keep a node busy, and each
 further one would only delay all small writes behind it in the log."""
 
+_LARGE_PLACES_MIN: Final = 8
+"""Requests with fewer places do not count in that part. A node needs many of them in progress to be efficient."""
+
 _SLOW_MAX: Final = 1_000
 _REST: Final = 5
 """Interval between slow reads, as a multiple of their duration."""
@@ -115,8 +118,10 @@ class Scheduler:
         self._forget_ended()
         if self.is_congested(owner) or self.is_congested(owner + LARGE):
             return True
-        used = sum(places for one, places in self._started_large.items() if one.owner == owner)
-        return _LARGE_PART * used >= self._window.size and self._is_log_advancing()
+        used = [places for one, places in self._started_large.items() if one.owner == owner]
+        # The next request is not decoded yet, so assume that it is like the last one.
+        needed = sum(used) + used[-1] if used else 0
+        return _LARGE_PART * needed > self._window.size and self._is_log_advancing()
 
     def _is_log_advancing(self) -> bool:
         node, window = self._node, self._window
@@ -142,7 +147,7 @@ class Scheduler:
                 late.refuse_as_late()
             before = self._window.total
             start()
-            if (places := self._window.total - before) > 0 and not request.waits:
+            if (places := self._window.total - before) >= _LARGE_PLACES_MIN and not request.waits:
                 self._started_large[request] = places
 
         waiting[request] = request
