@@ -14,7 +14,7 @@ from coterie.api.locks import AcquireLock
 from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.sessions import CloseSession, OpenSession
-from coterie.api.tickets import ClaimTicket, IssuePermanentTicket
+from coterie.api.tickets import ClaimTicket, IssuePermanentTicket, IssueTicket
 from coterie.client.rpc.requests import path_of
 from coterie.gateway import object_symptoms
 from coterie.gateway.object_metrics import Reading
@@ -176,6 +176,18 @@ def test_claims_notice_a_resource_without_a_provider() -> None:
     found = worst(node)["resource_wait"]
     assert (found.name, "start its providers" in found.advice) == ("printers", True)
     node.carry_out(IssuePermanentTicket("printers", "first"))
+    assert worst(node) == {}
+
+
+def test_a_provider_that_comes_on_demand_causes_no_warning() -> None:
+    node = LocalNode()
+    for number in range(15):
+        session = node.carry_out(OpenSession(f"s{number}", HOUR_MS)).session
+        node.carry_out(ClaimTicket(session, "gpus"))
+        node.carry_out(IssueTicket(session, "gpus", "only"))
+        node.carry_out(ClaimTicket(session, "gpus"))
+        node.carry_out(CloseSession(session))
+        node.advance(MINUTE_MS)
     assert worst(node) == {}
 
 

@@ -165,15 +165,17 @@ def _wait_ms(reading: Reading, kind: str, name: str) -> tuple[int, int]:
     now_ms = reading.now_ms
     waits_since_ms, granted_ms, is_exhausted = _usage(reading, kind, name)
     refusals = reading.machine.core.tallies.refused["ticket" if kind == "resource" else kind]
-    first_ms, last_ms = refusals.get(name, (now_ms, None))
-    if last_ms is None or now_ms - last_ms > REFUSAL_KEPT_MS or not is_exhausted:
-        first_ms, last_ms = now_ms, None
-    since_ms = first_ms if granted_ms is None else granted_ms
-    if waits_since_ms is not None:
-        return now_ms - waits_since_ms, now_ms - since_ms if now_ms - since_ms >= _STUCK_MS else 0
-    # Without a holder, there is no work in progress that could explain the refusals.
-    limit_ms = _STUCK_MS if granted_ms is None else LONG_RUN_MS
-    return 0, now_ms - since_ms if last_ms is not None and last_ms - since_ms >= limit_ms else 0
+    refused_ms = 0
+    if name in refusals and is_exhausted:
+        first_ms, last_ms = refusals[name]
+        if now_ms - last_ms <= REFUSAL_KEPT_MS:
+            refused_ms = last_ms - (first_ms if granted_ms is None else granted_ms)
+    waited_ms = 0 if waits_since_ms is None else now_ms - waits_since_ms
+    if granted_ms is None:
+        return waited_ms, refused_ms
+    held_ms = now_ms - granted_ms
+    is_stuck = refused_ms >= LONG_RUN_MS or (waits_since_ms is not None and held_ms >= _STUCK_MS)
+    return waited_ms, held_ms if is_stuck else 0
 
 
 def _usage(reading: Reading, kind: str, name: str) -> tuple[int | None, int | None, bool]:

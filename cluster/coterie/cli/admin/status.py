@@ -228,8 +228,10 @@ def request_warnings(
     denied = [url for url, why in failures.items() if why.startswith(_DENIED)]
     if not (ready := [url for url, state in states.items() if state.ready] or denied):
         return groups, []
+    # The alerts come from the leader, and a node that has restarted knows less of the past.
+    leading = [url for url, state in states.items() if state.ready and state.node == state.leader]
     try:
-        body = blocking_client(ready, timeout_ms).call(operations.list_warnings()).body
+        body = blocking_client(leading or ready, timeout_ms).call(operations.list_warnings()).body
         found = msgspec.convert(body, Warnings)
     except (CoterieError, msgspec.ValidationError) as error:
         return groups, [f"tubes, locks and other objects: {error}"] if states else []

@@ -628,6 +628,7 @@ class Tickets(Primitive):
         self, resource: Resource, session: Session, entry: ClaimQueueEntry, tickets: list[Ticket]
     ) -> TicketClaimed:
         core = self._core
+        core.tallies.refused[KIND].pop(resource.name, None)
         for ticket in tickets:
             core.budget.spend(size(ticket.data) // BYTES_PER_STEP)
             claim = Claim(
