@@ -10,7 +10,7 @@ from coterie.api.access import SetRole, SetToken
 from coterie.api.conditions import CONDITIONS, AffectedObject
 from coterie.api.failures import Failure
 from coterie.api.jobs import FailJob, PutJob, ReleaseJob, ReserveJobs
-from coterie.api.locks import AcquireLock
+from coterie.api.locks import AcquireLock, ReleaseLock
 from coterie.api.rooms import JoinRoom, SetRoom
 from coterie.api.semaphores import AcquireSemaphore, SetSemaphore
 from coterie.api.sessions import CloseSession, OpenSession
@@ -163,6 +163,16 @@ def test_cron_jobs_notice_a_holder_that_hangs(wait_ms: int) -> None:
         node.carry_out(CloseSession(session.id))
     assert worst(node) == {}
     ask_for_grants(node, "a")
+    assert worst(node) == {}
+
+
+def test_a_lock_that_is_kept_after_its_release_does_not_hang() -> None:
+    node = LocalNode()
+    session = node.carry_out(OpenSession("s", HOUR_MS)).session
+    token = node.carry_out(AcquireLock(session, "a")).token
+    node.carry_out(ReleaseLock(session, "a", token, after_ms=HOUR_MS))
+    node.advance(40 * MINUTE_MS)
+    assert node.carry_out(AcquireLock(session, "a")).code == "lock_held"
     assert worst(node) == {}
 
 

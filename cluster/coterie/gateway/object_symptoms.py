@@ -24,6 +24,7 @@ from coterie.api.conditions import (
 from coterie.api.locks import ELECTION
 from coterie.api.overview import Warnings
 from coterie.api.schema.durations import roughly
+from coterie.api.sessions import KEEPER_NONCE
 from coterie.api.tasks import ALLOW, FAILED
 from coterie.gateway.object_metrics import Reading, late_ms, room_wait_ms, runs_examined
 from coterie.machine.kernel.names import with_prefix
@@ -138,7 +139,9 @@ def _longest_run(reading: Reading, pool: TaskPool) -> tuple[int, str]:
     longest = 0, ""
     for task, since_ms in attempts:
         timing, age_ms = task.timing, reading.now_ms - since_ms
-        if timing is None or timing.paused or timing.schedule.overlap == ALLOW:
+        if timing is None or timing.paused:
+            continue
+        if timing.schedule.overlap == ALLOW and not (task.job and task.job.key):
             continue
         # The slot of the attempt itself is just before its start, and the clocks of nodes differ.
         if timing.ran_ms > reading.wall_ms - age_ms + _STUCK_MS:
@@ -148,7 +151,12 @@ def _longest_run(reading: Reading, pool: TaskPool) -> tuple[int, str]:
 
 def _lock(reading: Reading, name: str) -> _Values:
     # The candidates of an election wait for as long as its leader lives.
-    if not name.startswith(ELECTION):
+    if name.startswith(ELECTION) or (lock := reading.machine.locks.queries.named(name)) is None:
+        return
+    # A lock that is kept after its release has no process that could hang, and becomes free by itself.
+    if not lock.holders or not all(
+        one.session.endswith(KEEPER_NONCE) for one in lock.holders.values()
+    ):
         yield "lock_wait", max(_wait_ms(reading, "lock", name))
 
 
@@ -321,7 +329,7 @@ def _pool_texts(reading: Reading, reason: str, name: str, value: int) -> tuple[s
     elif reason == "run_overdue":
         task = _longest_run(reading, reading.machine.tasks.pools[name])[1]
         text = f'starts no new run of task "{task}", which has been running for {roughly(value)}'
-        advice = f"{show} has the tasks; if this one hangs, restart its worker, and give that a max_run_time"
+        advice = f"{show} has its runner, or `coterie jobs list TUBE` its job; if it hangs, restart its worker, and give that a max_run_time"
     else:
         text = f"left out a run {roughly(-value)} ago, because it was too late"
         advice = f"{show} has the tasks; run one now if it must not wait for its next time"
