@@ -47,7 +47,10 @@ class TestCommand:
         script = 'echo "$COTERIE_LOCK $COTERIE_SESSION_ID$COTERIE_SESSION $COTERIE_FENCING_TOKEN $COTERIE_ENDPOINTS"; exit 7'
         async with ProxiedNode() as server:
             code, out, err = await finish(*locked(server, script))
-            assert re.fullmatch(rf"a/b 1-\w+ 2 http://{server.endpoint}\n", out)
+            # The token is a log position, and a renewal can precede the acquire.
+            locks = server.served.node.machine.locks.queries
+            [grant] = locks.grants("a/b", from_ms=0, to_ms=2**53, below=2**53, limit=2).grants
+            assert out == f"a/b {grant.session} {grant.token} http://{server.endpoint}\n"
             assert (code, err) == (7, "")
             assert server.holder("a/b") is None
             assert not server.sessions
@@ -252,7 +255,7 @@ class TestLoss:
             code, _, err = await rest_of(process)
         assert code == 76
         assert "sent SIGKILL to sh" in err
-        assert 'lock "a/b" (token 2) is lost: ' in err
+        assert re.search(r'lock "a/b" \(token \d+\) is lost: ', err)
         assert "has ended" in err
 
     @pytest.mark.long
