@@ -30,6 +30,12 @@ MAIL: Final = ("welcomes", "invoices", "digests")
 SCHEDULED: Final = ("digests", "reports")
 WORK: Final = (*MAIL, "orders", "reports", "election", "locks", "devices", "visitors")
 
+_JOB_S_MAX: Final = 20
+"""A job lasts one period, but less than the grace period of a stop and the interval of the schedules."""
+
+_LEADER_STEP_S_MAX: Final = 5
+"""A new leader begins its step again, so a long one would count as a gap."""
+
 _ACCOUNTS: Final = 5
 _SERVICE: Final = ContextVar[Service]("service")
 
@@ -59,6 +65,7 @@ class Application:
     def __init__(self, site: Site, period_s: float) -> None:
         self.recorder = Recorder()
         self.periods_s = {kind: 60.0 if kind in SCHEDULED else period_s for kind in WORK}
+        self.periods_s["election"] = min(period_s, _LEADER_STEP_S_MAX)
         self.failing: set[str] = set()
         self.hanging: set[str] = set()
         self.finished: dict[str, list[float]] = {kind: [] for kind in WORK}
@@ -184,7 +191,7 @@ class Application:
             await asyncio.Future()
         assert job.name is not None
         with self._using(job.name, f"group {job.group}" if job.group else f"job {job.id}", job):
-            await self._work(job.name, self._period_s)
+            await self._work(job.name, min(self._period_s, _JOB_S_MAX))
         if job.group and job.id < self._last_orders.get(job.group, 0):
             self.violations.append(
                 f"job {job.id} of {job.group} ran after job {self._last_orders[job.group]}"
@@ -201,7 +208,7 @@ class Application:
     async def _lead(self, leadership: Any) -> None:
         with self._using("election", "election", leadership):
             while True:
-                await self._work("election", self._period_s)
+                await self._work("election", self.periods_s["election"])
 
     # The web server.
 
