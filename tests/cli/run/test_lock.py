@@ -47,7 +47,7 @@ class TestCommand:
         script = 'echo "$COTERIE_LOCK $COTERIE_SESSION_ID$COTERIE_SESSION $COTERIE_FENCING_TOKEN $COTERIE_ENDPOINTS"; exit 7'
         async with ProxiedNode() as server:
             code, out, err = await finish(*locked(server, script))
-            # The token is a log position, and a renewal can precede the acquire.
+            # The token is a log position, and other entries can precede the acquire.
             locks = server.served.node.machine.locks.queries
             [grant] = locks.grants("a/b", from_ms=0, to_ms=2**53, below=2**53, limit=2).grants
             assert out == f"a/b {grant.session} {grant.token} http://{server.endpoint}\n"
