@@ -16,6 +16,7 @@ from aiohttp import web
 from click.testing import CliRunner
 
 from coterie import AsyncClient
+from coterie.api.locks import GrantPeriod
 from coterie.api.sessions import id_of
 from coterie.cli import main
 from coterie.client.rpc.payloads import Payload
@@ -39,6 +40,13 @@ READY = "echo ready; "
 UNTIL_EOF = (READY + "read -r line; echo got $line",)
 
 
+def only_grant(server: ProxiedNode) -> GrantPeriod:
+    """Return the grant of "a/b". Its token is a log position, and other entries can precede the acquire."""
+    locks = server.served.node.machine.locks.queries
+    [grant] = locks.grants("a/b", from_ms=0, to_ms=2**53, below=2**53, limit=2).grants
+    return grant
+
+
 class TestCommand:
     """The environment and the exit code of the command."""
 
@@ -47,9 +55,7 @@ class TestCommand:
         script = 'echo "$COTERIE_LOCK $COTERIE_SESSION_ID$COTERIE_SESSION $COTERIE_FENCING_TOKEN $COTERIE_ENDPOINTS"; exit 7'
         async with ProxiedNode() as server:
             code, out, err = await finish(*locked(server, script))
-            # The token is a log position, and other entries can precede the acquire.
-            locks = server.served.node.machine.locks.queries
-            [grant] = locks.grants("a/b", from_ms=0, to_ms=2**53, below=2**53, limit=2).grants
+            grant = only_grant(server)
             assert out == f"a/b {grant.session} {grant.token} http://{server.endpoint}\n"
             assert (code, err) == (7, "")
             assert server.holder("a/b") is None
@@ -255,7 +261,7 @@ class TestLoss:
             code, _, err = await rest_of(process)
         assert code == 76
         assert "sent SIGKILL to sh" in err
-        assert re.search(r'lock "a/b" \(token \d+\) is lost: ', err)
+        assert f'lock "a/b" (token {only_grant(server).token}) is lost: ' in err
         assert "has ended" in err
 
     @pytest.mark.long
