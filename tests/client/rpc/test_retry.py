@@ -651,3 +651,38 @@ def test_a_call_is_not_repeated_if_it_would_still_wait_at_its_deadline() -> None
     step = call.answered(call.begin(0), 503, {}, problem("overloaded"), 1_200)
     assert isinstance(step, Failed)
     assert (step.error.code, step.error.definite, endpoints.current) == ("overloaded", True, "a")
+
+
+class TestSlowConnections:
+    """While a crowd connects, a TLS handshake takes longer than `connect_ms`."""
+
+    @staticmethod
+    def limits_ms(**nodes: str) -> list[int]:
+        """Return the time limits of the first four connections to the node `a`."""
+        call, first = begun(urls=",".join(f"{name}:1" for name in nodes))
+        step: Step = first
+        now_ms, limits_ms = 0, list[int]()
+        while len(limits_ms) < 4:
+            if isinstance(step, Pause):
+                step = call.resumed(now_ms)
+            assert isinstance(step, Send)
+            name = step.endpoint.removeprefix("http://").removesuffix(":1")
+            if name == "a":
+                limits_ms.append(step.connect_ms)
+            if nodes[name] == "electing":
+                step = call.answered(503, {}, problem("no_leader"), now_ms)
+            else:
+                now_ms += step.connect_ms if nodes[name] == "slow" else 1
+                step = call.failed("unsent", "no connection", now_ms)
+        return limits_ms
+
+    def test_the_limit_grows_while_no_node_is_fast_enough(self) -> None:
+        """Otherwise, the call would never connect, and its handshakes would add to the load."""
+        assert self.limits_ms(a="slow") == [200, 400, 800, 900]
+        assert self.limits_ms(a="slow", b="slow", c="slow") == [200, 400, 900, 900]
+        assert self.limits_ms(a="slow", b="slow", c="stopped") == [200, 200, 800, 900]
+
+    def test_the_limit_stays_if_more_time_would_not_help(self) -> None:
+        """A machine that is switched off must not delay the call to the next leader."""
+        assert self.limits_ms(a="slow", b="electing", c="electing") == [200] * 4
+        assert self.limits_ms(a="stopped", b="stopped") == [200] * 4

@@ -96,7 +96,7 @@ class Policy(msgspec.Struct, frozen=True):
 
     Attributes:
         attempt_ms: time limit for the response of one node, without the wait of a long poll.
-        connect_ms: time limit for a connection to one node.
+        connect_ms: time limit for a connection to one node. A call doubles it while no node is fast enough.
         pause_first_ms: pause after all nodes have failed once.
         pause_most_ms: the longest pause, also if a node requests a longer one with Retry-After.
         attempts_max: maximum number of attempts.
@@ -408,6 +408,7 @@ class Call(msgspec.Struct, eq=False):
         del self._in_progress[sent.endpoint]
         detail = f"{sent.endpoint}: {why}"
         if how == "unsent":
+            self._adapt_connect_limit(sent, now_ms)
             return self._retry(sent, Definite(detail, code="unreachable"), 0, now_ms)
         error = Timeout(detail) if how == "late" else ConnectionLost(detail)
         if how == "late" and sent.is_cut_short:
@@ -415,6 +416,18 @@ class Call(msgspec.Struct, eq=False):
             self._unknown_ms += (sent.sent_ms,)
             return self._repeat(sent.endpoint, now_ms)
         return self._retry(sent, error, 0, now_ms)
+
+    def _adapt_connect_limit(self, sent: Send, now_ms: int) -> None:
+        """Double the time for a connection after a timeout, if the other nodes were unreachable too.
+
+        A short limit helps only to reach another node. While a crowd connects, all nodes need seconds for a
+        TLS handshake, and each new attempt begins at the end of their queue.
+        """
+        unreachable = {url for url, one in self._failures.items() if one.code == "unreachable"}
+        # A refused connection fails at once.
+        was_slow = now_ms - sent.sent_ms > sent.connect_ms // 2
+        if was_slow and self._endpoints.next({sent.endpoint, *unreachable}) is None:
+            self._policy = msgspec.structs.replace(self._policy, connect_ms=2 * sent.connect_ms)
 
     def _other_cluster(self, sent: Send, cluster_id: str | None, body: bytes) -> Failed:
         """Fail after a response of another cluster, or a late one of a replaced cluster."""
