@@ -303,3 +303,17 @@ def test_an_active_tube_is_found_among_too_many(monkeypatch: pytest.MonkeyPatch)
         {"reason": "jobs_failed", "tube": "z"},
     ]
     assert find_symptoms(Reading(node.machine, 0, 0), lambda right: ("a",)) == ({}, ["tubes"])
+
+
+@pytest.mark.parametrize(("key", "reasons"), [("report", ["run_overdue"]), (None, [])])
+async def test_the_key_of_a_job_stops_a_schedule_that_allows_overlaps(
+    api: Api, key: str | None, reasons: list[str]
+) -> None:
+    job = {"tube": "t", "ttr": "1h", "key": key}
+    task = {"id": "report", "schedule": {"every": "10m", "overlap": "allow"}, "job": job}
+    assert (await api.call("PUT", "/v1/pools/p/tasks", {"tasks": [task]})).status == 200
+    await api.post("/v1/pools/p/tasks/report/run")
+    for _ in range(30):
+        await api.post("/v1/tubes/t/reserve", {})
+        await api.advance(MINUTE_MS)
+    assert list(worst(api.node)) == reasons

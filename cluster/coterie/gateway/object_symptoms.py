@@ -44,6 +44,9 @@ _STUCK_MS: Final = 300_000
 """If the newest grant is older, its age counts as the wait. By default, a client gives up after 30 s and tries again,
 so the age of the waiters alone would hide a holder that hangs."""
 
+_CLOCK_MARGIN_MS: Final = 300_000
+"""The clocks of nodes differ, so the slot of an attempt can seem to follow its start by this time."""
+
 _Values: TypeAlias = Iterator[tuple[str, int]]
 """The reasons that an object can have, with their values."""
 
@@ -143,8 +146,7 @@ def _longest_run(reading: Reading, pool: TaskPool) -> tuple[int, str]:
             continue
         if timing.schedule.overlap == ALLOW and not (task.job and task.job.key):
             continue
-        # The slot of the attempt itself is just before its start, and the clocks of nodes differ.
-        if timing.ran_ms > reading.wall_ms - age_ms + _STUCK_MS:
+        if timing.ran_ms > reading.wall_ms - age_ms + _CLOCK_MARGIN_MS:
             longest = max(longest, (age_ms, task.id))
     return longest
 

@@ -15,6 +15,7 @@ from coterie.cli.admin import status
 from coterie.cli.admin.status import DEGRADED, HEALTHY, UNAVAILABLE, best_of
 from coterie.client.rpc.responses import ClusterView
 from coterie.machine.machine import Machine
+from tests.cli.machine import Shell, serving
 from tests.cli.running import LONG_TIMEOUT, clean_environ, finish
 from tests.client.proxied_node import ProxiedNode, problem
 from tests.node.backups import backup_of
@@ -374,3 +375,18 @@ class TestCommand:
             server.gate = gate
             code, _, err = await finish(*given)
             assert (code, "node_not_found" in err) == (3, True)
+
+
+def test_warnings_come_from_the_leader_or_else_from_a_follower(tmp_path: Path) -> None:
+    with serving() as follower:
+        with serving() as leader:
+            shell = Shell(leader, tmp_path)
+            for line in "put mail x", "reserve mail", "fail 1 --force":
+                assert shell.line(f"coterie jobs {line}").code == 0
+            states = {
+                f"http://{follower}": state(node="n2", leader="n1"),
+                f"http://{leader}": state(node="n1", leader="n1"),
+            }
+            [group], unchecked = status.request_warnings(states, {}, 60_000)
+            assert (group.reason, unchecked) == ("jobs_failed", [])
+        assert status.request_warnings(states, {}, 60_000) == ([], [])

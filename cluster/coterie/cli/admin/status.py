@@ -6,6 +6,7 @@ import itertools
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 import click
@@ -31,6 +32,7 @@ from coterie.cli.support.rendering import FORMATS, table
 from coterie.client.rpc import operations
 from coterie.client.rpc.environment import hosts_of
 from coterie.client.rpc.known_cluster import conflict_of
+from coterie.client.rpc.requests import Response
 from coterie.client.rpc.responses import ClusterView, NodeView
 from coterie.client.rpc.retry import UNREACHABLE_HINT, Policy
 from coterie.errors import CoterieError, Refused, WrongCluster
@@ -228,17 +230,25 @@ def request_warnings(
     denied = [url for url, why in failures.items() if why.startswith(_DENIED)]
     if not (ready := [url for url, state in states.items() if state.ready] or denied):
         return groups, []
-    # The alerts come from the leader, and a node that has restarted knows less of the past.
     leading = [url for url, state in states.items() if state.ready and state.node == state.leader]
     try:
-        body = blocking_client(leading or ready, timeout_ms).call(operations.list_warnings()).body
-        found = msgspec.convert(body, Warnings)
+        found = msgspec.convert(_list_warnings(leading, ready, timeout_ms).body, Warnings)
     except (CoterieError, msgspec.ValidationError) as error:
-        return groups, [f"tubes, locks and other objects: {error}"] if states else []
+        is_denied_again = not states and isinstance(error, Refused) and error.status in {401, 403}
+        return groups, [] if is_denied_again else [f"tubes, locks and other objects: {error}"]
     unchecked = [f"{kind} after the first 5,000" for kind in found.incomplete]
     if found.restricted:
         unchecked.append('objects that this token may not read; use one with the role "reader"')
     return groups + found.warnings, unchecked
+
+
+def _list_warnings(leading: list[str], ready: list[str], timeout_ms: int) -> Response:
+    """Prefer the leader: the alerts come from it, and a node that has restarted knows less of the past."""
+    request = operations.list_warnings()
+    if leading:
+        with suppress(CoterieError):
+            return blocking_client(leading, timeout_ms, Policy(attempts_max=1)).call(request)
+    return blocking_client(ready, timeout_ms).call(request)
 
 
 def warning_texts(group: WarningGroup) -> Iterator[tuple[str, str]]:
