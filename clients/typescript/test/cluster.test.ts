@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { spawnSync } from "node:child_process";
 import { createHash } from "node:crypto";
 import { once } from "node:events";
-import { copyFileSync, mkdtempSync, rmSync } from "node:fs";
+import { copyFileSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { test } from "node:test";
@@ -185,6 +185,25 @@ test("the token can be replaced, and a worker without its right fails", async ()
   token = "ct_app_secret";
   await using _lock = await client.lock("app/a");
   await assert.rejects(client.worker("other", () => {}).done, { code: "forbidden" });
+});
+
+test("a worker continues after an outage of the source of its token", async () => {
+  let failuresLeft = 0;
+  async function token(): Promise<string> {
+    if (failuresLeft-- > 0) throw new Error("the vault is down");
+    return readFileSync(process.env.COTERIE_ACCESS_TOKEN_FILE!, "utf8");
+  }
+  await using client = new Client({ ...patient, token, onError() {} });
+  await using other = new Client(patient);
+  for (const body of ["first", "second"]) await other.put("vault", body);
+  const bodies: unknown[] = [];
+  const worker = client.worker("vault", (job) => {
+    if (bodies.push(job.body) === 1) failuresLeft = 4;
+  });
+  await Promise.race([worker.done, until(async () => bodies.length === 2)]);
+  await worker.stop();
+  await worker.done;
+  assert.deepEqual(bodies, ["first", "second"]);
 });
 
 test("the token file may be missing while it is replaced", async (t) => {

@@ -2,6 +2,7 @@ import type { ProblemDocument } from "../api.js";
 import {
   ClosedError,
   isClientFailure,
+  isError,
   isProblem,
   isRefusal,
   isTemporary,
@@ -67,6 +68,8 @@ export class Connection {
   /** Calls at the same time share the token, so that they continue in their order. */
   #token?: Promise<string | undefined>;
   #tokenState?: "accepted" | "refused";
+  /** What the function for the token has thrown. Callers get these errors unchanged. */
+  readonly #tokenErrors = new WeakSet<Error>();
   /** The number of calls that have succeeded. */
   #served = 0;
   /** The number of first polls in progress. */
@@ -91,12 +94,13 @@ export class Connection {
   }
 
   /**
-   * Return whether an error is the refusal of a token that has worked and can be replaced. Services and watches treat
-   * that as an outage, which this reports once.
+   * Return whether an error is the refusal or the lack of a token that has worked and can be replaced. Services and
+   * watches treat that as an outage, which this reports once.
    */
   awaitsToken(error: unknown): boolean {
     // The token is missing while its file is being rewritten.
-    if (!isProblem(error, "access_token_invalid", "access_token_missing")) return false;
+    const isRefused = isProblem(error, "access_token_invalid", "access_token_missing");
+    if (!isRefused && !(isError(error) && this.#tokenErrors.has(error))) return false;
     if (!this.platform.isTokenReplaceable || !this.#tokenState) return false;
     if (this.#tokenState === "accepted") this.report("waiting for a new access token", error);
     this.#tokenState = "refused";
@@ -260,7 +264,12 @@ export class Connection {
   /** Wait until an attempt may be sent, and return its header `authorization`. */
   async authorization(token?: string): Promise<string | undefined> {
     await this.nodes.ready();
-    token ??= await (this.#token ??= this.#readToken());
+    try {
+      token ??= await (this.#token ??= this.#readToken());
+    } catch (error) {
+      if (isError(error)) this.#tokenErrors.add(error);
+      throw error;
+    }
     token = printable("token", token?.trim() || undefined, 8000);
     return token && `Bearer ${token}`;
   }
