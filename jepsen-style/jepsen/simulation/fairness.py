@@ -60,7 +60,7 @@ class Fairness(Checker):
     def __init__(self, complain: Complain) -> None:
         super().__init__(complain)
         self._requests: dict[RequestId, Contender] = {}
-        # Also those of a node's previous start, which can be granted until an entry has steps to remove them.
+        # Also those of a node's previous start, which can be granted or joined until an entry has steps to remove them.
         self._ever_queued: dict[RequestId, Contender] = {}
         self._holds: dict[tuple[str, int], Contender] = {}
         self._used: set[tuple[str, int]] = set()
@@ -98,11 +98,11 @@ class Fairness(Checker):
     def _add_request(self, entry: Entry, request: RequestId, new: Contender) -> None:
         """A repeat with a key joins the wait of the first request, which may have ended in this entry."""
         new.wait = entry.machine.requests.answer(request)
-        for known in self._requests.values():
-            if known.wait is new.wait if type(new.wait) is Parked else known.command == new.command:
-                new = known
-                break
-        self._requests[request] = self._ever_queued[request] = new
+        if type(new.wait) is Parked:
+            joined = (one for one in self._ever_queued.values() if one.wait is new.wait)
+        else:
+            joined = (one for one in self._requests.values() if one.command == new.command)
+        self._requests[request] = self._ever_queued[request] = next(joined, new)
 
     def _is_new(self, entry: Entry, new: Contender, outcome: Outcome) -> bool:
         """Note the first acquire of a hold. Return False for later ones."""
