@@ -32,6 +32,7 @@ from tests.cli.running import (
     seen_at,
 )
 from tests.client.proxied_node import ProxiedNode, problem
+from tests.polling import until
 
 pytestmark = pytest.mark.usefixtures("forked")
 
@@ -293,12 +294,12 @@ class TestLoss:
         os.mkfifo(pipe)
         script = f"exec >{pipe}; trap 'echo told' TERM; {READY} while :; do sleep 0.02; done"
         loop = asyncio.get_running_loop()
-        renewed_at = 0.0
+        renewed_at, is_faulty = 0.0, False
         async with ProxiedNode() as server:
 
             async def gate(path: str) -> web.Response | None:
                 nonlocal renewed_at
-                if path.endswith("keepalive") and server.count("POST", "keepalive") <= 1:
+                if path.endswith("keepalive") and not is_faulty:
                     renewed_at = loop.time()
                 elif path.endswith("keepalive") and fault == "silent":
                     await asyncio.Event().wait()
@@ -312,7 +313,9 @@ class TestLoss:
                 reading(pipe) as written,
             ):
                 assert await written.readline() == b"ready\n"
-                await server.until_seen("POST", "/keepalive", times=2)
+                # Not earlier: a slow start needs renewals too.
+                await until(lambda: renewed_at > 0)
+                is_faulty = True
                 if fault == "down":
                     await server.stop()
                 assert await written.readline() == b"told\n"
