@@ -442,7 +442,9 @@ async def test_the_overview_warns_of_a_token_that_expires(
     expires_ms = (await api.call("PUT", "/v1/tokens/a7", body)).body["expires_ms"]
     monkeypatch.setattr("coterie.host.clock.wall_ms", lambda: expires_ms - 3 * 86_400_000)
     await page.goto(f"{_url(api)}#/overview")
-    await expect(page.get_by_label("Needs attention")).to_contain_text("token a7 expires in 3d")
+    await expect(page.get_by_label("Needs attention")).to_contain_text(
+        'token a7 of "cron" expires in 3d'
+    )
 
 
 async def test_a_result_id_names_a_job_by_its_key(api: Api, page: Page) -> None:
