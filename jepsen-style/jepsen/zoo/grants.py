@@ -42,7 +42,7 @@ def _claim_ends_with_ticket() -> Off:
 
 
 def _closed_before_the_work_stops() -> Off:
-    return edited(SessionLease, "on_revoked", ("renewer.is_revoked = True", "pass"))
+    return edited(SessionLease, "on_revoked", ("self._closes_last = True", "pass"))
 
 
 def _first_reader_releases() -> Off:

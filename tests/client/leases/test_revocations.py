@@ -125,6 +125,23 @@ async def test_a_revoked_session_is_closed_when_all_its_work_has_stopped(
     assert not (await operator.lock("x").show()).holders
 
 
+async def test_a_revoked_session_also_waits_for_a_holder_without_a_block(
+    operator: AsyncClient, session: AsyncSession
+) -> None:
+    lock = session.lock("x")
+    await lock.acquire()
+    await operator.revoke_session(session.id, reason="retired")
+    await until(lambda: lock.state == "lost")
+    closing = asyncio.create_task(session.close())
+    await until(lambda: session.state == "free")
+    for _ in range(5):
+        assert (await operator.lock("x").show()).holders
+    with pytest.raises(LockLost, match=r"was revoked \(retired\)"):
+        await lock.release()
+    await closing
+    assert not (await operator.lock("x").show()).holders
+
+
 @pytest.mark.parametrize("force", [False, True])
 @pytest.mark.parametrize("kind", HANDLES)
 async def test_a_grant_that_is_revoked_before_its_response_arrives_is_not_used(
