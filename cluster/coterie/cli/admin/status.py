@@ -234,12 +234,16 @@ def request_warnings(
     try:
         found = msgspec.convert(_list_warnings(leading, ready, timeout_ms).body, Warnings)
     except (CoterieError, msgspec.ValidationError) as error:
-        is_denied_again = not states and isinstance(error, Refused) and error.status in {401, 403}
+        is_denied_again = not states and _is_denied(error)
         return groups, [] if is_denied_again else [f"tubes, locks and other objects: {error}"]
     unchecked = [f"{kind} after the first 5,000" for kind in found.incomplete]
     if found.restricted:
         unchecked.append('objects that this token may not read; use one with the role "reader"')
     return groups + found.warnings, unchecked
+
+
+def _is_denied(error: Exception) -> bool:
+    return isinstance(error, Refused) and error.status in {401, 403}
 
 
 def _list_warnings(leading: list[str], ready: list[str], timeout_ms: int) -> Response:
@@ -320,7 +324,7 @@ def request_states(
         why = result.detail.removeprefix(f"{url}: ")
         if result.code.startswith("http_"):
             why = f"unexpected status {result.code[5:]}: this address is not that of a node"
-        elif isinstance(result, Refused) and result.status in {401, 403}:
+        elif _is_denied(result):
             why = f"{_DENIED}: {why}"
         hint = exits.address_hint(result)
         failures[url] = why if hint is None else f"{why}; {hint}"
