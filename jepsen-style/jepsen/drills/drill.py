@@ -104,6 +104,10 @@ class Drill:
         while not condition() and self.app.now() < deadline:  # noqa: ASYNC110 - any condition
             await asyncio.sleep(1)
 
+    def require_no_failed_calls(self) -> None:
+        """Fail the check "contains" if a call of the application has failed."""
+        self.require("contains", not self.app.errors, f"calls have failed: {dict(self.app.errors)}")
+
     def require(self, check: str, condition: object, otherwise: str) -> None:
         """Let a check fail unless a condition is true."""
         if not condition:

@@ -115,7 +115,7 @@ async def long_run(drill: Drill) -> None:
     async with drill.cause():
         *_, before, last = [await _round(drill, number) for number in range(ROUNDS)]
     drill.figures.sort()
-    drill.require("contains", not drill.app.errors, f"calls have failed: {dict(drill.app.errors)}")
+    drill.require_no_failed_calls()
     for (resource, owner), value in last.items():
         limit = _GROWTH_MAX * before[resource, owner] + _NOISE[resource]
         drill.require("recovers", value <= limit, f"the {resource} of {owner} still grows")

@@ -173,7 +173,7 @@ async def short_programs(drill: Drill) -> None:
     """12,000 short programs come and go in 40 minutes."""
     async with drill.cause():
         await loads.short_programs(drill.site, drill.app, 12_000, every_s=0.2)
-    drill.require("contains", not drill.app.errors, f"calls have failed: {dict(drill.app.errors)}")
+    drill.require_no_failed_calls()
 
 
 # Incidents of the cluster.
