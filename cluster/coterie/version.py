@@ -1,6 +1,6 @@
 """The version of Coterie, and that of its formats."""
 
-__version__ = "0.5.0.dev0"
+__version__ = "0.5.0"
 
 FORMAT = 15
 """The version of data folders, backups and the peer protocol. A node refuses all others.
